@@ -72,6 +72,14 @@ impl CheckpointError {
     }
 }
 
+/// Runs a step of a checkpoint on a thread that may block.
+pub(crate) async fn on_thread<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, CheckpointError> + Send + 'static,
+) -> Result<T, CheckpointError> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.unwrap_or_else(|error| Err(CheckpointError::failed(error.to_string())))
+}
+
 /// The options of a checkpoint. They also apply when its container continues.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Options {

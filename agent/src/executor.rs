@@ -35,7 +35,7 @@ pub mod oci;
 pub mod process;
 
 const NO_CHECKPOINTS: &str =
-    "the executor of this task has no checkpoints; only containers of the oci executor have them";
+    "the executor of this task has no checkpoints; only containers have them";
 
 /// Kills all processes and containers of the daemon with this state directory, and removes their secrets.
 ///
@@ -182,6 +182,12 @@ pub trait Controller: Send + 'static {
         std::future::ready(Err(CheckpointError::refused(NO_CHECKPOINTS))).boxed()
     }
 
+    /// Removes the parts of a checkpoint that are stored outside the directory of the task.
+    fn remove_checkpoint(&mut self, name: String) -> BoxFuture<'_, Result<(), Failure>> {
+        let _ = name;
+        std::future::ready(Ok(())).boxed()
+    }
+
     /// Returns the published ports of the task, or `None` if it has none.
     fn ports(&self) -> Option<v1::PortStatus> {
         None
@@ -224,4 +230,13 @@ pub enum Failure {
     /// The task ends.
     #[error("{0}")]
     Fatal(String),
+}
+
+impl From<Failure> for CheckpointError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Temporary(why) => Self::new(tonic::Code::Unavailable, why),
+            Failure::Fatal(why) => Self::failed(why),
+        }
+    }
 }

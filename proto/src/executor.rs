@@ -27,9 +27,15 @@ pub const UNAVAILABLE: &str = "skep.unavailable";
 /// for example `1m`. Skep's own agents obey it. Docker engines ignore it.
 pub const STOP_WHEN_ISOLATED: &str = "skep.isolated-node.stop-after";
 
-/// The type of the plugin that a node has if it can create and restore checkpoints. The name of the plugin is the name of
-/// the tool for it.
-pub const CHECKPOINT_PLUGIN: &str = "Checkpoint";
+/// The engine label of a node that can create and restore checkpoints. Its value is `true`. Services ask for such nodes
+/// with a constraint.
+pub const CHECKPOINTS: &str = "skep.checkpoints";
+
+/// The engine label of a node whose checkpoints can continue on other nodes. Its value is `true`.
+pub const MOVES: &str = "skep.moves";
+
+/// The reason why the tasks of a node with [`CHECKPOINTS`] but without [`MOVES`] cannot move.
+pub const NO_MOVES: &str = "a Docker engine restores a checkpoint only on the same node";
 
 /// The engine label of a node that cannot have checkpoints, although its executor could. Its value is the reason, such as
 /// "criu is not installed".
@@ -37,19 +43,25 @@ pub const NO_CHECKPOINTS: &str = "skep.no-checkpoints";
 
 /// Returns whether a node can create and restore checkpoints. The error is the reason for users why it cannot.
 pub fn checkpoints(description: &NodeDescription) -> Result<(), &str> {
-    let engine = description.engine.as_ref();
-    let mut plugins = engine.iter().flat_map(|engine| &engine.plugins);
-    if plugins.any(|plugin| plugin.r#type == CHECKPOINT_PLUGIN) {
+    if label(description, CHECKPOINTS) == Some("true") {
         return Ok(());
     }
-    let reason = engine.and_then(|engine| engine.labels.get(NO_CHECKPOINTS));
-    Err(reason.map_or("it needs the executor \"oci\" and CRIU", String::as_str))
+    Err(label(description, NO_CHECKPOINTS).unwrap_or("it needs the executor \"oci\" and CRIU"))
+}
+
+/// Whether running tasks can move to and from a node.
+pub fn has_moves(description: &NodeDescription) -> bool {
+    label(description, MOVES) == Some("true")
 }
 
 /// Returns the reason why a node cannot run tasks at the moment, or `None` if it can.
 pub fn unavailable(description: &NodeDescription) -> Option<&str> {
+    label(description, UNAVAILABLE)
+}
+
+fn label<'a>(description: &'a NodeDescription, name: &str) -> Option<&'a str> {
     let engine = description.engine.as_ref()?;
-    engine.labels.get(UNAVAILABLE).map(String::as_str)
+    engine.labels.get(name).map(String::as_str)
 }
 
 /// The image of services without an image. Their command runs as a process on the host.

@@ -136,6 +136,20 @@ impl Checkpoints {
         Draft::new(&self.root(), target, &self.key, description, cancel)
     }
 
+    /// Completes a checkpoint, and marks the task as held if `hold` is given. After an error, neither has happened.
+    pub(crate) fn complete(
+        &self,
+        draft: Draft,
+        hold: Option<&Held>,
+    ) -> Result<Description, CheckpointError> {
+        let description = draft.finish()?;
+        self.hold(hold).map_err(|error| {
+            let _ = self.remove(&description.name);
+            CheckpointError::io("cannot store that the task is held", &error)
+        })?;
+        Ok(description)
+    }
+
     /// Opens a checkpoint. An empty `name` stands for the newest one.
     pub fn open(&self, name: &str) -> Result<Saved, CheckpointError> {
         let known = self.list();
@@ -334,6 +348,11 @@ impl Draft {
         let file = out.out.finish().map_err(failed)?;
         file.0.sync_all().map_err(failed)?;
         Ok(done)
+    }
+
+    /// Writes all parts without content, for a checkpoint whose content is stored elsewhere.
+    pub(crate) fn write_empty_parts(&mut self) -> Result<(), CheckpointError> {
+        (0..PARTS.len()).try_for_each(|part| self.write(part, |_| Ok(())))
     }
 
     /// Completes the checkpoint. It is durable when this returns.

@@ -5,6 +5,7 @@
 //! A container is found by its labels. So it is neither lost nor created twice if the daemon is killed during a call to
 //! the engine.
 
+mod checkpoint;
 mod controller;
 mod engine;
 mod engine_info;

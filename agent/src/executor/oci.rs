@@ -173,9 +173,11 @@ impl Executor for OciExecutor {
                 plugin("Log", "local"),
             ];
             match &self.host.checkpoints {
-                Ok(()) => engine
-                    .plugins
-                    .push(plugin(executor::CHECKPOINT_PLUGIN, "criu")),
+                Ok(()) => {
+                    for name in [executor::CHECKPOINTS, executor::MOVES] {
+                        engine.labels.insert(name.to_owned(), "true".to_owned());
+                    }
+                }
                 Err(why) => {
                     let name = executor::NO_CHECKPOINTS.to_owned();
                     engine.labels.insert(name, why.clone());

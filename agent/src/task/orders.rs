@@ -13,7 +13,7 @@ use tonic::Code;
 
 use super::desired::DesiredTask;
 use crate::{
-    checkpoint::{CheckpointError, Checkpoints, Description, Held, MOVE, Options},
+    checkpoint::{self, CheckpointError, Checkpoints, Description, Held, MOVE, Options},
     executor::Controller,
 };
 
@@ -77,7 +77,9 @@ pub(super) async fn execute(
     let task = std::sync::Arc::clone(&desired.borrow().task);
     let work = async {
         match (action, controller) {
-            (Action::Remove(name), _) => remove(checkpoints, name).await.into(),
+            (Action::Remove(name), controller) => {
+                remove(checkpoints, name, controller).await.into()
+            }
             (_, None) => Err(CheckpointError::refused("the task does not run")).into(),
             (Action::Create(name, options), Some(controller)) => {
                 let command = None;
@@ -131,8 +133,7 @@ async fn on_thread<T: Send + 'static>(
     work: impl FnOnce(&Checkpoints) -> Result<T, CheckpointError> + Send + 'static,
 ) -> Result<T, CheckpointError> {
     let checkpoints = checkpoints.clone();
-    let done = tokio::task::spawn_blocking(move || work(&checkpoints)).await;
-    done.unwrap_or_else(|error| Err(CheckpointError::failed(error.to_string())))
+    checkpoint::on_thread(move || work(&checkpoints)).await
 }
 
 fn held(checkpoints: &Checkpoints) -> Result<Option<Held>, CheckpointError> {
@@ -140,13 +141,21 @@ fn held(checkpoints: &Checkpoints) -> Result<Option<Held>, CheckpointError> {
     held.map_err(|error| CheckpointError::io("cannot read whether the task is held", &error))
 }
 
-async fn remove(checkpoints: &Checkpoints, name: String) -> Result<Done, CheckpointError> {
+async fn remove(
+    checkpoints: &Checkpoints,
+    name: String,
+    controller: Option<&mut (dyn Controller + 'static)>,
+) -> Result<Done, CheckpointError> {
+    let held = on_thread(checkpoints, held).await?;
+    if held.is_some_and(|held| held.checkpoint == name) {
+        return Err(CheckpointError::refused(format!(
+            "the task continues from checkpoint {name:?}; restore it before you remove the checkpoint"
+        )));
+    }
+    if let Some(controller) = controller {
+        controller.remove_checkpoint(name.clone()).await?;
+    }
     on_thread(checkpoints, move |checkpoints| {
-        if held(checkpoints)?.is_some_and(|held| held.checkpoint == name) {
-            return Err(CheckpointError::refused(format!(
-                "the task continues from checkpoint {name:?}; restore it before you remove the checkpoint"
-            )));
-        }
         let known = checkpoints.list().unwrap_or_default();
         let checkpoint = known.into_iter().find(|known| known.name == name);
         checkpoints.remove(&name)?;

@@ -8,6 +8,7 @@
     reason = "these are tests, also outside of test functions"
 )]
 
+mod checkpoints;
 mod files;
 mod health;
 mod image;

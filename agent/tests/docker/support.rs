@@ -36,15 +36,17 @@ fn busybox() -> Option<&'static str> {
     paths.find(|path| PathBuf::from(path).exists())
 }
 
+/// Prints why a test is skipped. Panics if all tests are required.
+pub(crate) fn skip(why: &str) {
+    assert!(
+        std::env::var("SKEP_REQUIRE_ALL").as_deref() != Ok("1"),
+        "{why}"
+    );
+    eprintln!("skipped: {why}");
+}
+
 /// Connects to the engine for tests. If there is none, this prints the reason and returns `None`.
 pub(crate) async fn bench() -> Option<Bench> {
-    let skip = |why: &str| {
-        assert!(
-            std::env::var("SKEP_REQUIRE_ALL").as_deref() != Ok("1"),
-            "{why}"
-        );
-        eprintln!("skipped: {why}");
-    };
     let Ok(socket) = std::env::var("SKEP_TEST_DOCKER") else {
         skip("SKEP_TEST_DOCKER names no engine's socket");
         return None;

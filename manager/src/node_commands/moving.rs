@@ -1,10 +1,10 @@
 //! Moves a running task to another node, where it continues with its memory.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt::Display, sync::Arc, time::Duration};
 
 use skep_orchestrator::live_move;
 use skep_proto::{
-    id,
+    executor, id,
     skep::{
         CheckpointProgress, CheckpointResult, MoveTaskRequest, ReceiveTaskCommand, SendTaskCommand,
         node_command::Command,
@@ -20,7 +20,7 @@ use super::{
     operation::{Operation, Report, Reservation, SILENCE},
     progress::{self, Steps},
     relay::Transfer,
-    requests::{Place, can_have_checkpoints, check_options, not_found, running_task},
+    requests::{Place, can_have_checkpoints, check_options, has_moves, not_found, running_task},
     stopped,
 };
 use crate::{control::task_name, time};
@@ -50,11 +50,14 @@ pub(super) fn start(term: Arc<Term>, request: MoveTaskRequest) -> Result<Answers
     let snapshot = term.store.snapshot();
     let (task, from) = running_task(&snapshot, &request.task_id)?;
     let reservation = term.reserve(task)?;
-    let refused = |refusal: live_move::Refusal| {
+    let refused = |refusal: &dyn Display| {
         let name = task_name(task);
         Status::failed_precondition(format!("task {name} cannot move: {refusal}"))
     };
-    live_move::check(&snapshot, task).map_err(refused)?;
+    if !has_moves(from) {
+        return Err(refused(&executor::NO_MOVES));
+    }
+    live_move::check(&snapshot, task).map_err(|refusal| refused(&refusal))?;
     let only = Some(request.node_id.as_str()).filter(|id| !id.is_empty());
     if let Some(id) = only.filter(|id| snapshot.get::<Node>(id).is_none()) {
         return Err(not_found(Kind::Node, id));
@@ -63,13 +66,15 @@ pub(super) fn start(term: Arc<Term>, request: MoveTaskRequest) -> Result<Answers
     let to = live_move::find_node(&snapshot, task, only, time::now(), |node| {
         if !can_have_checkpoints(node) {
             Some("no support for checkpoints")
+        } else if !has_moves(node) {
+            Some("no support for moves")
         } else if !listening.contains(&node.id) {
             Some("no connection for commands")
         } else {
             None
         }
     });
-    let to = to.map_err(refused)?;
+    let to = to.map_err(|refusal| refused(&refusal))?;
     let moving = Move {
         task: task.clone(),
         from: Place::of(from),

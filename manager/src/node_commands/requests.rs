@@ -105,6 +105,11 @@ pub(super) fn can_have_checkpoints(node: &Node) -> bool {
     description.is_some_and(|it| executor::checkpoints(it).is_ok())
 }
 
+/// Whether running tasks can move to and from a node.
+pub(super) fn has_moves(node: &Node) -> bool {
+    node.description.as_ref().is_some_and(executor::has_moves)
+}
+
 pub(super) fn not_found(kind: Kind, id: &str) -> Status {
     Status::not_found(format!("{} {id} not found", kind.as_str()))
 }

@@ -178,7 +178,7 @@ async fn a_refusal_says_what_is_missing() {
     world
         .change_node("n1", |node| {
             let engine = node.description.as_mut().unwrap().engine.as_mut().unwrap();
-            engine.plugins.clear();
+            engine.labels.clear();
         })
         .await;
     check(Code::FailedPrecondition, "CRIU");

@@ -10,12 +10,14 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
+    checkpoint::EngineCheckpoints,
     engine::{ContainerState, Engine},
     image,
     request::ContainerRequest,
     watch::{Event, gone, watch},
 };
 use crate::{
+    checkpoint::{CheckpointError, Checkpoints, Description, Draft, Held, Saved},
     dependencies::Dependencies,
     executor::{
         Adopted, Controller, Exit, Failure, TaskContext,
@@ -37,6 +39,7 @@ pub(super) struct DockerController {
     task_id: String,
     dir: PathBuf,
     dependencies: Dependencies,
+    checkpoints: Checkpoints,
     /// The container to create, or the reason why the task cannot run here.
     request: Result<ContainerRequest, String>,
     /// The ID of the container, if it is known.
@@ -62,6 +65,7 @@ impl DockerController {
             engine,
             task_id: context.task.id.clone(),
             request: ContainerRequest::new(&context.task),
+            checkpoints: Checkpoints::new(&context.state_dir, &context.dir),
             dir: context.dir,
             dependencies: context.dependencies,
             container: None,
@@ -193,10 +197,11 @@ impl DockerController {
         if let Some(exit) = &self.ended {
             return Ok(exit.clone());
         }
-        let not_started = || Failure::Fatal("the container was not started".to_owned());
-        let id = self.container.clone().ok_or_else(not_started)?;
+        let id = self.started()?;
         match watch(&self.engine, &id, false).await? {
+            Event::Ended(_) if self.is_held() => std::future::pending().await,
             Event::Ended(state) => {
+                self.checkpoints(&id).clear().await;
                 self.note(&id, &state);
                 let exit = exit(&state);
                 self.ended = Some(exit.clone());
@@ -207,8 +212,38 @@ impl DockerController {
         }
     }
 
+    /// Returns the ID of the container of a task that was started.
+    fn started(&self) -> Result<String, Failure> {
+        let not_started = || Failure::Fatal("the container was not started".to_owned());
+        self.container.clone().ok_or_else(not_started)
+    }
+
+    fn checkpoints<'a>(&'a self, container: &'a str) -> EngineCheckpoints<'a> {
+        EngineCheckpoints {
+            engine: &self.engine,
+            container,
+            files: &self.checkpoints,
+        }
+    }
+
+    /// Whether the container was stopped to continue from a checkpoint later.
+    fn is_held(&self) -> bool {
+        matches!(self.checkpoints.held(), Ok(Some(_)))
+    }
+
+    async fn restore(&mut self, saved: Saved) -> Result<(), CheckpointError> {
+        let id = self.started()?;
+        self.checkpoints(&id)
+            .restore(&saved.description.name)
+            .await?;
+        let state = self.engine.inspect(&id).await?.ok_or_else(gone)?;
+        self.note(&id, &state);
+        Ok(())
+    }
+
     /// Stops a container that has become unhealthy.
     async fn end_unhealthy(&mut self, id: &str) -> Result<Exit, Failure> {
+        self.checkpoints(id).clear().await;
         self.engine.stop(id, self.grace()).await?;
         let state = self.engine.inspect(id).await?.ok_or_else(gone)?;
         self.note(id, &state);
@@ -239,6 +274,7 @@ impl DockerController {
             let why = "the container was stopped but is still running";
             return Err(Failure::Temporary(why.to_owned()));
         }
+        self.checkpoints(&id).clear().await;
         if self.status.is_some() {
             self.note(&id, &state);
             self.ended.get_or_insert_with(|| exit(&state));
@@ -274,6 +310,11 @@ impl DockerController {
             return Ok(Adopted::Absent);
         }
         self.note(&id, &state);
+        if state.running && self.is_held() {
+            // The last daemon was killed while it restored the container.
+            let released = self.checkpoints(&id).release().await;
+            released.map_err(|error| Failure::Temporary(error.why))?;
+        }
         // A container with a health check is still starting until it is healthy.
         let starting = last < TaskState::Running && state.running && state.health.is_some();
         Ok(if starting {
@@ -360,6 +401,22 @@ impl Controller for DockerController {
 
     fn container(&self) -> Option<v1::ContainerStatus> {
         self.status.clone()
+    }
+
+    fn checkpoint(
+        &mut self,
+        draft: Draft,
+        hold: Option<Held>,
+    ) -> BoxFuture<'_, Result<Description, CheckpointError>> {
+        async move { self.checkpoints(&self.started()?).create(draft, hold).await }.boxed()
+    }
+
+    fn restore(&mut self, saved: Saved) -> BoxFuture<'_, Result<(), CheckpointError>> {
+        self.restore(saved).boxed()
+    }
+
+    fn remove_checkpoint(&mut self, name: String) -> BoxFuture<'_, Result<(), Failure>> {
+        async move { self.checkpoints(&self.started()?).remove(&name).await }.boxed()
     }
 
     fn ports(&self) -> Option<v1::PortStatus> {

@@ -266,7 +266,7 @@ impl Engine {
 }
 
 /// Returns the answer of the engine, or `None` if it has answered 404.
-fn found<T>(result: Result<T, Bollard>, what: &str) -> Result<Option<T>, Failure> {
+pub(super) fn found<T>(result: Result<T, Bollard>, what: &str) -> Result<Option<T>, Failure> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(Bollard::DockerResponseServerError {

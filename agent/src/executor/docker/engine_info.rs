@@ -6,7 +6,10 @@ use bollard::{
     models::{GenericResourcesInner, SystemInfo},
     query_parameters::ListPluginsOptions,
 };
-use skep_proto::v1::{self, generic_resource::Resource};
+use skep_proto::{
+    executor,
+    v1::{self, generic_resource::Resource},
+};
 
 use super::engine::Engine;
 use crate::executor::Failure;
@@ -47,6 +50,13 @@ impl EngineInfo {
     fn of(info: SystemInfo) -> Self {
         let labels = info.labels.unwrap_or_default();
         let labels = labels.iter().filter_map(|label| label.split_once('='));
+        let labels = labels.chain([match info.experimental_build {
+            Some(true) => (executor::CHECKPOINTS, "true"),
+            _ => (
+                executor::NO_CHECKPOINTS,
+                "dockerd needs --experimental, and CRIU",
+            ),
+        }]);
         let plugins = info.plugins.unwrap_or_default();
         let named = [
             ("Volume", plugins.volume),

@@ -109,12 +109,8 @@ impl OciBackend {
                 return Err(error);
             }
         };
-        let description = draft.finish()?;
-        if let Some(held) = hold {
-            self.checkpoints.hold(Some(held)).map_err(|error| {
-                let _ = self.checkpoints.remove(&description.name);
-                CheckpointError::io("cannot store that the task is held", &error)
-            })?;
+        let description = self.checkpoints.complete(draft, hold)?;
+        if hold.is_some() {
             // The processes get the signal while they are paused, so none of them runs again.
             self.host.cgroups.kill(&self.container.id);
         }

@@ -234,7 +234,7 @@ async fn a_move_that_cannot_be_is_refused_at_once() {
     let _n2 = world.listen("n2");
     let change = |node: &mut skep_proto::v1::Node| {
         let engine = node.description.as_mut().unwrap().engine.as_mut().unwrap();
-        engine.plugins.clear();
+        engine.labels.clear();
     };
     world.change_node("n2", change).await;
     check(
@@ -243,4 +243,20 @@ async fn a_move_that_cannot_be_is_refused_at_once() {
         "no support for checkpoints on 1 node",
     );
     assert!(world.is_idle());
+}
+
+#[tokio::test]
+async fn tasks_do_not_move_to_or_from_a_docker_engine() {
+    for (engine, reason) in [("n1", executor::NO_MOVES), ("n2", "no support for moves")] {
+        let world = World::new().await;
+        let _nodes = (world.listen("n1"), world.listen("n2"));
+        world
+            .change_node(engine, |node| {
+                let engine = node.description.as_mut().unwrap().engine.as_mut().unwrap();
+                engine.labels.remove(executor::MOVES);
+            })
+            .await;
+        let refusal = world.move_to("").err().unwrap();
+        assert!(refusal.message().contains(reason), "{refusal}");
+    }
 }

@@ -11,9 +11,8 @@ use skep_proto::{
         NodeCommandResult, ReportCommandRequest, node_command::Command,
     },
     v1::{
-        ContainerSpec, EngineDescription, Node, NodeDescription, PluginDescription,
-        ReplicatedService, Service, Task, TaskSpec, TaskState, node_status, service_spec::Mode,
-        task_spec::Runtime,
+        ContainerSpec, EngineDescription, Node, NodeDescription, ReplicatedService, Service, Task,
+        TaskSpec, TaskState, node_status, service_spec::Mode, task_spec::Runtime,
     },
 };
 use skep_store::{Error, Store, Tx, testing::leading};
@@ -182,16 +181,14 @@ impl Drop for World {
 
 /// Returns a node that can have checkpoints.
 pub fn node(name: &str) -> Node {
-    let plugin = PluginDescription {
-        r#type: executor::CHECKPOINT_PLUGIN.to_owned(),
-        name: "criu".to_owned(),
-    };
+    let labels = [executor::CHECKPOINTS, executor::MOVES];
+    let labels = labels.map(|name| (name.to_owned(), "true".to_owned()));
     let mut node = Node {
         id: id(name),
         description: Some(NodeDescription {
             hostname: name.to_owned(),
             engine: Some(EngineDescription {
-                plugins: vec![plugin],
+                labels: labels.into(),
                 ..EngineDescription::default()
             }),
             ..NodeDescription::default()

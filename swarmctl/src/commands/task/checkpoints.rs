@@ -85,7 +85,10 @@ impl Checkpoints {
                     name(checkpoint),
                     nodes.get(&checkpoint.node_id).to_owned(),
                     created.and_then(|at| ago(at, now)).unwrap_or_default(),
-                    bytes(i64::try_from(checkpoint.size).unwrap_or(i64::MAX)),
+                    match checkpoint.size {
+                        0 => String::new(),
+                        size => bytes(i64::try_from(size).unwrap_or(i64::MAX)),
+                    },
                     checkpoint
                         .pause
                         .as_ref()

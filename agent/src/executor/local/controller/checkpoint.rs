@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::{KILL_TIMEOUT, LocalController, Stage};
 use crate::{
-    checkpoint::{CheckpointError, Description, Draft, Held, Saved},
+    checkpoint::{CheckpointError, Description, Draft, Held, Saved, on_thread},
     executor::local::Backend,
 };
 
@@ -73,12 +73,4 @@ impl<B: Backend> LocalController<B> {
             collector.pause().await;
         }
     }
-}
-
-/// Runs a step of a checkpoint on a thread that may block.
-async fn on_thread<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, CheckpointError> + Send + 'static,
-) -> Result<T, CheckpointError> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|error| Err(CheckpointError::failed(error.to_string())))
 }
