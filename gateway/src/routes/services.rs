@@ -147,8 +147,9 @@ pub async fn create(
         .control()
         .create_service(CreateServiceRequest { spec })
         .await?;
+    let warnings = warnings(&created);
     let id = created.into_inner().service.unwrap_or_default().id;
-    let created = serde_json::json!({ "ID": id, "Warnings": null });
+    let created = serde_json::json!({ "ID": id, "Warnings": warnings });
     Ok(json(StatusCode::CREATED, &created))
 }
 
@@ -195,12 +196,14 @@ pub async fn update(
         spec: Some(spec),
         rollback: rollback.into(),
     };
-    client.control().update_service(request).await?;
-    // Clients decode the answer, so it needs a body.
-    Ok(json(
-        StatusCode::OK,
-        &serde_json::json!({ "Warnings": null }),
-    ))
+    let updated = client.control().update_service(request).await?;
+    let updated = serde_json::json!({ "Warnings": warnings(&updated) });
+    Ok(json(StatusCode::OK, &updated))
+}
+
+/// Returns the manager's warnings about a service. An engine writes `null` instead of an empty list.
+fn warnings<T>(response: &tonic::Response<T>) -> Option<Vec<String>> {
+    Some(skep_proto::warnings::read(response.metadata())).filter(|texts| !texts.is_empty())
 }
 
 /// Answers `DELETE /services/{id}`.

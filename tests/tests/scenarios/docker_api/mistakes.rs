@@ -364,3 +364,24 @@ async fn networks_are_refused_as_an_engine_does() {
     )
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn warnings_about_a_service_reach_the_client() {
+    let cluster = Cluster::start(1, 0).await;
+    let docker = Docker::of(&cluster);
+    let created = docker.post("/services/create", &web(json!({}))).await;
+    assert_eq!(created["Warnings"], Value::Null);
+    docker.running("web", 1).await;
+
+    let mut nowhere = web(json!({}));
+    nowhere["TaskTemplate"]["Placement"] = json!({"Constraints": ["node.labels.disk==tape"]});
+    let version = &docker.get("/services/web").await["Version"]["Index"];
+    let path = format!("/services/web/update?version={version}");
+    let updated = docker.post(&path, &nowhere).await;
+    nowhere["Name"] = json!("other");
+    let created = docker.post("/services/create", &nowhere).await;
+    for answer in [updated, created] {
+        let warning = answer["Warnings"][0].as_str().unwrap_or_default();
+        assert!(warning.contains("no node can run its tasks"), "{answer}");
+    }
+}
