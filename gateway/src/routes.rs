@@ -18,8 +18,8 @@ use std::{sync::Arc, time::Duration};
 use axum::{
     Router,
     body::HttpBody as _,
-    extract::Request,
-    middleware::{Next, from_fn},
+    extract::{Request, State},
+    middleware::{Next, from_fn_with_state},
     response::{IntoResponse as _, Response},
     routing::{delete, get, post},
 };
@@ -37,7 +37,22 @@ const SMALL_BODY_BYTES: u64 = 64 * 1024;
 
 /// The number of requests with large bodies at a time. Others wait. Without this limit, slow clients could fill the memory
 /// with bodies that have not arrived completely.
-static LARGE_BODIES: Semaphore = Semaphore::const_new(16);
+const LARGE_BODIES: usize = 16;
+
+/// The memory that the clients of one gateway share. Each gateway has its own, so a team cannot block the operator.
+struct Budget {
+    large_bodies: Semaphore,
+    unread_pieces: Arc<Semaphore>,
+}
+
+impl Budget {
+    fn new() -> Arc<Self> {
+        Arc::new(Self {
+            large_bodies: Semaphore::new(LARGE_BODIES),
+            unread_pieces: Arc::new(Semaphore::new(unread::PIECES)),
+        })
+    }
+}
 
 /// Returns the routes. What they do not serve goes to the Docker engine.
 pub fn router(shared: Arc<Shared>) -> Router {
@@ -95,21 +110,21 @@ pub fn router(shared: Arc<Shared>) -> Router {
                 .delete(volumes::remove),
         )
         // Layers apply to the routes above, and not to what goes to the engine. That may take any time.
-        .route_layer(from_fn(limit))
+        .route_layer(from_fn_with_state(Budget::new(), limit))
         .fallback(engine::forward)
         .method_not_allowed_fallback(engine::forward)
         .with_state(shared)
 }
 
 /// Limits the time of a request, and the memory of all.
-async fn limit(request: Request, next: Next) -> Response {
+async fn limit(State(budget): State<Arc<Budget>>, request: Request, next: Next) -> Response {
     let answer = async {
         let size = request.body().size_hint().upper();
         let _slot = match size.is_some_and(|size| size <= SMALL_BODY_BYTES) {
             true => None,
-            false => LARGE_BODIES.acquire().await.ok(),
+            false => budget.large_bodies.acquire().await.ok(),
         };
-        unread::limit(next.run(request).await).await
+        unread::limit(&budget.unread_pieces, next.run(request).await).await
     };
     match timeout(TIMEOUT, answer).await {
         Ok(response) => response,
@@ -130,9 +145,10 @@ mod tests {
 
     #[tokio::test]
     async fn few_large_bodies_are_read_at_a_time() {
+        let budget = Budget::new();
         let router = Router::new()
             .route("/", post(async |_: Bytes| ()))
-            .route_layer(from_fn(limit));
+            .route_layer(from_fn_with_state(budget.clone(), limit));
         let send = |body: Body| {
             let request = Request::post("/").body(body).unwrap();
             router.clone().oneshot(request)
@@ -140,10 +156,10 @@ mod tests {
         // These clients never send anything.
         let silent = || Body::from_stream(stream::pending::<Result<Bytes, std::io::Error>>());
         let mut waiting = Vec::new();
-        for _ in 0..LARGE_BODIES.available_permits() {
+        for _ in 0..LARGE_BODIES {
             waiting.push(tokio::spawn(send(silent())));
         }
-        while LARGE_BODIES.available_permits() > 0 {
+        while budget.large_bodies.available_permits() > 0 {
             tokio::task::yield_now().await;
         }
         assert_eq!(send(Body::from("small")).await.unwrap().status(), 200);

@@ -20,7 +20,7 @@ use http::StatusCode;
 use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Semaphore, SemaphorePermit},
+    sync::{OwnedSemaphorePermit, Semaphore},
     task::AbortHandle,
     time::sleep,
 };
@@ -30,14 +30,14 @@ use crate::error::Error;
 /// The size in bytes above which an answer is large. Larger ones are sent in pieces of this size.
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// The memory for large answers of all connections, in pieces: 512 MiB.
-static PIECES: Semaphore = Semaphore::const_new(8 * 1024);
+/// The memory for large answers of one gateway, in pieces: 512 MiB.
+pub const PIECES: usize = 8 * 1024;
 
 /// The time that a client has for reading a large answer.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The part of an answer that is not sent yet, and its share of [`PIECES`]. `None` after the time limit.
-type Rest = Arc<Mutex<Option<(Bytes, SemaphorePermit<'static>)>>>;
+type Rest = Arc<Mutex<Option<(Bytes, OwnedSemaphorePermit)>>>;
 
 /// A large answer.
 struct Unread {
@@ -46,18 +46,14 @@ struct Unread {
 }
 
 /// Limits the memory and the time of an answer if it is large. Streams without a known size are not changed.
-pub async fn limit(response: Response) -> Response {
-    share(&PIECES, response).await
-}
-
-async fn share(pieces: &'static Semaphore, response: Response) -> Response {
+pub async fn limit(pieces: &Arc<Semaphore>, response: Response) -> Response {
     let size = response.body().size_hint().exact();
     let size = size.map_or(0, |size| usize::try_from(size).unwrap_or(usize::MAX));
     if size <= PIECE_BYTES {
         return response;
     }
     let needed = u32::try_from(size.div_ceil(PIECE_BYTES)).unwrap_or(u32::MAX);
-    let Ok(permit) = pieces.try_acquire_many(needed) else {
+    let Ok(permit) = pieces.clone().try_acquire_many_owned(needed) else {
         let message = "too many clients read large answers slowly; try again later";
         return Error::new(StatusCode::SERVICE_UNAVAILABLE, message).into_response();
     };
@@ -70,7 +66,7 @@ async fn share(pieces: &'static Semaphore, response: Response) -> Response {
 }
 
 impl Unread {
-    fn new(bytes: Bytes, permit: SemaphorePermit<'static>) -> Self {
+    fn new(bytes: Bytes, permit: OwnedSemaphorePermit) -> Self {
         let rest = Arc::new(Mutex::new(Some((bytes, permit))));
         let late = rest.clone();
         // The server asks for the next piece only when the client reads. So the body itself cannot notice the limit.
@@ -124,14 +120,10 @@ mod tests {
 
     use super::*;
 
-    static FOUR_PIECES: Semaphore = Semaphore::const_new(4);
-
-    async fn answer(bytes: usize) -> Response {
-        share(&FOUR_PIECES, Response::new(Body::from(vec![7; bytes]))).await
-    }
-
     #[tokio::test(start_paused = true)]
     async fn slow_readers_have_little_memory_and_time() {
+        let pieces = Arc::new(Semaphore::new(4));
+        let answer = |bytes| limit(&pieces, Response::new(Body::from(vec![7; bytes])));
         let whole = answer(200_000).await;
         assert_eq!(whole.body().size_hint().exact(), Some(200_000));
         assert_eq!(answer(200_000).await.status(), 503, "the memory is used up");
