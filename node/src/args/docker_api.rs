@@ -12,6 +12,7 @@ pub struct DockerApi {
     /// path, tcp://IP:PORT, or fd:// for the sockets that systemd passes. `none` turns it off. Can be repeated
     /// [default: swarmd-docker.sock beside the control socket].
     #[arg(
+        short = 'H',
         long,
         value_name = "PATH|tcp://IP:PORT",
         env = "SWARM_LISTEN_DOCKER_API",
@@ -20,7 +21,12 @@ pub struct DockerApi {
     pub listen_docker_api: Vec<String>,
     /// Group whose members may use the sockets of --listen-docker-api. With an engine behind them, they can become root
     /// [default: only the user of swarmd].
-    #[arg(long, value_name = "NAME|GID", env = "SWARM_DOCKER_API_GROUP")]
+    #[arg(
+        long,
+        visible_alias = "group",
+        value_name = "NAME|GID",
+        env = "SWARM_DOCKER_API_GROUP"
+    )]
     pub docker_api_group: Option<String>,
     /// Additional socket of the Docker API with fewer rights. `read-only` allows no changes. `stack` is the only stack
     /// whose objects its clients see and change. Members of `group` may use it. Can be repeated.
