@@ -40,9 +40,18 @@ fn volume(path: &Path, copied: Option<&Path>, root: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
+    // The replicas of a service start at the same time, and all of them find that the volume is missing.
+    let parent = path.parent().unwrap_or(path);
+    fs::create_dir_all(parent)?;
+    let lock = fs::File::open(parent)?;
+    lock.lock()?;
+    if path.is_dir() {
+        return Ok(());
+    }
     // A volume is complete or does not exist, even after a crash.
     let mut beside = path.as_os_str().to_owned();
-    beside.push(".new");
+    // No volume can have `~` in its name.
+    beside.push("~new");
     let beside = PathBuf::from(beside);
     match fs::remove_dir_all(&beside) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -162,5 +171,25 @@ mod tests {
                 .unwrap_err()
                 .contains("does not exist")
         );
+    }
+
+    #[test]
+    fn replicas_create_a_volume_together_and_keep_other_volumes() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().join("root");
+        fs::create_dir_all(root.join("data")).unwrap();
+        for number in 0..200 {
+            fs::write(root.join(format!("data/{number}")), "1").unwrap();
+        }
+        let (volume, other) = (dir.path().join("db"), dir.path().join("db.new"));
+        fs::create_dir(&other).unwrap();
+        let sources = [Source::Volume(volume.clone(), Some("/data".into()))];
+        std::thread::scope(|scope| {
+            for _ in 0..8 {
+                scope.spawn(|| create(&sources, &root).unwrap());
+            }
+        });
+        assert_eq!(fs::read_dir(&volume).unwrap().count(), 200);
+        assert!(other.exists());
     }
 }
