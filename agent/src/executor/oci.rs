@@ -20,6 +20,7 @@ mod network;
 mod plan;
 mod runtime;
 mod scratch;
+mod sealed_program;
 mod seccomp;
 mod volumes;
 
@@ -40,7 +41,10 @@ use skep_proto::{
 
 pub(super) use self::leftovers::end_leftovers;
 pub use self::monitor::monitor;
-use self::{backend::OciBackend, host::Host, network::BridgeDriver, plan::Plan};
+use self::{
+    backend::OciBackend, host::Host, network::BridgeDriver, plan::Plan,
+    sealed_program::SealedProgram,
+};
 use super::{
     Controller, Executor, Failure, LogLine, TaskContext,
     local::{LocalController, cgroup::Cgroups, launcher::Launcher},
@@ -117,7 +121,7 @@ impl OciExecutor {
             images,
             path,
             checkpoints,
-            launcher: settings.launcher,
+            program: SealedProgram::new(settings.launcher),
             runtime: settings.runtime,
             capabilities,
             cgroups,

@@ -146,3 +146,41 @@ async fn too_much_memory_ends_a_container() {
     controller.remove().await.unwrap();
     bench.assert_clean(&task);
 }
+
+#[tokio::test]
+async fn a_container_cannot_overwrite_the_program_of_the_daemon() {
+    let Some(bench) = bench().await else {
+        return;
+    };
+    // The init process keeps running the program that has created the container.
+    let task = bench.task(|_, spec| {
+        spec.command = words(&["sleep", "1000"]);
+        spec.init = Some(true);
+    });
+    let mut controller = bench.started(&task).await;
+    let pid = controller.container().unwrap().pid;
+    let program = std::fs::File::open(format!("/proc/{pid}/exe")).unwrap();
+    controller.remove().await.unwrap();
+    let seals = rustix::fs::fcntl_get_seals(program).unwrap();
+    assert!(seals.contains(rustix::fs::SealFlags::WRITE));
+}
+
+#[tokio::test]
+async fn sysctls_ulimits_and_capabilities_apply() {
+    for bench in benches().await {
+        let line = "cat /proc/sys/kernel/msgmax; ulimit -n; grep CapEff /proc/self/status";
+        let task = bench.task(|_, spec| {
+            spec.command = words(&["sh", "-c", line]);
+            spec.sysctls = [("kernel.msgmax".to_owned(), "4321".to_owned())].into();
+            spec.ulimits = vec![v1::container_spec::Ulimit {
+                name: "nofile".to_owned(),
+                soft: 123,
+                hard: 456,
+            }];
+            spec.capability_drop = words(&["ALL"]);
+            spec.capability_add = words(&["CAP_CHOWN"]);
+        });
+        let text = bench.output(&task).await;
+        assert_eq!(text.trim(), "4321\n123\nCapEff:\t0000000000000001");
+    }
+}

@@ -13,11 +13,13 @@ use std::{
 use oci_spec::runtime::{Capabilities, Capability};
 use skep_images::Store;
 
-use super::{monitor::Request, network::BridgeDriver, runtime::Container};
+use super::{
+    monitor::Request, network::BridgeDriver, runtime::Container, sealed_program::SealedProgram,
+};
 use crate::{
     checkpoint::CheckpointError,
     disk,
-    executor::local::{cgroup::Cgroups, launcher, launcher::Launcher},
+    executor::local::{cgroup::Cgroups, launcher},
 };
 
 /// The directory for containers that run. It is empty after a restart of the machine.
@@ -71,7 +73,7 @@ const CAPABILITIES: [Capability; 41] = [
 pub(super) struct Host {
     pub(super) images: Store,
     /// Starts a process that calls [`monitor`](super::monitor()).
-    pub(super) launcher: Launcher,
+    pub(super) program: SealedProgram,
     /// The program of the runtime. `None` means the built-in one.
     pub(super) runtime: Option<PathBuf>,
     /// The capabilities that containers can have.
@@ -110,11 +112,13 @@ impl Host {
 
     /// Returns the command that starts a monitor without output, and the socket for its request.
     pub(super) fn monitor(&self) -> Result<(Command, UnixStream), String> {
-        let (mut command, socket) = self
-            .launcher
+        let launcher = self.program.launcher();
+        let (mut command, socket) = launcher
+            .map_err(|error| format!("cannot copy the program of the monitor to memory: {error}"))?
             .command()
             .map_err(|error| format!("cannot connect to the monitor: {error}"))?;
         command
+            .arg0("swarmd")
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .process_group(0);
