@@ -30,6 +30,7 @@
 //! These remain:
 //!
 //! - Clients can use up the resources of the cluster, and published ports that are free.
+//! - They can take any free name, also one that another stack will need. The label of an object shows its owner.
 //! - They can run every image that a node has, also one that was pulled with the credentials of others.
 //! - Containers reach the network services of their node, and the containers of others that also publish ports, because
 //!   these share the ingress network.

@@ -123,6 +123,7 @@ pub(super) fn of_service(
             }
             Ok(Type::Tmpfs) => {
                 let options = memory_options(mount.tmpfs_options.as_ref(), read_only);
+                let options = options.map_err(|why| refused(&why))?;
                 ("tmpfs", PathBuf::from("tmpfs"), options)
             }
             Ok(Type::Npipe) => return Err(refused("named pipes exist on Windows only")),
@@ -225,12 +226,15 @@ fn is_volume_name(name: &str) -> bool {
     one && name.len() <= 255 && name.bytes().all(plain)
 }
 
-fn memory_options(options: Option<&v1::mount::TmpfsOptions>, read_only: &str) -> Vec<String> {
+fn memory_options(
+    options: Option<&v1::mount::TmpfsOptions>,
+    read_only: &str,
+) -> Result<Vec<String>, String> {
     let mut words: Vec<_> = ["noexec", "nosuid", "nodev", read_only]
         .map(str::to_owned)
         .into();
     let Some(options) = options else {
-        return words;
+        return Ok(words);
     };
     if options.size_bytes > 0 {
         words.push(format!("size={}", options.size_bytes));
@@ -241,12 +245,18 @@ fn memory_options(options: Option<&v1::mount::TmpfsOptions>, read_only: &str) ->
         options.mode & 0o7777
     };
     words.push(format!("mode={mode:o}"));
-    words.extend(
-        tmpfs_options(&options.options)
-            .iter()
-            .map(|words| words.join("=")),
-    );
-    words
+    for option in tmpfs_options(&options.options) {
+        // Runtimes would also obey `dev`, `suid` and `bind`, which give a container rights on the host.
+        match &*option.join("=") {
+            word @ ("exec" | "noexec") => words.push(word.to_owned()),
+            word => {
+                return Err(format!(
+                    "the tmpfs option {word:?} is not supported; only exec and noexec are"
+                ));
+            }
+        }
+    }
+    Ok(words)
 }
 
 #[cfg(test)]
@@ -340,5 +350,14 @@ mod tests {
             ..mount(Type::Bind, "/srv")
         };
         assert!(one(relative).is_err());
+    }
+
+    #[test]
+    fn options_of_a_tmpfs_give_no_rights() {
+        for option in ["dev", "exec,suid", r#"[["rbind"]]"#] {
+            let mut tmpfs = mount(Type::Tmpfs, "");
+            tmpfs.tmpfs_options.get_or_insert_default().options = option.to_owned();
+            assert!(one(tmpfs).unwrap_err().contains("only exec and noexec"));
+        }
     }
 }

@@ -19,6 +19,8 @@ use crate::executor::{
 
 /// The label of networks that exist on every node, such as `host`.
 const PREDEFINED: &str = "com.docker.swarm.predefined";
+/// The label of services that belong to a stack.
+const STACK: &str = "com.docker.stack.namespace";
 
 /// The network of a container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -194,11 +196,16 @@ fn network(task: &v1::Task, has_bridge: bool) -> Result<Network, String> {
             );
         }
     }
-    Ok(found.unwrap_or(if has_bridge {
-        Network::Bridge
-    } else {
-        Network::Host
-    }))
+    match found {
+        Some(network) => Ok(network),
+        None if has_bridge => Ok(Network::Bridge),
+        // A stack can belong to a team that is not allowed to use the network of the host.
+        None if task.service_annotations().labels.contains_key(STACK) => Err(
+            "this node has no bridge, and a service of a stack gets the network \"host\" only if it asks for it; \
+             install nftables on the node and restart swarmd".to_owned(),
+        ),
+        None => Ok(Network::Host),
+    }
 }
 
 /// Returns the published ports. A container on the host's network listens on ports of the host, so a port can only be
@@ -388,5 +395,14 @@ pub(super) mod tests {
         let bridge = || vec![network_of("bridge", "bridge")];
         assert_eq!(of(bridge(), true), Ok(Network::Bridge));
         assert!(of(bridge(), false).unwrap_err().contains("does not have"));
+    }
+
+    #[test]
+    fn a_stack_does_not_fall_back_to_the_network_of_the_host() {
+        let mut task = v1::Task::default();
+        assert_eq!(network(&task, false), Ok(Network::Host));
+        task.service_annotations_mut().labels = [(STACK.to_owned(), "shop".to_owned())].into();
+        assert_eq!(network(&task, true), Ok(Network::Bridge));
+        assert!(network(&task, false).unwrap_err().contains("nftables"));
     }
 }
