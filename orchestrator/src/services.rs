@@ -298,8 +298,12 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
         }
     }
     let is_free = |slot: &SlotId| !taken.contains(slot);
-    let busy = update.busy();
+    let (busy, writes) = (update.busy(), plan.writes.len());
     let is_updated = update.plan(context, is_free, plan);
+    if plan.writes.len() > writes {
+        // Updates and moves share the parallelism, and `busy` does not count the slots that were just replaced.
+        return false;
+    }
     let has_moved = moves::plan(context, &demand.staying, busy, is_free, plan);
     is_updated && has_moved && has_its_slots && iteration.is_none()
 }

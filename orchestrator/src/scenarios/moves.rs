@@ -102,6 +102,30 @@ fn a_drain_during_an_update_and_the_reverse_end_well() {
 }
 
 #[test]
+fn a_drain_at_any_step_of_an_update_shares_its_parallelism() {
+    for drained in ["n0", "n1", "n2"] {
+        for steps in 0..30 {
+            let mut world = world(3, 6);
+            world.set_image("v2");
+            world.settle();
+            let after_the_trial = world.now() + 5 * SECOND;
+            world.set_time(after_the_trial);
+            for _ in 0..steps {
+                world.decide();
+                world.act();
+            }
+            world.availability(drained, Availability::Drain);
+            world.settle_with(|world| {
+                assert!(world.running().len() >= 5, "{drained}, step {steps}")
+            });
+            world.rest();
+            assert_eq!(images(&world), ["v2"; 6]);
+            assert!(!by_node(&world).contains_key(drained));
+        }
+    }
+}
+
+#[test]
 fn tasks_move_to_a_new_node_only_if_their_service_asks_for_it() {
     let mut world = world(2, 6);
     world.create(node("n2"));
