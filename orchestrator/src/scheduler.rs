@@ -28,7 +28,7 @@ use skep_store::{By, Kind, Snapshot};
 use self::{
     candidates::Kinds,
     filters::Needs,
-    node_info::{NodeInfo, group, is_active, uses_the_same},
+    node_info::{group, is_active, uses_the_same},
     nodes::Nodes,
     queue::{ById, Queue, Told, Waiting, is_pending},
     rank::Rank,
@@ -39,7 +39,7 @@ pub(super) use self::{
     filters::Image,
     plugins::has_network_driver,
     resources::Free,
-    single::{Choice, assign, choose},
+    single::{Choice, assign, choose, spreads_evenly, would_leave_for},
 };
 use super::facts;
 use crate::{
@@ -330,12 +330,6 @@ impl Scheduler {
             });
         }
     }
-}
-
-/// Whether a node could run another task like this one.
-pub(super) fn can_take(snapshot: &Snapshot, node: &Arc<Node>, task: &Task, now: Time) -> bool {
-    let info = NodeInfo::of(node.clone(), snapshot.find::<Task>(By::node(&node.id)), now);
-    Needs::find(task, snapshot).obstacle(&info).is_none()
 }
 
 /// Returns the branches in which the service has active tasks, one entry for each task.

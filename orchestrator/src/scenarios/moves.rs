@@ -149,6 +149,22 @@ fn tasks_move_to_a_new_node_only_if_their_service_asks_for_it() {
 }
 
 #[test]
+fn nothing_moves_if_the_scheduler_would_send_it_back() {
+    for (rule, value) in [
+        ("skep.placement.strategy", "binpack"),
+        ("skep.placement.constraints", "node.id==~n0"),
+    ] {
+        let mut world = world(1, 4);
+        label(&mut world, rule, value);
+        label(&mut world, labels::REBALANCE, "true");
+        let before = world.tasks();
+        world.create(node("n1"));
+        world.rest();
+        assert_eq!(world.tasks(), before, "{value}");
+    }
+}
+
+#[test]
 fn nothing_moves_to_a_new_node_without_room() {
     let mut world = World::with_nodes(1);
     let mut service = service(4);

@@ -30,9 +30,7 @@ use crate::{
 type Decisions = BTreeMap<String, Option<String>>;
 
 fn view_all(snapshot: &Snapshot, now: Time) -> Vec<NodeInfo> {
-    let view = |node: &Arc<Node>| {
-        NodeInfo::of(node.clone(), snapshot.find::<Task>(By::node(&node.id)), now)
-    };
+    let view = |node: &Arc<Node>| NodeInfo::read(snapshot, node, now);
     snapshot.all::<Node>().map(view).collect()
 }
 

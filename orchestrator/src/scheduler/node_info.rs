@@ -10,6 +10,7 @@ use skep_proto::v1::{
     GenericResource, Node, PortConfig, Task, TaskState, node_spec::Availability, node_status,
     port_config::PublishMode,
 };
+use skep_store::{By, Snapshot};
 
 use super::resources::Free;
 use crate::{
@@ -66,8 +67,9 @@ impl NodeInfo {
     }
 
     /// Creates the view of a node with its tasks.
-    pub fn of<'t>(node: Arc<Node>, tasks: impl Iterator<Item = &'t Arc<Task>>, now: Time) -> Self {
-        let mut info = Self::new(node);
+    pub fn read(snapshot: &Snapshot, node: &Arc<Node>, now: Time) -> Self {
+        let mut info = Self::new(node.clone());
+        let tasks = snapshot.find::<Task>(By::node(&node.id));
         tasks.for_each(|task| info.count(task, now));
         info
     }

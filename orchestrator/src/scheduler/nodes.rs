@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use skep_proto::v1::{GenericResource, Node, Task};
-use skep_store::{By, Snapshot};
+use skep_store::Snapshot;
 
 use super::node_info::NodeInfo;
 use crate::time::Time;
@@ -118,7 +118,7 @@ impl Nodes {
             }
             return;
         };
-        let info = NodeInfo::of(node.clone(), snapshot.find::<Task>(By::node(id)), now);
+        let info = NodeInfo::read(snapshot, node, now);
         if let Some(at) = info.changes_at {
             self.expiring.insert((at, id.to_owned()));
         }

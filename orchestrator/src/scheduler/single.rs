@@ -83,11 +83,33 @@ pub(crate) fn assign(
     node: &Arc<Node>,
     now: Time,
 ) -> Result<Vec<GenericResource>, String> {
-    let mut info = NodeInfo::of(node.clone(), snapshot.find::<Task>(By::node(&node.id)), now);
+    let mut info = NodeInfo::read(snapshot, node, now);
     match Needs::find(task, snapshot).obstacle(&info) {
         Some(filter) => Err(filter.explain(1)),
         None => Ok(info.assign(task)),
     }
+}
+
+/// Whether the scheduler gives each suitable node the same number of such tasks.
+pub(crate) fn spreads_evenly(snapshot: &Snapshot, task: &Task) -> bool {
+    let needs = Needs::find(task, snapshot);
+    needs.wishes.strategy == Strategy::Spread && needs.spread.is_empty()
+}
+
+/// Whether `node` can run the task, and the scheduler ranks it before the present node of the task.
+pub(crate) fn would_leave_for(
+    snapshot: &Snapshot,
+    task: &Task,
+    node: &Arc<Node>,
+    now: Time,
+) -> bool {
+    let Some(present) = snapshot.get::<Node>(&task.node_id) else {
+        return false;
+    };
+    let needs = Needs::find(task, snapshot);
+    let rank = |info: &NodeInfo| Rank::of(info, group(task), &needs.wishes);
+    let other = NodeInfo::read(snapshot, node, now);
+    needs.obstacle(&other).is_none() && rank(&other) < rank(&NodeInfo::read(snapshot, present, now))
 }
 
 fn explain<'a>(

@@ -77,10 +77,7 @@ pub(super) fn plan(
     // Whether a move to a new node is due depends on all slots together.
     let is_done =
         moves.waiting.is_empty() && moves.moving.is_empty() && !context.settings.rebalance;
-    // The scheduler could send the task back if it considers more than the number of tasks.
-    let placement = context.service.spec().task().placement.as_ref();
-    let is_spread = placement.is_none_or(|placement| placement.preferences.is_empty());
-    if moves.waiting.is_empty() && is_spread && context.settings.rebalance {
+    if moves.waiting.is_empty() && context.settings.rebalance {
         moves.waiting.extend(crowded(context, slots));
     }
     let next = moves.next(context, busy);
@@ -148,11 +145,20 @@ fn crowded<'a, 'b>(
         .iter()
         .max_by_key(|(id, tasks)| (tasks.len(), **id))?;
     let &(slot, task) = most.last()?;
+    // The scheduler places the successor by the current labels of the service. If it chose the same node again, the
+    // task would be restarted for ever.
+    let successor = Task {
+        node_id: task.node_id.clone(),
+        ..restart::successor(context, slot, task)
+    };
+    if !scheduler::spreads_evenly(context.snapshot, &successor) {
+        return None;
+    }
     let requirements = Requirements::of(context);
     let has_room = context.snapshot.all::<Node>().any(|node| {
         count(node) + 2 <= most.len()
             && requirements.are_met_by(node)
-            && scheduler::can_take(context.snapshot, node, task, context.now)
+            && scheduler::would_leave_for(context.snapshot, &successor, node, context.now)
     });
     has_room.then_some((slot, task))
 }

@@ -17,7 +17,7 @@ use super::{context::DEFAULT_MONITOR, restart::DEFAULT_DELAY};
 use crate::{
     facts, heartbeat,
     labels::{self, Settings},
-    scheduler::Capacity,
+    scheduler::{Capacity, spreads_evenly},
     time::duration_or,
 };
 
@@ -36,11 +36,36 @@ pub fn warnings(snapshot: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
     let warnings = [
         placement(snapshot, spec, update.as_ref()),
         update.and_then(|update| monitor(spec, &update)),
+        rebalance(snapshot, spec),
         attempts(&restart),
         update.and_then(|update| failures(&restart, &update)),
         isolation(snapshot, spec, &restart),
     ];
     warnings.into_iter().flatten().collect()
+}
+
+/// Returns a task with all parts of the spec that the scheduler reads.
+fn task_of(spec: &ServiceSpec) -> Task {
+    Task {
+        spec: Some(spec.task().clone().into()),
+        service_annotations: spec.annotations.clone(),
+        endpoint: Some(Endpoint {
+            spec: spec.endpoint.clone(),
+            ..Endpoint::default()
+        }),
+        ..Task::default()
+    }
+}
+
+/// Warns about a request to rebalance tasks that are not spread evenly.
+fn rebalance(snapshot: &Snapshot, spec: &ServiceSpec) -> Option<String> {
+    let settings = Settings::parse(&spec.annotations().labels).ok()?;
+    (settings.rebalance && !spreads_evenly(snapshot, &task_of(spec))).then(|| {
+        format!(
+            "the label {} has no effect: it needs the strategy spread and no placement preferences",
+            labels::REBALANCE
+        )
+    })
 }
 
 /// Warns about tasks for which there are too few nodes.
@@ -54,15 +79,7 @@ fn placement(
         Some(Mode::Replicated(replicated)) => replicated.replicas,
         _ => 1,
     };
-    let task = Task {
-        spec: Some(spec.task().clone().into()),
-        service_annotations: spec.annotations.clone(),
-        endpoint: Some(Endpoint {
-            spec: spec.endpoint.clone(),
-            ..Endpoint::default()
-        }),
-        ..Task::default()
-    };
+    let task = task_of(spec);
     let capacity = match Capacity::of(snapshot, &task, replicas.saturating_add(1)) {
         Ok(capacity) => capacity,
         Err(reason) => return Some(format!("no node can run its tasks: {reason}")),
@@ -327,5 +344,19 @@ mod tests {
         };
         assert!(text("0s").contains("for 1m 10s, but is replaced after 20s"));
         assert_eq!(text("1m"), "");
+    }
+
+    #[test]
+    fn only_spread_tasks_can_be_rebalanced() {
+        let with = |strategy: &str| {
+            let labels = [
+                (labels::REBALANCE, "true"),
+                ("skep.placement.strategy", strategy),
+            ];
+            let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned()));
+            of(|spec| spec.annotations_mut().labels.extend(labels))
+        };
+        assert_eq!(with("spread"), "");
+        assert!(with("binpack").contains("skep.rebalance has no effect"));
     }
 }
