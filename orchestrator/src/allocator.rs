@@ -24,7 +24,6 @@ mod queue;
 mod services;
 mod subnets;
 mod tasks;
-mod vni;
 
 #[cfg(test)]
 mod model;

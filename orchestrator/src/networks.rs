@@ -1,16 +1,19 @@
 //! Rules about networks that the control API and the allocator share.
 //!
 //! - [`check_ipam`] tells whether the subnets that a user wants are valid and free.
+//! - [`check_vnis`] does the same for VXLAN IDs.
 //! - [`usage`] counts the addresses in use, for `network inspect`.
 
 pub(crate) mod ipam;
 mod usage;
+pub(crate) mod vni;
 
 use skep_proto::v1::{Network, NetworkAttachmentConfig, NetworkSpec, Service, TaskSpec};
 
 pub use self::{
     ipam::{IpamError, check_ipam},
     usage::{SubnetUsage, usage},
+    vni::check_vnis,
 };
 
 /// The driver of networks without a driver name.

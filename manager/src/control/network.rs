@@ -2,7 +2,7 @@
 
 mod status;
 
-use skep_orchestrator::networks::{check_ipam, is_ingress};
+use skep_orchestrator::networks::{check_ipam, check_vnis, is_ingress};
 use skep_proto::{
     id,
     v1::{port_config::PublishMode, *},
@@ -103,12 +103,9 @@ fn create_in(tx: &mut Tx, network: Network) -> Result<Network, ApiError> {
     }
     let network = tx.create(network)?;
     // A name in use is reported first. Then the user has probably created this network before.
-    let others = tx.find::<Network>(By::All);
-    check_ipam(
-        network.spec(),
-        others.filter(|other| other.id != network.id),
-    )
-    .map_err(|error| ApiError::invalid(error.to_string()))?;
+    let others = || tx.find::<Network>(By::All).filter(|it| it.id != network.id);
+    check_ipam(network.spec(), others()).map_err(|error| ApiError::invalid(error.to_string()))?;
+    check_vnis(network.spec(), others()).map_err(ApiError::invalid)?;
     Ok(Network::clone(&network))
 }
 

@@ -15,10 +15,11 @@ use super::{
     networks, nodes,
     obstacle::Obstacle,
     pool::Pool,
-    ports, vni,
+    ports,
 };
 use crate::{
     facts::{created_at, is_on_node},
+    networks::vni,
     time::Time,
 };
 

@@ -11,9 +11,10 @@ use skep_proto::v1::{
 };
 use skep_store::{AnyObject, By, Object as _, Snapshot};
 
-use super::{Allocator, holdings, networks::is_allocated, vni};
+use super::{Allocator, holdings, networks::is_allocated};
 use crate::{
     facts::is_on_node,
+    networks::vni,
     networks::{check_ipam, ipam, usage},
     reconciler::{Reconciler as _, Trigger, View, Write},
     world::{World, attach, network, node, service},

@@ -11,11 +11,10 @@ use super::{
     obstacle::Obstacle,
     pool::Pool,
     subnets::Pools,
-    vni,
 };
 use crate::{
     facts,
-    networks::{NODE_LOCAL, OVERLAY, check_ipam, driver, ipam, is_ingress},
+    networks::{NODE_LOCAL, OVERLAY, check_ipam, driver, ipam, is_ingress, vni},
     time::Time,
 };
 

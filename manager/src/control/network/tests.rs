@@ -198,3 +198,30 @@ async fn overlapping_subnets_are_refused_and_nothing_is_created() {
     assert_eq!(swarm.store.snapshot().all::<Network>().count(), 1);
     created(&swarm, with_subnet("back", "10.8.1.0/24")).await;
 }
+
+#[tokio::test]
+async fn invalid_and_taken_vxlan_ids_are_refused() {
+    let with = |name: &str, ids: &str| {
+        let option = "com.docker.network.driver.overlay.vxlanid_list";
+        let mut request = new(name);
+        request.spec.as_mut().unwrap().driver_config = Some(Driver {
+            name: "overlay".to_owned(),
+            options: [(option.to_owned(), ids.to_owned())].into(),
+        });
+        request
+    };
+    let swarm = Swarm::new();
+    created(&swarm, with("front", "5000")).await;
+    for (ids, reason) in [
+        ("16777216", "from 1 to 16777215"),
+        ("7,7", "given twice"),
+        ("7,5000", "belongs to network front"),
+    ] {
+        let (code, text) = refused(&swarm, with("back", ids)).await;
+        assert!(
+            code == Code::InvalidArgument && text.contains(reason),
+            "{text}"
+        );
+    }
+    created(&swarm, with("back", "5001")).await;
+}

@@ -1,14 +1,14 @@
 //! VXLAN network identifiers (VNIs). The engines on all nodes use them to tell overlay networks apart.
 
-use std::ops::RangeInclusive;
+use std::{collections::HashSet, ops::RangeInclusive, sync::Arc};
 
-use skep_proto::v1::Driver;
+use skep_proto::v1::{Driver, Network, NetworkSpec};
 
 /// The driver option with the VNIs of a network, one for each IPv4 subnet, separated by commas.
-pub(super) const OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
+pub(crate) const OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 /// The VNIs that are given out. Windows does not support those that could also be VLAN IDs.
-pub(super) const AUTOMATIC: RangeInclusive<u32> = 4096..=LAST;
+pub(crate) const AUTOMATIC: RangeInclusive<u32> = 4096..=LAST;
 
 /// The highest VNI (RFC 7348: 24 bits).
 const LAST: u32 = (1 << 24) - 1;
@@ -17,7 +17,7 @@ const LAST: u32 = (1 << 24) - 1;
 ///
 /// # Errors
 /// The text that is not a VNI.
-pub(super) fn of(driver: Option<&Driver>) -> Result<Vec<u32>, &str> {
+pub(crate) fn of(driver: Option<&Driver>) -> Result<Vec<u32>, &str> {
     let list = driver.and_then(|driver| driver.options.get(OPTION));
     let list = list.map_or("", |list| list.trim());
     if list.is_empty() {
@@ -30,15 +30,44 @@ pub(super) fn of(driver: Option<&Driver>) -> Result<Vec<u32>, &str> {
     vnis.collect()
 }
 
+/// Checks that the VNIs that a network requests are valid, and that none of the `others` has or requests them.
+///
+/// # Errors
+/// The reason and the remedy, for users.
+pub fn check_vnis<'a>(
+    spec: &NetworkSpec,
+    others: impl Iterator<Item = &'a Arc<Network>>,
+) -> Result<(), String> {
+    let requested = of(spec.driver_config.as_ref())
+        .map_err(|text| format!("VXLAN ID {text:?} is invalid; use a number from 1 to {LAST}"))?;
+    let mut wanted = HashSet::new();
+    if let Some(twice) = requested.iter().find(|vni| !wanted.insert(**vni)) {
+        return Err(format!(
+            "VXLAN ID {twice} is given twice; each subnet needs its own"
+        ));
+    }
+    for other in others {
+        let drivers = [&other.driver_state, &other.spec().driver_config].into_iter();
+        let mut taken = drivers.flat_map(|driver| of(driver.as_ref()).unwrap_or_default());
+        if let Some(vni) = taken.find(|vni| wanted.contains(vni)) {
+            let name = &other.spec().annotations().name;
+            return Err(format!(
+                "VXLAN ID {vni} belongs to network {name}; choose another one, or leave out {OPTION}"
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Returns the first free VNI after `last`, or from the start if there is none.
-pub(super) fn next(last: u32, is_free: impl Fn(u32) -> bool) -> Option<u32> {
+pub(crate) fn next(last: u32, is_free: impl Fn(u32) -> bool) -> Option<u32> {
     let (first, end) = AUTOMATIC.into_inner();
     let start = last.saturating_add(1).max(first);
     (start..=end).chain(first..=end).find(|&vni| is_free(vni))
 }
 
 /// Writes VNIs in the form of [`OPTION`].
-pub(super) fn to_option(vnis: &[u32]) -> String {
+pub(crate) fn to_option(vnis: &[u32]) -> String {
     let vnis: Vec<_> = vnis.iter().map(u32::to_string).collect();
     vnis.join(",")
 }
