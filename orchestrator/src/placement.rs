@@ -8,17 +8,12 @@ use std::{
     ops::Bound::{Included, Unbounded},
 };
 
-use skep_proto::v1::{Annotations, Node, Service};
+use skep_proto::{
+    placement::{AFFINITIES, CONSTRAINTS, PREFIX, STRATEGY},
+    v1::{Annotations, Node, Service},
+};
 
 use crate::constraint::{Subject, go_architecture};
-
-/// The start of the names of all labels with placement rules.
-pub const PREFIX: &str = "skep.placement.";
-
-/// The label with the strategy. The cluster can have it too, as the default for all services.
-pub const STRATEGY: &str = "skep.placement.strategy";
-const CONSTRAINTS: &str = "skep.placement.constraints";
-const AFFINITIES: &str = "skep.placement.affinities";
 
 /// The largest length of a label with rules, and of a text that can match a pattern, in bytes. The time for
 /// a match can grow with the product of both.

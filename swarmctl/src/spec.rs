@@ -26,7 +26,7 @@ pub use lists::{ListEdits, NewLists};
 pub use new_service::NewService;
 pub(crate) use reference::resolve;
 pub(crate) use registry::RegistryFlags;
-pub use settings::{LogFlags, Settings};
+pub use settings::{LogFlags, STRATEGIES, Settings};
 
 use skep_proto::v1::{ContainerSpec, TaskSpec, task_spec::Runtime};
 

@@ -20,7 +20,6 @@ use super::{
 };
 use crate::{
     driver::Driver,
-    placement,
     reconciler::Reconciler as _,
     time::Time,
     world::{World, node},
@@ -219,7 +218,7 @@ fn task(number: usize, service: u8, kind: u8) -> Task {
         _ => &[],
     };
     let labels = rules.iter().map(|(name, rule)| {
-        let label = format!("{}{name}", placement::PREFIX);
+        let label = format!("{}{name}", skep_proto::placement::PREFIX);
         (label, (*rule).to_owned())
     });
     task.service_annotations_mut().labels = labels.collect();

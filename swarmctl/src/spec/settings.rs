@@ -4,11 +4,13 @@ mod capabilities;
 mod container;
 mod health;
 mod log;
+mod placement;
 mod rollout;
 
 pub use container::ContainerFlags;
 pub use health::HealthFlags;
 pub use log::LogFlags;
+pub use placement::{PlacementFlags, STRATEGIES};
 pub use rollout::{RollbackFlags, UpdateFlags};
 
 use std::time::Duration;
@@ -43,6 +45,9 @@ pub struct Settings {
     /// Maximum number of tasks of this service on one node
     #[arg(long, value_name = "N")]
     pub replicas_max_per_node: Option<u64>,
+    /// The placement rules in labels.
+    #[command(flatten)]
+    pub placement: PlacementFlags,
     /// When to restart a task that has ended [default: any]
     #[arg(long, value_name = "WHEN")]
     pub restart_condition: Option<RestartCondition>,
@@ -126,6 +131,7 @@ impl Settings {
             }
             .into();
         }
+        self.placement.apply(spec);
         self.apply_restart(spec);
         let reserve = (self.reserve_cpu, self.reserve_memory);
         apply_resources(spec, reserve, |resources| &mut resources.reservations);

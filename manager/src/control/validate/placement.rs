@@ -1,7 +1,10 @@
 //! Validation of placement constraints, and of the placement rules in labels.
 
 use skep_orchestrator::{constraint, placement};
-use skep_proto::v1::{ClusterSpec, Placement, ServiceSpec, service_spec::Mode};
+use skep_proto::{
+    placement::{PREFIX, STRATEGY},
+    v1::{ClusterSpec, Placement, ServiceSpec, service_spec::Mode},
+};
 
 use crate::control::ApiError;
 
@@ -33,11 +36,11 @@ pub fn check_cluster_labels(spec: &ClusterSpec) -> Result<(), ApiError> {
     let annotations = spec.annotations();
     placement::check(annotations).map_err(|error| ApiError::invalid(error.to_string()))?;
     let rules = annotations.labels.keys();
-    let mut rules = rules.filter(|label| label.starts_with(placement::PREFIX));
-    match rules.find(|label| *label != placement::STRATEGY) {
+    let mut rules = rules.filter(|label| label.starts_with(PREFIX));
+    match rules.find(|label| *label != STRATEGY) {
         Some(label) => Err(ApiError::invalid(format!(
             "label {label}: only services can have it; the cluster can have {}",
-            placement::STRATEGY
+            STRATEGY
         ))),
         None => Ok(()),
     }
@@ -84,12 +87,9 @@ mod tests {
         };
         let global = || Some(Mode::Global(GlobalService {}));
         assert_eq!(check_one("team", "a", global(), ""), "");
-        assert_eq!(check_one(placement::STRATEGY, "binpack", None, ""), "");
+        assert_eq!(check_one(STRATEGY, "binpack", None, ""), "");
         let expected = "label skep.placement.strategy: 'x' is not one of spread, binpack, random";
-        assert_eq!(
-            check_one(placement::STRATEGY, "x", None, expected),
-            expected
-        );
+        assert_eq!(check_one(STRATEGY, "x", None, expected), expected);
         let in_cluster = check_one("skep.placement.affinities", "service==db", None, "");
         assert_eq!(
             in_cluster,
@@ -98,6 +98,6 @@ mod tests {
         );
         let refused = "label skep.placement.strategy: a global service runs on every node that meets its \
                        placement constraints; use these instead";
-        check_one(placement::STRATEGY, "spread", global(), refused);
+        check_one(STRATEGY, "spread", global(), refused);
     }
 }

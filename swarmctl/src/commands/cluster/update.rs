@@ -4,13 +4,16 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, ValueEnum, builder::NonEmptyStringValueParser, value_parser};
 use skep_client::lookup;
-use skep_proto::v1::{Cluster, ClusterSpec, KeyRotation};
+use skep_proto::{
+    placement::STRATEGY,
+    v1::{Cluster, ClusterSpec, KeyRotation},
+};
 
 use super::{change, key};
 use crate::{
     Error,
     commands::Session,
-    spec::{LogFlags, values},
+    spec::{LogFlags, STRATEGIES, values},
 };
 
 /// Changes settings of the cluster. All other settings stay as they are.
@@ -20,7 +23,7 @@ use crate::{
 #[command(group(ArgGroup::new("change").required(true).multiple(true).args([
     "autolock", "cert_expiry", "dispatcher_heartbeat", "task_history_limit", "snapshot_interval",
     "max_snapshots", "log_entries_for_slow_followers", "heartbeat_tick", "election_tick",
-    "log_driver", "log_options", "rotate_join_token",
+    "log_driver", "log_options", "rotate_join_token", "strategy",
 ])))]
 pub(crate) struct Update {
     /// Require the unlock key after a restart of a manager. Enabling this prints the key
@@ -42,6 +45,9 @@ pub(crate) struct Update {
     #[arg(long, alias = "taskhistory", value_name = "N", allow_negative_numbers = true,
         value_parser = value_parser!(i64).range(-1..))]
     task_history_limit: Option<i64>,
+    /// Order in which nodes receive the tasks of services without a strategy of their own
+    #[arg(long, value_name = "NAME", value_parser = STRATEGIES)]
+    strategy: Option<String>,
     /// Number of Raft log entries between two snapshots
     #[arg(long, value_name = "N")]
     snapshot_interval: Option<u64>,
@@ -120,6 +126,10 @@ impl Update {
         if let Some(limit) = self.task_history_limit {
             spec.orchestration_mut().task_history_retention_limit = limit;
         }
+        if let Some(strategy) = &self.strategy {
+            let labels = &mut spec.annotations_mut().labels;
+            labels.insert(STRATEGY.to_owned(), strategy.clone());
+        }
         let raft = spec.raft_mut();
         for (place, said) in [
             (&mut raft.snapshot_interval, self.snapshot_interval),
@@ -194,7 +204,8 @@ mod tests {
     fn every_flag_reaches_its_field() {
         let line = "update --cert-expiry=720h --dispatcher-heartbeat=10s --task-history-limit=-1 \
                     --snapshot-interval=5 --max-snapshots=1 --log-entries-for-slow-followers=6 \
-                    --heartbeat-tick=2 --election-tick=20 --log-driver=syslog --log-opt=a=b";
+                    --heartbeat-tick=2 --election-tick=20 --log-driver=syslog --log-opt=a=b \
+                    --strategy=binpack";
         let update = Line::try_parse_from(line.split_whitespace())
             .unwrap()
             .update;
@@ -206,6 +217,7 @@ mod tests {
         assert_eq!(seconds(spec.ca_config().node_cert_expiry), 720 * 3600);
         assert_eq!(seconds(spec.dispatcher().heartbeat_period), 10);
         assert_eq!(spec.orchestration().task_history_retention_limit, -1);
+        assert_eq!(spec.annotations().labels[STRATEGY], "binpack");
         let raft = spec.raft();
         assert_eq!((raft.snapshot_interval, raft.keep_old_snapshots), (5, 1));
         assert_eq!(raft.log_entries_for_slow_followers, 6);
