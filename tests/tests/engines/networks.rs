@@ -117,7 +117,7 @@ fn resolve(engine: &Engine, container: &str, name: &str) -> BTreeSet<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn services_find_each_other_by_name_on_all_engines() {
-    let Some(fixture) = Fixture::with_engines(2).await else {
+    let Some(mut fixture) = Fixture::with_engines(2).await else {
         return;
     };
     let each = fixture.engines.len();
@@ -149,6 +149,31 @@ async fn services_find_each_other_by_name_on_all_engines() {
     .await;
     let webs = fixture.runs(&web, 2 * each).await;
     fixture.reaches(&api, &web, &webs).await;
+
+    // The next leader must give new tasks addresses that are free.
+    let leader = fixture.cluster.leader().await;
+    fixture.cluster.kill(&leader).await;
+    fixture.cluster.scale(&web.id, 3 * each as u64).await;
+    let webs = fixture.runs(&web, 3 * each).await;
+    fixture.reaches(&api, &web, &webs).await;
+    fixture.cluster.restart(&leader).await;
+
+    // A restarted engine must find the others again through a manager.
+    fixture.engines[0].restart();
+    let name = fixture.engines[0].name();
+    fixture.cluster.node_is(name, State::Ready).await;
+    let node_id = fixture.engines[0].node_id();
+    let has_ended =
+        |task: &Task| task.node_id == node_id && webs.iter().any(|old| old.id == task.id);
+    let webs = eventually("successors of the engine's tasks", async || {
+        let tasks = fixture.runs(&web, 3 * each).await;
+        (!tasks.iter().any(has_ended)).then_some(tasks)
+    })
+    .await;
+    let everywhere = |spec: &mut ServiceSpec| spec.mode = Some(Mode::Global(GlobalService {}));
+    let probe = fixture.servers_by("probe", &front, everywhere).await;
+    fixture.runs(&probe, each).await;
+    fixture.reaches(&probe, &web, &webs).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
