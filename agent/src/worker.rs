@@ -25,7 +25,7 @@ use crate::{
     task::{
         Outcome,
         desired::{DesiredTask, Teardown},
-        orders::{Action, Done, Order},
+        orders::{Action, Done, TaskOrder},
         runner::{Origin, Runner, RunnerContext},
         updated,
     },
@@ -44,7 +44,7 @@ enum Command {
     /// Stops all tasks. The answer contains their states.
     Stop(oneshot::Sender<Vec<watch::Receiver<TaskState>>>),
     /// Passes an order on to the runner of the task with this ID.
-    Order(String, Order),
+    Order(String, TaskOrder),
     /// Returns the tasks that match a filter.
     Find(TaskFilter, oneshot::Sender<Vec<MatchingTask>>),
 }
@@ -107,7 +107,7 @@ impl Handle {
         cancel: CancellationToken,
     ) -> Result<Done, CheckpointError> {
         let (answer, done) = oneshot::channel();
-        let order = Order {
+        let order = TaskOrder {
             action,
             cancel,
             answer,
@@ -150,7 +150,7 @@ pub(crate) struct Worker {
 struct Slot {
     desired: watch::Sender<DesiredTask>,
     state: watch::Receiver<TaskState>,
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<TaskOrder>,
     /// The task, if it was assigned again while its runner removes it.
     again: Option<v1::Task>,
 }
@@ -258,7 +258,7 @@ impl Worker {
         }
     }
 
-    fn order(&self, task_id: &str, order: Order) {
+    fn order(&self, task_id: &str, order: TaskOrder) {
         let refused = match self.slots.get(task_id) {
             Some(slot) => match slot.orders.try_send(order) {
                 Ok(()) => return,

@@ -30,7 +30,7 @@ use tracing::{debug, info, warn};
 
 #[cfg(test)]
 pub(crate) use self::plan::tests::node;
-use self::plan::{Plan, order, plan};
+use self::plan::{RelayMode, order, plan};
 pub(crate) use self::plan::{is_engine, joining_message};
 use crate::time;
 
@@ -74,14 +74,14 @@ impl GossipRelay {
             let own_addresses = (self.own_addresses)();
             let nodes = snapshot.all::<Node>().map(AsRef::as_ref);
             match plan(nodes, &own_addresses, time::now()) {
-                Plan::Listen(ready) => {
+                RelayMode::Listen(ready) => {
                     engines.send_replace(ready);
                     if relaying.is_none() {
                         relaying = self.listen(&engines).await;
                     }
                 }
                 // Dropping the task closes the listener and all connections. The port is free at once.
-                Plan::Free(reason) => {
+                RelayMode::Free(reason) => {
                     if relaying.take().is_some() {
                         info!(reason, "stopped relaying the gossip of engines");
                     }

@@ -15,7 +15,7 @@ use skep_store::{AnyObject, Change, Error, Event, Kind, Route, Store, Subscripti
 use tokio::{sync::watch, time::timeout};
 use tracing::{info, warn};
 
-use decide::{Plan, decide};
+use decide::{RoleChanges, decide};
 
 /// The pause before another attempt, if an action failed or would have cost the quorum.
 const RETRY: Duration = Duration::from_secs(5);
@@ -111,7 +111,7 @@ enum Outcome {
     Ended,
 }
 
-async fn carry_out(store: &Store, group: &dyn Group, plan: Plan) -> Outcome {
+async fn carry_out(store: &Store, group: &dyn Group, plan: RoleChanges) -> Outcome {
     if !plan.roles.is_empty() {
         return match set_roles(store, &plan.roles).await {
             // After a conflict with another writer, decide again.

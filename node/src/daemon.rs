@@ -30,7 +30,7 @@ use tokio::{
 use tracing::{error, info, warn};
 
 use crate::{
-    Config, End, Join, Node, address, control_socket,
+    Config, Join, Node, NodeExit, address, control_socket,
     error::Error,
     executor::{self, Automatic},
     leave,
@@ -296,7 +296,7 @@ impl Daemon {
     async fn member(&mut self, mut node: Node) -> anyhow::Result<State> {
         /// The reason why the node does not run any more.
         enum Ended {
-            Node(End),
+            Node(NodeExit),
             Stop(Option<String>),
             /// It must form a new cluster without the other managers.
             Alone(Found, Reply),
@@ -333,7 +333,7 @@ impl Daemon {
             }
         };
         let reason = match ended {
-            Ended::Node(End::Left) => {
+            Ended::Node(NodeExit::Left) => {
                 // Tasks may take as long as their grace periods to stop. A second signal ends the wait.
                 let leaving = async {
                     joining.shutdown().await;
@@ -358,7 +358,7 @@ impl Daemon {
                 let was_idle = false;
                 return Ok(State::Starting(opened, Some(Asked { done, was_idle })));
             }
-            Ended::Node(End::Failed(reason)) => Some(reason),
+            Ended::Node(NodeExit::Failed(reason)) => Some(reason),
             Ended::Stop(reason) => reason,
         };
         match &reason {

@@ -38,4 +38,4 @@ mod web_page;
 
 pub use config::{Config, Join};
 pub use error::Error;
-pub use node::{End, Node};
+pub use node::{Node, NodeExit};

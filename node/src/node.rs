@@ -44,7 +44,7 @@ pub struct Node {
 
 /// The reason why a node does not run any more.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum NodeExit {
     /// A part has failed, and the node cannot continue. The text gives the reason.
     Failed(String),
     /// The node was told to leave its cluster, and its manager has left the Raft group. Call [`Node::leave`]
@@ -178,19 +178,19 @@ impl Node {
 
     /// Runs the node: starts its manager when the node is promoted, and stops it when the node is demoted.
     /// Returns when the node cannot continue, or must leave its cluster.
-    pub async fn run(&mut self) -> End {
+    pub async fn run(&mut self) -> NodeExit {
         loop {
             let request = tokio::select! {
-                reason = self.supervisor.run() => return End::Failed(reason),
-                err = self.agent.broken() => return End::Failed(err.to_string()),
+                reason = self.supervisor.run() => return NodeExit::Failed(reason),
+                err = self.agent.broken() => return NodeExit::Failed(err.to_string()),
                 Some(ended) = self.renewal.join_next() => {
                     let reason = ended.err().map_or_else(String::new, |err| format!(": {err}"));
-                    return End::Failed(format!("the renewal of certificates has ended{reason}"));
+                    return NodeExit::Failed(format!("the renewal of certificates has ended{reason}"));
                 }
                 request = self.local_socket.next() => request,
             };
             let Some(request) = request else {
-                return End::Failed(
+                return NodeExit::Failed(
                     "the local socket of this node is not served any more".to_owned(),
                 );
             };
@@ -198,7 +198,7 @@ impl Node {
             match Box::pin(self.supervisor.resign(request.force)).await {
                 Ok(()) => {
                     self.leaving = Some(request.done);
-                    return End::Left;
+                    return NodeExit::Left;
                 }
                 Err(refusal) => {
                     warn!(

@@ -75,21 +75,21 @@ pub(crate) async fn run(
     };
     while courier.wait_for_work().await {
         let end = match courier.over_streams().await {
-            End::Failed(status) if status.code() == Code::Unimplemented => {
+            SendEnd::Failed(status) if status.code() == Code::Unimplemented => {
                 courier.report(PeerEvent::Engine(id)).await;
                 courier.over_calls().await
             }
             end => end,
         };
         match end {
-            End::Closed => return,
-            End::Failed(status) => courier.lost(&status).await,
+            SendEnd::Closed => return,
+            SendEnd::Failed(status) => courier.lost(&status).await,
         }
     }
 }
 
 /// The reason why a connection is closed.
-enum End {
+enum SendEnd {
     /// The queue is closed, because the peer is not a member any more.
     Closed,
     /// A message was not delivered.

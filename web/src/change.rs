@@ -61,13 +61,13 @@ pub enum Word {
 pub struct Confirmed {
     #[serde(flatten)]
     change: Change,
-    /// [`Plan::seen`]
+    /// [`Preview::seen`]
     seen: u64,
 }
 
 /// What a change would do.
 #[derive(Debug, Default, Serialize)]
-pub struct Plan {
+pub struct Preview {
     /// The version of the spec that the plan was made from.
     seen: u64,
     /// The tasks that would not stay as they are.
@@ -95,7 +95,7 @@ struct Step {
 }
 
 /// Returns the plan of a change. Nothing is changed.
-pub async fn plan(client: &Client, change: Change) -> Result<Plan, Error> {
+pub async fn plan(client: &Client, change: Change) -> Result<Preview, Error> {
     let forecasts = ForecastClient::<Channel>::new(client.channel());
     let mut forecasts = forecasts.max_decoding_message_size(usize::MAX);
     if let Change::Node { node, availability } = change {
@@ -107,10 +107,10 @@ pub async fn plan(client: &Client, change: Change) -> Result<Plan, Error> {
         let tasks = forecast.tasks.into_iter();
         let tasks = tasks.map(|it| (it.service_id, it.task.unwrap_or_default()));
         let seconds = forecast.duration.map_or(0, |time| time.seconds);
-        return Ok(Plan {
+        return Ok(Preview {
             seconds,
             complete: forecast.complete,
-            ..Plan::of(tasks)
+            ..Preview::of(tasks)
         });
     }
     let service = get_service(client, change.service()).await?;
@@ -125,12 +125,12 @@ pub async fn plan(client: &Client, change: Change) -> Result<Plan, Error> {
     let warnings = warnings::read(forecast.metadata());
     let forecast = forecast.into_inner();
     let tasks = forecast.tasks.into_iter().map(|task| (id.clone(), task));
-    Ok(Plan {
+    Ok(Preview {
         seen,
         seconds: forecast.duration.map_or(0, |time| time.seconds),
         complete: forecast.complete,
         warnings,
-        ..Plan::of(tasks)
+        ..Preview::of(tasks)
     })
 }
 
@@ -178,7 +178,7 @@ impl Change {
     }
 }
 
-impl Plan {
+impl Preview {
     fn of(tasks: impl Iterator<Item = (String, TaskForecast)>) -> Self {
         let mut plan = Self::default();
         for (service, task) in tasks {
@@ -327,7 +327,7 @@ mod tests {
             ("s".to_owned(), task)
         };
         let tasks = (0..MAX_TASKS + 7).map(|_| task(Action::Move));
-        let plan = Plan::of(tasks.chain([task(Action::Keep)]));
+        let plan = Preview::of(tasks.chain([task(Action::Keep)]));
         assert_eq!((plan.tasks.len(), plan.more, plan.kept), (MAX_TASKS, 7, 1));
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! - [`server`](serve) accepts connections, with limits for their number, size and time.
 //! - `guard` refuses requests that another web site has caused.
-//! - `access` keeps logins and sessions. [`Web::login_url`] creates a login.
+//! - `logins` keeps logins and sessions. [`Web::login_url`] creates a login.
 //! - `mirror` follows the cluster with one watch, whatever the number of browsers. It runs only while there is one.
 //! - `state` is the copy of the cluster that all browsers share, and finds out what has changed in it.
 //! - `view` contains the objects as the page needs them. Its functions are pure.
@@ -20,7 +20,6 @@
 //! page keeps in the storage of its origin. Browsers send the cookies of a host to all its ports, so another program on
 //! `127.0.0.1` may see the cookie. It does not see the key.
 
-mod access;
 mod assets;
 mod change;
 mod connection;
@@ -28,6 +27,7 @@ mod details;
 mod error;
 mod guard;
 mod lately;
+mod logins;
 mod logs;
 mod mirror;
 mod routes;

@@ -105,11 +105,11 @@ fn line(message: &LogMessage) -> Vec<u8> {
 /// Returns the last line of a stream that broke.
 fn end(status: &Status) -> Bytes {
     #[derive(Serialize)]
-    struct End<'a> {
+    struct LogEnd<'a> {
         end: &'a str,
     }
     let end = status.message();
-    to_json(&End { end }).into()
+    to_json(&LogEnd { end }).into()
 }
 
 fn to_json(value: &impl Serialize) -> Vec<u8> {

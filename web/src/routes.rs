@@ -21,12 +21,13 @@ use tokio::{
 use tracing::debug;
 
 use crate::{
-    access::{Access, Keys, Rights},
     assets, change,
     connection::Connection,
     details,
     error::{Error, text},
-    guard, logs,
+    guard,
+    logins::{Keys, Logins, Rights},
+    logs,
     mirror::Mirror,
     stream,
 };
@@ -82,7 +83,7 @@ pub struct Web {
 struct Shared {
     addr: SocketAddr,
     connection: Connection,
-    access: Arc<Access>,
+    logins: Arc<Logins>,
     mirror: Arc<Mirror>,
     streams: Arc<Semaphore>,
 }
@@ -108,7 +109,7 @@ impl Web {
         let shared = Shared {
             addr: config.addr,
             connection: Connection::new(config.control_socket),
-            access: Arc::default(),
+            logins: Arc::default(),
             mirror: Mirror::new(),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
         };
@@ -131,7 +132,7 @@ impl Web {
             });
         }
         // Browsers do not send the part after `#`, so the token gets into no log.
-        let token = self.shared.access.create_login(rights);
+        let token = self.shared.logins.create_login(rights);
         format!("http://{addr}/#login={token}")
     }
 
@@ -170,7 +171,7 @@ impl Web {
         }
         let shared = &self.shared;
         let keys = self.keys(request.headers());
-        let session = keys.and_then(|keys| Some((shared.access.rights(&keys)?, keys)));
+        let session = keys.and_then(|keys| Some((shared.logins.rights(&keys)?, keys)));
         let (rights, keys) =
             session.ok_or_else(|| Error::new(StatusCode::UNAUTHORIZED, NO_SESSION))?;
         let changing = || match rights {
@@ -182,8 +183,8 @@ impl Web {
                 may_change: rights == Rights::Change,
             }),
             (&Method::GET, "events") => {
-                let access = shared.access.clone();
-                Ok(stream::events(&shared.mirror, access, keys, self.slot()?))
+                let logins = shared.logins.clone();
+                Ok(stream::events(&shared.mirror, logins, keys, self.slot()?))
             }
             (&Method::GET, call) if call.starts_with("services/") => {
                 let id = call.trim_start_matches("services/").to_owned();
@@ -204,7 +205,7 @@ impl Web {
                 Ok(text(StatusCode::OK, ""))
             }
             (&Method::POST, "logout") => {
-                shared.access.log_out(&keys);
+                shared.logins.log_out(&keys);
                 Ok(text(StatusCode::OK, ""))
             }
             _ => Err(Error::new(StatusCode::NOT_FOUND, "There is no such call.")),
@@ -220,7 +221,7 @@ impl Web {
         };
         let keys = self
             .shared
-            .access
+            .logins
             .log_in(&login.token)
             .ok_or_else(refused)?;
         let mut response = json(&Session { key: keys.key })?;

@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use crate::{
-    access::{Access, Keys},
+    logins::{Keys, Logins},
     mirror::{Mirror, Subscription},
 };
 
@@ -28,7 +28,7 @@ struct Feed {
 /// Sends everything, and then changes, until the browser leaves or its session ends.
 pub fn events(
     mirror: &Arc<Mirror>,
-    access: Arc<Access>,
+    logins: Arc<Logins>,
     keys: Keys,
     slot: OwnedSemaphorePermit,
 ) -> Response {
@@ -37,7 +37,7 @@ pub fn events(
         _slot: slot,
     };
     let body = stream::unfold(feed, move |mut feed| {
-        let is_open = access.rights(&keys).is_some();
+        let is_open = logins.rights(&keys).is_some();
         async move {
             if !is_open {
                 return None;

@@ -42,7 +42,7 @@ use skep_proto::{
 pub(super) use self::leftovers::end_leftovers;
 pub use self::monitor::monitor;
 use self::{
-    backend::OciBackend, host::Host, network::BridgeDriver, plan::Plan,
+    backend::OciBackend, host::Host, network::BridgeDriver, plan::ContainerSetup,
     sealed_program::SealedProgram,
 };
 use super::{
@@ -220,7 +220,7 @@ impl Executor for OciExecutor {
             return self.processes.controller(context);
         }
         context.create_dir()?;
-        let plan = Plan::new(&context.task, self.host.bridge.is_some());
+        let plan = ContainerSetup::new(&context.task, self.host.bridge.is_some());
         let has_init = plan.as_ref().is_ok_and(|it| it.spec().init == Some(true));
         let backend = OciBackend::new(Arc::clone(&self.host), &context, has_init);
         let (id, dir) = (context.task.id.clone(), context.dir);

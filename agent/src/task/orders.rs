@@ -19,7 +19,7 @@ use crate::{
 
 /// An order for a task.
 #[derive(Debug)]
-pub(crate) struct Order {
+pub(crate) struct TaskOrder {
     pub(crate) action: Action,
     /// Cancels the order. A container that does not run any more at that moment continues from its checkpoint.
     pub(crate) cancel: CancellationToken,

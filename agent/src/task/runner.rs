@@ -17,7 +17,7 @@ use super::{
     Outcome, Step,
     desired::{DesiredTask, Teardown, unless_stopped},
     next,
-    orders::{self, Order},
+    orders::{self, TaskOrder},
 };
 use crate::{
     checkpoint::{Checkpoints, Received},
@@ -106,7 +106,7 @@ impl Runner {
     }
 
     /// Runs the task until it is removed from this node.
-    pub(crate) async fn run(mut self, mut orders: mpsc::Receiver<Order>) {
+    pub(crate) async fn run(mut self, mut orders: mpsc::Receiver<TaskOrder>) {
         let is_resumed = self.status.state() > TaskState::Assigned;
         if is_resumed {
             self.shared.reporter.put(&self.id, self.status.clone());
@@ -212,8 +212,12 @@ impl Runner {
     }
 
     /// Executes an order. `controller` is `None` if the task does not run.
-    async fn obey(&mut self, order: Order, controller: Option<&mut (dyn Controller + 'static)>) {
-        let Order {
+    async fn obey(
+        &mut self,
+        order: TaskOrder,
+        controller: Option<&mut (dyn Controller + 'static)>,
+    ) {
+        let TaskOrder {
             action,
             cancel,
             answer,

@@ -23,7 +23,7 @@ pub fn joining_message(address: &str) -> String {
 
 /// What a manager does with the port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Plan {
+pub enum RelayMode {
     /// It relays to these engines. The first one is the oldest.
     Listen(Vec<IpAddr>),
     /// It leaves the port free, for this reason.
@@ -35,7 +35,7 @@ pub fn plan<'a>(
     nodes: impl Iterator<Item = &'a Node>,
     own_addresses: &[IpAddr],
     now: Time,
-) -> Plan {
+) -> RelayMode {
     let mut ready = Vec::new();
     for node in nodes {
         let status = node.status();
@@ -47,17 +47,17 @@ pub fn plan<'a>(
         let is_joining = joining_from.is_some() && now.saturating_since(created) < JOINING;
         let is_engine = is_engine(node);
         if own_addresses.contains(&address) && (is_engine || is_joining) {
-            return Plan::Free("an engine on this host needs the port");
+            return RelayMode::Free("an engine on this host needs the port");
         }
         if is_engine && node.status().state() == State::Ready {
             ready.push((created, &node.id, address));
         }
     }
     if ready.is_empty() {
-        return Plan::Free("no engine is ready");
+        return RelayMode::Free("no engine is ready");
     }
     ready.sort_unstable();
-    Plan::Listen(ready.into_iter().map(|(_, _, address)| address).collect())
+    RelayMode::Listen(ready.into_iter().map(|(_, _, address)| address).collect())
 }
 
 /// Returns the engines to which a connection of `caller` can be relayed, the best one first.
@@ -128,11 +128,11 @@ pub mod tests {
     #[test]
     fn the_port_is_free_unless_engines_elsewhere_need_the_relay() {
         let own = ips(&["10.0.0.1", "127.0.0.1"]);
-        let check = |nodes: &[&Node], expected: Plan| {
+        let check = |nodes: &[&Node], expected: RelayMode| {
             assert_eq!(plan(nodes.iter().copied(), &own, at(1000)), expected);
         };
-        let none = Plan::Free("no engine is ready");
-        let here = Plan::Free("an engine on this host needs the port");
+        let none = RelayMode::Free("no engine is ready");
+        let here = RelayMode::Free("an engine on this host needs the port");
         let (first, second) = (
             node("b", "10.0.0.2", 1, "overlay"),
             node("a", "10.0.0.3", 2, "overlay"),
@@ -150,12 +150,12 @@ pub mod tests {
             name: "null".to_owned(),
         });
         check(&[&ours, &process], none.clone());
-        let both = Plan::Listen(ips(&["10.0.0.2", "10.0.0.3"]));
+        let both = RelayMode::Listen(ips(&["10.0.0.2", "10.0.0.3"]));
         check(&[&second, &ours, &first], both);
         let mut down = first;
         down.status_mut().set_state(State::Down);
         check(&[&down], none);
-        check(&[&down, &second], Plan::Listen(ips(&["10.0.0.3"])));
+        check(&[&down, &second], RelayMode::Listen(ips(&["10.0.0.3"])));
         // An engine here that is down comes back and needs its port.
         down.status_mut().addr = "10.0.0.1".to_owned();
         check(&[&down, &second], here);
@@ -169,9 +169,9 @@ pub mod tests {
         new.description = None;
         new.status_mut().message = joining_message("10.0.0.1");
         let plan = |now| plan([&engine, &new].into_iter(), &own, at(now));
-        assert!(matches!(plan(110), Plan::Free(_)));
+        assert!(matches!(plan(110), RelayMode::Free(_)));
         // It has never come.
-        assert!(matches!(plan(170), Plan::Listen(_)));
+        assert!(matches!(plan(170), RelayMode::Listen(_)));
     }
 
     #[test]

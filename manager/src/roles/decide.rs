@@ -7,7 +7,7 @@ use skep_store::{By, Snapshot};
 /// The next actions of the role manager. After each action it decides again, because every member
 /// that leaves changes the quorum.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Plan {
+pub(super) struct RoleChanges {
     /// The nodes with a new role. These are stored first.
     pub(super) roles: Vec<Node>,
     /// The Raft ID of the member to remove.
@@ -23,8 +23,8 @@ pub(super) struct Plan {
 /// - A demoted node gets the role of a worker only after it has left the group. So a crash in
 ///   between does no harm.
 /// - A promoted node gets the role of a manager at once.
-pub(super) fn decide(snapshot: &Snapshot, raft: &RaftStatus) -> Plan {
-    let mut plan = Plan::default();
+pub(super) fn decide(snapshot: &Snapshot, raft: &RaftStatus) -> RoleChanges {
+    let mut plan = RoleChanges::default();
     let called_manager = By::role(NodeRole::Manager);
     for node in snapshot.find::<Node>(called_manager) {
         if node.spec().desired_role() == NodeRole::Worker && raft.member_of(&node.id).is_none() {

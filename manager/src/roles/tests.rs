@@ -45,7 +45,10 @@ fn group(size: u64, away: &[u64]) -> RaftStatus {
     }
 }
 
-async fn plan(nodes: &[(&str, NodeRole, NodeRole)], raft: &RaftStatus) -> (Vec<String>, Plan) {
+async fn plan(
+    nodes: &[(&str, NodeRole, NodeRole)],
+    raft: &RaftStatus,
+) -> (Vec<String>, RoleChanges) {
     let store = testing::leading(|| time::now().into());
     for (id, role, desired) in nodes {
         let node = node(id, *role, *desired);
@@ -68,7 +71,7 @@ use NodeRole::{Manager as M, Worker as W};
 async fn what_is_as_it_should_be_is_left_alone() {
     let nodes = [("m1", M, M), ("m2", M, M), ("m3", M, M), ("w1", W, W)];
     let (_, plan) = plan(&nodes, &group(3, &[])).await;
-    assert_eq!(plan, Plan::default());
+    assert_eq!(plan, RoleChanges::default());
 }
 
 #[tokio::test]

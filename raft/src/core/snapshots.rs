@@ -111,7 +111,9 @@ impl Core {
             }
             return None;
         }
-        let unneeded = index.saturating_sub(self.snapshot_config().1);
+        let config = self.raft_config();
+        let retained = config.map_or(DEFAULT_RETAINED, |it| it.log_entries_for_slow_followers);
+        let unneeded = index.saturating_sub(retained);
         self.replica.compact(unneeded);
         self.snapshots.newest = index;
         self.snapshots.bytes = bytes;
@@ -129,19 +131,9 @@ impl Core {
             .replica
             .log_bytes()
             .saturating_sub(self.snapshots.retained_bytes);
-        let interval = self.snapshot_config().0;
+        let config = self.raft_config();
+        let interval = config.map_or(DEFAULT_INTERVAL, |it| it.snapshot_interval);
         is_due(entries, log_bytes, interval, self.snapshots.bytes)
-    }
-
-    /// Returns the number of entries between two snapshots, and of those that are kept before one.
-    fn snapshot_config(&self) -> (u64, u64) {
-        self.raft_config()
-            .map_or((DEFAULT_INTERVAL, DEFAULT_RETAINED), |config| {
-                (
-                    config.snapshot_interval,
-                    config.log_entries_for_slow_followers,
-                )
-            })
     }
 
     /// Returns the Raft settings in the cluster object.

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, transport::Channel};
 
 use super::{
-    Courier, End, WATCHDOG, at, is_snapshot,
+    Courier, SendEnd, WATCHDOG, at, is_snapshot,
     lanes::{self, Next},
 };
 use crate::{
@@ -35,7 +35,7 @@ const SNAPSHOT_WATCHDOG: Duration = Duration::from_secs(60);
 
 impl Courier {
     /// Sends messages as calls until one fails.
-    pub(super) async fn over_calls(&mut self) -> End {
+    pub(super) async fn over_calls(&mut self) -> SendEnd {
         let mut calls = FuturesUnordered::new();
         // Whether a call with entries or a snapshot is in progress.
         let mut heavy = false;
@@ -66,7 +66,7 @@ impl Courier {
                 biased;
                 Some((kind, result)) = calls.next(), if !calls.is_empty() => {
                     if let Err(status) = result {
-                        return End::Failed(status);
+                        return SendEnd::Failed(status);
                     }
                     heavy &= !kind.is_heavy;
                     match kind.is_snapshot {
@@ -76,7 +76,7 @@ impl Courier {
                 }
                 message = self.queue.recv(), if self.lanes.has_room() => match message {
                     Some(outgoing) => self.take(outgoing),
-                    None => return End::Closed,
+                    None => return SendEnd::Closed,
                 },
                 () = at(wake), if wake.is_some() => {}
             }

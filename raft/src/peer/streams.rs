@@ -12,7 +12,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming, transport::Channel};
 
-use super::{Courier, End, WATCHDOG, at, calls, is_snapshot, lanes::Next};
+use super::{Courier, SendEnd, WATCHDOG, at, calls, is_snapshot, lanes::Next};
 use crate::codec::{self, Message};
 
 /// The number of messages that can wait in a stream. It is small, because appends are merged only before
@@ -23,14 +23,14 @@ const APPEND_WATCHDOG: Duration = Duration::from_secs(10);
 
 impl Courier {
     /// Sends messages over two streams until one fails.
-    pub(super) async fn over_streams(&mut self) -> End {
+    pub(super) async fn over_streams(&mut self) -> SendEnd {
         let opened = tokio::try_join!(
             Pipe::open(self.channel.clone(), APPEND_WATCHDOG),
             Pipe::open(self.channel.clone(), WATCHDOG),
         );
         let ((to_appends, mut appends), (to_others, mut others)) = match opened {
             Ok(opened) => opened,
-            Err(status) => return End::Failed(status),
+            Err(status) => return SendEnd::Failed(status),
         };
         self.arrived().await;
         let mut snapshots: FuturesUnordered<BoxFuture<'_, Result<(), Status>>> =
@@ -78,7 +78,7 @@ impl Courier {
                         self.take(outgoing);
                         Ok(Done::Nothing)
                     }
-                    None => return End::Closed,
+                    None => return SendEnd::Closed,
                 },
                 () = at(wake), if wake.is_some() => Ok(Done::Nothing),
                 () = at(overdue), if overdue.is_some() => {
@@ -92,7 +92,7 @@ impl Courier {
                     (appends.since, others.since) = (Instant::now(), Instant::now());
                     self.snapshot_arrived().await;
                 }
-                Err(status) => return End::Failed(status),
+                Err(status) => return SendEnd::Failed(status),
             }
         }
     }

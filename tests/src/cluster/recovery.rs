@@ -2,7 +2,7 @@
 
 use std::{fs, net::TcpListener, path::Path};
 
-use skep_node::{End, Join};
+use skep_node::{Join, NodeExit};
 use skep_proto::skep::{LeaveRequest, local_client::LocalClient};
 use tonic::Status;
 
@@ -43,7 +43,7 @@ impl Cluster {
                 return answer.unwrap().map(drop);
             }
         };
-        assert_eq!(end, End::Left, "{name}");
+        assert_eq!(end, NodeExit::Left, "{name}");
         runtime
             .spawn(Box::pin(node.leave()))
             .await

@@ -25,9 +25,9 @@ use self::prepare::Prepared;
 use super::{
     checkpoint, config, etc,
     host::Host,
-    monitor::{self, Creation, End, Request},
+    monitor::{self, ContainerExit, Creation, Request},
     network::{self, Connection, Port},
-    plan::{Network, Plan},
+    plan::{ContainerSetup, Network},
     runtime::{Container, Images},
     scratch,
 };
@@ -99,7 +99,7 @@ impl OciBackend {
     }
 
     /// Returns the published ports. Those of a container on the bridge are known when it runs.
-    fn ports(&self, plan: &Plan) -> Vec<v1::PortConfig> {
+    fn ports(&self, plan: &ContainerSetup) -> Vec<v1::PortConfig> {
         let connection = Connection::load(&self.container.bundle);
         let forwarded = connection.map(|it| it.ports).unwrap_or_default();
         let mut ports = plan.ports.clone();
@@ -115,7 +115,7 @@ impl OciBackend {
     }
 
     /// Returns what the monitor needs to connect the container to the bridge. Blocks.
-    fn network(&self, plan: &Plan) -> Result<network::Request, String> {
+    fn network(&self, plan: &ContainerSetup) -> Result<network::Request, String> {
         let ports = plan.ports.iter().map(Port::of);
         let bridge = self.host.bridge.as_ref();
         bridge
@@ -126,7 +126,7 @@ impl OciBackend {
     /// Starts a monitor and lets it create the container. With images, the container continues from them. Blocks.
     pub(super) fn run(
         &self,
-        plan: &Plan,
+        plan: &ContainerSetup,
         prepared: &Prepared,
         images: Option<Images>,
     ) -> Result<(ProcessHandle, Option<Pipes>), String> {
@@ -231,9 +231,9 @@ impl OciBackend {
 }
 
 impl Backend for OciBackend {
-    type Spec = Plan;
+    type Spec = ContainerSetup;
 
-    fn settings(&self, plan: &Plan) -> Settings {
+    fn settings(&self, plan: &ContainerSetup) -> Settings {
         let prepared = self.prepared.lock();
         let signal = prepared.as_ref().map(|it| it.stop_signal);
         Settings {
@@ -247,11 +247,11 @@ impl Backend for OciBackend {
         }
     }
 
-    fn prepare(&self, plan: Plan) -> BoxFuture<'static, Result<(), Failure>> {
+    fn prepare(&self, plan: ContainerSetup) -> BoxFuture<'static, Result<(), Failure>> {
         self.clone().prepare(plan).boxed()
     }
 
-    fn start(&self, plan: &Plan) -> Result<(ProcessHandle, Option<Pipes>), String> {
+    fn start(&self, plan: &ContainerSetup) -> Result<(ProcessHandle, Option<Pipes>), String> {
         let prepared = self.ensure_prepared(plan)?;
         let held = self.checkpoints.held().map_err(|error| error.to_string())?;
         match held {
@@ -281,7 +281,7 @@ impl Backend for OciBackend {
 
     fn restore(
         &self,
-        plan: &Plan,
+        plan: &ContainerSetup,
         saved: &Saved,
     ) -> Result<(ProcessHandle, Option<Pipes>), String> {
         let prepared = self.ensure_prepared(plan)?;
@@ -301,7 +301,7 @@ impl Backend for OciBackend {
                 _ => SearchResult::Nothing(Adopted::Absent),
             });
         }
-        let ended = || End::load(&self.end());
+        let ended = || ContainerExit::load(&self.end());
         if let Some(end) = ended()? {
             return Ok(SearchResult::Ended(end.exit()));
         }
@@ -340,7 +340,7 @@ impl Backend for OciBackend {
         }
     }
 
-    fn probe(&self, _plan: &Plan, command: Vec<String>) -> Result<Probe, String> {
+    fn probe(&self, _plan: &ContainerSetup, command: Vec<String>) -> Result<Probe, String> {
         let failed = |error: io::Error| format!("cannot describe the health check: {error}");
         let bundle = &self.container.bundle;
         let spec = disk::read(&bundle.join("config.json"), MAX_FILE).map_err(failed)?;
@@ -377,7 +377,7 @@ impl Backend for OciBackend {
             Ok(Some(_)) | Err(Errno::CHILD) => {}
             Err(error) => return Err(Failure::Temporary(format!("cannot wait: {error}"))),
         }
-        let end = End::load(&self.end()).map_err(|error| {
+        let end = ContainerExit::load(&self.end()).map_err(|error| {
             Failure::Temporary(format!(
                 "cannot read the exit code of the container: {error}"
             ))
@@ -401,7 +401,7 @@ impl Backend for OciBackend {
         .boxed()
     }
 
-    fn needs_clear(&self, _plan: &Plan) -> bool {
+    fn needs_clear(&self, _plan: &ContainerSetup) -> bool {
         true
     }
 

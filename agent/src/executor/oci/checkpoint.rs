@@ -17,7 +17,7 @@ use super::{
     backend::{OciBackend, prepare::Prepared},
     host::Host,
     monitor::{self, Request},
-    plan::{Network, Plan},
+    plan::{ContainerSetup, Network},
     runtime::{Container, Images},
     scratch::{self, Scratch},
 };
@@ -165,7 +165,7 @@ impl OciBackend {
     /// Creates the container from a checkpoint. Its old processes must have ended.
     pub(super) fn run_checkpoint(
         &self,
-        plan: &Plan,
+        plan: &ContainerSetup,
         prepared: &Prepared,
         saved: &Saved,
     ) -> Result<(ProcessHandle, Option<Pipes>), String> {

@@ -15,7 +15,7 @@ use skep_proto::v1;
 
 use super::{
     capabilities, mounts, network,
-    plan::{Network, Plan},
+    plan::{ContainerSetup, Network},
     runtime, seccomp,
 };
 use crate::executor::{
@@ -69,7 +69,7 @@ pub(super) struct Surroundings<'a> {
 }
 
 /// Returns the host name of a container.
-pub(super) fn hostname(plan: &Plan) -> &str {
+pub(super) fn hostname(plan: &ContainerSetup) -> &str {
     match plan.spec().hostname.as_str() {
         "" => &plan.task.id,
         name => name,
@@ -80,7 +80,7 @@ pub(super) fn hostname(plan: &Plan) -> &str {
 ///
 /// # Errors
 /// The reason why the task and its image cannot run together.
-pub(super) fn build(plan: &Plan, around: &Surroundings<'_>) -> Result<Spec, String> {
+pub(super) fn build(plan: &ContainerSetup, around: &Surroundings<'_>) -> Result<Spec, String> {
     let spec = plan.spec();
     let invalid = |error: OciSpecError| error.to_string();
     let granted = capabilities::of(spec, around.capabilities)?;
@@ -117,7 +117,7 @@ pub(super) fn build(plan: &Plan, around: &Surroundings<'_>) -> Result<Spec, Stri
 }
 
 fn process(
-    plan: &Plan,
+    plan: &ContainerSetup,
     around: &Surroundings<'_>,
     granted: &Capabilities,
 ) -> Result<Process, String> {
@@ -181,7 +181,7 @@ fn process(
 
 /// Returns the environment: first the defaults, then the variables of the image, then those of the task. Later ones
 /// replace earlier ones. An entry without `=` removes a variable.
-fn environment(plan: &Plan, around: &Surroundings<'_>) -> Vec<String> {
+fn environment(plan: &ContainerSetup, around: &Surroundings<'_>) -> Vec<String> {
     let defaults = [
         DEFAULT_PATH.to_owned(),
         format!("HOSTNAME={}", hostname(plan)),
@@ -207,7 +207,7 @@ fn environment(plan: &Plan, around: &Surroundings<'_>) -> Vec<String> {
     variables
 }
 
-fn linux(plan: &Plan, bundle: &Path, granted: &Capabilities) -> Result<Linux, String> {
+fn linux(plan: &ContainerSetup, bundle: &Path, granted: &Capabilities) -> Result<Linux, String> {
     let invalid = |error: OciSpecError| error.to_string();
     let namespace = |kind| LinuxNamespaceBuilder::default().typ(kind);
     let mut namespaces = vec![
@@ -247,7 +247,7 @@ fn linux(plan: &Plan, bundle: &Path, granted: &Capabilities) -> Result<Linux, St
     linux.build().map_err(invalid)
 }
 
-fn resources(plan: &Plan) -> Result<LinuxResources, String> {
+fn resources(plan: &ContainerSetup) -> Result<LinuxResources, String> {
     let invalid = |error: OciSpecError| error.to_string();
     let group = plan.limits.group;
     let no_device = LinuxDeviceCgroupBuilder::default()
@@ -273,7 +273,7 @@ fn resources(plan: &Plan) -> Result<LinuxResources, String> {
     resources.build().map_err(invalid)
 }
 
-fn memory(plan: &Plan) -> Result<Option<oci_spec::runtime::LinuxMemory>, String> {
+fn memory(plan: &ContainerSetup) -> Result<Option<oci_spec::runtime::LinuxMemory>, String> {
     let empty = v1::ResourceRequirements::default();
     let asked = plan.task.spec().resources.as_ref().unwrap_or(&empty);
     let limit = plan.limits.group.memory;
@@ -313,7 +313,7 @@ fn memory(plan: &Plan) -> Result<Option<oci_spec::runtime::LinuxMemory>, String>
 }
 
 /// Returns the signal that stops the container: that of the task, of its image, or SIGTERM.
-pub(super) fn stop_signal(plan: &Plan, image: &ImageConfig) -> rustix::process::Signal {
+pub(super) fn stop_signal(plan: &ContainerSetup, image: &ImageConfig) -> rustix::process::Signal {
     let own = Some(plan.spec().stop_signal.as_str()).filter(|text| !text.is_empty());
     let text = own.or(image.stop_signal.as_deref());
     text.and_then(signal::parse)
@@ -322,7 +322,7 @@ pub(super) fn stop_signal(plan: &Plan, image: &ImageConfig) -> rustix::process::
 
 /// Returns the health check of the container. Values that the task does not set come from the image.
 pub(super) fn health_check(
-    plan: &Plan,
+    plan: &ContainerSetup,
     image: &ImageConfig,
 ) -> Result<Option<HealthCheck>, String> {
     let own = plan.spec().healthcheck.as_ref();

@@ -10,7 +10,7 @@ use std::{
 
 use super::{
     config::hostname,
-    plan::{Network, Plan},
+    plan::{ContainerSetup, Network},
 };
 use crate::disk;
 
@@ -28,7 +28,7 @@ const RESOLVERS: [&str; 3] = [
 ];
 
 /// Writes the files of a container. `host` is the directory with the files of the host.
-pub(super) fn write(plan: &Plan, host: &Path, dir: &Path) -> io::Result<()> {
+pub(super) fn write(plan: &ContainerSetup, host: &Path, dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     let read = |name: &str| -> io::Result<String> {
         let bytes = disk::read(&host.join(name), MAX_FILE)?;
@@ -78,7 +78,7 @@ fn has_server(resolv: &str) -> bool {
     lines.any(|line| line.split_whitespace().next() == Some("nameserver"))
 }
 
-fn with_hosts(plan: &Plan, mut hosts: String) -> String {
+fn with_hosts(plan: &ContainerSetup, mut hosts: String) -> String {
     if !hosts.is_empty() && !hosts.ends_with('\n') {
         hosts.push('\n');
     }
@@ -92,7 +92,7 @@ fn with_hosts(plan: &Plan, mut hosts: String) -> String {
 }
 
 /// Replaces those settings of name servers that the service has.
-fn with_dns(plan: &Plan, host: String) -> String {
+fn with_dns(plan: &ContainerSetup, host: String) -> String {
     let Some(dns) = &plan.spec().dns_config else {
         return host;
     };
@@ -128,7 +128,7 @@ mod tests {
         .unwrap();
         let own = tempfile::tempdir().unwrap();
         let files = |change: fn(&mut v1::ContainerSpec)| {
-            let plan = Plan::new(&task(|_, spec| change(spec)), false).unwrap();
+            let plan = ContainerSetup::new(&task(|_, spec| change(spec)), false).unwrap();
             write(&plan, host.path(), own.path()).unwrap();
             let read = |name: &str| fs::read_to_string(own.path().join(name)).unwrap();
             (read("hosts"), read("resolv.conf"), read("hostname"))
@@ -156,7 +156,7 @@ mod tests {
         for dir in [&host, &resolved] {
             fs::create_dir_all(dir).unwrap();
         }
-        let plan = Plan::new(&task(|_, _| ()), true).unwrap();
+        let plan = ContainerSetup::new(&task(|_, _| ()), true).unwrap();
         let dns = |text: &str| {
             fs::write(host.join("resolv.conf"), text).unwrap();
             write(&plan, &host, &own).unwrap();

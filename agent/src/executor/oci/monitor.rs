@@ -57,7 +57,7 @@ pub(super) enum Request {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Creation {
     pub(super) container: Container,
-    /// The path of the file for its [`End`].
+    /// The path of the file for its [`ContainerExit`].
     pub(super) end: PathBuf,
     /// `None` means the network of the host.
     pub(super) network: Option<network::Request>,
@@ -67,14 +67,14 @@ pub(super) struct Creation {
 
 /// How a container has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct End {
+pub(super) struct ContainerExit {
     code: Option<i32>,
     signal: Option<i32>,
     /// Whether the kernel has killed a process of the container at its limit of memory.
     out_of_memory: bool,
 }
 
-impl End {
+impl ContainerExit {
     /// Reads the file of a container. Returns `None` if it has not ended.
     pub(super) fn load(path: &Path) -> io::Result<Option<Self>> {
         let bytes = disk::read(path, MAX_FILE)?;
@@ -202,7 +202,7 @@ fn run(creation: &Creation, socket: &UnixStream) -> bool {
     // This process keeps the pipes of the container open. The next daemon finds them here.
     answer(socket, Ok(()));
     let (code, signal) = wait_for(pid);
-    let ended = End {
+    let ended = ContainerExit {
         code,
         signal,
         out_of_memory: Cgroups::of_host().was_killed_for_memory(&container.id),
@@ -265,17 +265,17 @@ mod tests {
     fn an_end_is_stored_with_its_reason() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("end");
-        assert_eq!(End::load(&path).unwrap(), None);
-        let end = End {
+        assert_eq!(ContainerExit::load(&path).unwrap(), None);
+        let end = ContainerExit {
             code: None,
             signal: Some(9),
             out_of_memory: true,
         };
         disk::write(&path, &serde_json::to_vec(&end).unwrap()).unwrap();
-        let exit = End::load(&path).unwrap().unwrap().exit();
+        let exit = ContainerExit::load(&path).unwrap().unwrap().exit();
         assert_eq!(exit.code, Some(137));
         assert!(exit.reason.contains("SIGKILL") && exit.reason.contains("memory"));
         fs::write(&path, "damaged").unwrap();
-        assert!(End::load(&path).is_err());
+        assert!(ContainerExit::load(&path).is_err());
     }
 }

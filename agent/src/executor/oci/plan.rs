@@ -36,7 +36,7 @@ pub(super) enum Network {
 
 /// A container, without the settings that its image adds.
 #[derive(Clone, Debug)]
-pub(super) struct Plan {
+pub(super) struct ContainerSetup {
     pub(super) task: Arc<v1::Task>,
     pub(super) network: Network,
     pub(super) limits: Limits,
@@ -50,7 +50,7 @@ pub(super) struct Plan {
     pub(super) ports: Vec<v1::PortConfig>,
 }
 
-impl Plan {
+impl ContainerSetup {
     /// Converts a task. `has_bridge` tells whether this node has the network `bridge`.
     ///
     /// # Errors
@@ -340,7 +340,7 @@ pub(super) mod tests {
             }),
         ];
         for (expected, change) in cases {
-            let why = Plan::new(&task(change), false).unwrap_err();
+            let why = ContainerSetup::new(&task(change), false).unwrap_err();
             assert!(why.contains(expected), "{expected} in {why}");
         }
     }
@@ -361,7 +361,7 @@ pub(super) mod tests {
     #[test]
     fn only_a_bridge_forwards_ports() {
         let published = |task, has_bridge| {
-            let plan = Plan::new(&task, has_bridge);
+            let plan = ContainerSetup::new(&task, has_bridge);
             plan.map(|plan| plan.ports[0].published_port)
         };
         let any = || with_port(80, 0, Protocol::Tcp);
@@ -382,7 +382,7 @@ pub(super) mod tests {
     fn networks_are_found_by_driver_or_name() {
         let of = |attachments: Vec<v1::NetworkAttachment>, has_bridge| {
             let task = task(|task, _| task.networks = attachments);
-            Plan::new(&task, has_bridge).map(|plan| plan.network)
+            ContainerSetup::new(&task, has_bridge).map(|plan| plan.network)
         };
         for has_bridge in [false, true] {
             let of = |name, driver| of(vec![network_of(name, driver)], has_bridge).unwrap();

@@ -11,7 +11,7 @@ use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 use super::{
     lists::{List, TASKS},
     model::Model,
-    screen::{Details, Order, Screen, View},
+    screen::{Details, Screen, Sorting, View},
 };
 use crate::output::one_line;
 
@@ -144,7 +144,7 @@ fn draw_views(screen: &Screen, model: &Model, area: Rect, buffer: &mut Buffer) {
 }
 
 /// Returns a heading with an arrow if the list is sorted by its column.
-fn marked(heading: &str, column: usize, order: Order) -> String {
+fn marked(heading: &str, column: usize, order: Sorting) -> String {
     match (column == order.column, order.is_reversed) {
         (false, _) => heading.to_owned(),
         (true, false) => format!("{heading}↑"),

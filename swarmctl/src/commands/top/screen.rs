@@ -53,7 +53,7 @@ pub(super) enum Details {
 
 /// The order of a list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Order {
+pub(super) struct Sorting {
     pub column: usize,
     pub is_reversed: bool,
 }
@@ -65,7 +65,7 @@ pub(super) struct Screen {
     pub view: View,
     pub details: Option<Details>,
     /// The order of each view, and that of tasks.
-    orders: [Order; 4],
+    orders: [Sorting; 4],
     pub filter: String,
     /// Whether keys change the filter.
     pub is_typing: bool,
@@ -105,7 +105,7 @@ impl Screen {
         list
     }
 
-    pub(super) fn order(&self) -> Order {
+    pub(super) fn order(&self) -> Sorting {
         self.orders[self.order_index()]
     }
 

@@ -32,14 +32,14 @@ const HISTORY: usize = 5;
 type Slots<'a> = BTreeMap<Slot, Vec<&'a Task>>;
 
 /// The cluster at the end of a run.
-struct End<'a> {
+struct FinalState<'a> {
     snapshot: &'a Snapshot,
     machines: &'a [Machine],
 }
 
 /// Returns the first difference between the cluster and what the operator has requested.
 pub(super) fn check(snapshot: &Snapshot, machines: &[Machine], now: Time) -> Result<(), String> {
-    let end = End { snapshot, machines };
+    let end = FinalState { snapshot, machines };
     for service in snapshot.all::<Service>() {
         let name = &service.spec().annotations().name;
         let slots = end.slots(service);
@@ -86,7 +86,7 @@ pub(super) fn count(snapshot: &Snapshot, counts: &mut Summary) {
     }
 }
 
-impl<'a> End<'a> {
+impl<'a> FinalState<'a> {
     fn node(&self, id: &str) -> Option<&'a Arc<Node>> {
         self.snapshot.get::<Node>(id)
     }

@@ -21,7 +21,7 @@ use crate::{
         oci::{
             config::{self, Surroundings},
             mounts,
-            plan::{Network, Plan},
+            plan::{ContainerSetup, Network},
             volumes,
         },
     },
@@ -60,7 +60,7 @@ impl OciBackend {
         Some(prepared)
     }
 
-    pub(super) async fn prepare(self, plan: Plan) -> Result<(), Failure> {
+    pub(super) async fn prepare(self, plan: ContainerSetup) -> Result<(), Failure> {
         let spec = plan.spec();
         let login = spec.pull_options.as_ref();
         let login = login.map_or("", |options| options.registry_auth.as_str());
@@ -108,7 +108,7 @@ impl OciBackend {
     }
 
     /// Creates everything that the container needs. This must not be cancelled, because its threads would continue.
-    async fn create(self, plan: Plan, image: Image) -> Result<(), Failure> {
+    async fn create(self, plan: ContainerSetup, image: Image) -> Result<(), Failure> {
         // This directory must exist first: the removal of leftovers spares root directories that have one.
         disk::create_dir(&self.container.bundle).map_err(|error| {
             let dir = self.container.bundle.display();
@@ -123,7 +123,7 @@ impl OciBackend {
     }
 
     /// Writes everything that the monitor needs. Blocks.
-    fn write(&self, plan: &Plan, image: &Image, root: &Path) -> Result<(), String> {
+    fn write(&self, plan: &ContainerSetup, image: &Image, root: &Path) -> Result<(), String> {
         let image = image.config();
         let spec = plan.spec();
         let user = if spec.user.is_empty() {
@@ -177,7 +177,7 @@ impl OciBackend {
     }
 
     /// Returns the settings of the prepared container. Prepares it again after a restart of the machine. Blocks.
-    pub(super) fn ensure_prepared(&self, plan: &Plan) -> Result<Prepared, String> {
+    pub(super) fn ensure_prepared(&self, plan: &ContainerSetup) -> Result<Prepared, String> {
         let boot_id = procfs::boot_id().map_err(|error| error.to_string())?;
         let mut prepared = self.load_prepared().filter(|it| it.boot_id == boot_id);
         if prepared.is_none() {

@@ -20,7 +20,7 @@ fn built(
     image: &ImageConfig,
     change: impl FnOnce(&mut v1::Task, &mut v1::ContainerSpec),
 ) -> Result<Spec, String> {
-    let plan = Plan::new(&task(change), false)?;
+    let plan = ContainerSetup::new(&task(change), false)?;
     let user = User {
         uid: 5,
         gid: 6,
@@ -169,7 +169,7 @@ fn limits_and_reservations_are_for_the_kernel() {
 #[test]
 fn the_stop_signal_and_the_health_check_come_from_the_image() {
     let plan = |change: fn(&mut v1::ContainerSpec)| {
-        Plan::new(&task(|_, spec| change(spec)), false).unwrap()
+        ContainerSetup::new(&task(|_, spec| change(spec)), false).unwrap()
     };
     let mut image = image();
     assert_eq!(

@@ -36,7 +36,7 @@ pub struct Keys {
 
 /// All logins and sessions.
 #[derive(Default)]
-pub struct Access(Mutex<State>);
+pub struct Logins(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -56,7 +56,7 @@ struct Session {
     expires: Instant,
 }
 
-impl Access {
+impl Logins {
     /// Creates a token that is good for one login.
     pub fn create_login(&self, rights: Rights) -> String {
         let token = id::random();
@@ -140,49 +140,49 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_token_is_good_for_one_login_within_five_minutes() {
-        let access = Access::default();
-        let token = access.create_login(Rights::Read);
-        let keys = access.log_in(&token).unwrap();
-        assert!(access.log_in(&token).is_none(), "it was used");
-        assert_eq!(access.rights(&keys), Some(Rights::Read));
-        let late = access.create_login(Rights::Change);
+        let logins = Logins::default();
+        let token = logins.create_login(Rights::Read);
+        let keys = logins.log_in(&token).unwrap();
+        assert!(logins.log_in(&token).is_none(), "it was used");
+        assert_eq!(logins.rights(&keys), Some(Rights::Read));
+        let late = logins.create_login(Rights::Change);
         advance(LOGIN_LIFETIME).await;
-        assert!(access.log_in(&late).is_none(), "it is too old");
-        assert!(access.log_in("").is_none());
+        assert!(logins.log_in(&late).is_none(), "it is too old");
+        assert!(logins.log_in("").is_none());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_session_needs_both_secrets_and_ends() {
-        let access = Access::default();
+        let logins = Logins::default();
         let start = || {
-            let token = access.create_login(Rights::Change);
-            access.log_in(&token).unwrap()
+            let token = logins.create_login(Rights::Change);
+            logins.log_in(&token).unwrap()
         };
         let (first, second) = (start(), start());
         let mixed = Keys {
             cookie: first.cookie.clone(),
             key: second.key.clone(),
         };
-        assert_eq!(access.rights(&mixed), None);
-        access.log_out(&second);
-        assert_eq!(access.rights(&second), None);
+        assert_eq!(logins.rights(&mixed), None);
+        logins.log_out(&second);
+        assert_eq!(logins.rights(&second), None);
         advance(SESSION_LIFETIME / 2).await;
-        assert_eq!(access.rights(&first), Some(Rights::Change));
+        assert_eq!(logins.rights(&first), Some(Rights::Change));
         advance(SESSION_LIFETIME / 2).await;
-        assert_eq!(access.rights(&first), Some(Rights::Change), "it was used");
+        assert_eq!(logins.rights(&first), Some(Rights::Change), "it was used");
         advance(SESSION_LIFETIME).await;
-        assert_eq!(access.rights(&first), None);
+        assert_eq!(logins.rights(&first), None);
     }
 
     #[tokio::test]
     async fn the_oldest_login_makes_room_for_a_new_one() {
-        let access = Access::default();
-        let oldest = access.create_login(Rights::Read);
-        let next = access.create_login(Rights::Read);
+        let logins = Logins::default();
+        let oldest = logins.create_login(Rights::Read);
+        let next = logins.create_login(Rights::Read);
         for _ in 1..MAX_LOGINS {
-            access.create_login(Rights::Read);
+            logins.create_login(Rights::Read);
         }
-        assert!(access.log_in(&oldest).is_none());
-        assert!(access.log_in(&next).is_some());
+        assert!(logins.log_in(&oldest).is_none());
+        assert!(logins.log_in(&next).is_some());
     }
 }
