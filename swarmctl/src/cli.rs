@@ -1,5 +1,6 @@
 //! The definition of the command line for clap.
 
+mod examples;
 mod hints;
 mod image;
 
@@ -73,7 +74,8 @@ pub(crate) struct Cli {
 pub(crate) fn command() -> clap::Command {
     // An empty variable means the same as none. clap would take it for a value.
     let is_empty = |name: &OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
-    Cli::command().mut_args(|arg| match arg.get_env().is_some_and(is_empty) {
+    let command = examples::add(Cli::command(), "swarmctl");
+    command.mut_args(|arg| match arg.get_env().is_some_and(is_empty) {
         true => arg.env(None::<&str>),
         false => arg,
     })

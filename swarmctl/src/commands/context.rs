@@ -36,11 +36,6 @@ pub(crate) enum ContextCommand {
 ///
 /// It contains the paths of certificates, and not their content. So new certificates can replace the files.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  swarmctl context create prod --host ssh://me@manager-1
-  swarmctl context create prod --host tcp://manager-1:4243    # certificates in ~/.docker
-  swarmctl context use prod")]
 pub(crate) struct Create {
     /// Name of the context
     #[arg(value_name = "NAME", value_parser = check_name)]
@@ -70,10 +65,6 @@ pub(crate) struct Inspect {
 
 /// Lists contexts.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  swarmctl context ls
-  swarmctl context ls --format '{{.Name}} {{.Host}}'")]
 pub(crate) struct Ls {
     /// Print names only
     #[arg(short, long)]

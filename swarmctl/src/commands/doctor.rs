@@ -31,11 +31,7 @@ Exit codes, as monitoring systems expect them:
   0  no problem
   1  warnings
   2  critical problems
-  3  no manager can be reached
-
-Examples:
-  swarmctl doctor
-  swarmctl doctor --quiet || mail -s 'problems in the cluster' admin </dev/null")]
+  3  no manager can be reached")]
 pub(crate) struct Doctor {
     /// Print nothing. Only the exit code tells the result
     #[arg(short, long)]

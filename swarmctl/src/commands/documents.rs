@@ -10,12 +10,6 @@ use crate::{Error, cli, completion};
 
 /// Prints the script that adds completions to a shell. They ask the cluster for names.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  source <(swarmctl completion bash)                                   # for this shell
-  swarmctl completion bash > /etc/bash_completion.d/swarmctl           # for all
-  swarmctl completion zsh > \"${fpath[1]}/_swarmctl\"
-  swarmctl completion fish > ~/.config/fish/completions/swarmctl.fish")]
 pub(crate) struct Completion {
     /// Shell
     #[arg(value_name = "SHELL")]

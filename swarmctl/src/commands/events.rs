@@ -36,11 +36,6 @@ const SILENCE: Duration = Duration::from_millis(500);
 /// A manager keeps the changes since one of its last snapshots. With --since, these are shown first. Changes that nobody
 /// can see, such as the allocation of an address, are left out.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  swarmctl events --since 10m --filter service=web
-  swarmctl events --filter type=task --filter state=failed
-  swarmctl events --format json --after 1234    # continue after the version in the last line")]
 pub(crate) struct Events {
     #[command(flatten)]
     filters: FilterFlags,

@@ -47,11 +47,6 @@ const QUEUE: usize = 64;
 /// Enter shows the tasks of a service or node, and Esc leads back. `s` sorts by the next column, `r` reverses the order, and `/`
 /// filters. The load of a node is what its tasks have reserved, as in `swarmctl node usage`.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  swarmctl top
-  swarmctl --context prod top
-  swarmctl top --once            # print the lists once, also for other programs")]
 pub(crate) struct Top {
     /// Print everything once, and end
     #[arg(long)]

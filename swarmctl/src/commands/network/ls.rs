@@ -18,9 +18,6 @@ const FILTERS: [&str; 4] = ["id", "name", "label", "driver"];
 
 /// Lists networks by name.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Example:
-  swarmctl network ls --filter driver=overlay")]
 pub(crate) struct Ls {
     #[command(flatten)]
     list: ListFlags,

@@ -21,10 +21,6 @@ use crate::{
 
 /// Moves all tasks from nodes to others, and gives them no new ones.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  swarmctl node drain worker-1
-  swarmctl node drain --live worker-1     # tasks keep their memory if they can")]
 pub(crate) struct Drain {
     /// First move the tasks that can continue on another node with their memory. The others start anew there
     #[arg(long)]

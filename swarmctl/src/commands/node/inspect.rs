@@ -25,10 +25,6 @@ use crate::{
 
 /// Shows nodes.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  swarmctl node inspect self
-  swarmctl node inspect --format '{{.status.addr}}' worker-1")]
 pub(crate) struct Inspect {
     #[command(flatten)]
     flags: InspectFlags,

@@ -35,10 +35,6 @@ pub(super) const FILTERS: [&str; 8] = [
 
 /// Lists nodes by hostname.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  swarmctl node ls --filter role=manager
-  swarmctl node ls --filter status=down --quiet")]
 pub(crate) struct Ls {
     #[command(flatten)]
     list: ListFlags,

@@ -11,10 +11,6 @@ use crate::{
 
 /// Lists the tasks on nodes, including those that have ended.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  swarmctl node ps worker-1
-  swarmctl node ps --filter desired-state=running self")]
 pub(crate) struct Ps {
     #[command(flatten)]
     list: ListFlags,

@@ -17,10 +17,6 @@ use crate::{
 /// Room is what the reservations of tasks leave, because the scheduler counts nothing else. A task without reservations
 /// takes no room.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  swarmctl node usage
-  swarmctl node usage --filter role=worker --format '{{.Hostname}} {{.FreeMemory}}'")]
 pub(crate) struct Usage {
     #[command(flatten)]
     list: ListFlags,

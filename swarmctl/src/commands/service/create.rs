@@ -18,11 +18,6 @@ use crate::{
 #[command(override_usage = "\
     swarmctl service create [OPTIONS] <IMAGE> [ARGUMENT]...
        swarmctl service create [OPTIONS] -- <COMMAND>...")]
-#[command(after_help = "\
-Examples:
-  swarmctl service create --name web --replicas 3 --publish 8080:80 nginx
-  swarmctl service create --name clock -- sh -c 'while :; do date; sleep 1; done'
-  swarmctl service create --mode replicated-job --replicas 5 --max-concurrent 2 backup:1")]
 pub(crate) struct Create {
     #[command(flatten)]
     dry_run: DryRun,

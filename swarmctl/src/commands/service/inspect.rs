@@ -16,10 +16,6 @@ use crate::{
 
 /// Shows services.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  swarmctl service inspect web
-  swarmctl service inspect --format '{{.updateStatus.state}}' web")]
 pub(crate) struct Inspect {
     #[command(flatten)]
     flags: InspectFlags,

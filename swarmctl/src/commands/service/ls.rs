@@ -24,10 +24,6 @@ const FILTERS: [&str; 4] = ["id", "name", "label", "mode"];
 
 /// Lists services by name.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  swarmctl service ls --filter label=tier=front
-  swarmctl service ls --format '{{.Name}} {{.Replicas}}'")]
 pub(crate) struct Ls {
     #[command(flatten)]
     list: ListFlags,

@@ -12,10 +12,6 @@ use crate::{
 
 /// Lists the tasks of services, including replaced ones.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  swarmctl service ps web
-  swarmctl service ps --filter desired-state=running web api")]
 pub(crate) struct Ps {
     #[command(flatten)]
     list: ListFlags,

@@ -24,12 +24,7 @@ use crate::{
 /// Changes a service. Prints its name to stdout and its progress to stderr.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Settings without an option stay as they are. The defaults are those of a new service.
-
-Examples:
-  swarmctl service update --image nginx:1.28 web
-  swarmctl service update --env-add LEVEL=debug --update-failure-action rollback web
-  swarmctl service update --force web            # replace all tasks")]
+Settings without an option stay as they are. The defaults are those of a new service.")]
 pub(crate) struct Update {
     #[command(flatten)]
     dry_run: DryRun,

@@ -14,10 +14,6 @@ use crate::{Error, commands::Session, output::task_name, progress::Steps, spec::
 /// The task stops until it is restored, unless `--leave-running` is set. The node of the task needs the executor `oci`, the
 /// runtime `runc` and CRIU.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  swarmctl task checkpoint --leave-running --name before-upgrade db.1
-  swarmctl task restore db.1 before-upgrade")]
 pub(crate) struct Create {
     /// Name of the checkpoint. The node chooses one by default
     #[arg(

@@ -25,10 +25,6 @@ const FILTERS: [&str; 4] = ["name", "task", "node", "service"];
 
 /// Lists the checkpoints of tasks. Each node keeps its own.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  swarmctl task checkpoints db.1
-  swarmctl task checkpoints --filter node=worker-1")]
 pub(crate) struct Checkpoints {
     #[command(flatten)]
     list: ListFlags,

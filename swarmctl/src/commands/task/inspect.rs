@@ -16,9 +16,6 @@ use crate::{
 
 /// Shows tasks.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Example:
-  swarmctl task inspect web.2")]
 pub(crate) struct Inspect {
     #[command(flatten)]
     flags: InspectFlags,

@@ -15,10 +15,6 @@ use crate::{
 
 /// Lists tasks.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  swarmctl task ls --filter state=pending
-  swarmctl task ls --node worker-1 --desired-state running")]
 pub(crate) struct Ls {
     #[command(flatten)]
     list: ListFlags,

@@ -19,10 +19,6 @@ use crate::{
 /// Both nodes need the executor `oci`, the runtime `runc` and CRIU. Tasks with volumes, directories of their node or overlay networks cannot
 /// move. If the move fails, the task continues on its old node.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  swarmctl task move --to worker-2 game.1
-  swarmctl node drain --live worker-1")]
 pub(crate) struct Move {
     /// ID, hostname or unique ID prefix of the new node. By default, the scheduler chooses one
     #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]

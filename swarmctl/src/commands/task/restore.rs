@@ -9,9 +9,6 @@ use crate::{Error, commands::Session, output::task_name};
 
 /// Lets a task continue from a checkpoint. What it has done since then is lost.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Example:
-  swarmctl task restore db.1 before-upgrade")]
 pub(crate) struct Restore {
     #[command(flatten)]
     output: OutputFlags,

@@ -13,9 +13,6 @@ use crate::{
 ///
 /// The checkpoints of a task that ends are removed with it.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Example:
-  swarmctl task rm-checkpoint db.1 before-upgrade")]
 pub(crate) struct RmCheckpoint {
     /// ID, name or unique ID prefix of a task
     #[arg(value_name = "TASK", value_parser = NonEmptyStringValueParser::new())]

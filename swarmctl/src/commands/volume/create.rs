@@ -15,9 +15,6 @@ use crate::{Error, commands::Session, spec::values};
 
 /// Creates a cluster volume. A CSI plugin on the nodes provides it.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Example:
-  swarmctl volume create --driver csi-nfs --type mount --scope multi --sharing all shared")]
 pub(crate) struct Create {
     /// CSI plugin that provides the volume
     #[arg(short, long, value_name = "NAME")]
