@@ -1,6 +1,8 @@
 //! The command line of `swarmd`.
 
 mod docker_api;
+#[cfg(test)]
+mod reference;
 
 use std::path::PathBuf;
 
