@@ -54,6 +54,8 @@ pub struct Config {
     /// The socket of the Docker engine that gets all requests that do not concern the cluster. Only clients with full
     /// access reach it.
     pub engine: Option<PathBuf>,
+    /// The registries that are reached without TLS if there is no engine.
+    pub insecure_registries: Vec<String>,
     /// The version of the daemon, for people.
     pub version: &'static str,
     /// The node that the gateway runs on.
@@ -80,6 +82,8 @@ pub struct Shared {
     pub access: Access,
     /// The engine for requests that do not concern the cluster.
     pub engine: Engine,
+    /// The registries that are reached without TLS if there is no engine.
+    pub insecure_registries: Vec<String>,
     /// The version of the daemon, for people.
     pub version: &'static str,
     /// The value of the header `Server`.
@@ -174,6 +178,7 @@ impl Gateway {
             node: config.node,
             access: config.access,
             engine,
+            insecure_registries: config.insecure_registries,
             version: config.version,
             server: HeaderValue::from_str(&server)
                 .unwrap_or_else(|_| HeaderValue::from_static("Skep")),

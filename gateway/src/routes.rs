@@ -1,6 +1,7 @@
 //! The routes of the API. There is one module for each object.
 
 mod configs;
+mod distribution;
 mod events;
 mod logs;
 mod names;
@@ -62,6 +63,7 @@ pub fn router(shared: Arc<Shared>) -> Router {
         .route("/info", get(system::info))
         .route("/system/df", get(system::disk_usage))
         .route("/events", get(events::stream))
+        .route("/distribution/{*path}", get(distribution::inspect))
         .route("/swarm", get(swarm::inspect))
         .route("/swarm/init", post(swarm::init))
         .route("/swarm/join", post(swarm::join))

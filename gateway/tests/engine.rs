@@ -97,6 +97,7 @@ fn gateway(dir: &Path, engine: Option<PathBuf>) -> impl Future<Output = ()> + us
     let gateway = Gateway::new(Config {
         control_socket: dir.join("none.sock"),
         engine,
+        insecure_registries: Vec::new(),
         version: "0.0.0",
         node: Arc::new(Worker),
         access: Access::default(),
@@ -318,4 +319,40 @@ async fn a_head_without_end_is_refused() {
         answer.is_empty() || answer.starts_with("HTTP/1.1 4"),
         "{answer}"
     );
+}
+
+#[tokio::test]
+async fn without_an_engine_the_registry_is_asked_for_the_digest() {
+    let other = skep_images::testing::digest(b"other");
+    let platform = serde_json::json!({"architecture": "arm64", "os": "linux"});
+    let index =
+        format!(r#"{{"manifests":[{{"digest":"{other}","size":5,"platform":{platform}}}]}}"#);
+    let digest = skep_images::testing::digest(index.as_bytes());
+    let registry = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = registry.local_addr().unwrap();
+    let dir = TempDir::new().unwrap();
+    let mut serving = JoinSet::new();
+    serving.spawn(gateway(dir.path(), None));
+    serving.spawn(async move {
+        let mut stream = BufReader::new(registry.accept().await.unwrap().0);
+        let mut line = String::new();
+        stream.read_line(&mut line).await.unwrap();
+        assert_eq!(line, "GET /v2/shop/web/manifests/1 HTTP/1.1\r\n");
+        let answer = format!(
+            "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{index}",
+            index.len()
+        );
+        stream.write_all(answer.as_bytes()).await.unwrap();
+    });
+    let fixture = Fixture {
+        dir,
+        heads: Arc::default(),
+        _serving: serving,
+    };
+    let request = format!("GET /v1.41/distribution/{addr}/shop/web:1/json HTTP/1.0\r\n\r\n");
+    let answer = fixture.send(&request).await;
+    let (_, body) = answer.split_once("\r\n\r\n").unwrap();
+    let body: serde_json::Value = serde_json::from_str(body).unwrap();
+    assert_eq!(body["Descriptor"]["digest"], digest, "{answer}");
+    assert_eq!(body["Platforms"][0], platform);
 }

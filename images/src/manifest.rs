@@ -14,19 +14,9 @@ pub(crate) const MAX_DOCUMENT: u64 = 8 << 20;
 pub(crate) struct Descriptor {
     pub(crate) digest: Digest,
     pub(crate) size: u64,
-    platform: Option<DescribedPlatform>,
+    pub(crate) platform: Option<Platform>,
     #[serde(default)]
     pub(crate) annotations: BTreeMap<String, String>,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-struct DescribedPlatform {
-    #[serde(default)]
-    architecture: String,
-    #[serde(default)]
-    os: String,
-    #[serde(default)]
-    variant: String,
 }
 
 /// An image, or a list of images for several platforms.
@@ -66,13 +56,13 @@ impl Document {
     }
 }
 
-fn parse<T: DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, Error> {
+pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, Error> {
     serde_json::from_slice(bytes).map_err(|error| invalid!("the {what} is not valid: {error}"))
 }
 
 impl Platform {
     /// Returns how well an image fits, or `None` if it does not run here.
-    fn fit(&self, described: &DescribedPlatform) -> Option<u8> {
+    fn fit(&self, described: &Self) -> Option<u8> {
         if described.os != self.os || described.architecture != self.architecture {
             return None;
         }

@@ -1,13 +1,17 @@
 //! Platforms of images.
 
+use serde::{Deserialize, Serialize};
+
 /// A platform in Go's names, such as `linux/arm64/v8`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Platform {
     /// The operating system.
     pub os: String,
     /// The processor architecture.
     pub architecture: String,
     /// The variant of the architecture. Empty for most.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub variant: String,
 }
 

@@ -331,12 +331,12 @@ fn find(catalogue: &Catalogue, text: &str) -> Result<Option<Digest>, Error> {
 }
 
 /// Parses a reference. Completes it as Docker does: `nginx` becomes `docker.io/library/nginx:latest`.
-fn parse_reference(text: &str) -> Result<Reference, Error> {
+pub(crate) fn parse_reference(text: &str) -> Result<Reference, Error> {
     let reference = text.parse::<Reference>();
     reference.map_err(|error| invalid!("{text:?} is not the reference of an image: {error}"))
 }
 
-async fn run<T: Send + 'static>(
+pub(crate) async fn run<T: Send + 'static>(
     operation: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     match tokio::task::spawn_blocking(operation).await {

@@ -162,7 +162,7 @@ pub struct Run {
     /// Subnet for containers of the executor `oci`, such as 10.20.0.0/22 [default: a free private one].
     #[arg(long, value_name = "SUBNET", env = "SWARM_CONTAINER_SUBNET")]
     pub container_subnet: Option<String>,
-    /// Registry that the executor `oci` reaches without TLS. Can be repeated. Those on this machine need no option.
+    /// Registry that swarmd itself reaches without TLS. Can be repeated. Those on this machine need no option.
     #[arg(
         long,
         value_name = "HOST[:PORT]",

@@ -221,7 +221,7 @@ pub async fn remove(
 }
 
 /// Returns the credentials for the registry that the client sends.
-fn registry_auth(headers: &HeaderMap) -> Option<String> {
+pub(super) fn registry_auth(headers: &HeaderMap) -> Option<String> {
     let value = headers.get("x-registry-auth")?.to_str().ok()?;
     (!value.is_empty()).then(|| value.to_owned())
 }

@@ -1,0 +1,54 @@
+//! The digests of images. Clients add them to services, so that all nodes run the same image even if its tag moves.
+
+use std::sync::Arc;
+
+use axum::{
+    extract::{Path, Request, State},
+    response::Response,
+};
+use http::StatusCode;
+use skep_images::{Credentials, look_up};
+use skep_proto::executor::PROCESS_IMAGE;
+
+use super::services::registry_auth;
+use crate::{error::Error, gateway::Shared, response::json};
+
+/// Answers `GET /distribution/{name}/json`. The name can contain slashes.
+pub async fn inspect(
+    State(shared): State<Arc<Shared>>,
+    Path(path): Path<String>,
+    request: Request,
+) -> Result<Response, Error> {
+    // The client chooses the address of the registry, so it could reach private services of this host.
+    shared.access.check_full()?;
+    if shared.engine.open("/_ping").await.is_some() {
+        // An engine has its own mirrors and certificates for registries.
+        return shared.engine.forward(request).await;
+    }
+    let name = path.strip_suffix("/json").ok_or_else(Error::no_page)?;
+    if name.trim_end_matches(":latest") == PROCESS_IMAGE {
+        return Err(Error::new(
+            StatusCode::NOT_FOUND,
+            "processes of the host have no image",
+        ));
+    }
+    let credentials = registry_auth(request.headers()).unwrap_or_default();
+    let credentials = Credentials::from_registry_auth(&credentials).map_err(refusal)?;
+    let found = look_up(name, &credentials, &shared.insecure_registries).await;
+    let found = found.map_err(refusal)?;
+    let answer = serde_json::json!({
+        "Descriptor": { "mediaType": found.media_type, "digest": found.digest, "size": found.size },
+        "Platforms": found.platforms,
+    });
+    Ok(json(StatusCode::OK, &answer))
+}
+
+fn refusal(error: skep_images::Error) -> Error {
+    let status = match error {
+        skep_images::Error::NotFound(_) => StatusCode::NOT_FOUND,
+        skep_images::Error::Denied(_) => StatusCode::UNAUTHORIZED,
+        skep_images::Error::Invalid(_) => StatusCode::BAD_REQUEST,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    Error::new(status, error.to_string())
+}

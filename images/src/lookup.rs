@@ -1,0 +1,63 @@
+//! Asks a registry about an image without pulling it.
+
+use serde::Deserialize;
+
+use crate::{
+    Credentials, Error, Platform,
+    digest::Digest,
+    manifest::{Document, parse},
+    registry::{Registry, client},
+    store::{parse_reference, run},
+};
+
+/// The manifest or index that a registry has under a name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Published {
+    /// Its digest, `sha256:…`. Unlike a tag, it always names the same content.
+    pub digest: String,
+    /// Its media type. Empty if the document does not state one.
+    pub media_type: String,
+    /// Its size in bytes.
+    pub size: usize,
+    /// The platforms that it has images for.
+    pub platforms: Vec<Platform>,
+}
+
+/// Returns what the registry of an image has under its name. The registries in `insecure` are reached without TLS.
+///
+/// # Errors
+/// If the name is invalid, or the registry does not answer, refuses the login or lacks the image.
+pub async fn look_up(
+    reference: &str,
+    credentials: &Credentials,
+    insecure: &[String],
+) -> Result<Published, Error> {
+    let named = parse_reference(reference)?;
+    let registry = Registry::new(run(client).await?, &named, credentials, insecure);
+    let version = named.digest().or(named.tag()).unwrap_or("latest");
+    read(&registry, version)
+        .await
+        .map_err(|error| error.of(reference))
+}
+
+async fn read(registry: &Registry, version: &str) -> Result<Published, Error> {
+    #[derive(Deserialize)]
+    struct Typed {
+        #[serde(default, rename = "mediaType")]
+        media_type: String,
+    }
+    let bytes = registry.manifest(version).await?;
+    let platforms = match Document::parse(&bytes)? {
+        Document::Index(images) => images.into_iter().filter_map(|it| it.platform).collect(),
+        Document::Image(image) => {
+            let config = registry.document(&image.config.digest).await?;
+            vec![parse(&config, "image configuration")?]
+        }
+    };
+    Ok(Published {
+        digest: Digest::of(&bytes).to_string(),
+        media_type: parse::<Typed>(&bytes, "manifest")?.media_type,
+        size: bytes.len(),
+        platforms,
+    })
+}
