@@ -4,6 +4,7 @@
 mod browser;
 mod cluster;
 mod docker;
+mod doctor;
 mod wait;
 mod web;
 
