@@ -147,7 +147,11 @@ impl<'a> Stored<'a> {
                 self.tasks(service)
                     .filter(|it| it.job_iteration == iteration)
             };
-            let done = tasks().find(|task| state(task) == TaskState::Complete);
+            // A new task on a drained or lost node would break another rule first.
+            let node = |task: &Task| self.0.get::<Node>(&task.node_id);
+            let done = tasks().find(|task| {
+                state(task) == TaskState::Complete && node(task).is_some_and(|it| is_available(it))
+            });
             if let Some(done) = done.filter(|_| tasks().all(is_over)) {
                 writes.push(replace(service, done, done, TaskState::Complete));
             }
