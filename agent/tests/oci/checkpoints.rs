@@ -1,6 +1,7 @@
 //! Checkpoints of containers, and containers that continue from them.
 
 use std::{
+    cell::OnceCell,
     fs,
     io::{Read as _, Write as _},
     net::{Ipv4Addr, TcpStream},
@@ -138,7 +139,13 @@ async fn a_server_continues_behind_its_published_port() {
     let mut controller = bench.started(&task).await;
     let ports = published(&*controller);
     answers(Ipv4Addr::LOCALHOST, ports[0]).await;
-    let mut client = TcpStream::connect((Ipv4Addr::LOCALHOST, ports[1])).unwrap();
+    let connect = || TcpStream::connect((Ipv4Addr::LOCALHOST, ports[1]));
+    let client = OnceCell::new();
+    until("the second server listens", async || {
+        connect().is_ok_and(|stream| client.set(stream).is_ok())
+    })
+    .await;
+    let mut client = client.into_inner().unwrap();
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut echoes = |text: &[u8; 5]| {
         let mut answer = [0; 5];
