@@ -89,28 +89,27 @@ impl From<&str> for Text {
 }
 
 impl Ord for Text {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         match (self, other) {
             // The unused bytes are zero. So strings that differ only in trailing zeros compare as
             // equal here, and their lengths decide.
             (Self::Short { bytes, len }, Self::Short { bytes: b, len: l }) => {
-                words(bytes).cmp(words(b)).then(len.cmp(l))
+                (words(bytes), len).cmp(&(words(b), l))
             }
             _ => self.as_bytes().cmp(other.as_bytes()),
         }
     }
 }
 
-/// Splits `bytes` into big-endian numbers that compare in the same order. The last two overlap.
+/// Splits `bytes` into two big-endian numbers that compare in the same order. They overlap.
 ///
 /// A lookup compares about twenty keys, and most of them differ in the first number. This is faster
 /// than a call of `memcmp` for each.
-fn words(bytes: &[u8; INLINE]) -> impl Iterator<Item = u64> {
-    [0, 8, 16, INLINE - 8].into_iter().map(|start| {
-        let mut word = [0; 8];
-        word.copy_from_slice(&bytes[start..start + 8]);
-        u64::from_be_bytes(word)
-    })
+#[inline]
+fn words(bytes: &[u8; INLINE]) -> (u128, u128) {
+    let word = |chunk: Option<&[u8; 16]>| chunk.map_or(0, |chunk| u128::from_be_bytes(*chunk));
+    (word(bytes.first_chunk()), word(bytes.last_chunk()))
 }
 
 impl PartialOrd for Text {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use prost::{
     Message as _,
     encoding::{self, WireType},
@@ -29,7 +29,8 @@ pub(crate) fn encode(id: u64, changes: &[Change]) -> Bytes {
                 encoding::key_len(REQUEST_ACTION) + encoding::encoded_len_varint(len as u64) + len
             })
             .sum::<usize>();
-    let mut buf = BytesMut::with_capacity(total);
+    // `BytesMut` would call `memcpy` for each single byte.
+    let mut buf = Vec::with_capacity(total);
     encoding::uint64::encode(REQUEST_ID, &id, &mut buf);
     for (change, len) in changes.iter().zip(lengths) {
         encoding::encode_key(REQUEST_ACTION, WireType::LengthDelimited, &mut buf);
@@ -37,10 +38,10 @@ pub(crate) fn encode(id: u64, changes: &[Change]) -> Bytes {
         encoding::int32::encode(ACTION_KIND, &(action_kind(change) as i32), &mut buf);
         with_object!(change.object(), object => encode_target(object, &mut buf));
     }
-    buf.freeze()
+    buf.into()
 }
 
-fn encode_target<T: Object>(object: &Arc<T>, buf: &mut BytesMut) {
+fn encode_target<T: Object>(object: &Arc<T>, buf: &mut Vec<u8>) {
     encoding::message::encode(T::ACTION_TAG, &**object, buf);
 }
 
