@@ -66,15 +66,19 @@ fn violating<'a>(snapshot: &'a Snapshot, node: &'a Node) -> Vec<&'a Arc<Task>> {
     tasks
 }
 
-/// Whether the node meets the constraints that the task's service has now. Those of the task may be
-/// outdated.
+/// Whether the node meets the constraints of the task, or those that its service has now.
+///
+/// If only the service's constraints fail, the task is outdated, and an update replaces it. Rejecting it here would stop all
+/// such tasks at once, so a mistyped constraint would take the service down.
 fn meets_constraints(snapshot: &Snapshot, node: &Node, task: &Task) -> bool {
     let service = snapshot.get::<Service>(&task.service_id);
-    let spec = service.map_or(task.spec(), |service| service.spec().task());
-    let placement = spec.placement.as_ref();
-    let constraints = placement.and_then(|p| constraint::parse(&p.constraints).ok());
-    let mut constraints = constraints.iter().flatten();
-    constraints.all(|constraint| constraint.matches(node))
+    let current = service.map(|service| service.spec().task());
+    current.into_iter().chain([task.spec()]).any(|spec| {
+        let placement = spec.placement.as_ref();
+        let constraints = placement.and_then(|p| constraint::parse(&p.constraints).ok());
+        let mut constraints = constraints.iter().flatten();
+        constraints.all(|constraint| constraint.matches(node))
+    })
 }
 
 fn reject(task: &Arc<Task>, now: Time, plan: &mut Plan) {
@@ -246,5 +250,42 @@ mod tests {
         world.change::<Node>("n0", |node| set_resources(node, 0, &[]));
         world.settle();
         assert_eq!(world.running().len(), 2);
+    }
+
+    #[test]
+    fn a_new_constraint_is_left_to_the_update() {
+        let mut world = World::with_nodes(2);
+        world.create(service(4));
+        world.settle();
+        world.update_service(|service| {
+            let placement = service
+                .spec_mut()
+                .task_mut()
+                .placement
+                .get_or_insert_default();
+            placement.constraints = vec!["node.labels.zone==mistyped".to_owned()];
+        });
+        world.settle();
+        world.change_leader();
+        world.settle_with(|world| assert_eq!(world.running().len(), 3));
+    }
+
+    #[test]
+    fn a_constraint_that_was_added_without_a_restart_applies_later() {
+        let mut world = World::with_nodes(2);
+        world.create(service(2));
+        world.settle();
+        world.update_service(|service| {
+            let placement = service
+                .spec_mut()
+                .task_mut()
+                .placement
+                .get_or_insert_default();
+            placement.constraints = vec!["node.labels.zone!=b".to_owned()];
+        });
+        world.rest();
+        label(&mut world, "n0", "b");
+        world.rest();
+        assert_eq!(nodes(&world), ["n1", "n1"]);
     }
 }
