@@ -230,6 +230,21 @@ fn a_failed_task_of_a_job_is_tried_again_and_a_completed_one_is_not() {
 }
 
 #[test]
+fn a_task_of_a_job_that_completes_during_a_drain_is_not_repeated() {
+    let mut world = World::with_nodes(2);
+    world.create(replicated_job(1, 1));
+    world.until(|world| world.running().len() == 1);
+    let task = world.running()[0].clone();
+    world.availability(&task.node_id, Availability::Drain);
+    world.decide();
+    assert_eq!(world.tasks().len(), 2, "a successor waits");
+    world.report(&task.id, TaskState::Complete).unwrap();
+    world.rest();
+    assert_eq!(completed(&world, 0), [0]);
+    assert_eq!(world.tasks().len(), 1);
+}
+
+#[test]
 fn a_job_gives_up_after_its_attempts() {
     let mut world = World::with_nodes(1);
     world

@@ -45,6 +45,10 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Replaces the live tasks of a slot that have ended or must leave their node. Returns whether
 /// there were any.
 pub(super) fn plan(context: &Context<'_>, slot: &Slot<'_>, plan: &mut Plan) -> bool {
+    if let Some(successor) = needless_successor(slot) {
+        desire(plan, successor, TaskState::Remove);
+        return true;
+    }
     let nodes = slot.live().map(|task| node_of(context.snapshot, task));
     let graces = nodes.filter(|node| is_down(*node));
     graces
@@ -80,6 +84,14 @@ pub(super) fn plan(context: &Context<'_>, slot: &Slot<'_>, plan: &mut Plan) -> b
         done = true;
     }
     done
+}
+
+/// Returns the waiting successor of a job's task that was told to stop, but has completed before it could.
+fn needless_successor<'a>(slot: &Slot<'a>) -> Option<&'a Arc<Task>> {
+    let mut tasks = slot.tasks.iter();
+    tasks.find(|task| task.job_iteration.is_some() && state(task) == TaskState::Complete)?;
+    slot.live()
+        .find(|task| task.desired_state() == TaskState::Ready)
 }
 
 /// Creates the task that replaces one that has ended or must leave its node.
