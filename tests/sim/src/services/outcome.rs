@@ -142,7 +142,13 @@ impl<'a> FinalState<'a> {
             let action = settings(service).map(|settings| settings.failure_action());
             // An update that tolerates all failures never ends if the new tasks never run.
             if !is_stuck && (works || action != Some(FailureAction::Continue)) {
-                return Err(format!("{update:?} does not end"));
+                let tasks = wanted
+                    .iter()
+                    .map(|it| format!("{} {}", line(it), it.status().err));
+                return Err(format!(
+                    "{update:?} does not end: {:#?}",
+                    Vec::from_iter(tasks)
+                ));
             }
         }
         let message = service.update_status.as_ref().map_or("", |it| &it.message);
@@ -231,10 +237,13 @@ impl<'a> FinalState<'a> {
             return Ok(());
         }
         let iteration = service.job_status.as_ref().and_then(|it| it.job_iteration);
+        // A task that has succeeded still counts when its node is lost later.
+        let has_succeeded = |task: &Task| state(task) == TaskState::Complete;
         let tasks: Vec<_> = slots
             .values()
             .flatten()
-            .filter(|task| task.job_iteration == iteration && !self.is_lost(task))
+            .filter(|task| task.job_iteration == iteration)
+            .filter(|task| has_succeeded(task) || !self.is_lost(task))
             .collect();
         let mut waiting = tasks.iter().filter(|task| is_wanted(task));
         if let Some(task) = waiting.find(|task| !self.waits_for_room(service, task)) {
@@ -242,9 +251,7 @@ impl<'a> FinalState<'a> {
         }
         let is_stuck = tasks.iter().any(|task| is_wanted(task));
         if let Some(Mode::ReplicatedJob(job)) = &service.spec().mode {
-            let completed = tasks
-                .iter()
-                .filter(|task| state(task) == TaskState::Complete);
+            let completed = tasks.iter().filter(|task| has_succeeded(task));
             let completed = completed.count() as u64;
             let ended = completed..=completed + given_up(slots);
             if !ended.contains(&job.total_completions) && !is_stuck {
