@@ -265,10 +265,10 @@ fn explain(task: &Arc<Task>, wait: &Wait, plan: &mut Plan) {
 
 /// Moves a new task of `service` to PENDING if it needs no allocation.
 pub(super) fn pass_if_free(task: &mut Task, service: &Service, now: Time) {
+    let has_networks = !requested(task.spec(), Some(service)).is_empty();
     let endpoint = task.endpoint.as_mut();
     let spec = endpoint.as_ref().and_then(|it| it.spec.as_ref());
     let published = spec.map_or_else(Vec::new, |spec| spec.ports.clone());
-    let has_networks = !requested(service.spec().task(), Some(service)).is_empty();
     if has_networks || published.iter().any(ports::is_ingress) {
         return;
     }

@@ -536,3 +536,22 @@ fn a_global_service_leaves_out_nodes_that_can_never_run_it() {
     world.rest();
     assert_eq!(nodes(&world), ["member"]);
 }
+
+#[test]
+fn a_task_that_restarts_with_the_old_spec_keeps_its_networks() {
+    let mut world = world(2, "");
+    world.create(on_blue(2));
+    world.settle();
+    world
+        .agents
+        .broken
+        .insert("bad".to_owned(), TaskState::Failed);
+    world.update_service(|service| service.spec_mut().task_mut().networks.clear());
+    world.set_image("bad");
+    world.settle();
+    let old = world.running()[0].clone();
+    world.report(&old.id, TaskState::Failed).unwrap();
+    world.pass(6 * SECOND);
+    let restarted = &world.running()[0];
+    assert_eq!((restarted.slot, addresses(restarted).len()), (old.slot, 1));
+}

@@ -10,6 +10,16 @@ use crate::{allocator, facts, slot_id::SlotId};
 
 /// Creates a task for a slot.
 pub(super) fn new_task(context: &Context<'_>, slot: &SlotId, desired: TaskState) -> Task {
+    new_task_like(context, slot, desired, None)
+}
+
+/// Creates a task for a slot. It has the spec of `model` if there is one, and otherwise that of the service.
+pub(super) fn new_task_like(
+    context: &Context<'_>,
+    slot: &SlotId,
+    desired: TaskState,
+    model: Option<&Task>,
+) -> Task {
     let (service, spec) = (context.service, context.service.spec());
     let default_driver = || {
         let cluster = context.cluster?;
@@ -37,6 +47,14 @@ pub(super) fn new_task(context: &Context<'_>, slot: &SlotId, desired: TaskState)
         job_iteration: context.job_iteration(),
         ..Task::default()
     };
+    if let Some(model) = model {
+        task.spec.clone_from(&model.spec);
+        task.spec_version = model.spec_version;
+        task.log_driver.clone_from(&model.log_driver);
+        if let (Some(endpoint), Some(old)) = (&mut task.endpoint, &model.endpoint) {
+            endpoint.spec.clone_from(&old.spec);
+        }
+    }
     allocator::pass_if_free(&mut task, service, context.now);
     task
 }

@@ -15,7 +15,7 @@ use super::{
     context::Context,
     explain::Wait,
     moves::is_leaving,
-    new_task::new_task,
+    new_task::new_task_like,
     slots::{Slot, tasks_in},
 };
 use crate::{
@@ -99,20 +99,12 @@ fn needless_successor<'a>(slot: &Slot<'a>) -> Option<&'a Arc<Task>> {
 /// A restart does not anticipate an update. Otherwise tasks would get a new spec that may be broken,
 /// although the update has not reached them yet or is paused.
 pub(super) fn successor(context: &Context<'_>, slot: &Slot<'_>, task: &Task) -> Task {
-    let mut successor = new_task(context, &slot.id, TaskState::Ready);
     let is_updated = matches!(
         context.update_state(),
         UpdateState::Completed | UpdateState::RollbackCompleted
     );
-    if !is_updated && context.is_dirty(task) {
-        successor.spec.clone_from(&task.spec);
-        successor.spec_version = task.spec_version;
-        successor.log_driver.clone_from(&task.log_driver);
-        if let (Some(endpoint), Some(old)) = (&mut successor.endpoint, &task.endpoint) {
-            endpoint.spec.clone_from(&old.spec);
-        }
-    }
-    successor
+    let outdated = (!is_updated && context.is_dirty(task)).then_some(task);
+    new_task_like(context, &slot.id, TaskState::Ready, outdated)
 }
 
 /// Starts the waiting tasks of the slot whose delay is over. Returns whether there were any.
