@@ -91,7 +91,9 @@ fn missing_plugin(needs: &Needs, nodes: &[NodeInfo]) -> Option<String> {
     let (kind, name) = needs.plugins.missing(nodes)?;
     let kind = kind.to_lowercase();
     let help = match name {
-        networks::OVERLAY => "; Docker engines that are members of the swarm have it",
+        networks::OVERLAY => {
+            "; Docker engines that are members of the swarm have it, and other nodes publish ports with mode=host"
+        }
         plugins::BRIDGE => "; nodes without a Docker engine need the program nft for it",
         _ => "",
     };
