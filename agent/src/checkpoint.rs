@@ -128,6 +128,9 @@ pub struct Description {
     pub service_id: String,
     /// The time since 1970.
     pub created: Duration,
+    /// The user who asked for it, as the client states it.
+    #[serde(default)]
+    pub creator: String,
     /// How it was created.
     pub options: Options,
     /// The digest of the image that the container runs.
@@ -150,6 +153,7 @@ impl Description {
                 .duration_since(UNIX_EPOCH)
                 .unwrap_or_default(),
             options,
+            creator: String::new(),
             image: String::new(),
             parts: [0; 2],
             pause: None,
@@ -167,6 +171,7 @@ impl Description {
             service_id: self.service_id.clone(),
             node_id: node_id.to_owned(),
             created_at: Some((UNIX_EPOCH + self.created).into()),
+            creator: self.creator.clone(),
             size: self.parts.iter().sum(),
             options: Some(skep::CheckpointOptions {
                 leave_running: options.leave_running,

@@ -30,7 +30,7 @@ use tonic::{Code, Status, Streaming, transport::Channel};
 use crate::{
     checkpoint::{CheckpointError, Checkpoints, Description, Options, Received},
     error::Error,
-    task::orders::{Action, Done},
+    task::orders::{Action, Creation, Done},
     worker,
 };
 
@@ -335,7 +335,12 @@ impl Work {
         match command {
             Command::Create(create) => {
                 let options = Options::try_from(create.options.unwrap_or_default())?;
-                let action = Action::Create(create.name, options);
+                let action = Action::Create(Creation {
+                    name: create.name,
+                    creator: create.creator,
+                    options,
+                    command: None,
+                });
                 self.order(&create.task_id, action).await
             }
             Command::List(list) => Ok(Finished {

@@ -29,8 +29,8 @@ pub(crate) struct TaskOrder {
 /// What to do with a task.
 #[derive(Clone, Debug)]
 pub(crate) enum Action {
-    /// Creates a checkpoint. An empty name stands for the next free number.
-    Create(String, Options),
+    /// Creates a checkpoint.
+    Create(Creation),
     /// Lets the task continue from a checkpoint. An empty name stands for the newest one.
     Restore(String),
     Remove(String),
@@ -81,13 +81,7 @@ pub(super) async fn execute(
                 remove(checkpoints, name, controller).await.into()
             }
             (_, None) => Err(CheckpointError::refused("the task does not run")).into(),
-            (Action::Create(name, options), Some(controller)) => {
-                let command = None;
-                let order = Creation {
-                    name,
-                    options,
-                    command,
-                };
+            (Action::Create(order), Some(controller)) => {
                 create(order, cancel, checkpoints, task, controller)
                     .await
                     .into()
@@ -97,6 +91,7 @@ pub(super) async fn execute(
                 options.tcp_established = true;
                 let order = Creation {
                     name: MOVE.to_owned(),
+                    creator: String::new(),
                     options,
                     command: Some(command),
                 };
@@ -168,11 +163,15 @@ async fn remove(
     .await
 }
 
-struct Creation {
-    name: String,
-    options: Options,
+/// A checkpoint to create.
+#[derive(Clone, Debug)]
+pub(crate) struct Creation {
+    /// An empty name stands for the next free number.
+    pub(crate) name: String,
+    pub(crate) creator: String,
+    pub(crate) options: Options,
     /// The command that moves the task.
-    command: Option<String>,
+    pub(crate) command: Option<String>,
 }
 
 async fn create(
@@ -184,13 +183,14 @@ async fn create(
 ) -> Result<Done, CheckpointError> {
     let Creation {
         name,
+        creator,
         mut options,
         command,
     } = order;
     options.leave_running &= command.is_none();
     let is_held = !options.leave_running;
     let cancel = cancel.clone();
-    let draft = on_thread(checkpoints, move |checkpoints| {
+    let mut draft = on_thread(checkpoints, move |checkpoints| {
         match held(checkpoints)? {
             Some(Held {
                 command: Some(_), ..
@@ -210,6 +210,7 @@ async fn create(
         checkpoints.create(&name, &task, options, cancel)
     })
     .await?;
+    draft.description.creator = creator;
     let hold = is_held.then(|| Held {
         checkpoint: draft.description.name.clone(),
         command,

@@ -136,7 +136,7 @@ async fn a_manager_creates_restores_and_removes_checkpoints() {
         Command::Create(CreateCheckpointRequest {
             task_id: task.id.clone(),
             name: name.to_owned(),
-            options: None,
+            ..Default::default()
         })
     };
     let created = commands.run("c1", create("first")).await;

@@ -19,7 +19,9 @@ use super::{
     Answers, Term,
     operation::{Outcome, SILENCE},
     progress,
-    requests::{Place, can_have_checkpoints, check_name, check_options, not_found, running_task},
+    requests::{
+        Place, can_have_checkpoints, check_name, check_options, not_found, running_task, shorten,
+    },
 };
 
 /// The time in which a node must list its checkpoints.
@@ -30,12 +32,13 @@ const MAX_ASKED: usize = 64;
 
 pub(super) fn create(
     term: &Arc<Term>,
-    request: CreateCheckpointRequest,
+    mut request: CreateCheckpointRequest,
 ) -> Result<Answers, Status> {
     if !request.name.is_empty() {
         check_name(&request.name)?;
     }
     check_options(request.options.as_ref())?;
+    request.creator = shorten(request.creator);
     let task_id = request.task_id.clone();
     run(term, task_id, Command::Create(request))
 }

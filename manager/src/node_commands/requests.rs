@@ -173,6 +173,7 @@ pub(super) fn bounded_result(result: NodeCommandResult) -> NodeCommandResult {
         // The manager knows the node better.
         node_id: String::new(),
         error: shorten(checkpoint.error),
+        creator: shorten(checkpoint.creator),
         options: checkpoint.options.map(|options| CheckpointOptions {
             // The only name that is allowed can be there many times.
             empty_namespaces: options.empty_namespaces.into_iter().take(1).collect(),
@@ -192,7 +193,7 @@ fn is_id(text: &str) -> bool {
 }
 
 /// Shortens a text, and removes the memory of the remainder.
-fn shorten(text: String) -> String {
+pub(super) fn shorten(text: String) -> String {
     match text.char_indices().nth(MAX_TEXT) {
         Some((end, _)) => text[..end].to_owned(),
         None => text,

@@ -225,7 +225,7 @@ async fn a_counter_keeps_its_memory_on_its_way_through_the_cluster() {
     let seen = *cluster.numbers().await.last().unwrap();
     let last = *cluster.above(seen + 20).await.last().unwrap();
     let listed = run("task checkpoints counter.1").await;
-    assert!(listed.contains("early"), "{listed}");
+    assert!(listed.contains("early") && listed.contains('@'), "{listed}");
     let restored = run("task restore counter.1 early").await;
     let expected = "counter.1 continues from checkpoint early after a pause of ";
     assert!(restored.starts_with(expected), "{restored}");

@@ -123,7 +123,7 @@ async fn a_checkpoint_is_created_and_restored() {
 async fn checkpoints_are_listed_and_removed() {
     let fake = Fake::new(world());
     let expected = "\
-NAME     TASK    NODE       CREATED   SIZE     PAUSE      ERROR
+NAME     TASK    NODE       CREATED   SIZE     PAUSE      BY   ERROR
 before   web.1   worker-1             12 MiB   1s 250ms
 old      web.2   worker-1             12 MiB   1s 250ms
 ";

@@ -139,7 +139,7 @@ impl World {
         let request = CreateCheckpointRequest {
             task_id: id("t1"),
             name: name.to_owned(),
-            options: None,
+            ..Default::default()
         };
         checkpoints::create(&self.broker.term()?, request)
     }

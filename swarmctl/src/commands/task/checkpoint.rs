@@ -107,6 +107,7 @@ impl Create {
         let request = CreateCheckpointRequest {
             task_id: task.id.clone(),
             name: self.name,
+            creator: creator(),
             options: Some(self.options.options(self.leave_running)),
         };
         let answers = client.checkpoints().create_checkpoint(request).await?;
@@ -140,4 +141,14 @@ pub(super) fn milliseconds(span: &skep_proto::Duration) -> String {
     let span =
         std::time::Duration::from_millis(u64::try_from(span.as_millis()).unwrap_or(u64::MAX));
     humantime::format_duration(span).to_string()
+}
+
+/// Returns the user of this program as `NAME@HOST`. After `sudo`, this is the user who has called it.
+fn creator() -> String {
+    let name = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER"));
+    let name = name.unwrap_or_else(|_| rustix::process::getuid().as_raw().to_string());
+    format!(
+        "{name}@{}",
+        rustix::system::uname().nodename().to_string_lossy()
+    )
 }

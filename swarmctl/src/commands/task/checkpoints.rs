@@ -72,8 +72,9 @@ impl Checkpoints {
             });
         self.list.print(session, &checkpoints, |checkpoints| {
             let now = jiff::Timestamp::now();
-            let mut table =
-                Table::new(["NAME", "TASK", "NODE", "CREATED", "SIZE", "PAUSE", "ERROR"]);
+            let mut table = Table::new([
+                "NAME", "TASK", "NODE", "CREATED", "SIZE", "PAUSE", "BY", "ERROR",
+            ]);
             for checkpoint in checkpoints {
                 let created = checkpoint.created_at.as_ref();
                 table.row([
@@ -89,6 +90,7 @@ impl Checkpoints {
                         .pause
                         .as_ref()
                         .map_or_else(String::new, milliseconds),
+                    checkpoint.creator.clone(),
                     checkpoint.error.clone(),
                 ]);
             }
