@@ -2,18 +2,11 @@
 
 use std::{
     path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::atomic::{AtomicU32, Ordering},
     time::Duration,
 };
 
-use axum::{
-    body::Body,
-    extract::{Request, State},
-    response::{IntoResponse as _, Response},
-};
+use axum::{body::Body, extract::Request, response::Response};
 use bytes::Bytes;
 use http::{
     HeaderMap, HeaderValue, Method, StatusCode, Uri,
@@ -31,7 +24,6 @@ use tracing::debug;
 
 use crate::{
     error::Error,
-    gateway::Shared,
     request::{ApiVersion, is_clean},
 };
 
@@ -224,15 +216,6 @@ impl Engine {
 /// Whether a gateway has sent this request.
 pub fn is_forwarded(headers: &HeaderMap) -> bool {
     headers.contains_key(&FORWARDED)
-}
-
-/// Sends a request that no handler serves to the engine.
-pub async fn forward(State(shared): State<Arc<Shared>>, request: Request) -> Response {
-    shared
-        .engine
-        .forward(request)
-        .await
-        .unwrap_or_else(Error::into_response)
 }
 
 /// Copies bytes between the client and the engine until both have finished.

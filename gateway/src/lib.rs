@@ -56,10 +56,12 @@ mod request;
 mod response;
 mod routes;
 mod server;
+mod shared;
 mod unread;
 
 pub use error::Error;
-pub use gateway::{Config, Gateway};
+pub use gateway::Gateway;
 pub use guard::Access;
 pub use local::{Change, Found, Join, LocalNode, Member, Reach, State};
 pub use server::{Listener, TlsConfig, serve};
+pub use shared::Config;

@@ -27,7 +27,7 @@ use axum::{
 use http::StatusCode;
 use tokio::{sync::Semaphore, time::timeout};
 
-use crate::{engine, error::Error, gateway::Shared, unread};
+use crate::{error::Error, shared::Shared, unread};
 
 /// The time limit for a request that concerns the cluster, until its response begins. It includes sending the body and
 /// waiting for a manager that is starting.
@@ -113,9 +113,18 @@ pub fn router(shared: Arc<Shared>) -> Router {
         )
         // Layers apply to the routes above, and not to what goes to the engine. That may take any time.
         .route_layer(from_fn_with_state(Budget::new(), limit))
-        .fallback(engine::forward)
-        .method_not_allowed_fallback(engine::forward)
+        .fallback(forward)
+        .method_not_allowed_fallback(forward)
         .with_state(shared)
+}
+
+/// Sends a request that no handler serves to the engine.
+async fn forward(State(shared): State<Arc<Shared>>, request: Request) -> Response {
+    shared
+        .engine
+        .forward(request)
+        .await
+        .unwrap_or_else(Error::into_response)
 }
 
 /// Limits the time of a request, and the memory of all.

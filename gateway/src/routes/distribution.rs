@@ -11,7 +11,7 @@ use skep_images::{Credentials, look_up};
 use skep_proto::executor::PROCESS_IMAGE;
 
 use super::services::registry_auth;
-use crate::{error::Error, gateway::Shared, response::json};
+use crate::{error::Error, response::json, shared::Shared};
 
 /// Answers `GET /distribution/{name}/json`. The name can contain slashes.
 pub async fn inspect(

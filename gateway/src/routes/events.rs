@@ -20,9 +20,9 @@ use self::{message::Message, past::Past};
 use super::logs::time;
 use crate::{
     error::Error,
-    gateway::Shared,
     request::{Filters, Query},
     response::empty,
+    shared::Shared,
 };
 
 /// The kinds of objects whose changes are events.

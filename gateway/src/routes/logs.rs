@@ -21,7 +21,7 @@ use skep_proto::v1::{
 use tonic::Status;
 
 use self::reading::Reading;
-use crate::{error::Error, gateway::Shared, request::Query, response::empty};
+use crate::{error::Error, request::Query, response::empty, shared::Shared};
 
 /// The number of the stream for errors of the server itself. Clients print them and end with an error.
 const SYSTEM_ERROR: u8 = 3;

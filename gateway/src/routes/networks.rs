@@ -19,10 +19,10 @@ use tonic::Code;
 use crate::{
     api, convert,
     error::Error,
-    gateway::Shared,
     json as go,
     request::{Filters, Query, is_clean, read},
     response::{empty, json},
+    shared::Shared,
 };
 
 /// Marks the networks that each engine has without the cluster.

@@ -16,9 +16,9 @@ use skep_proto::v1::{
 use crate::{
     api, convert,
     error::Error,
-    gateway::Shared,
     request::{Json, Query},
     response::{empty, json},
+    shared::Shared,
 };
 
 /// Answers `GET /secrets`.

@@ -20,9 +20,9 @@ use super::{names, networks};
 use crate::{
     api, convert,
     error::Error,
-    gateway::Shared,
     request::{ApiVersion, Json, Query},
     response::{self, empty, json},
+    shared::Shared,
 };
 
 /// The first version of the API that knows the status of services and jobs.

@@ -20,11 +20,11 @@ use crate::{
     api,
     convert::{self, Invalid},
     error::{Error, LOCKED},
-    gateway::Shared,
     json::Hidden,
     local::{self, Change, Found, Join, Reach},
     request::{Json, Query},
     response::{empty, json},
+    shared::Shared,
 };
 
 /// The only name that a cluster can have.

@@ -13,10 +13,10 @@ use skep_proto::v1::{Cluster, ListClustersRequest, ListNodesRequest, Node};
 use crate::{
     convert,
     error::{Error, LOCKED},
-    gateway::Shared,
     local::{self, Member},
     request::{MAX_VERSION, MIN_VERSION},
     response::{json as respond, text},
+    shared::Shared,
 };
 
 /// The time for which `info` waits for a node that is starting. People also use `info` to see whether it is.

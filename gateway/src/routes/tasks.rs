@@ -10,7 +10,7 @@ use http::StatusCode;
 use skep_client::lookup;
 use skep_proto::v1::{ListTasksRequest, list_tasks_request};
 
-use crate::{convert, error::Error, gateway::Shared, local, request::Query, response::json};
+use crate::{convert, error::Error, local, request::Query, response::json, shared::Shared};
 
 /// Answers `GET /tasks`. With the filter `_up-to-date`, it lists only tasks that an update of their service would not
 /// replace. Clients use it while they wait for an update.

@@ -18,10 +18,10 @@ use super::networks::or_engine;
 use crate::{
     api, convert,
     error::Error,
-    gateway::Shared,
     json as go,
     request::{ApiVersion, Json, Query, is_clean, read},
     response::{empty, json},
+    shared::Shared,
 };
 
 /// The first version of the API that knows volumes of the cluster.
