@@ -77,6 +77,26 @@ fn tasks_stay_on_a_drained_node_if_there_is_no_room_elsewhere() {
 }
 
 #[test]
+fn updates_without_room_leave_only_the_newest_task_waiting() {
+    let mut world = world(1, 1);
+    update_config(&mut world, 1, UpdateOrder::StartFirst);
+    world.availability("n0", Availability::Pause);
+    for image in ["v2", "v3", "v4"] {
+        world.set_image(image);
+        world.settle();
+    }
+    let tasks = world.tasks();
+    let waiting = tasks
+        .iter()
+        .filter(|task| task.status().state() == TaskState::Pending);
+    assert_eq!(waiting.count(), 1);
+    assert_eq!(images(&world), ["v1"]);
+    world.availability("n0", Availability::Active);
+    world.rest();
+    assert_eq!(images(&world), ["v4"]);
+}
+
+#[test]
 fn a_drain_during_an_update_and_the_reverse_end_well() {
     for drain_first in [false, true] {
         let mut world = world(3, 6);

@@ -351,8 +351,9 @@ pub(super) fn exchange(context: &Context<'_>, slot: &Slot<'_>, mut task: Task, p
         TaskState::Running
     });
     plan.create(task);
-    if stop_first {
-        for task in slot.live() {
+    for task in slot.live() {
+        // A task without a node serves nobody. If it stayed, it could later take the room that the new one needs.
+        if stop_first || state(task) < TaskState::Assigned {
             desire(plan, task, TaskState::Shutdown);
         }
     }
