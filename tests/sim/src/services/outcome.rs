@@ -225,7 +225,10 @@ impl<'a> FinalState<'a> {
         if !may_be_old && !is_allowed(service.spec().task(), node) {
             return Err(format!("{} is on a node that is not allowed", line(task)));
         }
-        if is_drained(node) && self.has_other_place(service, task) {
+        // Moves and updates share the parallelism. A new task without room holds up the other slots.
+        let mut others = self.snapshot.find::<Task>(By::service(&service.id));
+        let is_held_up = others.any(|it| is_wanted(it) && self.waits_for_room(service, it));
+        if is_drained(node) && !is_held_up && self.has_other_place(service, task) {
             return Err(format!("{} is on a drained node", line(task)));
         }
         Ok(())
