@@ -2,7 +2,7 @@
 //!
 //! A checkpoint has two parts: the images of the processes, which contain their memory, and the changed files of the
 //! container. Both are encrypted on disk, because memory contains secrets. A checkpoint lies in the directory of its task,
-//! and is removed when the task ends.
+//! and is removed when the task ends. The docker executor is an exception: its engine stores the memory, unencrypted.
 //!
 //! A *held* task has a container that was stopped after its checkpoint. Its state does not change until it continues from
 //! the checkpoint or ends. The file `held.json` marks it across restarts of the daemon.

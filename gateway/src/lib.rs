@@ -28,6 +28,7 @@
 //! - `POST /swarm/init` and `POST /swarm/join` refuse a separate address for the traffic of networks.
 //! - The image `process:latest` means `process`, which runs a command of the host. Clients add the tag.
 //! - `GET /networks` finds names that contain the value of the filter `name`. An engine reads it as a regular expression.
+//! - The answer to a new or changed service has warnings if no node can run it, or if its settings contradict each other.
 //! - Error messages begin with the message of an engine. Some continue with advice.
 //! - Settings that no node could use are refused at once. An engine accepts a relative path for a bind mount, an unknown signal
 //!   or a subnet that overlaps with another one, and then all tasks are rejected.

@@ -43,7 +43,7 @@ pub struct Config {
     pub version: &'static str,
     /// The node that the gateway runs on.
     pub node: Arc<dyn LocalNode>,
-    /// What the clients of the gateway may do.
+    /// The rights of the gateway's clients.
     pub access: Access,
     /// The origin whose web pages may use the API (CORS), or `*` for all. Without it, browsers refuse this.
     pub allowed_origin: Option<HeaderValue>,
@@ -54,7 +54,7 @@ pub struct Shared {
     control_socket: PathBuf,
     client: OnceCell<Client>,
     node: Arc<dyn LocalNode>,
-    /// What clients may do.
+    /// The rights of the gateway's clients.
     pub access: Access,
     /// The engine for requests that do not concern the cluster.
     pub engine: Engine,
