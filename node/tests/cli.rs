@@ -37,6 +37,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use skep_agent::executor::end_leftovers;
 use skep_client::Client;
 use skep_proto::v1::{Cluster, ListClustersRequest, ListNodesRequest, Node, NodeRole};
+use skep_security::ReservedPort;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     process::{Child, Command},
@@ -287,11 +288,8 @@ async fn addresses_that_lead_to_no_manager_are_refused() {
     let token = manager.token(NodeRole::Manager).await;
     let stranger = |name: &str| dir.path().join(name);
 
-    // This port is closed again immediately.
-    let closed = {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.local_addr().unwrap().to_string()
-    };
+    let unused = ReservedPort::on_loopback().unwrap();
+    let closed = unused.to_string();
     // The server at this address is not a manager.
     let web = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let web_addr = web.local_addr().unwrap().to_string();
@@ -421,10 +419,16 @@ async fn places_to_listen_at_that_are_taken_are_refused() {
     manager.stop().await;
     let state = dir.path().join("manager");
     let before = contents(&state);
+    let _reserved = ReservedPort::at(addr.parse().unwrap()).unwrap();
     let held = TcpListener::bind(&addr).unwrap();
     refused(at(&state, &addr, &taken), &[&addr, "--listen-remote-api"]).await;
     assert_eq!(contents(&state), before);
     drop(held);
+    // A process that another test is starting holds a copy of the listener for a moment.
+    eventually("a free port", async || {
+        ReservedPort::at(addr.parse().unwrap()).ok()
+    })
+    .await;
     let again = Manager::spawn(&state, at(&state, &addr, &taken)).await;
     assert_eq!(again.cluster().await.id, cluster);
 }

@@ -10,7 +10,6 @@ mod idle;
 mod sockets;
 
 use std::{
-    net::TcpListener,
     path::{Path, PathBuf},
     process::Stdio,
 };
@@ -103,12 +102,6 @@ fn has_client() -> bool {
         eprintln!("skipped: there is no docker command line on this machine");
     }
     version.is_ok()
-}
-
-/// Returns an address of this machine that nobody uses.
-fn free_addr() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().to_string()
 }
 
 /// The stock client, connected to one daemon.

@@ -38,6 +38,7 @@ pub mod join;
 mod node_key;
 mod post;
 mod renew;
+mod reserved_port;
 mod role;
 mod root_ca;
 mod rpc;
@@ -60,6 +61,7 @@ pub use incoming::{Activity, ControlStream, PeerStream, Source, control_incoming
 pub use node_key::{DataKeys, Kek, KekChange, NodeKey};
 pub use post::post;
 pub use renew::renew;
+pub use reserved_port::ReservedPort;
 pub use role::Role;
 pub use root_ca::{DEFAULT_NODE_CERT_EXPIRY, IssuerInfo, RootCa, canonical_pem, check_csr};
 pub use rpc::{AnsweredBy, CallType, Callers, Rpc};

@@ -9,7 +9,6 @@ mod services;
 
 use std::{
     fs::File,
-    net::TcpListener,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -29,7 +28,7 @@ use skep_proto::{
     },
 };
 use skep_raft::{LogKind, Status as RaftStatus};
-use skep_security::UnlockKey;
+use skep_security::{ReservedPort, UnlockKey};
 use tempfile::TempDir;
 use tokio::{
     runtime::Runtime,
@@ -58,7 +57,7 @@ pub struct Cluster {
 struct Host {
     name: String,
     state_dir: PathBuf,
-    listen: String,
+    listen: ReservedPort,
     manager: bool,
     running: Option<(Runtime, Node)>,
 }
@@ -140,18 +139,14 @@ impl Cluster {
 
     /// Adds a node that listens on this IP address.
     pub async fn add_at(&mut self, name: &str, manager: bool, ip: &str) {
-        let listen = TcpListener::bind((ip, 0))
-            .unwrap()
-            .local_addr()
-            .unwrap()
-            .to_string();
-        self.links.listens(name, &listen);
+        let listen = ReservedPort::on(ip.parse().unwrap()).unwrap();
+        self.links.listens(name, &listen.to_string());
         let running = |host: &&Host| host.manager && host.running.is_some();
         let join = match self.nodes.iter().find(running) {
             _ if self.swarm.is_some() => self.swarm.clone(),
             None => None,
             Some(first) => {
-                let addr = first.listen.clone();
+                let addr = first.listen.to_string();
                 let cluster = self.object().await;
                 let tokens = cluster.root_ca().join_tokens();
                 let token = if manager {
@@ -205,7 +200,7 @@ impl Cluster {
             force_new_cluster,
             raft_log: LogKind::default(),
             plugin_dirs: vec![self.plugin_dir()],
-            listen_remote_api: host.listen.clone(),
+            listen_remote_api: host.listen.to_string(),
             advertise_addr: None,
             gossip_relay: true,
             listen_control_api: host.socket(),
@@ -247,19 +242,13 @@ impl Cluster {
             .unwrap()
     }
 
-    /// Stops a node like a crash. Waits until its Raft log is closed, because the operating system would close the
-    /// log of a real process at once.
+    /// Stops a node like a crash.
     pub async fn kill(&mut self, name: &str) {
         let host = self.host(name);
         let (runtime, node) = host.running.take().unwrap();
         end_threads(runtime).await;
         drop(node);
-        let lock = host.state_dir.join("raft").join("lock");
-        eventually("the log to be released", async || match File::open(&lock) {
-            Ok(lock) => lock.try_lock().ok(),
-            Err(_) => Some(()),
-        })
-        .await;
+        host.released().await;
     }
 
     /// Stops a node cleanly.
@@ -267,6 +256,7 @@ impl Cluster {
         let (runtime, node) = self.host(name).running.take().unwrap();
         runtime.spawn(Box::pin(node.stop())).await.unwrap();
         end_threads(runtime).await;
+        self.host(name).released().await;
     }
 
     /// Returns the Raft status of the leader.
@@ -518,6 +508,22 @@ impl Cluster {
 }
 
 impl Host {
+    /// Waits until the locks and the port of a stopped node are free, as they are after the end of a real process.
+    ///
+    /// The thread of the Raft log can outlive the node. Also, a process that another test is starting holds copies of all
+    /// file descriptors until it has executed its program.
+    async fn released(&self) {
+        let is_unlocked = |name| match File::open(self.state_dir.join(name)) {
+            Ok(file) => file.try_lock().is_ok() && file.unlock().is_ok(),
+            Err(_) => true,
+        };
+        eventually("release of the node's files and port", async || {
+            let is_closed = ReservedPort::at(self.listen.addr()).is_ok();
+            (is_closed && is_unlocked("raft/lock") && is_unlocked("swarmd.lock")).then_some(())
+        })
+        .await;
+    }
+
     fn socket(&self) -> PathBuf {
         self.state_dir.join("s.sock")
     }

@@ -1,5 +1,6 @@
 //! The relay with fake engines on loopback addresses.
 
+use skep_security::ReservedPort;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
@@ -23,12 +24,6 @@ async fn engine(address: &'static str, port: u16) -> JoinSet<()> {
         }
     });
     running
-}
-
-/// Returns a port that is free on all addresses of the test.
-async fn free_port() -> u16 {
-    let listener = TcpListener::bind((RELAY, 0)).await.unwrap();
-    listener.local_addr().unwrap().port()
 }
 
 /// Connects to the relay from the address of an engine, and returns the answer. `None` if the port is closed.
@@ -60,7 +55,8 @@ async fn answered(from: &str, port: u16, expected: Option<&str>) {
 #[tokio::test]
 async fn engines_reach_each_other_through_the_relay_until_one_needs_its_port() {
     let swarm = Swarm::new();
-    let port = free_port().await;
+    let reserved = ReservedPort::on([0; 4].into()).unwrap();
+    let port = reserved.port();
     let relay = GossipRelay {
         store: swarm.store.clone(),
         listen: RELAY.parse().unwrap(),

@@ -370,9 +370,8 @@ mod tests {
     #[tokio::test]
     async fn a_caller_stays_who_it_is_when_this_manager_becomes_the_leader() {
         // Nothing listens on this port.
-        let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let addr = dead.local_addr().unwrap().to_string();
-        drop(dead);
+        let dead = skep_security::ReservedPort::on_loopback().unwrap();
+        let addr = dead.to_string();
         let (status, proxy) = remote(led_from(&addr));
         let connection = proxy.connection.clone();
         let service = proxy.layer(tower::service_fn(whoami));

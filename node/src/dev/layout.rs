@@ -2,12 +2,13 @@
 
 use std::{
     fs,
-    net::TcpListener,
+    net::Ipv4Addr,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
+use skep_security::ReservedPort;
 
 use crate::control_socket::MAX_PATH_BYTES;
 
@@ -22,6 +23,8 @@ const DOCKER_SOCKET: &str = "docker.sock";
 pub struct Layout {
     managers: Vec<Member>,
     workers: Vec<Member>,
+    /// Keeps the port of a manager free before it starts, and after the user has killed it.
+    _ports: Vec<ReservedPort>,
 }
 
 /// One node.
@@ -75,9 +78,14 @@ impl Layout {
                 dir.display()
             );
         }
-        ports
-            .managers
-            .extend(free_ports(usize::from(managers) - known)?);
+        // If a known port is in use, its manager reports that when it starts.
+        let reserve = |&port| ReservedPort::at((Ipv4Addr::LOCALHOST, port).into()).ok();
+        let mut reserved: Vec<_> = ports.managers.iter().filter_map(reserve).collect();
+        for _ in known..usize::from(managers) {
+            let free = ReservedPort::on_loopback().context("cannot find a free port")?;
+            ports.managers.push(free.port());
+            reserved.push(free);
+        }
         fs::write(&file, serde_json::to_vec(&ports)?)
             .with_context(|| format!("writing {}", file.display()))?;
         let member = |name: String, port: Option<u16>| {
@@ -98,6 +106,7 @@ impl Layout {
             workers: (1..=workers)
                 .map(|number| member(format!("worker-{number}"), None))
                 .collect(),
+            _ports: reserved,
         })
     }
 
@@ -168,16 +177,6 @@ impl Member {
     }
 }
 
-/// Returns free ports. All are held open until the last one is found, so they differ.
-fn free_ports(count: usize) -> std::io::Result<Vec<u16>> {
-    let held: Vec<_> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0"))
-        .collect::<Result<_, _>>()?;
-    held.iter()
-        .map(|listener| Ok(listener.local_addr()?.port()))
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -197,5 +196,17 @@ mod tests {
         let long = dir.path().join("x".repeat(90));
         let long = Layout::open(&long, 1, 0).unwrap_err().to_string();
         assert!(long.contains("--state-dir"), "{long}");
+    }
+
+    #[test]
+    fn the_ports_of_managers_are_held_before_they_start() {
+        let dir = tempfile::tempdir().unwrap();
+        for start in ["first", "second"] {
+            let layout = Layout::open(dir.path(), 3, 0).unwrap();
+            for addr in layout.members().filter_map(Member::listen) {
+                let other = tokio::net::TcpSocket::new_v4().unwrap();
+                assert!(other.bind(addr.parse().unwrap()).is_err(), "{start} start");
+            }
+        }
     }
 }

@@ -14,6 +14,7 @@ use skep_proto::v1::{
     NetworkSpec, NodeRole, ReplicatedService, ServiceSpec, TaskSpec, service_spec::Mode,
     task_spec::Runtime,
 };
+use skep_security::ReservedPort;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -22,10 +23,8 @@ use tokio::{
 
 use super::{Dir, Manager, eventually, joining, node, output, refused, socket};
 
-/// Returns a port of the loopback address that was free a moment ago.
-fn free_port() -> u16 {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().port()
+fn reserve_ports<const N: usize>() -> [ReservedPort; N] {
+    std::array::from_fn(|_| ReservedPort::on_loopback().unwrap())
 }
 
 /// Returns the status and the body of the response to `GET path`.
@@ -56,7 +55,8 @@ fn observed(mut command: Command, port: u16) -> Command {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_tells_its_numbers_and_whether_it_works() {
     let dir = tempfile::tempdir().unwrap();
-    let (first, second) = (free_port(), free_port());
+    let reserved = reserve_ports();
+    let [first, second] = reserved.each_ref().map(ReservedPort::port);
     let state = dir.path().join("manager");
     let manager = Manager::spawn(&state, observed(node(&state), first)).await;
     ready(first).await;
@@ -91,6 +91,7 @@ struct Prometheus {
     programs: PathBuf,
     url: String,
     _child: Child,
+    _port: ReservedPort,
 }
 
 impl Prometheus {
@@ -117,7 +118,7 @@ impl Prometheus {
         });
         // JSON is YAML, too.
         fs::write(dir.join("prometheus.yml"), config.to_string()).unwrap();
-        let address = format!("127.0.0.1:{}", free_port());
+        let address = ReservedPort::on_loopback().unwrap();
         let child = Command::new(programs.join("prometheus"))
             .arg(format!("--web.listen-address={address}"))
             .arg("--config.file=prometheus.yml")
@@ -132,6 +133,7 @@ impl Prometheus {
             programs,
             url: format!("http://{address}"),
             _child: child,
+            _port: address,
         }
     }
 
@@ -203,7 +205,8 @@ async fn prometheus_has_data_for_every_query_of_the_dashboard_and_the_alerts() {
         return;
     };
     let dir = Dir::new();
-    let ports = [free_port(), free_port(), free_port()];
+    let reserved = reserve_ports::<3>();
+    let ports = reserved.each_ref().map(ReservedPort::port);
     let start = |name: &str| dir.path().join(name);
     let (first, second, third) = (start("first"), start("second"), start("third"));
     let leader = Manager::spawn(&first, observed(node(&first), ports[0])).await;

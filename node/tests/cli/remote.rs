@@ -58,8 +58,8 @@ async fn only_clients_with_a_certificate_of_their_ca_reach_the_control_api() {
     if !create_certificates(&own).await || !create_certificates(&other).await {
         return;
     }
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr();
-    let port = port.unwrap().port();
+    let reserved = ReservedPort::on_loopback().unwrap();
+    let port = reserved.port();
     let state = dir.path().join("manager");
     let start = |listen: &str, ca: &Path| {
         let mut command = node(&state);

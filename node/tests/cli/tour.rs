@@ -236,9 +236,8 @@ impl Reader {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_of_the_tour_work_as_they_are_printed() {
-    let free = TcpListener::bind("127.0.0.1:0").unwrap();
-    let addr = free.local_addr().unwrap().to_string();
-    drop(free);
+    let reserved = ReservedPort::on_loopback().unwrap();
+    let addr = reserved.to_string();
     let mut reader = Reader {
         dir: Dir::new(),
         engine: engine().await,

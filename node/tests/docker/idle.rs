@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use super::{Daemon, Docker, free_addr, has_client};
+use skep_security::ReservedPort;
+
+use super::{Daemon, Docker, has_client};
 
 const NO_MANAGER: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to \
                           connect this node to swarm and try again.";
@@ -39,7 +41,7 @@ async fn an_idle_daemon_founds_joins_leaves_and_starts_anew() {
         .await;
     docker.is("inactive false").await;
 
-    let addr = free_addr();
+    let addr = ReservedPort::on_loopback().unwrap();
     let init = format!(
         "swarm init --listen-addr {addr} --advertise-addr {addr} --task-history-limit 3 --default-addr-pool \
          10.77.0.0/16 --default-addr-pool-mask-length 26 --data-path-port 7777"
@@ -68,7 +70,7 @@ async fn an_idle_daemon_founds_joins_leaves_and_starts_anew() {
         .await;
     second.is("inactive false").await;
     // Others reach this worker at its own address after a promotion.
-    let listen = free_addr();
+    let listen = ReservedPort::on_loopback().unwrap();
     let join = format!("swarm join --listen-addr {listen} --token {token} {addr}");
     second.prints(&join, "joined a swarm as a worker").await;
     second.is("active false").await;
@@ -100,7 +102,7 @@ async fn an_idle_daemon_founds_joins_leaves_and_starts_anew() {
     let nodes = docker
         .prints("node inspect -f '{{.ManagerStatus.Addr}}' self", "")
         .await;
-    assert_eq!(nodes, addr);
+    assert_eq!(nodes, addr.to_string());
     docker
         .refuses(
             "swarm leave",
@@ -127,7 +129,7 @@ async fn the_last_manager_forms_a_new_cluster_on_request() {
     }
     let dir = tempfile::tempdir().unwrap();
     let (manager, docker) = idle(&dir.path().join("one")).await;
-    let addr = free_addr();
+    let addr = ReservedPort::on_loopback().unwrap();
     let init = format!("swarm init --listen-addr {addr}");
     docker.prints(&init, "Swarm initialized").await;
     docker

@@ -6,13 +6,14 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
 };
+use skep_security::ReservedPort;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpStream, UnixStream},
     process::Command,
 };
 
-use super::{Daemon, Docker, free_addr, has_client, swarmd};
+use super::{Daemon, Docker, has_client, swarmd};
 use crate::wait::eventually;
 
 type Issuer = CertifiedIssuer<'static, KeyPair>;
@@ -66,7 +67,8 @@ async fn only_clients_with_a_certificate_use_a_port_with_tls() {
     );
     let file = |name: &str| certificates("server").join(name).display().to_string();
     // Other machines could reach this address, so TLS is necessary.
-    let port = free_addr().split(':').next_back().unwrap().to_owned();
+    let reserved = ReservedPort::on([0; 4].into()).unwrap();
+    let port = reserved.port();
     let listen = format!("tcp://0.0.0.0:{port}");
     let args = |verify| {
         [

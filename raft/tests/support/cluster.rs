@@ -21,7 +21,7 @@ pub struct Cluster {
 impl Cluster {
     pub async fn start(size: usize) -> Self {
         let ca = RootCa::generate().unwrap();
-        let mut first = Manager::new(&ca, 0).await;
+        let mut first = Manager::new(&ca, 0);
         first.run(None, None).await;
         let mut cluster = Self {
             managers: vec![first],
@@ -35,7 +35,7 @@ impl Cluster {
 
     pub async fn start_with(log: impl LogStore + 'static) -> Self {
         let ca = RootCa::generate().unwrap();
-        let mut first = Manager::new(&ca, 0).await;
+        let mut first = Manager::new(&ca, 0);
         first.run(None, Some(Box::new(log))).await;
         Self {
             managers: vec![first],
@@ -48,13 +48,13 @@ impl Cluster {
     }
 
     pub async fn add_with(&mut self, log: Option<Box<dyn LogStore>>) {
-        let manager = Manager::new(&self.ca, self.managers.len()).await;
+        let manager = Manager::new(&self.ca, self.managers.len());
         self.join(manager, log).await;
     }
 
     /// Adds a manager that only serves the services that SwarmKit has.
     pub async fn add_plain(&mut self) {
-        let mut manager = Manager::new(&self.ca, self.managers.len()).await;
+        let mut manager = Manager::new(&self.ca, self.managers.len());
         manager.plain = true;
         self.join(manager, None).await;
     }
@@ -74,7 +74,7 @@ impl Cluster {
 
     /// Creates a node that has a certificate and answers health checks, but is not a member.
     pub async fn outsider(&mut self) -> Manager {
-        let mut manager = Manager::new(&self.ca, self.managers.len()).await;
+        let mut manager = Manager::new(&self.ca, self.managers.len());
         manager.serve().await;
         manager
     }
@@ -136,18 +136,16 @@ impl Cluster {
     /// Starts a killed manager with a new address. It can look for the other members at `contact`.
     pub async fn restart_elsewhere(&mut self, manager: usize, contact: Option<SocketAddr>) {
         let log = self.open_log(manager).await;
-        let addr = bind("127.0.0.1:0".parse().unwrap()).await.local_addr();
         let manager = &mut self.managers[manager];
-        manager.addr = addr.unwrap();
+        manager.change_addr();
         manager.run_with(None, contact, Some(log)).await;
     }
 
     /// Starts a killed manager as the only member of a new group, with a new address.
     pub async fn force(&mut self, manager: usize) {
         let mut log = self.open_log(manager).await;
-        let addr = bind("127.0.0.1:0".parse().unwrap()).await.local_addr();
         let manager = &mut self.managers[manager];
-        manager.addr = addr.unwrap();
+        manager.change_addr();
         force_new_cluster(&mut log, &manager.addr.to_string()).unwrap();
         manager.run(None, Some(log)).await;
     }

@@ -19,7 +19,8 @@ use skep_proto::{
 };
 use skep_raft::{Config, LogKind, LogStore, Raft, RaftService, Status, open_log, request_join};
 use skep_security::{
-    Credentials, Identity, Role, RootCa, ServerName, Standing, Tls, authorize, tls_incoming,
+    Credentials, Identity, ReservedPort, Role, RootCa, ServerName, Standing, Tls, authorize,
+    tls_incoming,
 };
 use skep_store::Store;
 use tempfile::TempDir;
@@ -44,6 +45,8 @@ pub struct Manager {
     /// The advertised address. The manager also listens there, unless `listen` is set.
     addr: SocketAddr,
     listen: Option<SocketAddr>,
+    /// The present and former ports. No manager of another test may get one, because members still connect to them.
+    ports: Vec<ReservedPort>,
     dir: TempDir,
     tls: Tls,
     /// The length of a tick after the next start.
@@ -98,7 +101,7 @@ fn store() -> Store {
 }
 
 impl Manager {
-    async fn new(ca: &RootCa, number: usize) -> Self {
+    fn new(ca: &RootCa, number: usize) -> Self {
         let node_id = format!("manager{number}");
         let who = Identity {
             node_id: node_id.clone(),
@@ -107,11 +110,12 @@ impl Manager {
         };
         let hour = Duration::from_secs(3600);
         let tls = Tls::new(Credentials::self_issue(ca, &who, hour).unwrap());
-        let addr = bind("127.0.0.1:0".parse().unwrap()).await.local_addr();
+        let port = ReservedPort::on_loopback().unwrap();
         Self {
             store: store(),
             node_id,
-            addr: addr.unwrap(),
+            addr: port.addr(),
+            ports: vec![port],
             listen: None,
             dir: tempfile::tempdir().unwrap(),
             tls,
@@ -119,6 +123,12 @@ impl Manager {
             plain: false,
             running: None,
         }
+    }
+
+    fn change_addr(&mut self) {
+        let port = ReservedPort::on_loopback().unwrap();
+        self.addr = port.addr();
+        self.ports.push(port);
     }
 
     pub fn log_dir(&self) -> PathBuf {

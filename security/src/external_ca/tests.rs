@@ -126,9 +126,8 @@ async fn it_signs_for_nodes() {
     })
     .await;
     // The first one does not answer.
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let closed = url(nobody.local_addr().unwrap());
-    drop(nobody);
+    let nobody = crate::ReservedPort::on_loopback().unwrap();
+    let closed = url(nobody.addr());
     let external = external(&ca, &[closed, url(addr)]);
     external.reachable().await.unwrap();
     let request = CertificateRequest::generate().unwrap();

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    net::{Ipv4Addr, TcpListener},
+    net::Ipv4Addr,
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
@@ -19,7 +19,7 @@ use skep_proto::v1::{
     RemoveConfigRequest, control_client::ControlClient, node_spec::Availability,
     node_status::State,
 };
-use skep_security::{JoinToken, TcpDial, Tls, join};
+use skep_security::{JoinToken, ReservedPort, TcpDial, Tls, join};
 use skep_tests::{control, strangers::Stranger};
 use tokio::{
     process::Command,
@@ -81,7 +81,8 @@ async fn main() -> anyhow::Result<()> {
         Some(path) => path.clone(),
         None => std::env::current_exe()?.with_file_name("swarmd"),
     };
-    let addr = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+    let reserved = ReservedPort::on_loopback()?;
+    let addr = reserved.to_string();
     let socket = dir.path().join("s.sock");
     let log = dir.path().join("log");
     let mut daemon = Command::new(&swarmd)

@@ -1,9 +1,10 @@
 //! Nodes that restart with other settings, and nodes that leave the cluster.
 
-use std::{fs, net::TcpListener, path::Path};
+use std::{fs, path::Path};
 
 use skep_node::{Join, NodeExit};
 use skep_proto::skep::{LeaveRequest, local_client::LocalClient};
+use skep_security::ReservedPort;
 use tonic::Status;
 
 use super::{Cluster, Host, control, end_threads, eventually};
@@ -22,7 +23,7 @@ impl Cluster {
         through: &str,
         token: String,
     ) -> Result<(), String> {
-        let addr = self.host(through).listen.clone();
+        let addr = self.host(through).listen.to_string();
         let token = Some(token);
         self.try_launch(name, Some(Join { addr, token }), false, None)
             .await
@@ -51,14 +52,14 @@ impl Cluster {
             .unwrap();
         leaving.await.unwrap()?;
         end_threads(runtime).await;
+        self.host(name).released().await;
         Ok(())
     }
 
     /// Restarts a stopped node with another address. `contact` is the current address of a manager.
     pub async fn restart_elsewhere(&mut self, name: &str, contact: Option<String>) {
-        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr();
-        let listen = free.unwrap().to_string();
-        self.links.listens(name, &listen);
+        let listen = ReservedPort::on_loopback().unwrap();
+        self.links.listens(name, &listen.to_string());
         self.host(name).listen = listen;
         let join = contact.map(|addr| Join { addr, token: None });
         self.launch(name, join, false, None).await;
@@ -68,11 +69,10 @@ impl Cluster {
     pub async fn duplicate(&mut self, name: &str, copy: &str) {
         let state_dir = self.dir.path().join(copy);
         copy_dir(&self.state_dir(name), &state_dir);
-        let listen = TcpListener::bind("127.0.0.1:0").unwrap().local_addr();
         self.nodes.push(Host {
             name: copy.to_owned(),
             state_dir,
-            listen: listen.unwrap().to_string(),
+            listen: ReservedPort::on_loopback().unwrap(),
             manager: false,
             running: None,
         });
@@ -93,7 +93,7 @@ impl Cluster {
     /// Returns the address on which a node listens.
     pub fn addr(&self, name: &str) -> String {
         let host = self.nodes.iter().find(|host| host.name == name);
-        host.unwrap().listen.clone()
+        host.unwrap().listen.to_string()
     }
 
     /// Waits until every running manager knows the addresses of exactly the running managers.
@@ -102,7 +102,7 @@ impl Cluster {
             let managers = self.nodes.iter().filter(|host| host.manager);
             managers.filter(|host| host.running.is_some())
         };
-        let mut expected: Vec<_> = running().map(|host| host.listen.clone()).collect();
+        let mut expected: Vec<_> = running().map(|host| host.listen.to_string()).collect();
         expected.sort();
         eventually("all managers known at their addresses", async || {
             for host in running() {

@@ -6,7 +6,7 @@ use skep_agent::{OnStop, executor::null::NullExecutor};
 use skep_node::{Config, Join, Node};
 use skep_proto::v1::node_spec::Availability;
 use skep_raft::LogKind;
-use skep_security::TcpDial;
+use skep_security::{ReservedPort, TcpDial};
 use skep_tests::cluster::Cluster;
 
 fn config(dir: &std::path::Path, join: Option<(&str, &str)>) -> Config {
@@ -112,11 +112,8 @@ async fn an_error_contains_the_address_without_a_manager() {
         .clone();
     let dir = tempfile::tempdir().unwrap();
     // Nothing listens on this port.
-    let free = std::net::TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .to_string();
+    let unused = ReservedPort::on_loopback().unwrap();
+    let free = unused.to_string();
     let message = refusal(config(dir.path(), Some((&free, &token)))).await;
     assert!(message.contains(&free), "{message}");
 

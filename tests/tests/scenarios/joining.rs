@@ -7,8 +7,8 @@ use skep_manager::server::Health;
 use skep_node::{Config, Node};
 use skep_proto::v1::{health_server::HealthServer, node_spec::Availability};
 use skep_raft::LogKind;
-use skep_security::{JoinToken, TcpDial, Tls, join, tls_incoming};
-use skep_tests::cluster::Cluster;
+use skep_security::{JoinToken, ReservedPort, TcpDial, Tls, join, tls_incoming};
+use skep_tests::cluster::{Cluster, eventually};
 use tonic::transport::Server;
 
 /// The second manager is the most difficult case. With a vote, it is needed for a quorum. But it may have crashed
@@ -30,8 +30,9 @@ async fn a_second_manager_recovers_from_a_crash_during_its_join() {
 
     // The state at the crash: the new manager has a certificate and the address of the leader, and the leader has
     // added it to the Raft group.
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let own_addr = listener.local_addr().unwrap().to_string();
+    let port = ReservedPort::on_loopback().unwrap();
+    let listener = tokio::net::TcpListener::bind(port.addr()).await.unwrap();
+    let own_addr = port.to_string();
     let parsed: JoinToken = token.parse().unwrap();
     let joined = join::join(Arc::new(TcpDial), &addr, &parsed, Availability::Active);
     let credentials = Box::pin(joined).await.unwrap();
@@ -55,6 +56,7 @@ async fn a_second_manager_recovers_from_a_crash_during_its_join() {
         .await
         .unwrap();
     process.shutdown_background();
+    eventually("free port", async || ReservedPort::at(port.addr()).ok()).await;
     let status = founder.manager().unwrap().status();
     assert!(status.borrow().learners.contains(&taken_in.raft_id));
     // Until then, the first manager can write without the second one.
