@@ -5,10 +5,10 @@
 //!
 //! - Durations are whole nanoseconds. Times are strings in RFC 3339 with up to nine digits of a second.
 //! - Enums are strings. [`crate::convert`] checks them, because each has an error message of its own.
-//! - An `Option` is a field for which absent and zero differ.
+//! - A field is an `Option` if an absent value and a zero value have different meanings.
 //!
-//! bollard's generated types do not fit here: they lack fields, they refuse unknown enum values with a
-//! message that no engine sends, and they read names of fields in one case only.
+//! bollard's generated types do not fit here. They lack fields, and their field names are case-sensitive. They also
+//! refuse unknown enum values with a message that no engine sends.
 
 // The reference of the Docker API describes the fields.
 #![allow(missing_docs)]
@@ -37,11 +37,11 @@ pub use volume::*;
 
 use crate::json::object;
 
-/// Labels and options: text by name.
+/// A map of strings, for labels and options.
 pub type Map = BTreeMap<String, String>;
 
 object! {
-    /// The version of an object, which an update must name.
+    /// The version of an object. An update must include it.
     Version {
         omit "Index" index: u64,
     }
@@ -58,14 +58,14 @@ object! {
         omit "OS" os: String,
     }
 
-    /// Which root a node or cluster trusts, and who issues its certificates.
+    /// The root CA that a node or cluster trusts, and the issuer of its certificates.
     TlsInfo {
         omit "TrustRoot" trust_root: String,
         omit "CertIssuerSubject" cert_issuer_subject: crate::json::Base64,
         omit "CertIssuerPublicKey" cert_issuer_public_key: crate::json::Base64,
     }
 
-    /// A place, as a CSI plugin divides the world.
+    /// A location as a CSI plugin defines it, such as a region and a zone.
     Topology {
         omit "Segments" segments: Map,
     }

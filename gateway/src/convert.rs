@@ -2,21 +2,21 @@
 //!
 //! There is one module for each object. Its functions are pure:
 //!
-//! - `to_json` takes a message and returns the type of [`crate::api`] that serialises to what an engine sends.
-//! - `spec_from_json` takes what a client sent and returns the spec for the control API. What an engine refuses,
-//!   it refuses with [`Invalid`], which carries the engine's message.
+//! - `to_json` converts a message to a type of [`crate::api`]. This type serialises to the JSON that an engine sends.
+//! - `spec_from_json` converts a client's request to a spec for the control API. If an engine would refuse the request,
+//!   the function returns [`Invalid`] with the engine's message.
 //!
 //! The control API checks the rest: names, sizes, ports, references. So a spec that passes here can still be
 //! refused there.
 //!
-//! Engines ignore some mistakes silently. These conversions do not follow them:
+//! Engines ignore some mistakes silently. These conversions do not:
 //!
 //! - An unknown protocol, publish mode, isolation, seccomp or AppArmor mode is refused. An engine takes the default.
 //! - Numbers that do not fit are refused. An engine cuts off their upper bits.
 //! - All options of bind mounts, and the consistency of mounts, are kept. An engine drops most of them.
 //!
-//! And one mistake is forgiven that an engine refuses: a credential spec without a source means none. Web pages
-//! send it back empty for containers that have none.
+//! The conversions accept one mistake that an engine refuses: they ignore a credential spec without a source. Web
+//! interfaces send such an empty spec for containers that have no credentials.
 
 pub mod config;
 mod container;
@@ -44,7 +44,7 @@ pub use words::task_state;
 pub struct Invalid(String);
 
 impl Invalid {
-    /// An error with the message that the client receives.
+    /// Creates an error with the message that the client receives.
     pub fn new(message: impl Into<String>) -> Self {
         Self(message.into())
     }

@@ -27,7 +27,7 @@ use crate::{
     request::{ApiVersion, is_clean},
 };
 
-/// The first parts of all paths that an engine serves and the cluster does not need alone.
+/// The first segments of the paths that may be forwarded to the engine.
 const ENGINE_PATHS: [&str; 17] = [
     "auth",
     "build",
@@ -57,20 +57,20 @@ const NO_ENGINE: &str = "this is a cluster without a Docker engine behind it: sw
 const FORBIDDEN: &str = "this socket only serves services, tasks, secrets, configs and networks of the cluster, and not \
                          the containers, images and volumes of this machine";
 
-/// The answer to a gateway that takes a gateway for an engine.
+/// The error message if the configured engine socket leads back to a gateway.
 pub const OWN_SOCKET: &str = "the socket that --docker-host names is not a Docker engine, but the one that swarmd itself \
                               serves";
 
-/// Marks requests that a gateway has forwarded. If one arrives at a gateway, the engine is none.
+/// Marks requests that a gateway has forwarded. A gateway uses this header to detect a forwarding loop.
 const FORWARDED: HeaderName = HeaderName::from_static("skep-forwarded");
 
-/// The time limit for small questions to the engine.
+/// The timeout for the gateway's own requests to the engine.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum size in bytes of an answer that the gateway reads itself.
 const MAX_ANSWER_BYTES: usize = 16 * 1024 * 1024;
 
-/// A Docker engine on this machine. It may run or not.
+/// A Docker engine on this machine. It need not be running.
 pub struct Engine {
     socket: Option<PathBuf>,
     /// The answer if there is no engine.
@@ -79,7 +79,7 @@ pub struct Engine {
     version: AtomicU32,
 }
 
-/// The reason why there is no answer.
+/// The reason why a request to the engine failed.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error("{0}")]
@@ -98,7 +98,7 @@ impl From<Failure> for Error {
 }
 
 impl Engine {
-    /// An engine with this socket.
+    /// Creates a handle for the engine at this socket.
     pub fn new(socket: Option<PathBuf>) -> Self {
         Self {
             socket,
@@ -107,7 +107,7 @@ impl Engine {
         }
     }
 
-    /// No engine, for clients that must not reach one.
+    /// Creates a handle that refuses all requests, for clients that must not reach an engine.
     pub fn forbidden() -> Self {
         Self {
             absence: FORBIDDEN,
@@ -139,7 +139,7 @@ impl Engine {
         Ok(response)
     }
 
-    /// Returns the version for a request of a client that uses `version`. An older engine would refuse that.
+    /// Limits `version` to the newest API version that the engine supports. The engine would refuse a newer one.
     async fn version(&self, version: ApiVersion) -> Result<ApiVersion, Failure> {
         if self.version.load(Ordering::Relaxed) == 0 {
             self.send(request("/_ping")).await?;
@@ -150,25 +150,25 @@ impl Engine {
         }
     }
 
-    /// Returns the body of the answer to a GET request, or `None` if there is no engine or no good answer.
+    /// Sends a GET request and returns the response body. Returns `None` if there is no engine or the request fails.
     pub async fn open(&self, path: &str) -> Option<Incoming> {
         let response = timeout(CALL_TIMEOUT, self.send(request(path))).await;
         let response = response.ok()?.ok()?;
         (response.status() == StatusCode::OK).then(|| response.into_body())
     }
 
-    /// Returns the answer to a GET request as JSON, or `None` if there is no engine or no good answer.
+    /// Sends a GET request and parses the JSON response. Returns `None` if there is no engine or the request fails.
     pub async fn get(&self, path: &str) -> Option<Value> {
         let body = Limited::new(self.open(path).await?, MAX_ANSWER_BYTES);
         let body = timeout(CALL_TIMEOUT, body.collect()).await.ok()?.ok()?;
         serde_json::from_slice(&body.to_bytes()).ok()
     }
 
-    /// Sends the client's request to the engine, and its response to the client. If the engine changes the protocol, as
-    /// it does for the terminal of a container, the client talks to it directly from then on.
+    /// Forwards the client's request to the engine and returns the response. The engine may upgrade the connection, for
+    /// example for the terminal of a container. The gateway then copies bytes in both directions.
     ///
     /// # Errors
-    /// If the engine does not serve such a path, if there is no engine, or if it does not answer.
+    /// Fails if the engine does not serve such a path, if there is no engine, or if it does not answer.
     pub async fn forward(&self, mut request: Request) -> Result<Response, Error> {
         let path = request.uri().path();
         let first = path.split('/').nth(1).unwrap_or_default();
@@ -187,7 +187,7 @@ impl Engine {
         let upgrade = request.headers().get(UPGRADE).cloned();
         let client = request.extensions_mut().remove::<OnUpgrade>();
         remove_hop_by_hop(request.headers_mut());
-        // The body knows its length. A second opinion could make the engine see another request in it.
+        // The length is derived from the body. A conflicting `Content-Length` header would allow request smuggling.
         request.headers_mut().remove(CONTENT_LENGTH);
         request
             .headers_mut()
@@ -249,13 +249,13 @@ fn minor_version(version: &HeaderValue) -> Option<u32> {
     version.to_str().ok()?.strip_prefix("1.")?.parse().ok()
 }
 
-/// Asks for, or confirms, another protocol.
+/// Sets the headers that request or confirm a protocol upgrade.
 fn switch_to(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(UPGRADE, protocol);
 }
 
-/// Removes the headers that concern only one connection (RFC 9110, section 7.6.1).
+/// Removes the hop-by-hop headers (RFC 9110, section 7.6.1).
 fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let named: Vec<_> = headers
         .get_all(CONNECTION)

@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 
 use crate::{convert::Invalid, response::json};
 
-/// The answer while no manager of this node can be reached.
+/// The error message while the manager of this node is unreachable.
 const PREPARING: &str = "This node is not a swarm manager. Manager is being prepared or has trouble connecting \
                          to the cluster.";
 
@@ -30,18 +30,18 @@ struct Body<'a> {
 }
 
 impl Error {
-    /// An error with this status and message.
+    /// Creates an error with this status and message.
     pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
         let message = message.into();
         Self { status, message }
     }
 
-    /// An error in the request, with status 400.
+    /// Creates an error with status 400, for an invalid request.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, message)
     }
 
-    /// An error for which engines have no type. They answer with status 500.
+    /// Creates an error with status 500. Engines use this status for errors that they do not classify.
     pub fn untyped(message: impl Into<String>) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, message)
     }
@@ -51,7 +51,7 @@ impl Error {
         Self::new(StatusCode::NOT_FOUND, "page not found")
     }
 
-    /// The answer for something that only an engine can do, or that does not exist yet.
+    /// Creates the error for a feature that needs an engine or is not implemented yet.
     pub fn unimplemented(message: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_IMPLEMENTED, message)
     }
@@ -102,7 +102,7 @@ impl From<ClientError> for Error {
     }
 }
 
-/// Returns the answer of an engine whose manager refuses a call. Its message names the code, as Go does.
+/// Converts a manager's gRPC error as an engine does. The message contains the gRPC code in Go's format.
 fn refused(status: &Status) -> Error {
     if status.message().starts_with("Swarm is encrypted") {
         return Error::new(StatusCode::SERVICE_UNAVAILABLE, LOCKED);

@@ -80,7 +80,7 @@ impl Gateway {
             Some(query) => format!("{path}?{query}"),
             None => path,
         };
-        // The path was valid as a part of the URI, so it is valid alone, unless there is none.
+        // The path comes from a valid URI, so parsing fails only if it is empty.
         let Ok(path) = PathAndQuery::try_from(path) else {
             return Error::no_page().into_response();
         };

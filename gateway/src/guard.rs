@@ -1,9 +1,9 @@
 //! Sockets with fewer rights: for reading only, or for a team that may only see and change its own stack.
 //!
-//! Handlers reach the cluster through the control API and through nothing else. So a gateway with limited
-//! [`Access`] talks to a [`Guard`] in the same process instead of the manager. The guard knows each call of the control
-//! API. It refuses it, or it forwards it and removes from the answer what the client must not see. A handler that forgets
-//! a check can therefore do no harm. A call that nobody has thought of is refused.
+//! Handlers reach the cluster only through the control API. So a gateway with limited [`Access`] talks to a [`Guard`]
+//! in the same process instead of the manager. The guard refuses or forwards each call. It removes from the responses
+//! everything that the client must not see. A handler that forgets a check can therefore do no harm. Calls are refused
+//! unless they are explicitly allowed.
 //!
 //! # Threat model of a socket for a stack
 //!
@@ -12,14 +12,16 @@
 //! anything of other stacks. Objects belong to a stack if they have its label `com.docker.stack.namespace`. The guard
 //! adds this label to new objects, and refuses requests that would change it.
 //!
-//! | way out | what closes it |
+//! | attack | defence |
 //! |---|---|
 //! | `docker run`, `exec`, `cp`, plugins | the socket never reaches the Docker engine |
 //! | the image `process`, plugins as services | only containers are allowed |
-//! | mounts of the host, of devices, of volumes with driver options | only `tmpfs`, new volumes, and volumes whose names begin with the name of the stack |
+//! | host mounts, devices, volume driver options | only `tmpfs`, anonymous volumes, and volumes named `STACK_…` |
 //! | capabilities, seccomp, AppArmor, SELinux, generic resources | refused |
-//! | the networks `host` and `bridge`, networks of others by name, ID or VXLAN number | networks must have the label; only overlay networks without special options can be created |
-//! | secrets and configs of others by ID, in services and in templates | they must have the label; a template can only read what its own task has |
+//! | the networks `host` and `bridge`, networks of others by name or ID | networks must have the label |
+//! | networks of others by VXLAN number | only overlay networks without special options can be created |
+//! | secrets and configs of others by ID | they must have the label |
+//! | secrets and configs of others in templates | a template can only read those of its own task |
 //! | secrets from a driver | refused: a driver decides by name, which the client chooses |
 //! | a rollback to a spec of the operator | the current and the previous spec must be allowed, too |
 //! | log drivers, which send from the host's network | only drivers that write files |
@@ -27,17 +29,17 @@
 //! | join tokens, the unlock key, the CA, changes of nodes | refused; nodes are shown with name and state only |
 //! | logs and events of others | logs need an object with the label, events are filtered by it |
 //!
-//! These remain:
+//! These risks remain:
 //!
 //! - Clients can use up the resources of the cluster, and published ports that are free.
-//! - They can take any free name, also one that another stack will need. The label of an object shows its owner.
-//! - They can run every image that a node has, also one that was pulled with the credentials of others.
-//! - Containers reach the network services of their node, and the containers of others that also publish ports, because
-//!   these share the ingress network.
+//! - They can take any free name, even one that another stack will need. The label of an object shows its owner.
+//! - They can run every image that a node has, even one that was pulled with the credentials of others.
+//! - Containers can reach the network services of their node. Containers that publish ports can reach each other across
+//!   stacks, because they share the ingress network.
 //! - Errors can contain names of others, for example if a name or a port is taken.
 //! - Programs that obey the labels of services, such as Traefik, also obey those of this stack.
-//! - The volumes of a stack `shop_eu` have names that begin with `shop_`. The guard refuses them to the stack `shop` while
-//!   `shop_eu` has services. So no team should get a stack whose name with `_` is the beginning of another name.
+//! - The volumes of a stack `shop_eu` have names that begin with `shop_`. The guard refuses them to the stack `shop`
+//!   only while `shop_eu` has services. So avoid pairs of stack names such as `shop` and `shop_eu`.
 
 mod changes;
 mod objects;
@@ -77,10 +79,10 @@ const NAMESPACE: &str = "com.docker.stack.namespace";
 /// The buffer of the connection between a gateway and its guard, in bytes.
 const BUFFER: usize = 64 * 1024;
 
-/// What the clients of a gateway may do.
+/// The permissions of a gateway's clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
-    /// Whether they may change nothing.
+    /// Whether the clients have read-only access.
     pub is_read_only: bool,
     /// The only stack whose objects they see and change.
     pub stack: Option<String>,
@@ -163,7 +165,7 @@ impl Guard {
         }
     }
 
-    /// Returns the stack whose objects are visible, for a change. A socket that may change objects has a stack.
+    /// Returns the stack that the client may change. Fails if the socket is read-only or has no stack.
     fn writable_stack(&self) -> Result<&str, Status> {
         self.check_write()?;
         let stack = self.access.stack.as_deref();
@@ -191,7 +193,7 @@ impl Guard {
     /// Adds the label of the stack to an object.
     ///
     /// # Errors
-    /// If the client wants to give the object to another stack.
+    /// Fails if the client wants to give the object to another stack.
     fn claim(&self, annotations: &mut Annotations) -> Result<(), Status> {
         let stack = self.writable_stack()?;
         let label = annotations.labels.entry(NAMESPACE.to_owned()).or_default();

@@ -2,7 +2,7 @@
 //!
 //! Clients of the Docker API rely on properties that serde's derived code does not have:
 //!
-//! - Names of fields match in any case. docker-py sends `{"replicated": {}}` for `Replicated`.
+//! - Field names are case-insensitive. docker-py sends `{"replicated": {}}` for `Replicated`.
 //! - `null` means absent, in every place.
 //! - If a field comes twice, the last one counts. Unknown fields are ignored.
 //! - A value of the wrong type is an error that names the path and the Go type.
@@ -22,14 +22,14 @@ pub use object::{Object, omit};
 pub use read::{Context, Read, Scalar};
 pub use values::{Base64, Hidden, Ratio};
 
-/// Most entries of a list or a map. An entry can take a hundred times as much memory as its JSON, so without
-/// this bound a body of a few megabytes could take gigabytes.
+/// The maximum number of entries in a list or a map. An entry can take a hundred times as much memory as its JSON.
+/// Without this limit, a body of a few megabytes could take gigabytes.
 pub const MAX_ENTRIES: usize = 16_384;
 
 /// Reads the body of a request. An empty body gives the default value, as engines do.
 ///
 /// # Errors
-/// The engine's message if the body is not JSON, if a value has the wrong type, or if something follows the
+/// Returns the engine's message if the body is not JSON, if a value has the wrong type, or if something follows the
 /// JSON value.
 pub fn from_slice<T: Read>(body: &[u8]) -> Result<T, Invalid> {
     read::from_slice(body)

@@ -8,41 +8,44 @@
 //! A request passes through these layers:
 //!
 //! 1. [`serve`] accepts connections, with limits for their number, their size and their time.
-//! 2. [`Gateway`] checks the version of the API that the path begins with, and finds the handler. Paths that the cluster
-//!    does not need go to the Docker engine of this machine, if there is one.
-//! 3. [`json`] reads the body. Engines are written in Go, and clients rely on how Go reads JSON: names of
-//!    fields in any case, `null` for what is absent, unknown fields ignored.
+//! 2. [`Gateway`] checks the version of the API that the path begins with, and finds the handler. Paths that the
+//!    cluster does not need go to the Docker engine of this machine, if there is one.
+//! 3. [`json`] reads the body. Engines are written in Go, and clients rely on how Go reads JSON. Field names are
+//!    case-insensitive, `null` means absent, and unknown fields are ignored.
 //! 4. [`api`] contains the types that the body consists of. They have exactly the fields that an engine
 //!    reads and writes.
 //! 5. [`convert`] turns these types into the messages of the control API and back. Its functions are pure.
 //!
-//! [`LocalNode`] is the node that the gateway runs on. The daemon implements it, and changes the membership of the node when
-//! a client asks for that. Clients with limited [`Access`] reach the cluster through the module `guard` only, which
-//! documents what they can and cannot do.
+//! [`LocalNode`] is the node that the gateway runs on. The daemon implements it, and changes the membership of the node
+//! when a client asks for that. Clients with limited [`Access`] reach the cluster through the module `guard` only,
+//! which documents what they can and cannot do.
 //!
 //! # Differences from an engine
 //!
-//! - Events contain tasks. With `since`, they begin with all changes that the log of the manager still has, also of the
-//!   time before the daemon was started. If events are lost, the connection breaks instead of staying silent.
-//! - A manager that leaves with `--force` is demoted first if that is possible, so the others do not miss its vote.
+//! - Events include tasks. With `since`, the stream first replays the changes in the manager's log, even those from
+//!   before the daemon started. If events are lost, the connection breaks instead of staying silent.
+//! - A manager that leaves with `--force` is demoted first if possible, so that it no longer counts towards the quorum.
 //! - `POST /swarm/init` and `POST /swarm/join` refuse a separate address for the traffic of networks.
 //! - The image `process:latest` means `process`, which runs a command of the host. Clients add the tag.
-//! - `GET /networks` finds names that contain the value of the filter `name`. An engine reads it as a regular expression.
-//! - The answer to a new or changed service has warnings if no node can run it, or if its settings contradict each other.
+//! - `GET /networks` finds names that contain the value of the filter `name`. An engine reads it as a regular
+//!   expression.
+//! - The answer to a new or changed service has warnings if no node can run it, or if its settings contradict each
+//!   other.
 //! - Error messages begin with the message of an engine. Some continue with advice.
-//! - Settings that no node could use are refused at once. An engine accepts a relative path for a bind mount, an unknown signal
-//!   or a subnet that overlaps with another one, and then all tasks are rejected.
+//! - Settings that no node could use are refused at once. An engine accepts a relative path for a bind mount, an
+//!   unknown signal or a subnet that overlaps with another one, and then all tasks are rejected.
 //! - Managers do not create volumes yet, and they do not keep old snapshots.
 //! - The description of a manager does not contain the network driver `overlay`, because its containers cannot use such
 //!   networks. Containers on the stock engines of a cluster can.
-//! - An update of a node does not change its membership. An engine forgets that it was accepted.
-//! - Clients before version 1.30 of the API do not look up the digests of images. An engine does it for them.
-//! - A request has at most 4 MiB. A path that is not clean, such as `/services/../nodes`, is unknown. An engine redirects it.
+//! - An update of a node does not change its membership. An engine resets the membership.
+//! - The gateway does not look up image digests for clients older than API version 1.30. An engine does.
+//! - A request has at most 4 MiB. A path that is not clean, such as `/services/../nodes`, is unknown. An engine
+//!   redirects it.
 //!
-//! `tests/clients/docker_cli.py` compares the output of the stock client with that of an engine. It fails for any difference
-//! that `tests/clients/commands.txt` does not name.
+//! `tests/clients/docker_cli.py` compares the output of the stock client with that of an engine. It fails for any
+//! difference that `tests/clients/commands.txt` does not name.
 //!
-//! What an engine refuses, the gateway refuses with the same status and message, because scripts compare
+//! If an engine refuses a request, the gateway refuses it with the same status and message, because scripts compare
 //! them.
 
 pub mod api;

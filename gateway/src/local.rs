@@ -6,16 +6,16 @@ use skep_proto::v1::{Peer, node_spec::Availability};
 
 use crate::{error::Error, json::Hidden};
 
-/// What the node is to a cluster.
+/// The membership state of the node.
 #[derive(Clone, Debug, PartialEq)]
 pub enum State {
-    /// It is not a member of a cluster, and waits for a request to found or join one.
+    /// The node is not a member of a cluster. It waits for a request to create or join one.
     Idle,
-    /// It founds or joins a cluster, or returns to its cluster.
+    /// The node is creating, joining or rejoining a cluster.
     Starting,
-    /// It is a manager that waits for its unlock key.
+    /// The node is a manager that waits for its unlock key.
     Locked,
-    /// It is a member of a cluster.
+    /// The node is a member of a cluster.
     Member(Member),
 }
 
@@ -26,7 +26,7 @@ pub struct Member {
     pub id: String,
     /// Whether it runs a manager.
     pub is_manager: bool,
-    /// The address at which managers see the node, if they have told it.
+    /// The address at which managers see the node, if they have reported it.
     pub addr: String,
     /// The managers that the node knows.
     pub managers: Vec<Peer>,
@@ -34,14 +34,14 @@ pub struct Member {
 
 /// The node that a gateway runs on.
 pub trait LocalNode: Send + Sync {
-    /// Returns what the node is to a cluster now.
+    /// Returns the current membership state of the node.
     fn state(&self) -> State;
 
-    /// Changes the membership of the node. Returns after the change, which [`Self::state`] then shows. If the caller
-    /// does not wait for that, the change continues.
+    /// Changes the membership of the node. On return, [`Self::state`] shows the new state. Dropping the future does not
+    /// cancel the change.
     ///
     /// # Errors
-    /// The answer for the client, if nothing has changed.
+    /// Returns the error for the client if the membership has not changed.
     fn change(&self, _change: Change) -> BoxFuture<'_, Result<(), Error>> {
         let message = "the membership of this node cannot be changed through this socket";
         Box::pin(async move { Err(Error::new(StatusCode::FORBIDDEN, message)) })
@@ -51,21 +51,21 @@ pub trait LocalNode: Send + Sync {
 /// A change of the membership of a node.
 #[derive(Debug)]
 pub enum Change {
-    /// Found a new cluster.
+    /// Create a new cluster.
     Found(Found),
     /// Join a cluster.
     Join(Join),
     /// Leave the cluster, and delete the state of the node.
     Leave {
-        /// Whether the node leaves even if its manager cannot leave the others.
+        /// Whether the node leaves even if its manager cannot leave the Raft group.
         force: bool,
     },
 }
 
-/// How a node founds a cluster.
+/// The settings for creating a cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Found {
-    /// How others reach the node.
+    /// The addresses and the availability of the node.
     pub reach: Reach,
     /// Whether to continue with the data of this manager, without the other managers.
     pub force_new_cluster: bool,
@@ -77,10 +77,10 @@ pub struct Found {
     pub data_path_port: u32,
 }
 
-/// How a node joins a cluster.
+/// The settings for joining a cluster.
 #[derive(Clone, Debug)]
 pub struct Join {
-    /// How others reach the node, if it becomes a manager.
+    /// The addresses and the availability of the node. The addresses apply if it becomes a manager.
     pub reach: Reach,
     /// The addresses of managers. There is at least one.
     pub managers: Vec<String>,
@@ -88,8 +88,7 @@ pub struct Join {
     pub token: Hidden,
 }
 
-/// How others reach a node, and whether it accepts tasks. An empty address means the one in the configuration of the
-/// daemon.
+/// The addresses and the availability of a node. An empty address defaults to the daemon's configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Reach {
     /// `HOST:PORT` on which a manager listens.

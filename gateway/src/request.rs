@@ -25,7 +25,7 @@ pub const MAX_VERSION: u32 = 50;
 /// The oldest version of the API that this gateway accepts.
 pub const MIN_VERSION: u32 = 24;
 
-/// The maximum size of a request's body in bytes. The largest is a config of a megabyte, in base64.
+/// The maximum size of a request body in bytes. The largest valid body is a config of one megabyte, in base64.
 const MAX_BODY_BYTES: usize = 4 * 1024 * 1024;
 
 /// The body of a request, read by Go's rules. An empty body is the default value.
@@ -45,7 +45,7 @@ impl<S: Sync, T: go::Read> FromRequest<S> for Json<T> {
 /// Reads a body that is JSON or empty.
 ///
 /// # Errors
-/// If the body has another type, if it is too large, or if the connection breaks.
+/// Fails if the body has another type, if it is too large, or if the connection breaks.
 pub async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, Error> {
     let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
     let body = body.map_err(|error| match error.is::<LengthLimitError>() {
@@ -56,7 +56,7 @@ pub async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, Error> {
         false => Error::invalid(format!("the body cannot be read: {error}")),
     })?;
     let body = body.to_bytes();
-    // Web pages can send other types to any server, without asking it first.
+    // Browsers let any web page send some other content types without a CORS preflight request.
     if !body.is_empty() {
         let found = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
         let found = String::from_utf8_lossy(found.unwrap_or_default());

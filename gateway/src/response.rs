@@ -14,8 +14,8 @@ pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
     with_json(status, body)
 }
 
-/// Creates a response with a JSON list. Each value is written before the next one is taken from `values`, so a long list
-/// needs little more memory than its JSON.
+/// Creates a response with a JSON list. Each value is written before the next one is taken from `values`, so a long
+/// list needs little more memory than its JSON.
 pub fn list<T: Serialize>(values: impl IntoIterator<Item = T>) -> Response {
     let mut body = vec![b'['];
     for value in values {

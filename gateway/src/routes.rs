@@ -33,11 +33,11 @@ use crate::{error::Error, shared::Shared, unread};
 /// waiting for a manager that is starting.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The size in bytes above which a request's body is large. Bodies without a known size are, too.
+/// The size in bytes above which a request body counts as large. A body of unknown size also counts as large.
 const SMALL_BODY_BYTES: u64 = 64 * 1024;
 
-/// The number of requests with large bodies at a time. Others wait. Without this limit, slow clients could fill the memory
-/// with bodies that have not arrived completely.
+/// The number of requests with large bodies at a time. Others wait. Without this limit, slow clients could fill the
+/// memory with bodies that have not arrived completely.
 const LARGE_BODIES: usize = 16;
 
 /// The memory that the clients of one gateway share. Each gateway has its own, so a team cannot block the operator.
@@ -55,7 +55,7 @@ impl Budget {
     }
 }
 
-/// Returns the routes. What they do not serve goes to the Docker engine.
+/// Returns the routes. Requests that match no route go to the Docker engine.
 pub fn router(shared: Arc<Shared>) -> Router {
     Router::new()
         .route("/_ping", get(system::ping))
@@ -111,7 +111,7 @@ pub fn router(shared: Arc<Shared>) -> Router {
                 .put(volumes::update)
                 .delete(volumes::remove),
         )
-        // Layers apply to the routes above, and not to what goes to the engine. That may take any time.
+        // Layers apply only to the routes above. Requests that are forwarded to the engine have no timeout.
         .route_layer(from_fn_with_state(Budget::new(), limit))
         .fallback(forward)
         .method_not_allowed_fallback(forward)
@@ -127,7 +127,7 @@ async fn forward(State(shared): State<Arc<Shared>>, request: Request) -> Respons
         .unwrap_or_else(Error::into_response)
 }
 
-/// Limits the time of a request, and the memory of all.
+/// Applies the request timeout and the shared memory budget.
 async fn limit(State(budget): State<Arc<Budget>>, request: Request, next: Next) -> Response {
     let answer = async {
         let size = request.body().size_hint().upper();

@@ -18,12 +18,12 @@ use tracing::{debug, error, warn};
 
 use crate::Gateway;
 
-/// The maximum number of connections at a time. Others wait in the queue of the kernel. Clients that follow logs or events
-/// keep theirs.
+/// The maximum number of concurrent connections. Others wait in the kernel's backlog. Clients that follow logs or
+/// events keep their connections open.
 const MAX_CONNECTIONS: usize = 1024;
 
-/// The time limit for the next request of a connection. Clients keep idle connections for 30 seconds. If the server closed
-/// them first, it could lose a request that is on its way.
+/// The time limit for the next request of a connection. Clients keep idle connections for 30 seconds. If the server
+/// closed them first, it could lose a request that is on its way.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The maximum size of a request's head in bytes. Lists can have many filters.
@@ -32,8 +32,8 @@ const MAX_HEAD_BYTES: usize = 128 * 1024;
 /// The pause after an error in accepting a connection. Usually the process has no file descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The time limit for a TLS handshake, and the maximum number of handshakes at a time at one port. Without a limit of
-/// their own, strangers could use up the connections of all listeners.
+/// The timeout for a TLS handshake, and the maximum number of concurrent handshakes per port. Without this separate
+/// limit, unauthenticated clients could use up the connections of all listeners.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_HANDSHAKES: usize = 64;
 
@@ -102,7 +102,7 @@ pub async fn serve(gateway: Gateway, listeners: Vec<Listener>, stop: Cancellatio
     stop.cancelled().await;
 }
 
-/// What all connections of a listener share.
+/// The state that all connections of a listener share.
 #[derive(Clone)]
 struct Server {
     gateway: Gateway,
@@ -114,7 +114,7 @@ struct Server {
 impl Server {
     async fn accept(self, listener: Listener) {
         let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
-        // Strangers need no slot before they have completed the handshake.
+        // A TLS client takes a connection slot only after its handshake.
         let slots = match &listener {
             Listener::Tls(..) => &handshakes,
             Listener::Unix(_) | Listener::Tcp(_) => &self.slots,

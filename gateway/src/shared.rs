@@ -81,7 +81,7 @@ impl Shared {
         }
     }
 
-    /// Returns what this node is to a cluster.
+    /// Returns the membership state of this node.
     pub fn state(&self) -> State {
         self.node.state()
     }
@@ -89,13 +89,13 @@ impl Shared {
     /// Changes the membership of this node.
     ///
     /// # Errors
-    /// If nothing has changed, or if clients of this gateway may not do that.
+    /// Fails if nothing has changed, or if clients of this gateway may not do that.
     pub async fn change(&self, change: Change) -> Result<(), Error> {
         self.access.check_full()?;
         self.node.change(change).await
     }
 
-    /// Returns what this node is to a cluster. Waits for a node that is starting, but not longer than `limit`.
+    /// Returns the membership state of this node. Waits up to `limit` if the node is starting.
     pub async fn started(&self, limit: Duration) -> State {
         let deadline = Instant::now() + limit;
         loop {
@@ -118,7 +118,7 @@ impl Shared {
     /// Returns the client of this node's manager. Waits for a node that is starting.
     ///
     /// # Errors
-    /// If the node has no manager, or if its manager does not answer.
+    /// Fails if the node has no manager, or if its manager does not answer.
     pub async fn client(&self) -> Result<&Client, Error> {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {

@@ -1,7 +1,7 @@
 //! Limits for large answers that clients have not read yet.
 //!
-//! An answer is complete in memory before its first byte is sent. Without limits, clients that ask for long lists and then read
-//! slowly could fill the memory.
+//! An answer is complete in memory before its first byte is sent. Without limits, clients that ask for long lists and
+//! then read slowly could fill the memory.
 
 use std::{
     io,
@@ -69,7 +69,7 @@ impl Unread {
     fn new(bytes: Bytes, permit: OwnedSemaphorePermit) -> Self {
         let rest = Arc::new(Mutex::new(Some((bytes, permit))));
         let late = rest.clone();
-        // The server asks for the next piece only when the client reads. So the body itself cannot notice the limit.
+        // The server polls the body only when the client reads. So a separate task must enforce the timeout.
         let timer = tokio::spawn(async move {
             sleep(READ_TIMEOUT).await;
             late.lock().take();

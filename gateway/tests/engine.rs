@@ -69,7 +69,7 @@ impl Fixture {
         .await
     }
 
-    /// Returns the heads of the requests that the engine has received, but for those of the gateway itself.
+    /// Returns the heads of the requests that the engine has received, except the gateway's own requests.
     fn heads(&self) -> Vec<String> {
         let heads = self.heads.lock().unwrap().clone();
         heads
@@ -110,7 +110,7 @@ fn gateway(dir: &Path, engine: Option<PathBuf>) -> impl Future<Output = ()> + us
     )
 }
 
-/// An engine of version 1.41. It sends back what it receives on connections that change the protocol.
+/// Runs a fake engine with API version 1.41. It echoes the data on upgraded connections.
 async fn run_engine(listener: UnixListener, heads: Arc<Mutex<Vec<String>>>) {
     let mut connections = JoinSet::new();
     loop {
@@ -191,7 +191,7 @@ async fn a_terminal_is_connected_both_ways_until_both_sides_end() {
         .unwrap()
         .unwrap();
     assert_eq!(&echo, b"\x00hello\xff");
-    // The end of the standard input is not the end of the output.
+    // Output continues after the client closes its standard input.
     stream.shutdown().await.unwrap();
     let mut rest = Vec::new();
     timeout(PATIENCE, stream.read_to_end(&mut rest))
@@ -263,7 +263,7 @@ async fn a_request_cannot_hide_another_one() {
         );
     }
     assert!(answer.matches("HTTP/1.1").count() <= 1, "{answer}");
-    // Two lengths are no request at all.
+    // A request with two different lengths is invalid.
     let before = fixture.heads().len();
     let request = "POST /containers/create HTTP/1.1\r\nHost: d\r\nContent-Length: 5\r\nContent-Length: 0\r\n\r\nhello";
     assert!(fixture.send(request).await.starts_with("HTTP/1.1 400"));
@@ -281,7 +281,7 @@ async fn without_an_engine_the_answer_says_so() {
     let answer = fixture.get("/containers/json").await;
     assert!(answer.starts_with("HTTP/1.1 501"), "{answer}");
     assert!(answer.contains("--docker-host"), "{answer}");
-    // The cluster answers for itself.
+    // The gateway answers cluster requests itself.
     let answer = fixture.get("/services").await;
     assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
     assert!(answer.contains("Worker nodes can't be used"), "{answer}");

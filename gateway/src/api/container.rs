@@ -70,7 +70,7 @@ object! {
         omit "Mode" mode: String,
     }
 
-    /// How to find out whether a container is well.
+    /// The health check of a container.
     HealthConfig {
         omit "Test" test: Vec<String>,
         omit "Interval" interval: i64,
@@ -80,7 +80,7 @@ object! {
         omit "Retries" retries: i64,
     }
 
-    /// Settings of the resolver.
+    /// Settings of the DNS resolver.
     DnsConfig {
         omit "Nameservers" nameservers: Vec<String>,
         omit "Search" search: Vec<String>,
@@ -102,7 +102,7 @@ object! {
         always "ConfigName" config_name: String,
     }
 
-    /// The file that shows a secret or config.
+    /// The file in the container that holds a secret or config.
     FileTarget {
         always "Name" name: String,
         always "UID" uid: String,
@@ -110,7 +110,7 @@ object! {
         always "Mode" mode: u32,
     }
 
-    /// The config is for the runtime and not mounted.
+    /// Marks a config that the runtime uses. Such a config is not mounted.
     RuntimeTarget {}
 
     /// A resource limit of the processes.

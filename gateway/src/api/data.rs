@@ -11,7 +11,7 @@ object! {
         always "Spec" spec: SecretSpec,
     }
 
-    /// The body of `POST /secrets/create`. Answers never have the data.
+    /// The body of `POST /secrets/create`. Responses never contain the secret's data.
     SecretSpec {
         omit "Name" name: String,
         always "Labels" labels: Map,

@@ -2,7 +2,7 @@ use super::{Driver, Map};
 use crate::json::object;
 
 object! {
-    /// Something mounted into a container.
+    /// A mount of a container.
     Mount {
         omit "Type" r#type: String,
         omit "Source" source: String,
@@ -14,7 +14,7 @@ object! {
         omit "TmpfsOptions" tmpfs_options: Option<TmpfsOptions>,
     }
 
-    /// Particulars of a bind mount.
+    /// Options of a bind mount.
     BindOptions {
         omit "Propagation" propagation: String,
         omit "NonRecursive" non_recursive: bool,
@@ -23,7 +23,7 @@ object! {
         omit "ReadOnlyForceRecursive" read_only_force_recursive: bool,
     }
 
-    /// Particulars of a volume.
+    /// Options of a volume mount.
     VolumeOptions {
         omit "NoCopy" no_copy: bool,
         omit "Labels" labels: Map,
@@ -31,7 +31,7 @@ object! {
         omit "DriverConfig" driver_config: Option<Driver>,
     }
 
-    /// Particulars of a mount in memory. Each option is a word or a pair.
+    /// Options of a tmpfs mount. Each option is a name, or a name and a value.
     TmpfsOptions {
         omit "SizeBytes" size_bytes: i64,
         omit "Mode" mode: u32,

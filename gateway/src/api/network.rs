@@ -2,7 +2,7 @@ use super::{Driver, Map, Version};
 use crate::json::object;
 
 object! {
-    /// A port of a service, wished or allocated.
+    /// A requested or allocated port of a service.
     PortConfig {
         omit "Name" name: String,
         omit "Protocol" protocol: String,
@@ -22,7 +22,7 @@ object! {
         omit "IPAMOptions" ipam_options: Option<IpamOptions>,
     }
 
-    /// What a network is to be.
+    /// The desired state of a network.
     NetworkSpec {
         omit "Name" name: String,
         always "Labels" labels: Map,
@@ -36,7 +36,7 @@ object! {
         omit "Scope" scope: String,
     }
 
-    /// How addresses of a network are managed.
+    /// The IP address management (IPAM) settings of a network.
     IpamOptions {
         always "Driver" driver: Driver,
         omit "Configs" configs: Vec<SubnetConfig>,
@@ -49,7 +49,7 @@ object! {
         omit "Gateway" gateway: String,
     }
 
-    /// A network of each node that holds the configuration.
+    /// The node-local network that provides the configuration of this network.
     ConfigFrom {
         always "Network" network: String,
     }
@@ -74,7 +74,7 @@ object! {
         always "Labels" labels: Option<Map>,
     }
 
-    /// The containers of a network on the manager that answers. A manager that runs none has none.
+    /// The containers that are attached to a network on this manager. Always empty.
     NoContainers {}
 
     /// The addresses of a network.

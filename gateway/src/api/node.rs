@@ -22,7 +22,7 @@ object! {
         omit "Availability" availability: String,
     }
 
-    /// What a node reports of itself.
+    /// The properties that a node reports about itself.
     NodeDescription {
         omit "Hostname" hostname: String,
         always "Platform" platform: Platform,
@@ -53,7 +53,7 @@ object! {
         omit "AccessibleTopology" accessible_topology: Option<Topology>,
     }
 
-    /// Whether a node is there.
+    /// The observed state of a node.
     NodeStatus {
         omit "State" state: String,
         omit "Message" message: String,

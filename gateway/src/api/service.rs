@@ -28,7 +28,7 @@ object! {
         omit "EndpointSpec" endpoint_spec: Option<EndpointSpec>,
     }
 
-    /// One of these is given. None means one replica.
+    /// The mode of a service. At most one field is set. The default is one replica.
     ServiceMode {
         omit "Replicated" replicated: Option<Replicated>,
         omit "Global" global: Option<Global>,
@@ -36,21 +36,21 @@ object! {
         omit "GlobalJob" global_job: Option<Global>,
     }
 
-    /// A number of tasks.
+    /// The mode that keeps a fixed number of tasks running.
     Replicated {
         omit "Replicas" replicas: Option<u64>,
     }
 
-    /// One task on each node.
+    /// The mode that runs one task on each node.
     Global {}
 
-    /// A number of tasks that run to their end.
+    /// The mode that runs a fixed number of tasks to completion.
     ReplicatedJob {
         omit "MaxConcurrent" max_concurrent: Option<u64>,
         omit "TotalCompletions" total_completions: Option<u64>,
     }
 
-    /// How tasks are replaced by an update or a rollback.
+    /// The settings for replacing tasks in an update or a rollback.
     UpdateConfig {
         always "Parallelism" parallelism: u64,
         omit "Delay" delay: i64,
@@ -68,7 +68,7 @@ object! {
         omit "Message" message: String,
     }
 
-    /// How many tasks a service has. Only lists with `status=true` have it.
+    /// The task counts of a service. They appear only in lists requested with `status=true`.
     ServiceStatus {
         always "RunningTasks" running_tasks: u64,
         always "DesiredTasks" desired_tasks: u64,
@@ -81,13 +81,13 @@ object! {
         always "LastExecution" last_execution: String,
     }
 
-    /// How a service is reached, as wished.
+    /// The requested endpoint of a service.
     EndpointSpec {
         omit "Mode" mode: String,
         omit "Ports" ports: Vec<PortConfig>,
     }
 
-    /// How a service is reached, as allocated.
+    /// The allocated endpoint of a service.
     Endpoint {
         always "Spec" spec: EndpointSpec,
         omit "Ports" ports: Vec<PortConfig>,

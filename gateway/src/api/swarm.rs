@@ -2,7 +2,7 @@ use super::{Driver, Map, TlsInfo, Version};
 use crate::json::{Hidden, object};
 
 object! {
-    /// The cluster: `GET /swarm`, and without the tokens a part of `GET /info`.
+    /// The cluster: `GET /swarm`. `GET /info` contains it too, without the join tokens.
     Swarm {
         always "ID" id: String,
         always "Version" version: Version,
@@ -17,7 +17,7 @@ object! {
         omit "JoinTokens" join_tokens: Option<JoinTokens>,
     }
 
-    /// What a node shows to join.
+    /// The tokens with which nodes join the cluster.
     JoinTokens {
         always "Worker" worker: Hidden,
         always "Manager" manager: Hidden,
@@ -54,7 +54,7 @@ object! {
         omit "HeartbeatPeriod" heartbeat_period: i64,
     }
 
-    /// Wishes about certificates. Certificate and key of the CA are only ever written by clients.
+    /// Settings of the CA. Clients can set its certificate and key, but responses never contain them.
     CaConfig {
         omit "NodeCertExpiry" node_cert_expiry: i64,
         omit "ExternalCAs" external_cas: Vec<ExternalCa>,
@@ -71,7 +71,7 @@ object! {
         always "CACert" ca_cert: String,
     }
 
-    /// What tasks get when their spec does not say.
+    /// The defaults for settings that a task spec omits.
     TaskDefaults {
         omit "LogDriver" log_driver: Option<Driver>,
     }

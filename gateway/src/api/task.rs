@@ -22,7 +22,7 @@ object! {
         omit "Volumes" volumes: Vec<VolumeAttachment>,
     }
 
-    /// What a task runs, and where.
+    /// The spec of a task: its workload, resources and placement.
     TaskSpec {
         omit "ContainerSpec" container_spec: Option<Box<ContainerSpec>>,
         omit "PluginSpec" plugin_spec: Option<PluginSpec>,
@@ -45,19 +45,19 @@ object! {
         omit "env" env: Vec<String>,
     }
 
-    /// A right that a plugin gets.
+    /// A privilege that is granted to a plugin.
     PluginPrivilege {
         omit "name" name: String,
         omit "description" description: String,
         omit "value" value: Vec<String>,
     }
 
-    /// A container of no service that is attached to a network.
+    /// A standalone container that is attached to a network.
     NetworkAttachmentSpec {
         always "ContainerID" container_id: String,
     }
 
-    /// A wish to be attached to a network, by name or ID.
+    /// A request to attach a task to a network. It refers to the network by name or ID.
     NetworkAttachmentConfig {
         omit "Target" target: String,
         omit "Aliases" aliases: Vec<String>,
@@ -72,7 +72,7 @@ object! {
         omit "MemorySwappiness" memory_swappiness: Option<i64>,
     }
 
-    /// What a task may use at most.
+    /// The resource limits of a task.
     Limit {
         omit "NanoCPUs" nano_cpus: i64,
         omit "MemoryBytes" memory_bytes: i64,
@@ -86,25 +86,25 @@ object! {
         omit "GenericResources" generic_resources: Vec<GenericResource>,
     }
 
-    /// A resource that the user has defined. One of the two is given.
+    /// A user-defined resource. One of the two fields is set.
     GenericResource {
         omit "NamedResourceSpec" named_resource_spec: Option<NamedGenericResource>,
         omit "DiscreteResourceSpec" discrete_resource_spec: Option<DiscreteGenericResource>,
     }
 
-    /// One particular thing, such as one GPU.
+    /// A resource with a name, such as one particular GPU.
     NamedGenericResource {
         omit "Kind" kind: String,
         omit "Value" value: String,
     }
 
-    /// A number of things.
+    /// A resource that is only counted.
     DiscreteGenericResource {
         omit "Kind" kind: String,
         omit "Value" value: i64,
     }
 
-    /// When a task that ended is replaced.
+    /// The policy for replacing a task that has ended.
     RestartPolicy {
         omit "Condition" condition: String,
         omit "Delay" delay: Option<i64>,
@@ -112,7 +112,7 @@ object! {
         omit "Window" window: Option<i64>,
     }
 
-    /// Which nodes may run a task.
+    /// The rules that select the nodes for a task.
     Placement {
         omit "Constraints" constraints: Vec<String>,
         omit "Preferences" preferences: Vec<PlacementPreference>,
@@ -120,7 +120,7 @@ object! {
         omit "Platforms" platforms: Vec<Platform>,
     }
 
-    /// A wish that the scheduler follows as well as it can.
+    /// A placement preference. The scheduler follows it if possible.
     PlacementPreference {
         always "Spread" spread: Option<SpreadOver>,
     }
@@ -140,7 +140,7 @@ object! {
         always "PortStatus" port_status: PortStatus,
     }
 
-    /// The container behind a task.
+    /// The status of a task's container.
     ContainerStatus {
         always "ContainerID" container_id: String,
         always "PID" pid: i64,
@@ -152,7 +152,7 @@ object! {
         omit "Ports" ports: Vec<PortConfig>,
     }
 
-    /// An allocated attachment of a task.
+    /// An allocated network attachment of a task.
     NetworkAttachment {
         always "Network" network: Network,
         omit "Addresses" addresses: Vec<String>,

@@ -28,7 +28,7 @@ object! {
         always "Spec" spec: Option<ClusterVolumeSpec>,
     }
 
-    /// What the swarm knows of a volume.
+    /// The spec and the state of a cluster volume.
     ClusterVolume {
         always "ID" id: String,
         always "Version" version: Version,
@@ -39,7 +39,7 @@ object! {
         omit "Info" info: Option<VolumeInfo>,
     }
 
-    /// What a cluster volume is to be.
+    /// The desired state of a cluster volume.
     ClusterVolumeSpec {
         omit "Group" group: String,
         omit "AccessMode" access_mode: Option<AccessMode>,
@@ -49,7 +49,7 @@ object! {
         omit "Availability" availability: String,
     }
 
-    /// By how many nodes and tasks a volume may be used, and how.
+    /// The rules for sharing a volume between nodes and tasks, and its access type.
     AccessMode {
         omit "Scope" scope: String,
         omit "Sharing" sharing: String,
@@ -57,22 +57,22 @@ object! {
         omit "BlockVolume" block_volume: Option<BlockVolume>,
     }
 
-    /// Used as a file system.
+    /// The access type of a volume that is mounted as a file system.
     MountVolume {
         omit "FsType" fs_type: String,
         omit "MountFlags" mount_flags: Vec<String>,
     }
 
-    /// Used as a raw device.
+    /// The access type of a volume that is used as a raw block device.
     BlockVolume {}
 
-    /// Where a volume must be reachable.
+    /// The locations from which a volume must be reachable.
     TopologyRequirement {
         omit "Requisite" requisite: Vec<Topology>,
         omit "Preferred" preferred: Vec<Topology>,
     }
 
-    /// The wished size of a volume.
+    /// The requested size of a volume.
     CapacityRange {
         always "RequiredBytes" required_bytes: i64,
         always "LimitBytes" limit_bytes: i64,
@@ -84,14 +84,14 @@ object! {
         always "Secret" secret: String,
     }
 
-    /// Where publishing a volume to one node stands.
+    /// The progress of publishing a volume to one node.
     PublishStatus {
         omit "NodeID" node_id: String,
         omit "State" state: String,
         omit "PublishContext" publish_context: Map,
     }
 
-    /// What the plugin reports of a volume.
+    /// The properties of a volume that the CSI plugin reports.
     VolumeInfo {
         omit "CapacityBytes" capacity_bytes: i64,
         omit "VolumeContext" volume_context: Map,

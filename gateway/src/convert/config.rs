@@ -22,7 +22,7 @@ pub fn to_json(config: &v1::Config) -> api::Config {
     }
 }
 
-/// The spec of a config for the control API, which checks it.
+/// Converts the spec of a config for the control API, which validates it.
 pub fn spec_from_json(spec: api::ConfigSpec) -> v1::ConfigSpec {
     v1::ConfigSpec {
         annotations: values::annotations(spec.name, spec.labels),

@@ -16,7 +16,7 @@ use skep_proto::{
 use super::{Invalid, mount, values, words};
 use crate::{api, json::Base64};
 
-/// The container without the limit of its processes, which the API has among the resources of the task.
+/// Converts a container spec to JSON. Omits the PID limit, because the Docker API puts it in the task's resources.
 pub(super) fn to_json(spec: &v1::ContainerSpec) -> api::ContainerSpec {
     api::ContainerSpec {
         image: spec.image.clone(),
@@ -75,7 +75,7 @@ pub(super) fn from_json(spec: api::ContainerSpec) -> Result<v1::ContainerSpec, I
         user: spec.user,
         mounts: mounts.collect::<Result<_, _>>()?,
         stop_grace_period: spec.stop_grace_period.map(values::duration),
-        // Comes in a header of its own.
+        // The registry credentials arrive in an HTTP header.
         pull_options: None,
         groups: spec.groups,
         secrets: spec.secrets.into_iter().map(secret_from_json).collect(),
@@ -95,7 +95,7 @@ pub(super) fn from_json(spec: api::ContainerSpec) -> Result<v1::ContainerSpec, I
         privileges: spec.privileges.map(privileges_from_json).transpose()?,
         init: spec.init,
         isolation: words::number::<Isolation>("Isolation", &spec.isolation)?,
-        // Is among the resources of the task.
+        // The Docker API puts this limit in the task's resources.
         pids_limit: 0,
         sysctls: spec.sysctls,
         capability_add: spec.capability_add,
@@ -105,8 +105,8 @@ pub(super) fn from_json(spec: api::ContainerSpec) -> Result<v1::ContainerSpec, I
     })
 }
 
-/// The image for the control API. The command line adds a tag to each image that has none. Commands of the host have
-/// an image without a tag.
+/// Converts `process:latest` back to `process`, the image name for host commands. The Docker CLI adds `:latest` to
+/// every image without a tag.
 fn image(image: String) -> String {
     match image.strip_suffix(":latest") {
         Some(PROCESS_IMAGE) => PROCESS_IMAGE.to_owned(),

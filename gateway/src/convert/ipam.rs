@@ -10,13 +10,13 @@ use crate::api;
 /// Checks the subnets in the body of `POST /networks/create`.
 ///
 /// # Errors
-/// The engine's message, with one line for each mistake.
+/// Returns the engine's message, with one line for each mistake.
 pub fn check(network: &api::NetworkCreate) -> Result<(), Invalid> {
     let has_ipv6 = network.enable_ipv6.unwrap_or_default();
     let mut mistakes = Vec::new();
     for config in network.ipam.iter().flat_map(|ipam| &ipam.config) {
         match block("subnet", &config.subnet, &mut mistakes) {
-            // An engine does not use such subnets.
+            // An engine ignores IPv6 subnets unless IPv6 is enabled.
             Some(IpNet::V6(_)) if !has_ipv6 => {}
             Some(subnet) => check_parts(config, subnet, &mut mistakes),
             None => {}
@@ -34,7 +34,7 @@ pub fn check(network: &api::NetworkCreate) -> Result<(), Invalid> {
     }
 }
 
-/// Reads a block of addresses. Returns `None` if it is none.
+/// Parses a CIDR block. Returns `None` if the text is not one.
 fn block(what: &str, text: &str, mistakes: &mut Vec<String>) -> Option<IpNet> {
     let Ok(block) = text.parse::<IpNet>() else {
         mistakes.push(format!(
@@ -49,7 +49,7 @@ fn block(what: &str, text: &str, mistakes: &mut Vec<String>) -> Option<IpNet> {
     Some(whole)
 }
 
-/// Checks that everything in a subnet belongs to it.
+/// Checks that a subnet contains its IP range, its gateway and its auxiliary addresses.
 fn check_parts(config: &api::IpamConfig, subnet: IpNet, mistakes: &mut Vec<String>) {
     if !config.ip_range.is_empty()
         && let Some(range) = block("ip-range", &config.ip_range, mistakes)

@@ -49,7 +49,7 @@ pub(super) fn to_json(mount: &v1::Mount) -> api::Mount {
 }
 
 pub(super) fn from_json(mount: api::Mount) -> Result<v1::Mount, Invalid> {
-    // An engine drops empty options, so that they do not come back with a propagation that nobody asked for.
+    // An engine drops empty options. Otherwise, responses would show a propagation mode that the client never set.
     let bind = mount.bind_options;
     let bind = bind.filter(|options| *options != api::BindOptions::default());
     Ok(v1::Mount {
@@ -86,8 +86,8 @@ fn bind_options(options: api::BindOptions) -> Result<BindOptions, Invalid> {
     })
 }
 
-/// The options of a mount in memory. On the wire they are one string: engines write a JSON list of lists, and
-/// clients of the control API a list such as `exec,uid=5`.
+/// Parses the options of a tmpfs mount, which the control API stores as one string. Engines write a JSON list of lists.
+/// Clients of the control API write a list such as `exec,uid=5`.
 fn further_options(text: &str) -> Vec<Vec<String>> {
     if let Ok(options) = serde_json::from_str::<Option<Vec<Vec<String>>>>(text) {
         return options.unwrap_or_default();

@@ -7,19 +7,19 @@ use skep_proto::v1::{
 use super::{Invalid, values, words};
 use crate::api;
 
-/// The IPAM driver of networks whose creator names none.
+/// The default IPAM driver.
 const DEFAULT_IPAM: &str = "default";
-/// The driver of networks whose creator names none.
+/// The default network driver.
 const DEFAULT_DRIVER: &str = "overlay";
 
 /// A network as `GET /networks` returns it.
 ///
-/// `GET /networks/{id}` has an empty object of containers besides, which lists do not have.
+/// `GET /networks/{id}` also returns an empty `Containers` object. Lists do not.
 pub fn to_json(network: &v1::Network) -> api::NetworkResource {
     let (meta, spec) = (network.meta(), network.spec());
     let filled = |map: &api::Map| (!map.is_empty()).then(|| map.clone());
     let driver = network.driver_state.as_ref();
-    // Until it is allocated, the network is shown as it was asked for.
+    // Until the network is allocated, the response shows the requested settings.
     let ipam = network.ipam.as_ref().or(spec.ipam.as_ref());
     let ipam_driver = ipam.and_then(|ipam| ipam.driver.as_ref());
     let subnets = ipam.iter().flat_map(|ipam| &ipam.configs);
@@ -60,10 +60,10 @@ pub fn to_json(network: &v1::Network) -> api::NetworkResource {
     }
 }
 
-/// The spec of a network for the control API, from the body of `POST /networks/create`.
+/// Converts the body of `POST /networks/create` to a network spec for the control API.
 ///
-/// The fields `Scope`, `ConfigOnly` and `EnableIPv4` say whether the network belongs to the swarm at all. That is
-/// for the caller to decide.
+/// The caller must decide whether the network belongs to the swarm, from the fields `Scope`, `ConfigOnly` and
+/// `EnableIPv4`.
 pub fn spec_from_json(network: api::NetworkCreate) -> v1::NetworkSpec {
     let driver = v1::Driver {
         name: network.driver,
@@ -103,7 +103,7 @@ fn ipam_from_json(ipam: api::Ipam) -> v1::IpamOptions {
     }
 }
 
-/// Whether it is the network of the routing mesh. The oldest engines marked it by a label.
+/// Whether this is the ingress network of the routing mesh. The oldest engines marked it with a label.
 fn is_ingress(spec: &v1::NetworkSpec) -> bool {
     let annotations = spec.annotations();
     let is_internal = annotations.labels.contains_key("com.docker.swarm.internal");
@@ -115,7 +115,7 @@ fn config_from(spec: &v1::NetworkSpec) -> Option<api::ConfigFrom> {
     (!network.is_empty()).then_some(api::ConfigFrom { network })
 }
 
-/// An attachment of a task, with the whole network in it.
+/// Converts a task's network attachment to JSON. The result includes the whole network.
 pub(super) fn attachment(attachment: &v1::NetworkAttachment) -> api::NetworkAttachment {
     api::NetworkAttachment {
         network: attachment.network.as_ref().map(whole).unwrap_or_default(),
@@ -164,7 +164,7 @@ fn ipam_options(options: &v1::IpamOptions) -> api::IpamOptions {
     }
 }
 
-/// The wish of a task to be attached to a network.
+/// Converts a requested network attachment to JSON.
 pub(super) fn wish(wish: &v1::NetworkAttachmentConfig) -> api::NetworkAttachmentConfig {
     api::NetworkAttachmentConfig {
         target: wish.target.clone(),

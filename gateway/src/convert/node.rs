@@ -41,11 +41,11 @@ pub fn to_json(node: &v1::Node) -> api::Node {
     }
 }
 
-/// The spec of a node for the control API. The API has no field for the membership, so it comes from the
-/// current spec.
+/// Converts the spec of a node for the control API. The membership is copied from the current spec, because the Docker
+/// API has no field for it.
 ///
 /// # Errors
-/// The engine's message if role or availability are missing or not known.
+/// Returns the engine's message if role or availability are missing or not known.
 pub fn spec_from_json(
     spec: api::NodeSpec,
     current: &v1::NodeSpec,
@@ -58,17 +58,17 @@ pub fn spec_from_json(
     })
 }
 
-/// The role that a word names. For the filter `role`.
+/// Parses a value of the filter `role`.
 pub fn role(word: &str) -> Option<NodeRole> {
     words::Word::find(word)
 }
 
-/// The membership that a word names. For the filter `membership`.
+/// Parses a value of the filter `membership`.
 pub fn membership(word: &str) -> Option<Membership> {
     words::Word::find(word)
 }
 
-/// The availability that a word names. For the requests that start or join a swarm.
+/// Parses the availability in a request to create or join a swarm.
 pub fn availability(word: &str) -> Option<Availability> {
     words::Word::find(word)
 }

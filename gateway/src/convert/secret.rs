@@ -23,7 +23,7 @@ pub fn to_json(secret: &v1::Secret) -> api::Secret {
     }
 }
 
-/// The spec of a secret for the control API, which checks it.
+/// Converts the spec of a secret for the control API, which validates it.
 pub fn spec_from_json(spec: api::SecretSpec) -> v1::SecretSpec {
     v1::SecretSpec {
         annotations: values::annotations(spec.name, spec.labels),

@@ -9,8 +9,7 @@ use skep_proto::v1::{
 use super::{Invalid, network, task, values, words};
 use crate::{api, json::Ratio};
 
-/// A service as `GET /services` returns it. The status belongs into the answer only if the client asked for it
-/// with `status=true`.
+/// Converts a service to the JSON of `GET /services`. Pass a status only if the client asked for it with `status=true`.
 pub fn to_json(service: &v1::Service, status: Option<&ServiceStatus>) -> api::Service {
     let meta = service.meta();
     let previous = service.previous_spec.as_ref();
@@ -35,13 +34,13 @@ pub fn to_json(service: &v1::Service, status: Option<&ServiceStatus>) -> api::Se
     }
 }
 
-/// The spec of a service as an engine returns it. Credentials for the registry are left out.
+/// Converts the spec of a service to JSON, without the registry credentials.
 #[allow(deprecated)]
 pub fn spec_to_json(spec: &v1::ServiceSpec) -> api::ServiceSpec {
     let mut task_template = task::spec_to_json(spec.task());
     task_template.runtime = task::runtime(spec.task());
     if task_template.networks.is_empty() {
-        // Old clients have put them here, and nobody reads them here any more.
+        // Old clients stored the networks in the service spec. Current clients read them only from the task template.
         task_template.networks = spec.networks.iter().map(network::wish).collect();
     }
     api::ServiceSpec {
@@ -56,20 +55,20 @@ pub fn spec_to_json(spec: &v1::ServiceSpec) -> api::ServiceSpec {
     }
 }
 
-/// The spec of a service for the control API.
+/// Converts the spec of a service for the control API.
 ///
-/// - The names of networks stay as they are. The control API needs IDs.
-/// - Without a name, the caller has to invent one.
+/// - The caller must replace network names with IDs, which the control API needs.
+/// - The caller must generate a name if the spec has none.
 /// - Credentials for the registry come in a header, and the caller puts them into the container's
 ///   `pull_options`. An update without that header keeps those of the current spec.
 ///
 /// # Errors
-/// The engine's message if the parts of the spec contradict each other or a word is not known.
+/// Returns the engine's message if parts of the spec contradict each other or an enum value is unknown.
 #[allow(deprecated)]
 pub fn spec_from_json(spec: api::ServiceSpec) -> Result<v1::ServiceSpec, Invalid> {
     let mut task_template = spec.task_template;
     if task_template.networks.is_empty() {
-        // Clients before API version 1.25 put them here.
+        // Clients before API version 1.25 put the networks in the service spec.
         task_template.networks = spec.networks;
     }
     let task = task::spec_from_json(task_template)?;
@@ -128,7 +127,7 @@ fn mode_from_json(mode: api::ServiceMode, is_plugin: bool) -> Result<Mode, Inval
     let modes = [replicated, global, replicated_job, global_job];
     let mut given = modes.into_iter().flatten();
     let Some(mode) = given.next() else {
-        // An engine starts a plugin on each node, and one container.
+        // As in an engine, plugins default to global mode and containers default to one replica.
         return Ok(if is_plugin {
             Mode::Global(v1::GlobalService {})
         } else {
@@ -157,7 +156,7 @@ fn update_config(config: &v1::UpdateConfig) -> api::UpdateConfig {
 }
 
 fn update_config_from_json(config: api::UpdateConfig) -> Result<v1::UpdateConfig, Invalid> {
-    // These two have messages of their own form.
+    // Engines use a different error format for these two enums.
     let unrecognized =
         |what, word| move |_| Invalid::new(format!("unrecognized update {what} {word}"));
     let failure_action = words::number::<FailureAction>("", &config.failure_action);

@@ -9,7 +9,7 @@ use crate::{
     json::{Base64, Hidden},
 };
 
-/// The cluster as `GET /swarm` returns it. `GET /info` has it without the join tokens.
+/// Converts the cluster to the JSON of `GET /swarm`. `GET /info` contains the same object without the join tokens.
 pub fn to_json(cluster: &v1::Cluster) -> api::Swarm {
     let (meta, root) = (cluster.meta(), cluster.root_ca());
     let tokens = root.join_tokens();
@@ -32,7 +32,7 @@ pub fn to_json(cluster: &v1::Cluster) -> api::Swarm {
     }
 }
 
-/// The root of trust, and who issues certificates. During a rotation that is the new root.
+/// Returns the trusted root and the issuer of certificates. During a root rotation, the issuer is the new root.
 fn tls_info(root: &v1::RootCa) -> api::TlsInfo {
     let rotation = root.root_rotation.as_ref();
     let issuer = rotation.map_or(&root.ca_cert, |rotation| &rotation.ca_cert);
@@ -49,8 +49,8 @@ fn tls_info(root: &v1::RootCa) -> api::TlsInfo {
     info
 }
 
-/// The cluster's settings. The certificate and the key of the CA are left out: a client that sent them back
-/// would start a rotation.
+/// Converts the cluster's settings to JSON. Omits the certificate and the key of the CA, because a client that sent
+/// them back would start a rotation.
 fn spec_to_json(spec: &v1::ClusterSpec) -> api::SwarmSpec {
     let (raft, ca) = (spec.raft(), spec.ca_config());
     let nanos = |duration: &Option<_>| duration.as_ref().map(values::nanos).unwrap_or_default();
@@ -93,13 +93,13 @@ fn spec_to_json(spec: &v1::ClusterSpec) -> api::SwarmSpec {
     }
 }
 
-/// The cluster's settings for the control API: those that the client gave, and for the others those of `base`.
+/// Converts the cluster's settings for the control API. Settings that the client omitted are taken from `base`.
 ///
-/// A request to start a swarm gives the defaults as `base`. An update replaces all settings, so it gives an empty
-/// one. The request to rotate the root and the lock of managers always come from the client.
+/// For a new swarm, `base` contains the defaults. For an update, `base` is empty, because an update replaces all
+/// settings. The settings for forced root rotation and for autolock always come from the client.
 ///
 /// # Errors
-/// The engine's message if the protocol of an external CA is not known.
+/// Returns the engine's message if the protocol of an external CA is not known.
 pub fn spec_from_json(
     spec: api::SwarmSpec,
     base: v1::ClusterSpec,

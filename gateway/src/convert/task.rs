@@ -85,7 +85,7 @@ fn volume(volume: &v1::VolumeAttachment) -> api::VolumeAttachment {
     }
 }
 
-/// The spec as tasks have it. Services name the runtime too.
+/// Converts a task spec to JSON. Omits the name of the runtime, which appears only in services.
 pub(super) fn spec_to_json(spec: &v1::TaskSpec) -> api::TaskSpec {
     let mut converted = api::TaskSpec {
         resources: resources(spec),
@@ -110,13 +110,13 @@ pub(super) fn spec_to_json(spec: &v1::TaskSpec) -> api::TaskSpec {
         Some(Runtime::Generic(spec)) if spec.kind == PLUGIN => {
             converted.plugin_spec = spec.payload.as_ref().and_then(plugin);
         }
-        // The API has no field for what other runtimes run.
+        // The Docker API has no field for the payload of other runtimes.
         Some(Runtime::Generic(spec)) => converted.runtime = spec.kind.clone(),
     }
     converted
 }
 
-/// The name of the runtime, which the specs of services have in JSON.
+/// Returns the name of the runtime for the JSON of a service spec.
 pub(super) fn runtime(spec: &v1::TaskSpec) -> String {
     match &spec.runtime {
         None => String::new(),
@@ -237,7 +237,8 @@ fn generic_resource_from_json(resource: api::GenericResource) -> Option<v1::Gene
     Some(v1::GenericResource { resource })
 }
 
-/// The resources of a task. The limit of processes is a setting of the container on the wire.
+/// Converts the resources of a task to JSON. They include the PID limit, which the control API stores in the container
+/// spec.
 fn resources(spec: &v1::TaskSpec) -> Option<api::ResourceRequirements> {
     let pids = match &spec.runtime {
         Some(Runtime::Container(container)) => container.pids_limit,
@@ -311,7 +312,7 @@ fn restart_policy(policy: &v1::RestartPolicy) -> api::RestartPolicy {
 
 fn restart_policy_from_json(policy: api::RestartPolicy) -> Result<v1::RestartPolicy, Invalid> {
     let condition = match policy.condition.as_str() {
-        // Not the first value of the enum, which is `none`.
+        // The default is `any`, although the first value of the enum is `none`.
         "" => RestartCondition::Any.into(),
         word => words::required::<RestartCondition>("RestartCondition", word)?,
     };

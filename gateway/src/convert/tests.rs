@@ -1,4 +1,4 @@
-//! Checks the conversions against what a stock engine 20.10 has sent, and against random specs.
+//! Tests the conversions with responses recorded from Docker Engine 20.10, and with random specs.
 
 mod invalid;
 mod properties;
@@ -19,7 +19,7 @@ fn read<T: json::Read>(value: &Value) -> T {
     json::from_slice(value.to_string().as_bytes()).unwrap()
 }
 
-/// What the server would send.
+/// Returns the JSON that the server would send.
 fn write(object: impl serde::Serialize) -> Value {
     sample(&serde_json::to_string(&object).unwrap())
 }

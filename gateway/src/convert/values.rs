@@ -6,20 +6,20 @@ use crate::api;
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
-/// A time in RFC 3339 with as many digits as it has. An absent one is the start of 1970, as engines write it.
+/// Formats a time in RFC 3339 with full precision. An absent time becomes the Unix epoch, as in an engine.
 pub(super) fn time(time: Option<&Timestamp>) -> String {
     let moment = |time: &Timestamp| jiff::Timestamp::new(time.seconds, time.nanos).ok();
     let moment = time.and_then(moment).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
     moment.to_string()
 }
 
-/// A duration in nanoseconds. Those beyond 292 years are the longest that JSON can name.
+/// Converts a duration to nanoseconds. Saturates at about 292 years.
 pub(super) fn nanos(duration: &Duration) -> i64 {
     let whole = duration.seconds.saturating_mul(NANOS_PER_SECOND);
     whole.saturating_add(duration.nanos.into())
 }
 
-/// A duration of so many nanoseconds, which may be negative.
+/// Converts nanoseconds to a duration. The value may be negative.
 pub(super) fn duration(nanos: i64) -> Duration {
     Duration {
         seconds: nanos / NANOS_PER_SECOND,
@@ -27,7 +27,7 @@ pub(super) fn duration(nanos: i64) -> Duration {
     }
 }
 
-/// A duration for which zero means that none is given.
+/// Converts nanoseconds to a duration. Returns `None` for zero, which means "not set".
 pub(super) fn set_duration(nanos: i64) -> Option<Duration> {
     (nanos != 0).then(|| duration(nanos))
 }

@@ -1,11 +1,10 @@
-//! Fields that old clients cannot have meant.
+//! Removes fields that do not exist in the client's API version.
 
 use crate::api::ServiceSpec;
 
-/// Removes the fields that the Docker API got after version `1.minor`. An engine ignores them in requests that
-/// name an older version.
+/// Removes the fields that were added to the Docker API after version `1.minor`. An engine ignores them too.
 ///
-/// A job of a client before 1.41 thereby becomes a service with one replica.
+/// For example, a job becomes a service with one replica if the client's version is older than 1.41.
 pub fn drop_newer_fields(spec: &mut ServiceSpec, minor: u32) {
     let task = &mut spec.task_template;
     let resources = task.resources.as_mut();

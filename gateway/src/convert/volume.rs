@@ -1,4 +1,4 @@
-//! Cluster volumes, which a CSI plugin makes.
+//! Cluster volumes, which a CSI plugin creates.
 
 use skep_proto::v1::{
     self,
@@ -97,10 +97,10 @@ fn topologies(topologies: &[v1::Topology]) -> Vec<api::Topology> {
     topologies.iter().map(values::topology).collect()
 }
 
-/// The spec of a volume for the control API, from the body of `POST /volumes/create`.
+/// Converts the body of `POST /volumes/create` to a volume spec for the control API.
 ///
 /// # Errors
-/// If a word is not known.
+/// Fails if an enum value is unknown.
 pub fn spec_from_json(volume: api::VolumeCreate) -> Result<v1::VolumeSpec, Invalid> {
     let spec = volume.cluster_volume_spec.unwrap_or_default();
     let topologies = |topologies: Vec<api::Topology>| {
@@ -134,10 +134,11 @@ pub fn spec_from_json(volume: api::VolumeCreate) -> Result<v1::VolumeSpec, Inval
     })
 }
 
-/// The spec of a volume after an update. Only its availability can change, so the rest is that of `current`.
+/// Returns the spec of a volume after an update. Only the availability can change. All other fields are copied from
+/// `current`.
 ///
 /// # Errors
-/// If the availability is not known.
+/// Fails if the availability is not known.
 pub fn update_from_json(
     update: api::VolumeUpdate,
     current: v1::VolumeSpec,

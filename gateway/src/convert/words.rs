@@ -12,14 +12,14 @@ use skep_proto::v1::{
 
 use super::Invalid;
 
-/// An enum of the wire whose values have words in JSON.
+/// A protobuf enum whose values are written as words in JSON.
 pub(super) trait Word:
     Copy + Default + PartialEq + TryFrom<i32> + Into<i32> + 'static
 {
     /// All values with their words.
     const WORDS: &'static [(Self, &'static str)];
 
-    /// The value that a word names, in any case.
+    /// Returns the value for a word, ignoring case.
     fn find(word: &str) -> Option<Self> {
         let mut words = Self::WORDS.iter();
         let found = words.find(|(_, known)| known.eq_ignore_ascii_case(word));
@@ -27,7 +27,7 @@ pub(super) trait Word:
     }
 }
 
-/// The word for a value on the wire. Numbers that no value has are read as the first value, as everywhere.
+/// Returns the word for an enum number. An unknown number is treated as the first value of the enum.
 pub(super) fn word<E: Word>(number: i32) -> String {
     let value = E::try_from(number).unwrap_or_default();
     let mut words = E::WORDS.iter();
@@ -37,7 +37,7 @@ pub(super) fn word<E: Word>(number: i32) -> String {
         .unwrap_or_default()
 }
 
-/// The value on the wire for a word. An empty word is the first value. `what` is the engine's name of the enum.
+/// Returns the enum number for a word. An empty word means the first value. `what` is the engine's name for the enum.
 pub(super) fn number<E: Word>(what: &str, word: &str) -> Result<i32, Invalid> {
     if word.is_empty() {
         return Ok(E::default().into());
@@ -45,13 +45,13 @@ pub(super) fn number<E: Word>(what: &str, word: &str) -> Result<i32, Invalid> {
     required::<E>(what, word)
 }
 
-/// The value on the wire for a word that must be given.
+/// Returns the enum number for a word, which must not be empty.
 pub(super) fn required<E: Word>(what: &str, word: &str) -> Result<i32, Invalid> {
     let value = E::find(word).ok_or_else(|| Invalid::new(format!("invalid {what}: {word:?}")))?;
     Ok(value.into())
 }
 
-/// The state of a task that a word names, such as `running`. For the filter `desired-state`.
+/// Parses a value of the filter `desired-state`, such as `running`.
 pub fn task_state(word: &str) -> Option<TaskState> {
     TaskState::find(word)
 }

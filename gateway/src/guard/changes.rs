@@ -39,8 +39,8 @@ impl Guard {
         if current.meta().version != request.service_version {
             return Err(Status::unknown("update out of sequence"));
         }
-        // If the new tasks fail, the service returns to its current spec by itself. An operator may have written that
-        // one, but the client can decide what its image contains.
+        // Check the current spec too, because a failed update can roll back to it. An operator may have given that spec
+        // more privileges, and the client can control the content of its image.
         let mut specs = vec![current.spec()];
         if request.rollback() == Rollback::Previous {
             specs.extend(&current.previous_spec);
@@ -108,7 +108,7 @@ impl Guard {
         self.check_volume_names(&references.volumes, stack).await
     }
 
-    /// Refuses volumes that belong to another stack with a longer name: `shop_eu_data` is one of `shop_eu`, not `shop`.
+    /// Refuses volumes of another stack with a longer name: `shop_eu_data` belongs to `shop_eu`, not to `shop`.
     async fn check_volume_names(&self, names: &[&str], stack: &str) -> Result<(), Status> {
         if names.is_empty() {
             return Ok(());

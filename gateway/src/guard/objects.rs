@@ -28,7 +28,7 @@ owned!(Service Network Secret Config Volume);
 
 impl Owned for Task {
     fn labels(&self) -> &Map {
-        // Managers copy them from the service when they create the task.
+        // Managers copy the labels of the service when they create the task.
         &self.service_annotations().labels
     }
 }
@@ -149,7 +149,7 @@ impl Guard {
         request: RemoveNetworkRequest,
     ) -> Result<RemoveNetworkResponse, Status> {
         self.writable_stack()?;
-        // A request can also name the network, which nobody has checked.
+        // Forward only the ID. The request may also contain a network name, which the guard does not check.
         let request = RemoveNetworkRequest {
             network_id: request.network_id,
             ..Default::default()

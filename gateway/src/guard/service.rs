@@ -128,10 +128,10 @@ impl Watch for Guard {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let client = watch_client::WatchClient::new(self.manager.channel());
         let mut client = client.max_decoding_message_size(usize::MAX);
-        // The metadata contains an option.
+        // Forward the whole request, because its gRPC metadata contains a watch option.
         let messages = client.watch(request).await?;
         let guard = self.clone();
-        // The version of a message without events is necessary to resume the watch.
+        // Keep a message even if all its events are filtered out. The client needs its version to resume the watch.
         let visible = move |message: Result<WatchMessage, Status>| {
             let mut message = message?;
             message.events.retain(|event| {

@@ -1,7 +1,7 @@
-//! What the clients of a stack may write into specs.
+//! Checks the specs sent by clients that are limited to one stack.
 //!
-//! All functions name every field of a message. A field that is added later does not compile until somebody has decided
-//! about it.
+//! All functions destructure every field of a message. So a new field causes a compile error until it is allowed or
+//! refused here.
 
 use skep_proto::{
     executor::PROCESS_IMAGE,
@@ -57,7 +57,7 @@ pub(super) struct References<'a> {
     pub(super) volumes: Vec<&'a str>,
 }
 
-/// Refuses something if it is there.
+/// Returns an error that names the feature `what` if the spec uses it.
 fn refuse(what: &str, is_there: bool) -> Result<(), String> {
     match is_there {
         true => Err(format!("this socket does not allow {what}")),
@@ -95,7 +95,7 @@ pub(super) fn check_service<'a>(
     let TaskSpec {
         resources,
         restart: _,
-        // Clients decide on which nodes their tasks run. They see the same nodes in the list.
+        // Clients may choose the nodes for their tasks. They can list these nodes anyway.
         placement: _,
         log_driver,
         networks,
@@ -118,7 +118,7 @@ pub(super) fn check_service<'a>(
             generic,
         } in [limits, reservations].into_iter().flatten()
         {
-            // They stand for devices of the host.
+            // Generic resources stand for devices of the host.
             refuse("generic resources", !generic.is_empty())?;
         }
     }
@@ -132,7 +132,7 @@ pub(super) fn check_service<'a>(
             check_container(container, stack, &mut references)?;
             Ok(references)
         }
-        // Others install plugins, or let a container outside of the cluster use a network.
+        // The other runtimes install plugins, or attach a standalone container to a network.
         _ => Err("this socket only allows services of containers".to_owned()),
     }
 }
@@ -200,7 +200,7 @@ fn check_container<'a>(
         init: _,
         isolation,
         pids_limit: _,
-        // Engines accept only those of the container's own namespaces.
+        // Engines accept only sysctls that are limited to the container's own namespaces.
         sysctls: _,
         capability_add,
         capability_drop: _,
@@ -211,7 +211,7 @@ fn check_container<'a>(
         "processes of the host",
         image.is_empty() || image == PROCESS_IMAGE,
     )?;
-    // Programs that read the labels of containers take this one as the origin of logs and metrics.
+    // Monitoring tools use this label to attribute logs and metrics to a stack.
     let label = labels.get(NAMESPACE);
     refuse(
         "containers with the label of another stack",
@@ -219,7 +219,7 @@ fn check_container<'a>(
     )?;
     refuse("additional capabilities", !capability_add.is_empty())?;
     refuse("isolation", *isolation != i32::from(Isolation::Default))?;
-    // The kernel would end processes of others first.
+    // With a negative value, the OOM killer would kill the processes of other stacks first.
     refuse("a negative oom-score-adj", *oom_score_adj < 0)?;
     if let Some(privileges) = privileges {
         check_privileges(privileges)?;
@@ -315,7 +315,7 @@ fn check_mount<'a>(
 pub(super) fn is_volume_of(name: &str, stack: &str) -> bool {
     let rest = name.strip_prefix(stack);
     let rest = rest.and_then(|rest| rest.strip_prefix('_'));
-    // An engine takes a name with a slash for a path of the host.
+    // An engine treats a name with a slash as a path on the host.
     rest.is_some_and(|rest| !rest.is_empty() && !rest.contains(['/', '\\']))
 }
 
@@ -331,7 +331,7 @@ pub(super) fn check_network(spec: &NetworkSpec) -> Result<(), String> {
         ingress,
         config_from,
     } = spec;
-    // They mark the networks of the cluster itself.
+    // Labels with the prefix `com.docker.swarm.` mark the cluster's own networks.
     let labels = annotations.iter().flat_map(|it| it.labels.keys());
     let is_reserved = |label: &String| label.starts_with("com.docker.swarm.");
     refuse(

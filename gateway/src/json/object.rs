@@ -9,11 +9,11 @@ pub trait Object: Default {
     /// The name of the type in Go with its package, for error messages.
     const NAME: &'static str;
 
-    /// Reads the value of the field that `key` names, in any case. Returns whether there is such a field; if
-    /// not, the value has not been read.
+    /// Reads the value of the field `key`, ignoring the case of the name. Returns `false` without reading the value if
+    /// there is no such field.
     ///
     /// # Errors
-    /// If the value is not JSON or has the wrong type.
+    /// Fails if the value is not JSON or has the wrong type.
     fn read_field<'de, A: MapAccess<'de>>(
         &mut self,
         key: &str,
@@ -24,7 +24,7 @@ pub trait Object: Default {
     /// Reads all fields. Unknown ones are skipped.
     ///
     /// # Errors
-    /// If a value is not JSON or has the wrong type.
+    /// Fails if a value is not JSON or has the wrong type.
     fn read<'de, A: MapAccess<'de>>(
         source: &mut A,
         context: &mut Context,
@@ -42,7 +42,7 @@ pub trait Object: Default {
 /// Writes a field unless it has its default value, as Go does with `omitempty`.
 ///
 /// # Errors
-/// If the writer fails.
+/// Fails if the writer fails.
 pub fn omit<M: SerializeMap, T: serde::Serialize + Default + PartialEq>(
     map: &mut M,
     key: &'static str,
@@ -56,10 +56,11 @@ pub fn omit<M: SerializeMap, T: serde::Serialize + Default + PartialEq>(
 
 /// Declares structs that are JSON objects of the Docker API.
 ///
-/// Each field has the name that it has in JSON. With `omit` before it, the field is left out when it has its
-/// default value; with `always`, it is written in any case.
+/// Each field is declared with its JSON name. A field marked `omit` is left out when it has its default value. A field
+/// marked `always` is always written.
 ///
-/// Error messages contain the name that a type has in Go: `swarm.` and its name here, unless `as` gives another one.
+/// Error messages contain the Go name of the type. The default is `swarm.` followed by the Rust name; `as` overrides
+/// it.
 macro_rules! object {
     ($(
         $(#[$meta:meta])*

@@ -22,10 +22,10 @@ pub enum Scalar<'a> {
     Text(&'a str),
 }
 
-/// The place of the value that is being read, for error messages.
+/// The location of the value that is being read, for error messages.
 #[derive(Debug, Default)]
 pub struct Context {
-    /// The objects around the value, from outside: name of the Go type and name of the field.
+    /// The Go type name and the field name of each enclosing object, outermost first.
     path: Vec<(&'static str, &'static str)>,
     /// The first value that has a wrong type.
     wrong: Option<String>,
@@ -35,7 +35,7 @@ impl Context {
     /// Reads the value of the field `field` of the object `object`.
     ///
     /// # Errors
-    /// If it is not JSON or has the wrong type.
+    /// Fails if it is not JSON or has the wrong type.
     pub fn field<'de, T: Read, A: MapAccess<'de>>(
         &mut self,
         object: &'static str,
@@ -71,7 +71,7 @@ pub trait Read: Default {
     /// The name of the type in Go, for error messages.
     fn type_name() -> String;
 
-    /// Reads a string, a number or a truth value.
+    /// Reads a string, a number or a boolean.
     fn from_scalar(_: Scalar<'_>) -> Option<Self> {
         None
     }
@@ -79,7 +79,7 @@ pub trait Read: Default {
     /// Reads a list.
     ///
     /// # Errors
-    /// If an element is not JSON or has the wrong type.
+    /// Fails if an element is not JSON or has the wrong type.
     fn from_list<'de, A: SeqAccess<'de>>(
         _: &mut A,
         _: &mut Context,
@@ -90,7 +90,7 @@ pub trait Read: Default {
     /// Reads an object.
     ///
     /// # Errors
-    /// If a value in it is not JSON or has the wrong type.
+    /// Fails if a value in it is not JSON or has the wrong type.
     fn from_object<'de, A: MapAccess<'de>>(
         _: &mut A,
         _: &mut Context,
@@ -117,7 +117,7 @@ impl<T: Read> Seed<'_, T> {
             let found = match scalar {
                 Scalar::Bool(_) => "bool".to_owned(),
                 Scalar::Text(_) => "string".to_owned(),
-                // Go names the number only if the type takes numbers, but not this one.
+                // Go's error message includes the value only if the target type is numeric.
                 _ if T::from_scalar(Scalar::Unsigned(0)).is_none() => "number".to_owned(),
                 Scalar::Unsigned(number) => format!("number {number}"),
                 Scalar::Negative(number) => format!("number {number}"),

@@ -1,8 +1,8 @@
-//! Finds mistakes in the syntax of JSON and names them as Go does.
+//! Finds JSON syntax errors and reports them with Go's messages.
 
 use std::fmt::Write as _;
 
-/// What may come next.
+/// The token that the parser expects next.
 #[derive(Clone, Copy)]
 enum Expected {
     Value,
@@ -16,21 +16,20 @@ enum Expected {
     CommaOrEnd,
 }
 
-/// The largest number of lists and objects inside each other.
+/// The maximum nesting depth of lists and objects.
 const MAX_DEPTH: usize = 10_000;
 
 struct Scanner<'a> {
     rest: &'a [u8],
 }
 
-/// The first mistake in the JSON value at the beginning of `text`, as Go's decoder names it. `None` if there is none.
-/// What follows the value is not looked at.
+/// Returns Go's message for the first syntax error, if there is one. Checks only the first JSON value in `text`.
 pub(super) fn mistake(text: &[u8]) -> Option<String> {
     Scanner { rest: text }.value().err()
 }
 
 impl Scanner<'_> {
-    /// The next byte, and moves past it.
+    /// Consumes and returns the next byte.
     fn next(&mut self) -> Result<u8, String> {
         let (first, rest) = self.rest.split_first().ok_or("unexpected EOF")?;
         self.rest = rest;
@@ -105,7 +104,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// A string, a number or a word that begins with `first`.
+    /// Consumes a string, a number or a keyword that begins with `first`.
     fn scalar(&mut self, first: u8) -> Result<(), String> {
         match first {
             b'"' => self.string(),
@@ -117,7 +116,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// The remainder of a string.
+    /// Consumes the remainder of a string.
     fn string(&mut self) -> Result<(), String> {
         loop {
             match self.next()? {
@@ -140,7 +139,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// The remainder of a number. After a leading zero only a fraction or an exponent can follow.
+    /// Consumes the remainder of a number. After a leading zero only a fraction or an exponent can follow.
     fn number(&mut self, first: u8) -> Result<(), String> {
         let first = match first {
             b'-' => self.digit("in numeric literal")?,
@@ -174,7 +173,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// The remainder of a word whose first letter has been read.
+    /// Consumes the remainder of a keyword whose first letter has been read.
     fn word(&mut self, word: &str) -> Result<(), String> {
         for expected in word.bytes().skip(1) {
             let byte = self.next()?;
@@ -188,7 +187,7 @@ impl Scanner<'_> {
     }
 }
 
-/// The message for a byte that cannot stand where it does. Go shows bytes of longer characters one by one.
+/// Returns the message for an unexpected byte. Like Go, it shows only one byte of a multi-byte character.
 fn invalid(byte: u8, place: &str) -> String {
     let mut message = "invalid character ".to_owned();
     let written = match byte {

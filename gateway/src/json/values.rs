@@ -1,4 +1,4 @@
-//! Values that Go writes in a form of its own.
+//! Values that need special formatting.
 
 use std::fmt;
 
@@ -68,7 +68,7 @@ impl Serialize for Base64 {
     }
 }
 
-/// A number with 32 bits that is written with as few digits as possible: `0`, not `0.0`.
+/// A 32-bit float that is written with as few digits as possible: `0`, not `0.0`.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Ratio(pub f32);
 

@@ -10,8 +10,8 @@ use crate::{
     json::{self, Context, Read},
 };
 
-/// Conditions for the objects of a list, by name. An object must pass all of them, and it passes one if it has any of
-/// its values.
+/// The filters of a list request, by name. An object must match every filter. It matches a filter if it has any of the
+/// filter's values.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Filters(BTreeMap<String, Values>);
 
@@ -44,7 +44,7 @@ impl Filters {
     /// Reads filters. An empty text means none.
     ///
     /// # Errors
-    /// If it is not JSON of one of the two forms, or if a filter is not `known`.
+    /// Fails if the text is not in one of the two JSON formats, or if a filter is not in `known`.
     pub fn parse(text: &str, known: &[&str]) -> Result<Self, Error> {
         let filters = json::from_slice(text.as_bytes());
         let filters = Self(filters.map_err(|_| Error::invalid("invalid filter"))?);

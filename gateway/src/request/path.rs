@@ -52,7 +52,7 @@ impl IntoResponse for BadVersion {
 /// Splits `/v1.41/nodes` into the version and `/nodes`. A path without a version means the newest one.
 ///
 /// # Errors
-/// If this gateway does not support the version.
+/// Fails if this gateway does not support the version.
 pub fn split_version(path: &str) -> Result<(ApiVersion, &str), BadVersion> {
     let Some(rest) = path.strip_prefix("/v") else {
         return Ok((ApiVersion::default(), path));
@@ -64,7 +64,7 @@ pub fn split_version(path: &str) -> Result<(ApiVersion, &str), BadVersion> {
         return Ok((ApiVersion::default(), path));
     }
     let (major, minor) = version.split_once('.').unwrap_or((version, "0"));
-    // A number that is too long for its type is too new, and anything else without a value is too old.
+    // A number that overflows counts as too new. An empty or malformed number counts as too old.
     let number = |text: &str| match text.parse::<u32>() {
         Ok(number) => number,
         Err(_) if text.is_empty() || text.contains('.') => 0,
@@ -77,9 +77,9 @@ pub fn split_version(path: &str) -> Result<(ApiVersion, &str), BadVersion> {
     }
 }
 
-/// Whether a path means what it says: no part of it is empty, `.` or `..`, not even in an encoded form.
+/// Whether a path is normalised: no segment is empty, `.` or `..`, even after percent-decoding.
 ///
-/// An engine removes such parts and then serves another path than the one that was checked here.
+/// An engine removes such segments. It would then serve a different path from the one that the gateway checked.
 pub fn is_clean(path: &str) -> bool {
     let decoded = percent_decode_str(path).collect::<Vec<u8>>();
     let Some((b'/', rest)) = decoded.split_first() else {
@@ -103,7 +103,7 @@ mod tests {
             split_version("/v1.41/nodes"),
             Ok((ApiVersion(41), "/nodes"))
         );
-        // There is nothing behind the version, so it is an unknown path.
+        // Nothing follows the version, so the path is unknown.
         assert_eq!(split_version("/v1.41"), Ok((newest, "/v1.41")));
         let refusal = |path| split_version(path).unwrap_err().to_string();
         assert_eq!(

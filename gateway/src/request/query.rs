@@ -25,16 +25,16 @@ impl Query {
         found.map_or("", |(_, value)| value)
     }
 
-    /// Returns a parameter that is true unless it is absent or says no.
+    /// Returns a parameter as a flag. It is false if it is absent, empty, `0`, `no`, `false` or `none`.
     pub fn flag(&self, name: &str) -> bool {
         let value = self.get(name).trim().to_ascii_lowercase();
         !matches!(&*value, "" | "0" | "no" | "false" | "none")
     }
 
-    /// Returns a parameter that has to be a truth value if it is there.
+    /// Parses an optional boolean parameter.
     ///
     /// # Errors
-    /// If it is anything else.
+    /// Fails if the value is not a boolean.
     pub fn strict_flag(&self, name: &str) -> Result<bool, Error> {
         match self.get(name) {
             "" | "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok(false),
@@ -45,10 +45,10 @@ impl Query {
         }
     }
 
-    /// Returns the version that an update names, or the text that engines put behind their message.
+    /// Parses the parameter `version` of an update.
     ///
     /// # Errors
-    /// If it is not a number.
+    /// Fails if the value is not a number. The error is the text that engines append to their message.
     pub fn version(&self) -> Result<u64, String> {
         let text = self.get("version");
         text.parse().map_err(|error: ParseIntError| {
@@ -63,7 +63,7 @@ impl Query {
     /// Returns the filters, which must be among `known`.
     ///
     /// # Errors
-    /// If they are not JSON, or if one has another name.
+    /// Fails if the filters are not JSON, or if a filter is unknown.
     pub fn filters(&self, known: &[&str]) -> Result<Filters, Error> {
         Filters::parse(self.get("filters"), known)
     }

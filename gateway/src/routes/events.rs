@@ -1,6 +1,6 @@
 //! Events: the changes of the cluster, and those of the engine if there is one.
 //!
-//! If changes were lost, the connection is closed without a proper end, so that the client does not take a gap for silence.
+//! If changes were lost, the gateway aborts the connection, so that the client notices the gap.
 
 mod engine;
 mod message;
@@ -33,11 +33,11 @@ const KINDS: [&str; 7] = [
 /// The number of events that wait for a slow client.
 const QUEUE: usize = 256;
 
-/// How long a stream waits for the last events before its end. A follower applies changes a moment after the leader has
-/// answered the client that made them.
+/// How long a stream waits for late events before it ends. A Raft follower applies changes slightly later than the
+/// leader.
 const MAX_DELAY: Duration = Duration::from_millis(250);
 
-/// Answers `GET /events`. With `since`, the changes that the log of the manager still has are sent first.
+/// Answers `GET /events`. With `since`, it first replays past changes from the manager's log.
 pub async fn stream(
     State(shared): State<Arc<Shared>>,
     query: Query,
@@ -47,10 +47,10 @@ pub async fn stream(
     let filters = query.filters(&message::FILTERS)?;
     let path = uri.path_and_query().map_or("/events", PathAndQuery::as_str);
     let engine = shared.engine.open(path).await;
-    // The client must get an error with its own status if there is no watch at all.
+    // Open the watch before the response begins, so that a failure can set the HTTP status.
     let changes = match shared.client().await {
         Ok(client) => Some(follow(client, &period).await?),
-        // A worker has the events of its engine.
+        // A worker can still serve the events of its engine.
         Err(_) if engine.is_some() => None,
         Err(error) => return Err(error),
     };
@@ -85,7 +85,7 @@ pub async fn stream(
     Ok(response)
 }
 
-/// The time that a client asks for.
+/// The time range that a client asks for.
 struct Period {
     since: Option<Timestamp>,
     until: Option<Timestamp>,
@@ -137,7 +137,7 @@ async fn send(
     let mut past = Past::new(period.since.is_some());
     loop {
         let next = pin!(changes.next());
-        // All past events come before the end, however long that takes.
+        // The deadline does not apply during the replay, so that the client receives all past events.
         let left = period.left().filter(|_| !past.is_replay());
         let message = match left {
             None => next.await?,

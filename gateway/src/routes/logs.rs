@@ -26,7 +26,7 @@ use crate::{error::Error, request::Query, response::empty, shared::Shared};
 /// The number of the stream for errors of the server itself. Clients print them and end with an error.
 const SYSTEM_ERROR: u8 = 3;
 
-/// How it looks to the client.
+/// The output format of log lines.
 #[derive(Clone, Copy, Debug, Default)]
 struct Format {
     timestamps: bool,
@@ -181,7 +181,7 @@ impl Format {
         framed(stream, &line)
     }
 
-    /// Returns the last frame of a stream that was not complete.
+    /// Returns the error frame that ends an incomplete stream.
     fn error(self, status: &Status) -> Bytes {
         let text = format!("Error grabbing logs: {}\n", Error::from(status.clone()));
         match self.is_terminal {
@@ -191,7 +191,7 @@ impl Format {
     }
 }
 
-/// Puts the head before a line: the number of the stream, three zeros, and the length with the highest byte first.
+/// Prefixes a line with a frame header: the stream number, three zero bytes, and the big-endian length.
 fn framed(stream: u8, line: &[u8]) -> Bytes {
     let mut frame = BytesMut::with_capacity(8 + line.len());
     frame.put_u32(u32::from(stream) << 24);

@@ -14,7 +14,7 @@ const SECOND: [&str; 24] = [
     "sage", "thistle", "thyme", "willow", "yarrow",
 ];
 
-/// Returns a random name such as `calm_clover4821`. With the number, two services hardly ever get the same.
+/// Returns a random name such as `calm_clover4821`. The number makes collisions unlikely.
 pub fn random() -> String {
     let mut random = rand::rng();
     let first = FIRST[random.random_range(..FIRST.len())];

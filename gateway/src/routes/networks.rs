@@ -46,7 +46,7 @@ pub async fn list(
             serde_json::to_value(network).map_err(|error| Error::untyped(error.to_string()))?,
         );
     }
-    // An engine that is in a swarm itself has networks of that one, too.
+    // An engine that is a swarm member also lists the networks of its swarm.
     if filters.pass("scope", "local") {
         let path = request
             .uri()
@@ -106,7 +106,7 @@ async fn select(
                     .any(|name| network.name.contains(name.as_str())))
                 && wanted.pass("driver", &network.driver)
                 && wanted.pass("type", "custom")
-                // No container of this node uses it.
+                // Cluster networks count as dangling, because no container of this node uses them.
                 && (wanted.pass("dangling", "true") || wanted.pass("dangling", "1"))
         });
     Ok(networks.collect())
@@ -124,7 +124,7 @@ async fn all(
     Ok(found.into_inner().networks)
 }
 
-/// How the text of a client matches a network. The first match counts, as for an engine.
+/// The ways in which a client's name or ID can match a network. Earlier variants take priority, as in an engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Match {
     /// It is the full ID.
@@ -133,7 +133,7 @@ enum Match {
     Name,
     /// It is the beginning of the ID.
     Prefix,
-    /// It is the name of a network that each engine has, such as `host`. Clients mean the one of the engine.
+    /// It is the name of a predefined network, such as `host`. Such a name refers to the engine's network.
     Predefined,
 }
 
@@ -194,12 +194,12 @@ fn is_predefined(network: &Network) -> bool {
     network.spec().annotations().labels.contains_key(PREDEFINED)
 }
 
-/// Returns how the text of a client matches a network that only the engine has.
+/// Returns how a name or ID matches a local network of the engine.
 async fn match_local(shared: &Shared, wanted: &str, path: &str) -> Option<Match> {
     if !is_clean(path) {
         return None;
     }
-    // An engine that is in a swarm itself has networks of that one, too.
+    // An engine that is a swarm member also returns the networks of its swarm.
     let network = shared.engine.get(&format!("{path}?scope=local")).await?;
     match (network["Scope"].as_str(), &network["Id"], &network["Name"]) {
         (Some(SWARM), ..) => None,
@@ -212,7 +212,7 @@ async fn match_local(shared: &Shared, wanted: &str, path: &str) -> Option<Match>
 /// The owner of the network that a client names.
 enum Owner {
     Cluster(Box<Network>),
-    /// The engine. Without one, the answer is this error.
+    /// The engine owns the network. If there is no engine, the client receives this error.
     Engine(Error),
 }
 
@@ -222,7 +222,7 @@ enum Owner {
 /// not the network `b` of the engine.
 ///
 /// # Errors
-/// If several networks match equally well.
+/// Fails if several networks match equally well.
 async fn locate(shared: &Shared, wanted: &str, path: &str) -> Result<Owner, Error> {
     let found = match shared.client().await {
         Ok(client) => find(client, wanted).await,
@@ -243,7 +243,7 @@ async fn locate(shared: &Shared, wanted: &str, path: &str) -> Result<Owner, Erro
 /// Replaces the names of networks in a service by IDs.
 ///
 /// # Errors
-/// If a network does not exist. Engines have no type for this error.
+/// Fails if a network does not exist. Engines do not classify this error.
 pub async fn resolve(client: &Client, spec: &mut ServiceSpec) -> Result<(), Error> {
     for attachment in &mut spec.task_mut().networks {
         attachment.target = match find(client, &attachment.target).await {
@@ -301,7 +301,7 @@ pub async fn create(
         .create_network(CreateNetworkRequest { spec })
         .await;
     let created = created.map_err(|status| match status.message() {
-        // An engine finds the other network before it asks the managers.
+        // An engine detects a duplicate name itself, before it asks the managers.
         message if message.starts_with("name conflicts with an existing object") => Error::new(
             StatusCode::CONFLICT,
             format!("network with name {name} already exists"),
@@ -343,8 +343,8 @@ pub async fn remove(
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-/// Lets the engine answer for an object that the cluster does not have. The answer is `error` if there is no engine, or if
-/// it does not have the object either.
+/// Lets the engine answer for an object that the cluster does not have. The answer is `error` if there is no engine, or
+/// if it does not have the object either.
 pub async fn or_engine(shared: &Shared, request: Request, error: Error) -> Result<Response, Error> {
     match shared.engine.forward(request).await {
         Ok(none) if none.status() == StatusCode::NOT_FOUND => Err(error),

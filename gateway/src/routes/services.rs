@@ -68,7 +68,7 @@ pub async fn list(
     })))
 }
 
-/// Returns the value of the filter `mode` that a service passes.
+/// Returns the value of the filter `mode` that matches a service.
 fn mode(service: &Service) -> &'static str {
     match service.spec().mode {
         None | Some(Mode::Replicated(_)) => "replicated",

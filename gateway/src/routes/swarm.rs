@@ -34,7 +34,7 @@ const NAME: &str = "default";
 const MEMBER: &str = "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and \
                       join another one.";
 
-/// The answer to a manager that leaves without force, and the reason. Scripts compare the one for the last manager.
+/// The parts of the error message for a manager that leaves without force. Scripts match the text for the last manager.
 const MANAGER: &str =
     "You are attempting to leave the swarm on a node that is participating as a manager.";
 const LAST_MANAGER: &str = "Removing the last manager erases all current state of the swarm. Use `--force` to ignore this \
@@ -129,7 +129,7 @@ pub async fn unlock(
             StatusCode::UNAUTHORIZED,
             "swarm could not be unlocked: invalid key provided",
         )),
-        // A manager that has started does not have this call any more.
+        // A manager serves this call only while it is locked.
         Err(status)
             if matches!(
                 status.code(),
@@ -174,7 +174,7 @@ pub async fn init(
     if !request.force_new_cluster
         && let Err(error) = settle(&shared, &spec).await
     {
-        // Nobody would expect a cluster after an error.
+        // The client receives an error, so the new cluster must not remain.
         shared.change(Change::Leave { force: true }).await?;
         return Err(error);
     }
@@ -289,7 +289,7 @@ fn reach(
     })
 }
 
-/// Answers `POST /swarm/leave`. A manager must be forced, as with an engine, because the others then miss its vote.
+/// Answers `POST /swarm/leave`. As with an engine, a manager needs `force`, because the cluster loses a voter.
 pub async fn leave(State(shared): State<Arc<Shared>>, query: Query) -> Result<Response, Error> {
     let unavailable = |message: &str| Error::new(StatusCode::SERVICE_UNAVAILABLE, message);
     let force = query.flag("force");
@@ -333,7 +333,7 @@ mod tests {
             let pools: Vec<_> = pools.iter().map(|pool| (*pool).to_owned()).collect();
             check_networks(&pools, size, port)
         };
-        // The second one is what the command line sends.
+        // The Docker CLI sends the second variant.
         for (pools, size, port) in [
             (&[][..], 0, 0),
             (&[], 24, 0),

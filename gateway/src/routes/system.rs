@@ -19,7 +19,8 @@ use crate::{
     shared::Shared,
 };
 
-/// The time for which `info` waits for a node that is starting. People also use `info` to see whether it is.
+/// How long `info` waits for a node that is starting. The wait is short, because users run `info` to check the node's
+/// state.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Answers `GET /_ping`, from which clients learn the version of the API and the role of the node.
@@ -86,7 +87,7 @@ pub async fn version(State(shared): State<Arc<Shared>>) -> Response {
     respond(StatusCode::OK, &body)
 }
 
-/// Answers `GET /info`: what the engine tells of itself, if there is one, and the state of this node in the cluster.
+/// Answers `GET /info` with the cluster state of this node. Includes the engine's information if there is an engine.
 pub async fn info(State(shared): State<Arc<Shared>>) -> Response {
     let (swarm, node) = swarm(&shared).await;
     let mut info = match shared.engine.get("/info").await {
@@ -100,7 +101,7 @@ pub async fn info(State(shared): State<Arc<Shared>>) -> Response {
     respond(StatusCode::OK, &info)
 }
 
-/// Returns what `info` tells of a node without an engine.
+/// Returns the `info` response for a node without an engine.
 fn without_engine(shared: &Shared, node: Option<&Node>) -> Value {
     let description = node.and_then(|node| node.description.clone());
     let description = description.unwrap_or_default();
@@ -224,7 +225,7 @@ fn architecture() -> &'static str {
     }
 }
 
-/// Returns a text that the kernel has about itself, or nothing on other systems.
+/// Reads a property of the Linux kernel. Returns an empty string on other systems.
 fn kernel(name: &str) -> String {
     let text = std::fs::read_to_string(format!("/proc/sys/kernel/{name}"));
     text.unwrap_or_default().trim().to_owned()

@@ -38,7 +38,7 @@ pub async fn list(State(shared): State<Arc<Shared>>, query: Query) -> Result<Res
     }
     let mut node_ids = Vec::new();
     for node in filters.values("node") {
-        // Clients that run on this node call it so.
+        // `self` means the local node.
         let id = match (&**node, shared.state()) {
             ("self", local::State::Member(local)) => local.id,
             _ => lookup::node(client, node).await?.id,

@@ -74,8 +74,8 @@ async fn all(
     Ok(found.into_inner().volumes)
 }
 
-/// Finds a volume of the cluster by its full ID or its name. A prefix of the ID is not enough: it could be the name of a
-/// volume of the engine.
+/// Finds a volume of the cluster by its full ID or its name. A prefix of the ID is not enough: it could be the name of
+/// a volume of the engine.
 async fn find(shared: &Shared, wanted: &str) -> Result<Volume, Error> {
     let volumes = all(shared, list_volumes_request::Filters::default()).await?;
     let mut volumes = volumes.into_iter();
@@ -95,7 +95,7 @@ async fn is_local(shared: &Shared, path: &str) -> bool {
         true => shared.engine.get(path).await,
         false => None,
     };
-    // An engine that is in a swarm itself has volumes of that one, too.
+    // An engine that is a swarm member also returns the volumes of its swarm.
     found.is_some_and(|volume| volume["ClusterVolume"].is_null())
 }
 

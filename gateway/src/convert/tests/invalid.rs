@@ -9,7 +9,7 @@ use crate::{
     json::from_slice,
 };
 
-/// The answer to a spec with one part replaced.
+/// Replaces one part of a valid spec and returns the resulting error message.
 fn refusal(path: &str, value: Value) -> String {
     let mut spec = json!({
         "Name": "web",
@@ -174,7 +174,7 @@ fn numbers_that_do_not_fit_are_refused() {
     assert!(refusal("/TaskTemplate/ContainerSpec/Healthcheck", retries).contains("Retries"));
 }
 
-/// The control API refuses them with the engine's message, so they must arrive there.
+/// The conversion must keep negative durations, so that the control API refuses them with the engine's message.
 #[test]
 fn negative_durations_reach_the_control_api() {
     let spec = json!({

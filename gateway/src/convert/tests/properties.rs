@@ -1,6 +1,6 @@
-//! Random specs survive the way to JSON and back.
+//! Tests that random specs survive a round trip through JSON.
 //!
-//! The specs are made from the descriptors of the wire, so each field takes part, also one that is added later.
+//! The specs are generated from the protobuf descriptors. So the tests cover every field, including future ones.
 
 use proptest::prelude::*;
 use std::sync::LazyLock;
@@ -14,8 +14,8 @@ use skep_proto::v1;
 use super::{read, write};
 use crate::convert::{config, network, node, secret, service, swarm, volume};
 
-/// Makes messages from random bytes. When there are no more, all that remains is empty, so proptest finds a small
-/// message by taking bytes away.
+/// Generates messages from random bytes. When the bytes run out, the remaining fields stay empty. So proptest can
+/// shrink a message by removing bytes.
 struct Random<'a> {
     bytes: std::slice::Iter<'a, u8>,
 }
@@ -106,7 +106,7 @@ fn random<M: Message + Default>(name: &str, bytes: &[u8]) -> M {
     M::decode(&*message.encode_to_vec()).unwrap()
 }
 
-/// Removes what the Docker API has no field for, and makes equal what it cannot tell apart.
+/// Clears the fields that the Docker API lacks, and normalises values that it cannot distinguish.
 #[allow(deprecated)]
 fn normalise_service(spec: &mut v1::ServiceSpec) {
     use v1::{service_spec::Mode, task_spec::Runtime};
@@ -172,7 +172,7 @@ fn normalise_container(container: &mut v1::ContainerSpec) {
     }
     for mount in &mut container.mounts {
         if let Some(options) = &mut mount.tmpfs_options {
-            // Two forms say the same.
+            // The options have two equivalent formats. Normalise them to JSON.
             options.options = match options.options.as_str() {
                 "" => String::new(),
                 text => serde_json::json!([text.splitn(2, '=').collect::<Vec<_>>()]).to_string(),
@@ -271,7 +271,7 @@ proptest! {
         prop_assert_eq!(volume::spec_from_json(read(&write(request))).unwrap(), spec);
     }
 
-    /// Tasks, networks and services have parts that nobody writes back. They must be shown at least.
+    /// Read-only fields have no round trip. Converting them to JSON must at least not panic.
     #[test]
     fn every_object_can_be_shown(bytes in prop::collection::vec(any::<u8>(), 0..2000)) {
         write(service::to_json(&random("Service", &bytes), None));

@@ -1,4 +1,4 @@
-//! What a stock engine has sent goes to the wire and back unchanged.
+//! Tests that recorded responses of a Docker engine survive a round trip through the control API's messages.
 
 use serde_json::{Value, json};
 use skep_proto::v1;
@@ -110,7 +110,7 @@ fn networks_are_written_as_recorded() {
     for recorded in recorded.as_array().unwrap() {
         let network = wire::network(read(recorded));
         let mut written = write(network::to_json(&network));
-        // Newer engines than the recorded one send it.
+        // The recorded engine is too old to send this field.
         let is_new = written.as_object_mut().unwrap().remove("EnableIPv4");
         assert_eq!(is_new, Some(Value::Bool(true)));
         assert_eq!(&written, recorded);

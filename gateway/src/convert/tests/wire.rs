@@ -1,4 +1,4 @@
-//! Objects of the control API from the JSON of an engine. Only tests need this direction: clients write specs.
+//! Converts an engine's JSON to objects of the control API. Only tests need this, because clients send only specs.
 
 use skep_proto::{
     Timestamp,
@@ -144,7 +144,7 @@ fn ipam(options: api::IpamOptions) -> v1::IpamOptions {
     }
 }
 
-/// As the allocator leaves a network: the options are in the driver's state.
+/// Returns an allocated network, which has its options in the driver state.
 pub(super) fn network(network: api::NetworkResource) -> v1::Network {
     let ipam = network.ipam;
     let subnets = ipam.config.into_iter().map(|subnet| v1::IpamConfig {

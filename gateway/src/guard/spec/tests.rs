@@ -183,7 +183,7 @@ fn networks_and_secrets_cannot_reach_further() {
         let body: api::NetworkCreate = go::from_slice(body.to_string().as_bytes()).unwrap();
         check_network(&convert::network::spec_from_json(body))
     };
-    // The second one is what `docker stack deploy` sends.
+    // `docker stack deploy` sends the second variant.
     for body in [
         json!({"Driver": "overlay", "Options": {"encrypted": ""}, "Attachable": true}),
         json!({"Driver": "overlay", "Scope": "", "IPAM": null, "Labels": {}}),

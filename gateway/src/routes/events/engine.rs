@@ -12,10 +12,10 @@ use tokio::sync::mpsc;
 /// The maximum size of an event in bytes. The labels of a container are part of its events.
 const MAX_EVENT_BYTES: usize = 4 * 1024 * 1024;
 
-/// Sends the events of the engine, but for those of a swarm that the engine is in itself.
+/// Forwards the events of the engine, except its own swarm events.
 ///
 /// # Errors
-/// If the connection breaks. If the client has not asked for an end, every end is an error.
+/// Fails if the connection breaks. Also fails if the stream ends although the client has not set `until`.
 pub async fn relay(
     mut body: Incoming,
     has_end: bool,
@@ -39,7 +39,7 @@ pub async fn relay(
             }
         }
         if received.len() > MAX_EVENT_BYTES {
-            return Err(lost("one of them is too large"));
+            return Err(lost("an event is too large"));
         }
     }
     match has_end {

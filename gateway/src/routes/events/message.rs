@@ -10,7 +10,7 @@ use skep_proto::v1::{
 use super::past::{Past, Properties};
 use crate::{api::Map, convert, request::Filters};
 
-/// The filters that events have. Those with the name of a kind contain IDs and names of its objects.
+/// The supported event filters. A filter such as `service` matches the IDs and names of objects of that type.
 pub const FILTERS: [&str; 14] = [
     "type",
     "event",
@@ -55,7 +55,7 @@ pub struct Message {
     seconds: i64,
     #[serde(rename = "timeNano")]
     nanos: i64,
-    /// When it happened.
+    /// The time of the change.
     #[serde(skip)]
     pub time: Timestamp,
     #[serde(skip)]
@@ -101,7 +101,7 @@ impl Message {
                 attributes.insert(format!("{what}.old"), old);
                 attributes.insert(format!("{what}.new"), new);
             }
-            // Tasks have many changes that nobody can see.
+            // Many changes of a task affect no property that events show.
             if subject.kind == "task" && attributes.len() == 1 {
                 return None;
             }

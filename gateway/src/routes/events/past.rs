@@ -1,7 +1,7 @@
-//! What a stream of events remembers of the past.
+//! The history that an event stream keeps.
 //!
-//! Changes that the manager replays from its log come without the object as it was before, and no removal has a time. Both
-//! follow from the changes before.
+//! A change that the manager replays from its log lacks the previous state of the object. A removal has no timestamp.
+//! This module derives both from earlier changes.
 
 use std::{collections::HashMap, mem};
 
@@ -13,7 +13,7 @@ use super::message::properties;
 /// The names and values of an object's properties, always in the same order.
 pub type Properties = Vec<(&'static str, String)>;
 
-/// The past of a stream.
+/// The history of one event stream.
 #[derive(Debug)]
 pub struct Past {
     /// The time of the latest change.
@@ -23,7 +23,7 @@ pub struct Past {
 }
 
 impl Past {
-    /// The past of a stream that begins with replayed changes, or with live ones.
+    /// Creates an empty history for a stream that begins with either replayed or live changes.
     pub fn new(is_replay: bool) -> Self {
         Self {
             latest: Timestamp::UNIX_EPOCH,
@@ -31,17 +31,17 @@ impl Past {
         }
     }
 
-    /// Whether changes of the past still arrive.
+    /// Whether the stream is still replaying past changes.
     pub fn is_replay(&self) -> bool {
         self.replayed.is_some()
     }
 
-    /// Ends the replay. All changes that follow happen now.
+    /// Ends the replay. All later changes are live.
     pub fn end_replay(&mut self) {
         self.replayed = None;
     }
 
-    /// Returns the time of a change that the object knows at `time`, or does not know.
+    /// Returns the timestamp for an event. `time` is the timestamp in the object, if it has one.
     pub fn time(&mut self, time: Option<&skep_proto::Timestamp>) -> Timestamp {
         let time = time.and_then(|time| Timestamp::new(time.seconds, time.nanos).ok());
         let time = match (time, &self.replayed) {
@@ -49,12 +49,12 @@ impl Past {
             (None, None) => Timestamp::now(),
             (None, Some(_)) => self.latest,
         };
-        // Clocks of managers differ, but the order of the changes is certain.
+        // The clocks of managers differ, but the timestamps of events must not go backwards.
         self.latest = self.latest.max(time);
         self.latest
     }
 
-    /// Records the new properties of an object. Returns the ones before, if they are known.
+    /// Records the new properties of an object. Returns the previous properties, if they are known.
     pub fn replace(
         &mut self,
         id: &str,
@@ -63,7 +63,7 @@ impl Past {
         is_removed: bool,
     ) -> Option<Properties> {
         if let Some(old) = old {
-            // Only live changes have it.
+            // Only live changes include the old object.
             self.end_replay();
             return Some(properties(old));
         }
@@ -106,7 +106,7 @@ mod tests {
         assert_eq!(before, Some(properties(&pending)));
         let before = past.replace("a", Some(&pending), &running, false);
         assert_eq!(before, Some(properties(&pending)));
-        // Live changes need no memory.
+        // The properties of live changes are not stored.
         assert_eq!(past.replace("b", None, &running, false), None);
         assert_eq!(past.replace("b", None, &running, false), None);
     }

@@ -1,8 +1,7 @@
 //! A subscription to logs that survives a change of the leader.
 //!
-//! The leader distributes the logs, so the stream of a follower breaks when another manager takes over. The lines are
-//! still on the nodes. So the follower subscribes again from a time shortly before the last line, and leaves out those
-//! that it has sent.
+//! The leader distributes the logs, so a log stream breaks when the leader changes. The lines are still on the nodes.
+//! So the gateway subscribes again, starting shortly before the last line. It skips the lines that it has already sent.
 
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Status, Streaming};
 use tracing::debug;
 
-/// How long a follower tries again when no manager answers, and the pause between attempts. A change of the leader takes
+/// How long the gateway retries when no manager answers, and the pause between attempts. A change of the leader takes
 /// seconds.
 const MAX_OUTAGE: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -34,7 +33,7 @@ impl Reading {
     /// Subscribes.
     ///
     /// # Errors
-    /// If the managers refuse that, or if none answers.
+    /// Fails if the managers refuse that, or if none answers.
     pub async fn start(client: Client, mut request: SubscribeLogsRequest) -> Result<Self, Status> {
         let stream = client.logs().subscribe_logs(request.clone()).await?;
         let options = request.options.get_or_insert_default();
@@ -78,7 +77,7 @@ impl Reading {
     /// Subscribes again after an error.
     ///
     /// # Errors
-    /// If the error is not one that passes, or if no manager answers for a minute.
+    /// Fails if the error is not transient, or if no manager answers for a minute.
     async fn resume(&mut self, mut status: Status) -> Result<(), Status> {
         let is_follower = self.request.options.as_ref().is_some_and(|it| it.follow);
         let broken = Instant::now();
@@ -108,7 +107,7 @@ impl Reading {
         let mut request = self.request.clone();
         let options = request.options.get_or_insert_default();
         let seen = self.seen.resume_at();
-        // If no line has arrived yet, the first request is the right one again.
+        // If no line has arrived yet, repeat the original request.
         if seen.is_some() || options.tail == NO_LINES {
             options.tail = 0;
             let times = [options.since, seen].into_iter().flatten();
