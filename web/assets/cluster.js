@@ -1,4 +1,4 @@
-// The cluster as the server has described it last.
+// The latest state of the cluster that the server has sent.
 
 export const cluster = {
   loaded: false,
@@ -15,7 +15,7 @@ const HUES = 12;
 const hues = new Map();
 const byService = new Map();
 
-/** Takes a message of the server. Returns what it contained. */
+/** Applies a message from the server. Returns a summary of the changes. */
 export function take(message) {
   for (const part of ["problem", "managers", "waits", "lately", "loaded"]) {
     if (part in message) cluster[part] = message[part];
@@ -70,7 +70,7 @@ export const isOld = (task) => {
 
 export const isUpdating = (service) => ["updating", "rolling back"].includes(service.update?.state);
 
-/** Returns the number of a service's colour. It is the same for all browsers, as far as there are enough colours. */
+/** Returns the index of a service's colour. All browsers choose the same one while there are enough colours. */
 export const hue = (service) => hues.get(service) ?? 0;
 
 function chooseHues() {

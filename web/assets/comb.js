@@ -1,4 +1,4 @@
-// Honeycombs: where their cells are, and how they are drawn.
+// Lays out and draws honeycombs. A node is drawn as a skep (a straw beehive), with one cell per task.
 
 const ROOT3 = Math.sqrt(3);
 const CORNERS = Array.from({ length: 6 }, (_, i) => {
@@ -76,7 +76,7 @@ export function prepare(canvas, width, height) {
 
 const pixels = () => Math.min(3, devicePixelRatio || 1);
 
-/** Pictures of cells and skeps. Copying one is several times faster than drawing it. */
+/** Cached images of cells and skeps. Copying one is several times faster than drawing it. */
 const stamps = new Map();
 const MAX_STAMPS = 200;
 
@@ -92,7 +92,7 @@ function stamp(key, width, height, paint) {
   return found;
 }
 
-/** Draws the woven shape of a skep: all of it, or only the places of these cells. */
+/** Draws the woven background of a skep, either completely or only behind these cells. */
 export function drawSkep(context, shape, isDown, cells) {
   const { width, height, r } = shape;
   const picture = stamp(`skep ${r} ${isDown}`, width, height, (paint) => paintSkep(paint, shape, isDown));
@@ -101,7 +101,7 @@ export function drawSkep(context, shape, isDown, cells) {
     context.beginPath();
     for (const [x, y] of cells) hexagon(context, x, y, r);
     context.clip();
-    // The shape of a node that is down is empty, so it would not cover the old cells.
+    // A down node has an unfilled shape, which would not cover the old cells.
     if (isDown) context.clearRect(0, 0, width, height);
   }
   context.drawImage(picture, 0, 0, width, height);

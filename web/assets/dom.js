@@ -1,4 +1,4 @@
-// Builds elements, and changes a page to new elements while focus, scroll positions and inputs stay.
+// Builds DOM elements and patches the page. Patching preserves focus, scroll positions and input values.
 
 /** Creates an element. `on` contains event listeners; `key` identifies a child in a list that changes. */
 export function h(tag, props, ...children) {

@@ -1,4 +1,4 @@
-// Logs that follow.
+// The live view of a service's logs.
 
 import { lines, pause } from "./api.js";
 import { cluster, nodeName, taskName } from "./cluster.js";
@@ -40,7 +40,7 @@ async function follow(box, wanted) {
   clearInterval(watch);
 }
 
-/** Adds a line in the order of the times. Lines of several nodes arrive mixed. */
+/** Inserts a line in timestamp order. Lines from different nodes arrive out of order. */
 function add(box, at, line) {
   const isAtEnd = box.scrollHeight - box.scrollTop - box.clientHeight < 40;
   line.at = at;

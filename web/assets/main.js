@@ -17,10 +17,10 @@ let problem = "";
 let timer = 0;
 let told = Infinity;
 
-/** Returns what the address of the page chooses: `["service", id]`, `["node", id]`, or nothing. */
+/** Returns the selection in the URL fragment: `["service", id]`, `["node", id]`, or nothing. */
 const chosen = () => location.hash.slice(2).split("/");
 
-/** Shows the panel soon. Many changes at a time are one. */
+/** Schedules a render of the panel. A burst of changes causes only one render. */
 function refresh() {
   if (!timer) timer = setTimeout(render, REFRESH);
 }
@@ -44,7 +44,7 @@ function render() {
   tell();
 }
 
-/** Lets screen readers read what has just happened. */
+/** Announces new events to screen readers. */
 function tell() {
   const events = cluster.lately.filter((event) => event.at > told);
   told = Math.max(...cluster.lately.map((event) => event.at), told === Infinity ? 0 : told);
@@ -102,7 +102,7 @@ addEventListener("keydown", (event) => {
     byId("filter").focus();
   }
 });
-// Times like "5 min ago" grow old.
+// Keep relative times such as "5 min ago" up to date.
 setInterval(() => document.hidden || refresh(), 1000);
 
 try {

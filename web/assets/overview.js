@@ -1,4 +1,4 @@
-// The panel beside the picture when nothing is chosen, and the sentences above it.
+// The overview panel, shown when nothing is selected, and the summary above the picture of the cluster.
 
 import { logOut } from "./api.js";
 import { cluster, hue, isOld, isUpdating, nodeName, taskName, tasksOf } from "./cluster.js";
@@ -11,7 +11,7 @@ const MANY = 12;
 
 let filter = "";
 
-/** Returns the tasks that wait, by their reasons. During an update waiting is normal, and the panel of the service shows it. */
+/** Groups waiting tasks by reason. Omits waits during an update, which the service panel shows. */
 function waiting() {
   const reasons = new Map();
   const add = (reason, task, until = 0) => {
@@ -45,7 +45,7 @@ export function showWaiting() {
   ]);
 }
 
-/** Answers the question whether everything is fine. */
+/** Summarises the health of the cluster. */
 export function headline() {
   const { managers, nodes, services, tasks } = cluster;
   const down = [...nodes.values()].filter((node) => node.state === "down");
@@ -111,7 +111,7 @@ function row(service) {
     h("span", { class: `end ${tone}` }, state));
 }
 
-/** Images are told apart by their ends, so the registry is left out. */
+/** Shortens an image name by omitting the registry. */
 const shortImage = (image) => image.split("/").at(-1);
 
 function manager(member) {

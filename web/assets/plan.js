@@ -1,4 +1,4 @@
-// Shows the plan of a change, and makes the change if the user wants it.
+// Shows the plan of a change, and applies the change if the user confirms it.
 
 import { call } from "./api.js";
 import { cluster, hue, nodeName } from "./cluster.js";
@@ -46,7 +46,7 @@ const ACTIONS = [
   ["remove", "stops", "stop"],
 ];
 
-/** Tells how many tasks of which service start, move or stop, and where. */
+/** Summarises how many tasks of each service start, move or stop, and on which nodes. */
 function describe(plan) {
   if (!plan.tasks.length) return [h("p", {}, "No task would change."), warnings(plan)];
   const rows = [];

@@ -15,7 +15,7 @@ const MAX_TASKS = 100;
 let details = null;
 let read = "";
 
-/** Reads what is not in the stream, once for each version of the service. */
+/** Fetches the details that the event stream omits, once for each version of the service. */
 async function readDetails(service) {
   const version = `${service.id} ${service.spec} ${service.update?.state}`;
   if (read === version) return;
@@ -66,13 +66,13 @@ function rollout(service, tasks, more) {
   return h("div", { class: "progress" }, h("p", {}, `${fresh} of ${count(wanted, "task")} ${fresh === 1 ? "has" : "have"} ${version}.${trial}`), waits);
 }
 
-/** The first replaced tasks are observed before the others follow. */
+/** Whether the update is still in its first batch, which is monitored before other tasks are replaced. */
 function isOnTrial(tasks, more) {
   const fresh = tasks.filter((task) => !isOld(task) && !task.stopping).length;
   return more != null && fresh > 0 && more.parallelism > 0 && fresh <= more.parallelism && fresh < tasks.length;
 }
 
-/** Shows each task in the order of the slots, so that an update can be seen to proceed. */
+/** Shows the tasks in slot order, so that the progress of an update is visible. */
 function comb(tasks, more) {
   const canvas = h("canvas", { key: "comb", "data-own": true, "aria-hidden": "true" });
   requestAnimationFrame(() => {

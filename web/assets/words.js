@@ -2,10 +2,10 @@
 
 export const now = () => Date.now() / 1000;
 
-/** 1 task, 2 tasks */
+/** Formats a count: "1 task", "2 tasks". */
 export const count = (number, noun) => `${number} ${noun}${number === 1 ? "" : "s"}`;
 
-/** 5 s, 3 min, 2 h, 4 days */
+/** Formats a duration: "5 s", "3 min", "2 h", "4 days". */
 export function span(seconds) {
   const whole = Math.max(0, Math.round(seconds));
   if (whole < 90) return `${whole} s`;
@@ -16,11 +16,11 @@ export function span(seconds) {
 
 export const ago = (time) => (now() - time < 5 ? "now" : `${span(now() - time)} ago`);
 
-/** 2 GiB */
+/** Formats a size: "2 GiB". */
 export const size = (bytes) =>
   bytes >= 2 ** 30 ? `${+(bytes / 2 ** 30).toFixed(1)} GiB` : `${Math.round(bytes / 2 ** 20)} MiB`;
 
-/** a, b and c */
+/** Formats a list: "a, b and c". */
 export function list(words, most = 4) {
   const shown = words.length > most + 1 ? [...words.slice(0, most), `${words.length - most} more`] : words;
   return shown.length < 2 ? shown.join("") : `${shown.slice(0, -1).join(", ")} and ${shown.at(-1)}`;

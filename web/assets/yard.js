@@ -1,4 +1,4 @@
-// The picture: a skep for each node, with a cell for each task.
+// The picture of the cluster. Each node is a skep (a straw beehive), with a cell for each task.
 
 import { cluster, hue, isOld, isUpdating, nodeName, taskName } from "./cluster.js";
 import { colours, drawCells, drawSkep, prepare, readColours, skep } from "./comb.js";
@@ -74,7 +74,7 @@ export function update({ isWhole, tasks, hasServices, hasNodes }) {
   }
   if (isWhole || hasNodes) showHives();
   fit();
-  // Cells look different while their service is updated, and hives while their node is down.
+  // Cells look different while their service is updated. Hives look different while their node is down.
   if (hasServices || hasNodes) redraw();
   schedule();
 }
@@ -202,7 +202,7 @@ function fit() {
   }
 }
 
-/** Makes the hives as large as they can be while all of them fit into the window, but not too small to be read. */
+/** Gives the hives the largest size at which all fit into the window. A minimum size keeps them readable. */
 function layOut() {
   const nodes = cluster.nodes.size;
   const room = list.clientWidth;
@@ -217,7 +217,7 @@ function layOut() {
   for (let rows = 1; rows <= nodes; rows++) {
     const number = Math.ceil(nodes / rows);
     const possible = Math.min(most, widthFor(number), (height / rows - LABEL - gap) / 0.85);
-    // One more row must be worth it.
+    // Add a row only if it makes the hives more than 15% wider.
     if (possible > width * 1.15) [columns, width] = [number, possible];
   }
   width = Math.floor(width);

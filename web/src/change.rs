@@ -65,12 +65,12 @@ pub struct Confirmed {
     seen: u64,
 }
 
-/// What a change would do.
+/// The predicted effects of a change.
 #[derive(Debug, Default, Serialize)]
 pub struct Preview {
     /// The version of the spec that the plan was made from.
     seen: u64,
-    /// The tasks that would not stay as they are.
+    /// The tasks that the change would affect.
     tasks: Vec<Step>,
     /// The number of such tasks that are not in the list.
     more: usize,
@@ -78,12 +78,12 @@ pub struct Preview {
     kept: usize,
     /// How long it would take if every task started at once.
     seconds: i64,
-    /// Whether the change would come to an end.
+    /// Whether the change would complete.
     complete: bool,
     warnings: Vec<String>,
 }
 
-/// What would happen to a task.
+/// The predicted effect on one task.
 #[derive(Debug, Serialize)]
 struct Step {
     service: String,
@@ -134,7 +134,7 @@ pub async fn plan(client: &Client, change: Change) -> Result<Preview, Error> {
     })
 }
 
-/// Makes a change. Other clients may write to the same object at the same time.
+/// Applies a change. Other clients may write to the same object at the same time.
 pub async fn apply(client: &Client, confirmed: Confirmed) -> Result<(), Error> {
     let Confirmed {
         change,
@@ -209,7 +209,7 @@ impl Preview {
     }
 }
 
-/// Returns a number that changes with every change of the spec, and not when managers write to the service.
+/// Returns a number that changes whenever the spec does. Other writes to the service do not affect it.
 fn seen(service: &Service) -> u64 {
     service.spec_version.map_or(0, |version| version.index)
 }

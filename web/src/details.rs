@@ -1,4 +1,4 @@
-//! What the page shows only of a service that somebody looks at: its settings, and the tasks that have ended.
+//! The details that the page loads only for the selected service: its settings, and the tasks that have ended.
 
 use serde::Serialize;
 use skep_client::Client;
@@ -33,12 +33,12 @@ pub struct Details {
     /// The previous spec, to which a rollback returns.
     previous: Option<Previous>,
     parallelism: u64,
-    /// Seconds between two tasks, and seconds for which a new task is observed.
+    /// The delay between task updates, and the monitor period of a new task, both in seconds.
     delay: i64,
     monitor: i64,
     order: &'static str,
     on_failure: &'static str,
-    /// The newest tasks that have ended, the newest first.
+    /// The tasks that have ended recently, newest first.
     ended: Vec<Ended>,
 }
 

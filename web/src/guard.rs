@@ -11,10 +11,10 @@ use http::{
     uri::Authority,
 };
 
-/// The browser's own statement about the site that caused a request.
+/// The header in which the browser reports whether another site caused the request.
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// The answer to a request with another name of the host.
+/// The error message for a host that is neither an IP address nor `localhost`.
 const WRONG_HOST: &str = "open this page by an IP address or as localhost; other names are refused, because other web \
                           sites could use them to read it\n";
 
@@ -24,7 +24,7 @@ const FOREIGN: &str = "this request comes from another web site\n";
 /// Checks the host, the origin and the site of a request.
 ///
 /// # Errors
-/// The text for the user.
+/// Returns a message for the user if a check fails.
 pub fn check(method: &Method, headers: &HeaderMap) -> Result<(), &'static str> {
     let host = text(headers, &HOST).ok_or(WRONG_HOST)?;
     if !is_safe(host) {
@@ -52,7 +52,7 @@ fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     values.next().is_none().then_some(value)
 }
 
-/// Whether no other site can have this host in its address.
+/// Whether the host is safe from DNS rebinding.
 fn is_safe(host: &str) -> bool {
     let Ok(authority) = host.parse::<Authority>() else {
         return false;

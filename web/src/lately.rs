@@ -1,4 +1,4 @@
-//! What happened lately, in words.
+//! Describes recent events of the cluster for the user.
 
 use std::collections::VecDeque;
 
@@ -22,7 +22,7 @@ pub struct Happened {
     pub about: String,
 }
 
-/// The newest events, the oldest first.
+/// The recent events in chronological order.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(transparent)]
 pub struct Lately(VecDeque<Happened>);
@@ -36,7 +36,7 @@ impl Lately {
         self.0.push_back(event);
     }
 
-    /// Replaces all events by those that `events` contains, in the order of their times.
+    /// Replaces all events with `events`, sorted by time.
     pub fn begin(&mut self, mut events: Vec<Happened>) {
         events.sort_by_key(|event| event.at);
         self.0.clear();
@@ -44,13 +44,13 @@ impl Lately {
     }
 }
 
-/// Returns what a change of a node means. `old` is `None` for a new node.
+/// Describes a change of a node. `old` is `None` for a new node.
 pub fn node(old: Option<&NodeView>, new: &NodeView, now: i64) -> Option<Happened> {
     let name = &new.name;
     let (tone, text) = match old {
         None => ("good", format!("{name} joined")),
         Some(old) if old.state != new.state => match new.state {
-            // A new leader does not know the states of the nodes at first, which says nothing about them.
+            // A new leader first marks the state of the nodes as unknown. This does not mean that they have failed.
             "ready" if old.state == "down" => ("good", format!("{name} is ready again")),
             "down" => (
                 "bad",
@@ -72,7 +72,7 @@ pub fn node(old: Option<&NodeView>, new: &NodeView, now: i64) -> Option<Happened
     Some(event(now, tone, text, &new.id))
 }
 
-/// Returns what a change of a service means. `old` is `None` for a new service.
+/// Describes a change of a service. `old` is `None` for a new service.
 pub fn service(old: Option<&ServiceView>, new: &ServiceView, now: i64) -> Option<Happened> {
     let name = &new.name;
     let Some(old) = old else {
@@ -97,7 +97,7 @@ pub fn service(old: Option<&ServiceView>, new: &ServiceView, now: i64) -> Option
     Some(event(now, "plain", text, &new.id))
 }
 
-/// Returns what the state of a service's update means.
+/// Describes the state of a service's update.
 pub fn update(service: &ServiceView, now: i64) -> Option<Happened> {
     let name = &service.name;
     let update = service.update.as_ref()?;
@@ -150,7 +150,7 @@ pub fn event(at: i64, tone: &'static str, text: String, about: &str) -> Happened
     }
 }
 
-/// Returns a reason that follows a statement.
+/// Prefixes `reason` with a colon, unless it is empty.
 fn colon(reason: &str) -> String {
     match reason {
         "" => String::new(),

@@ -1,18 +1,18 @@
 //! The web page of a manager.
 //!
-//! It shows where tasks run, what waits and why, and how an update proceeds. It can scale, update and roll back
-//! services, and drain nodes. Everything that a browser loads is in `assets` and compiled into the program: plain
-//! HTML, CSS and JavaScript without a build step.
+//! It shows where tasks run, why tasks are waiting, and how an update proceeds. It can scale, update and roll back
+//! services, and drain nodes. Everything that a browser loads is in `assets` and compiled into the program: plain HTML,
+//! CSS and JavaScript without a build step.
 //!
 //! This crate is a client of the control API of the local manager, as `swarmctl` is. It has no access to the store.
 //!
 //! - [`server`](serve) accepts connections, with limits for their number, size and time.
 //! - `guard` refuses requests that another web site has caused.
 //! - `logins` keeps logins and sessions. [`Web::login_url`] creates a login.
-//! - `mirror` follows the cluster with one watch, whatever the number of browsers. It runs only while there is one.
+//! - `mirror` follows the cluster with one watch for all browsers. It runs only while a browser is connected.
 //! - `state` is the copy of the cluster that all browsers share, and finds out what has changed in it.
 //! - `view` contains the objects as the page needs them. Its functions are pure.
-//! - `change` makes the plan of a change, and then the change.
+//! - `change` previews and applies changes.
 //!
 //! # Security
 //!

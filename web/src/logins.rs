@@ -12,11 +12,11 @@ const LOGIN_LIFETIME: Duration = Duration::from_secs(5 * 60);
 /// The time after which an unused session ends.
 const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);
 
-/// The maximum numbers of links that wait to be opened, and of sessions. A new one replaces the oldest.
+/// The maximum numbers of unused login links and of sessions. At the limit, a new one replaces the oldest.
 const MAX_LOGINS: usize = 32;
 const MAX_SESSIONS: usize = 128;
 
-/// What a browser may do.
+/// The permissions of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rights {
     /// It may look at everything.
@@ -113,7 +113,7 @@ impl Logins {
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        // No code can panic between two changes that belong together.
+        // A poisoned lock is safe to use, because no code can panic between two related changes.
         self.0
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
@@ -127,7 +127,7 @@ fn push<T>(queue: &mut VecDeque<T>, item: T, max: usize) {
     queue.push_back(item);
 }
 
-/// Compares two secrets in a time that does not depend on where they differ.
+/// Compares two secrets in constant time.
 fn is_same(left: &str, right: &str) -> bool {
     left.as_bytes().ct_eq(right.as_bytes()).into()
 }

@@ -23,7 +23,7 @@ const TAIL: i64 = 200;
 /// The maximum length of a line in bytes. The page shows the beginning of longer ones.
 const MAX_LINE_BYTES: usize = 8 * 1024;
 
-/// What the page wants to read.
+/// The parameters of a request for logs.
 #[derive(Debug, Deserialize)]
 pub struct Wanted {
     #[serde(default)]
@@ -38,7 +38,7 @@ pub struct Wanted {
 /// A line.
 #[derive(Serialize)]
 struct Line<'a> {
-    /// The seconds and nanoseconds of its time, as a text that can be compared.
+    /// The timestamp in seconds and nanoseconds, as a sortable string.
     at: String,
     task: &'a str,
     node: &'a str,
@@ -73,7 +73,7 @@ pub async fn follow(
     };
     let messages = client.logs().subscribe_logs(request).await?.into_inner();
     let lines = messages.map(move |received| {
-        // The connection counts as long as this closure exists.
+        // The connection counts towards the limit until this closure is dropped.
         let _slot = &slot;
         Ok::<_, Infallible>(match received {
             Ok(received) => received.messages.iter().flat_map(line).collect(),
@@ -102,7 +102,7 @@ fn line(message: &LogMessage) -> Vec<u8> {
     })
 }
 
-/// Returns the last line of a stream that broke.
+/// Returns the error line that ends a broken stream.
 fn end(status: &Status) -> Bytes {
     #[derive(Serialize)]
     struct LogEnd<'a> {
@@ -118,7 +118,7 @@ fn to_json(value: &impl Serialize) -> Vec<u8> {
     line
 }
 
-/// Reads a time as [`Line`] contains it.
+/// Parses a timestamp in the format of [`Line`].
 fn read_time(text: &str) -> Option<Timestamp> {
     let (seconds, nanos) = text.split_once('.')?;
     let nanos = nanos.parse().ok()?;

@@ -1,4 +1,4 @@
-//! A copy of what the page shows, shared by all browsers.
+//! A copy of the cluster state, shared by all browsers.
 //!
 //! One watch keeps it up to date while there is at least one browser. Changes are collected for a moment and sent
 //! together. A browser that is too slow for them gets the whole copy again, so memory stays bounded.
@@ -37,7 +37,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// The number of messages that wait for a slow browser.
 const QUEUE: usize = 64;
 
-/// The time between two questions to the managers, in ticks.
+/// The intervals, in ticks, for polling the status of the managers and the reasons why tasks wait.
 const MANAGERS_EVERY: u32 = 10;
 const WAITS_EVERY: u32 = 15;
 
@@ -47,7 +47,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause before everything is read again after an error.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// The time for which the copy is kept up to date after the last browser has left. It may only load the page again.
+/// How long the copy is kept up to date after the last browser has left. The browser may just be reloading the page.
 const LINGER: Duration = Duration::from_secs(10);
 
 /// The copy and its browsers.
@@ -58,7 +58,7 @@ pub struct Mirror {
     browsers: watch::Sender<usize>,
 }
 
-/// A browser's connection. Dropping it lets the mirror rest.
+/// A browser's connection. The mirror stops watching some time after the last one is dropped.
 pub struct Subscription {
     mirror: Arc<Mirror>,
     changes: broadcast::Receiver<Arc<str>>,
@@ -119,7 +119,7 @@ impl Mirror {
                 self.follow_with(client).await
             };
             let Err(error) = ended.await;
-            debug!(%error, "the web page reads the cluster again");
+            debug!(%error, "reloading the state for the web page");
             self.state().set_problem(match error.is_connection() {
                 true => "The manager of this page does not answer. It may be starting, or this node is a worker."
                     .to_owned(),
@@ -132,10 +132,10 @@ impl Mirror {
 
     /// Reads everything, and follows the changes until some are lost.
     async fn follow_with(&self, client: &Client) -> Result<Infallible, Error> {
-        // The watch begins first, so that no change is missed. Changes that the lists contain already are harmless.
+        // Start the watch before listing, so that no change is missed. Receiving a change twice is harmless.
         let mut changes = Changes::new(client, &KINDS, None).without_old_objects();
         changes.start().await?;
-        // The ticks below do not interrupt a stream while it opens a broken watch again.
+        // Wrapping the watch in a stream keeps the ticks below from cancelling a reconnection.
         let mut changes = pin!(stream::unfold(changes, async |mut changes| {
             Some((changes.next().await, changes))
         }));
@@ -154,7 +154,7 @@ impl Mirror {
                 _ = ticks.tick() => {
                     self.send_changes();
                     tick = tick.wrapping_add(1);
-                    // While there is no leader, questions take longer than the time between them.
+                    // Without a leader, requests take longer than the polling interval. Do not let them pile up.
                     if questions.len() < 2 {
                         self.ask(client, tick, &mut questions);
                     }
@@ -188,7 +188,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Sends what has changed since the last call to all browsers.
+    /// Sends the pending changes to all browsers.
     fn send_changes(&self) {
         let mut state = self.state();
         if let Some(message) = state.take_changes() {
@@ -198,13 +198,13 @@ impl Mirror {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // A panic can only leave a copy that is old, and the next change corrects it.
+        // A poisoned lock is safe to use. At worst the copy is stale, and the next change corrects it.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Subscription {
-    /// Waits for the next message, which is JSON. The first one has everything.
+    /// Waits for the next JSON message. The first one contains the whole state.
     pub async fn next(&mut self) -> Arc<str> {
         if !self.is_behind
             && let Ok(message) = self.changes.recv().await
@@ -272,7 +272,7 @@ mod tests {
         let mut browser = mirror.subscribe();
         let all = read(&browser.next().await);
         assert_eq!(all["tasks"]["t"]["state"], "starting");
-        // Several changes of one task are one message.
+        // Several changes of one task are merged into one message.
         mirror.state().apply(message(TaskState::Running));
         mirror.state().apply(message(TaskState::Failed));
         mirror.send_changes();

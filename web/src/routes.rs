@@ -1,4 +1,4 @@
-//! What all requests share, and the way of a request to its handler.
+//! Routes requests to their handlers, and holds the state that they share.
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -51,8 +51,8 @@ const NO_SESSION: &str =
 /// The answer to a change with a session that may only read.
 const READ_ONLY: &str = "This link may only read. `swarmctl web` without --read-only prints one that may change things.";
 
-/// Headers of every response. Scripts, styles and data come only from this server, and no other site can show the page in
-/// a frame.
+/// Headers of every response. Scripts, styles and data come only from this server, and no other site can show the page
+/// in a frame.
 const HEADERS: [(&str, &str); 5] = [
     (
         "content-security-policy",
@@ -236,7 +236,8 @@ impl Web {
         Ok(response)
     }
 
-    /// Returns the name of the cookie. All managers on one host share the cookies of the browser, so it contains the port.
+    /// Returns the name of the cookie. The name contains the port, because browsers share cookies between all ports of
+    /// a host.
     fn cookie(&self) -> String {
         format!("skep-{}", self.shared.addr.port())
     }

@@ -1,4 +1,4 @@
-//! Everything that the page shows, and what has changed in it. Nothing here waits.
+//! The cluster state that the page shows, with change tracking. This module does no I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ const MAX_EXPLAINED: usize = 20;
 #[derive(Default)]
 pub struct State {
     copy: Contents,
-    /// What has changed since the last tick.
+    /// The changes since the last tick.
     pending: Pending,
 }
 
@@ -32,7 +32,7 @@ pub struct State {
 struct Contents {
     /// `false` until everything has been read.
     loaded: bool,
-    /// Why the copy is not up to date. Empty if it is.
+    /// The reason why the copy is stale. Empty if it is up to date.
     problem: String,
     cluster: String,
     nodes: BTreeMap<String, NodeView>,
@@ -76,7 +76,7 @@ struct Changes<'a> {
     problem: Option<&'a str>,
 }
 
-/// The answer to a question that was asked in the background.
+/// The result of a background request to the managers.
 pub enum Answer {
     Managers(Option<Managers>),
     Waits(BTreeMap<String, Waits>),
@@ -97,7 +97,7 @@ impl Contents {
         services.map(str::to_owned).collect()
     }
 
-    /// Returns what the objects tell about the time before the mirror was started.
+    /// Reconstructs events from before the mirror started, using the current objects.
     fn past(&self, tasks: &[Task]) -> Vec<lately::Happened> {
         let joined = self
             .nodes
@@ -151,12 +151,12 @@ impl State {
         Self { copy, pending }
     }
 
-    /// Returns the message with everything.
+    /// Returns a message with the whole state.
     pub fn all(&self) -> String {
         json(&self.copy)
     }
 
-    /// Returns the services that the managers should explain.
+    /// Returns the services for which the mirror should ask why they are waiting.
     pub fn waiting(&self) -> Vec<String> {
         self.copy.waiting()
     }
@@ -297,7 +297,7 @@ fn pick<'a, T>(
     ids.iter().map(|id| (&**id, objects.get(id))).collect()
 }
 
-/// Returns the JSON of a value that consists of plain fields, which cannot fail.
+/// Serialises a value to JSON. This cannot fail, because the values have only plain fields.
 fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! What the page must ask for, because no watch tells it: the managers, and what tasks wait for.
+//! Polls the state that watches do not report: the status of the managers, and the reasons why tasks wait.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use crate::view::{seconds, short};
 
-/// The time limit for one question. There is no answer while the cluster has no leader.
+/// The timeout for one request. There is no answer while the cluster has no leader.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The maximum number of waiting tasks of a service that are shown.
@@ -18,11 +18,11 @@ const MAX_TASKS: usize = 50;
 /// The managers of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Managers {
-    /// The ID of the node that leads, or an empty text if there is none.
+    /// The node ID of the leader, or an empty string if there is no leader.
     pub leader: String,
     pub term: u64,
     pub members: Vec<Member>,
-    /// The number of votes, of those that can be reached, and of those that are needed for a leader.
+    /// The number of voters. The next two fields are the number of reachable voters and the size of the quorum.
     pub voters: u32,
     pub reachable: u32,
     pub needed: u32,
@@ -33,12 +33,12 @@ pub struct Managers {
 pub struct Member {
     pub node: String,
     pub address: String,
-    /// `None` if nobody knows.
+    /// `None` if the reachability is unknown.
     pub reachable: Option<bool>,
     pub learner: bool,
 }
 
-/// What a service waits for.
+/// The reasons why a service is waiting.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Waits {
     pub update: Vec<Reason>,
@@ -99,7 +99,7 @@ pub async fn waits(client: &Client, services: Vec<String>) -> BTreeMap<String, W
         };
         let mut explain = explain.clone();
         let Ok(Ok(answer)) = timeout(TIMEOUT, explain.explain_service(request)).await else {
-            // Without a leader, the others would get no answer either.
+            // Without a leader, the requests for the other services would fail too.
             break;
         };
         let answer = answer.into_inner();

@@ -16,16 +16,16 @@ use crate::{
     mirror::{Mirror, Subscription},
 };
 
-/// The time between two signs of life. The page connects again when they are missing.
+/// The interval between heartbeats. The page reconnects when they stop.
 const HEARTBEAT: Duration = Duration::from_secs(5);
 
 struct Feed {
     subscription: Subscription,
-    /// The connection counts as long as this exists.
+    /// The connection counts towards the limit until this value is dropped.
     _slot: OwnedSemaphorePermit,
 }
 
-/// Sends everything, and then changes, until the browser leaves or its session ends.
+/// Sends the whole state and then the changes, until the browser disconnects or its session ends.
 pub fn events(
     mirror: &Arc<Mirror>,
     logins: Arc<Logins>,
@@ -44,7 +44,7 @@ pub fn events(
             }
             let silence = Instant::now() + HEARTBEAT;
             let event = match timeout_at(silence, feed.subscription.next()).await {
-                // JSON has no line ends, so one line is enough.
+                // The JSON contains no line breaks, so one `data` line is enough.
                 Ok(message) => format!("data: {message}\n\n"),
                 Err(_) => ": still here\n\n".to_owned(),
             };

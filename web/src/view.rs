@@ -24,10 +24,10 @@ pub struct NodeView {
     pub manager: bool,
     pub state: &'static str,
     pub availability: &'static str,
-    /// Why the node is in this state.
+    /// The reason why the node is in this state.
     pub reason: String,
     pub address: String,
-    /// What the node has for tasks: processors, and bytes of memory.
+    /// The capacity of the node: CPUs, and bytes of memory.
     pub cpus: f64,
     pub memory: i64,
     pub engine: String,
@@ -41,9 +41,9 @@ pub struct ServiceView {
     pub name: String,
     pub image: String,
     pub mode: &'static str,
-    /// The number of tasks. `None` if it follows from the nodes.
+    /// The number of tasks. `None` if it depends on the number of nodes.
     pub replicas: Option<u64>,
-    /// Differs from that of a task if an update would replace the task.
+    /// A hash of the task spec. An update would replace the tasks that have a different hash.
     pub spec: u32,
     pub update: Option<UpdateView>,
     pub ports: Vec<String>,
@@ -73,9 +73,9 @@ pub struct TaskView {
     pub stopping: bool,
     pub spec: u32,
     pub since: i64,
-    /// What the task does or waits for. Empty while it runs.
+    /// The task's current activity, or its reason for waiting. Empty while it runs.
     pub reason: String,
-    /// What the task has reserved.
+    /// The resources that the task has reserved.
     pub cpus: f64,
     pub memory: i64,
 }
@@ -199,7 +199,7 @@ impl TaskView {
 pub fn image(spec: &TaskSpec) -> String {
     match &spec.runtime {
         Some(Runtime::Container(container)) => {
-            // The digest makes the name unreadable, and the tag is what people have written.
+            // Omit the digest. It is hard to read, and users know the image by its tag.
             let image = container.image.split('@').next();
             image.unwrap_or_default().to_owned()
         }
@@ -238,8 +238,8 @@ pub fn short(text: &str) -> String {
     text[..text.floor_char_boundary(MAX_REASON_BYTES)].to_owned()
 }
 
-/// Returns a number that is the same for equal specs. A change of the placement alone replaces only those tasks that are
-/// in a wrong place, so it does not count.
+/// Returns a hash of a spec. It ignores the placement, because a placement change replaces only the tasks on unsuitable
+/// nodes.
 fn digest(spec: &TaskSpec) -> u32 {
     let spec = TaskSpec {
         placement: None,

@@ -1,6 +1,6 @@
 use super::*;
 
-/// A browser without its own rules, as an attacker would use it.
+/// A simulated browser. Like an attacker, it can send requests that a real browser would block.
 struct Browser {
     web: Web,
     cookie: Option<String>,
