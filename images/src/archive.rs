@@ -1,4 +1,4 @@
-//! Reads tar archives from strangers. Every header is limited in size, so that no archive can use unlimited memory.
+//! Reads untrusted tar archives. Headers are limited in size, so that an archive cannot exhaust the memory.
 
 use std::io::{self, Read};
 
@@ -35,14 +35,14 @@ pub(crate) struct Entry {
 /// The entries of an archive.
 pub(crate) struct Entries<R> {
     reader: R,
-    /// How many bytes of the current entry are unread, and how many of its last block follow them.
+    /// The number of unread bytes in the current entry, and the number of padding bytes after them.
     unread: u64,
     padding: u64,
-    /// Passes over content that nobody wants.
+    /// Skips unread content.
     skip: fn(&mut R, u64) -> io::Result<()>,
 }
 
-/// Passes over content by reading it.
+/// Skips content by reading and discarding it.
 pub(crate) fn read_over<R: Read>(reader: &mut R, count: u64) -> io::Result<()> {
     let skipped = io::copy(&mut reader.by_ref().take(count), &mut io::sink())?;
     if skipped < count {
@@ -61,7 +61,7 @@ impl<R: Read> Entries<R> {
         }
     }
 
-    /// Returns the next entry. What was not read of the last one is skipped.
+    /// Returns the next entry. Skips any unread content of the previous entry.
     pub(crate) fn next(&mut self) -> Result<Option<Entry>, Error> {
         let mut name = None;
         let mut link = None;
@@ -86,7 +86,7 @@ impl<R: Read> Entries<R> {
         }
     }
 
-    /// Returns the content of the last entry.
+    /// Returns the content of the current entry.
     pub(crate) fn content(&mut self) -> Content<'_, R> {
         Content(self)
     }
@@ -269,7 +269,7 @@ fn entry(
     };
     let id = |given: Option<u32>, own: io::Result<u64>, what| {
         let own = || own.ok().and_then(|id| u32::try_from(id).ok());
-        // The highest number means "leave it as it is" to the kernel.
+        // `chown` treats the ID `u32::MAX` as "do not change".
         let id = given.or_else(own).filter(|id| *id != u32::MAX);
         id.ok_or_else(|| wrong(what))
     };

@@ -39,7 +39,7 @@ pub(crate) fn is_compressed(start: &[u8]) -> bool {
     start.starts_with(&[0x1f, 0x8b]) || start.starts_with(&[0x28, 0xb5, 0x2f, 0xfd])
 }
 
-/// A zstd stream. It can consist of several frames, and some tools add frames that only they read.
+/// A zstd stream. It can consist of several frames, including skippable frames with tool-specific metadata.
 struct Zstd<R> {
     packed: R,
     frame: FrameDecoder,

@@ -1,4 +1,4 @@
-//! The configuration of an image: what a container does unless its task says otherwise.
+//! The configuration of an image: the defaults for its containers.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -41,8 +41,8 @@ impl Digest {
         &self.0
     }
 
-    /// Returns the chain ID of a layer above the layers with the chain ID `parent`. It stands for the layer together with
-    /// all layers below it, as the image specification defines it.
+    /// Returns the chain ID of a layer on top of the chain `parent`. A chain ID identifies a layer together with all
+    /// layers below it, as the OCI image specification defines.
     pub(crate) fn chain(parent: Option<&Self>, layer: &Self) -> Self {
         match parent {
             None => layer.clone(),

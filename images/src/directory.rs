@@ -25,16 +25,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, digest::Digest, error::invalid, tree::Marks};
 
-/// The version of the files. A later version of the program may need another one.
+/// The version of the on-disk format.
 const VERSION: u32 = 1;
-/// How long a partial download that nobody continues is kept.
+/// How long an abandoned partial download is kept.
 const KEEP_DOWNLOADS: Duration = Duration::from_secs(24 * 3600);
 
 /// All images of a store.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Catalogue {
     version: u32,
-    /// How the layers mark deleted files.
+    /// The format in which the layers mark deleted files.
     user_marks: bool,
     /// The images by the digest of their configuration.
     pub(crate) images: BTreeMap<Digest, Record>,
@@ -57,7 +57,7 @@ pub(crate) struct Record {
     pub(crate) is_pulled: bool,
 }
 
-/// What a container needs of the store.
+/// The image and the layers that a container uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Use {
     pub(crate) image: Digest,
@@ -71,7 +71,7 @@ pub(crate) struct Directory {
     pub(crate) marks: Marks,
 }
 
-/// Keeps content from being deleted as long as it exists, even while another process cleans up.
+/// Protects content from deletion until this value is dropped, even if another process cleans up.
 #[derive(Debug)]
 pub(crate) struct Pin {
     id: String,
@@ -88,7 +88,7 @@ impl Drop for Pin {
 }
 
 impl Pin {
-    /// Keeps this content from now on. It may have been deleted before, so look for it afterwards.
+    /// Pins this content. It may already have been deleted, so check that it exists after this call.
     pub(crate) fn keep<'a>(
         &self,
         digests: impl IntoIterator<Item = &'a Digest>,
@@ -102,7 +102,7 @@ impl Pin {
         written.map_err(|error| Error::io(format!("cannot write {}", self.path.display()), error))
     }
 
-    /// Returns a path for something that this operation makes. It is deleted if the operation ends without moving it.
+    /// Returns a temporary path for this operation. A file that is still there after the operation is deleted.
     pub(crate) fn scratch(&self, name: &str) -> PathBuf {
         self.path.with_file_name(format!("{}.{name}", self.id))
     }
@@ -229,7 +229,7 @@ impl Directory {
             .ok_or_else(|| invalid!("{} was deleted", self.path.join("catalogue.json").display()))
     }
 
-    /// Changes the catalogue. The change is durable afterwards, with all layers that it names. Nothing changes if `change`
+    /// Changes the catalogue. On return, the catalogue and all layers in it are durable. Nothing changes if `change`
     /// fails.
     pub(crate) fn change<T>(
         &self,
@@ -243,7 +243,7 @@ impl Directory {
         Ok(result)
     }
 
-    /// Returns something of the catalogue and its uses at the same moment.
+    /// Calls `look` with a consistent view of the catalogue and of the content in use.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Catalogue, &Uses) -> T) -> Result<T, Error> {
         let _lock = self.lock()?;
         Ok(look(&self.catalogue()?, &self.uses()?))
@@ -260,7 +260,7 @@ impl Directory {
         let id = format!("{:016x}", rand::random::<u64>());
         let path = self.path.join("work").join(format!("{id}.pin"));
         let create = || {
-            // Between creating and locking the file, a clean-up would take it for that of a dead process.
+            // Without this lock, a clean-up could find the new file before it is locked, and delete it as stale.
             let _lock = self.lock().map_err(io::Error::other)?;
             let mut options = OpenOptions::new();
             let file = options
@@ -282,7 +282,7 @@ impl Directory {
         })
     }
 
-    /// Returns what containers and running operations need. The catalogue must be locked.
+    /// Returns the content that containers and running operations use. The catalogue must be locked.
     fn uses(&self) -> Result<Uses, Error> {
         let failed = |error| Error::io(format!("cannot read {}", self.path.display()), error);
         let mut uses = Uses::default();
@@ -309,8 +309,8 @@ impl Directory {
         Ok(uses)
     }
 
-    /// Deletes all files that neither the catalogue nor a container nor a running operation needs. Of `finished`, it also
-    /// deletes the downloads.
+    /// Deletes all files that are not needed by the catalogue, a container or a running operation. Also deletes the
+    /// downloads listed in `finished`, unless they are pinned.
     pub(crate) fn clean(&self, finished: &[Digest]) -> Result<(), Error> {
         let failed = |error| Error::io(format!("cannot clean {}", self.path.display()), error);
         let lock = self.lock()?;
@@ -331,7 +331,7 @@ impl Directory {
         }
         let is_done = |name: &str| finished.iter().any(|digest| digest.hex() == name);
         let work = self.path.join("work");
-        // Deleting a layer takes long. Moving it takes no time, so only that is done with the lock.
+        // Deleting a layer is slow. So only rename it while the lock is held, and delete it afterwards.
         let throw_away = |path: &Path| {
             fs::rename(
                 path,
@@ -367,7 +367,7 @@ impl Directory {
     }
 }
 
-/// What containers and running operations need.
+/// The content that containers and running operations use.
 #[derive(Debug, Default)]
 pub(crate) struct Uses {
     pub(crate) containers: BTreeMap<String, Use>,
@@ -386,7 +386,7 @@ impl Uses {
     }
 }
 
-/// Reads what the container with this directory needs.
+/// Reads which image and layers the container in this directory uses.
 pub(crate) fn read_use(container: &Path) -> Option<Use> {
     let text = fs::read(container.join("image.json")).ok()?;
     serde_json::from_slice(&text).ok()

@@ -26,7 +26,7 @@ pub enum Error {
     /// The disk or the kernel refused an operation.
     #[error("{action}: {source}")]
     Io {
-        /// What was tried, with the path.
+        /// The operation that failed, including the path.
         action: String,
         /// The error of the operating system.
         source: std::io::Error,
@@ -44,7 +44,7 @@ impl Error {
 }
 
 impl Error {
-    /// Makes an error from one of the operating system. A full disk is told apart, because removing images helps.
+    /// Wraps an I/O error. A full disk gets its own variant, because removing images can fix it.
     pub(crate) fn io(action: impl Into<String>, source: impl Into<std::io::Error>) -> Self {
         let (action, source) = (action.into(), source.into());
         match source.kind() {
@@ -55,7 +55,7 @@ impl Error {
         }
     }
 
-    /// Puts the object that the error concerns before the text.
+    /// Prefixes the message with the name of the affected object.
     pub(crate) fn of(self, object: impl std::fmt::Display) -> Self {
         match self {
             Self::NotFound(text) => Self::NotFound(format!("{object}: {text}")),

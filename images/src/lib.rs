@@ -1,8 +1,8 @@
 //! OCI images on a worker without a Docker engine.
 //!
 //! A [`Store`] is a directory with images and the root file systems of containers. Images come from registries
-//! ([`Store::pull`]) or from archives ([`Store::load`]). Each layer is unpacked once, and all images and containers that
-//! have it share it.
+//! ([`Store::pull`]) or from archives ([`Store::load`]). Each layer is unpacked once, and all images and containers
+//! that have it share it.
 //!
 //! ```no_run
 //! # async fn run() -> Result<(), skep_images::Error> {
@@ -19,12 +19,13 @@
 //! ```
 //!
 //! # Rules
-//! - An image is in the catalogue only when all its layers are unpacked and durable. What a crash leaves half done is
-//!   never used. The next [`Store::open`] deletes it, except partial downloads, which continue for a day.
+//! - An image is in the catalogue only when all its layers are unpacked and durable. Incomplete files left by a crash
+//!   are never used, and the next [`Store::open`] deletes them. Partial downloads are kept for a day, so that they can
+//!   be resumed.
 //! - Several processes can use one directory. `swarmd image load` works while `swarmd` runs.
 //! - An [`Image`] and a prepared root file system keep their content from being removed.
-//! - Everything that comes from a registry or an archive is checked against its digest and is limited in size and number.
-//!   No link in an archive can lead out of the directory that it is unpacked to.
+//! - Everything that comes from a registry or an archive is checked against its digest and is limited in size and
+//!   number. No link in an archive can lead out of the directory that it is unpacked to.
 
 mod archive;
 mod compression;

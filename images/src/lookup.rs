@@ -23,10 +23,10 @@ pub struct Published {
     pub platforms: Vec<Platform>,
 }
 
-/// Returns what the registry of an image has under its name. The registries in `insecure` are reached without TLS.
+/// Looks up the manifest or index of an image in its registry. The registries in `insecure` are reached without TLS.
 ///
 /// # Errors
-/// If the name is invalid, or the registry does not answer, refuses the login or lacks the image.
+/// Fails if the name is invalid, or the registry does not answer, refuses the login or lacks the image.
 pub async fn look_up(
     reference: &str,
     credentials: &Credentials,

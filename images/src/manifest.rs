@@ -69,16 +69,16 @@ impl Platform {
         if described.variant == self.variant {
             return Some(2);
         }
-        // An ARM processor also runs images for older versions. `v10` does not exist.
+        // An ARM processor also runs images for older versions. Comparing strings works, because there is no `v10`.
         let is_older = described.variant.is_empty() || described.variant < self.variant;
         is_older.then_some(if described.variant.is_empty() { 0 } else { 1 })
     }
 
-    /// Sorts the images of an index by how well they fit, the best first, without those that do not.
+    /// Returns the images of an index that run on this platform, best match first.
     pub(crate) fn select<'a>(&self, index: &'a [Descriptor]) -> Vec<&'a Descriptor> {
         let fit = |image: &Descriptor| match &image.platform {
             Some(platform) => self.fit(platform),
-            // An index of one image may leave it out.
+            // An index with a single image may omit the platform.
             None => (index.len() == 1).then_some(0),
         };
         let mut fitting: Vec<_> = index.iter().filter(|image| fit(image).is_some()).collect();

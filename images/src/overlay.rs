@@ -17,8 +17,8 @@ use rustix::{
 
 use crate::tree::Marks;
 
-/// Mounts the merged layers at `root`. `layers` are in the order of overlayfs, the highest first. Changes go to `upper`.
-/// `work` must be empty and on the same file system as `upper`.
+/// Mounts the merged layers at `root`. `layers` are in the order of overlayfs, the highest first. Changes go to
+/// `upper`. `work` must be empty and on the same file system as `upper`.
 pub(crate) fn mount_at(
     root: &Path,
     layers: &[&Path],
@@ -26,8 +26,8 @@ pub(crate) fn mount_at(
     work: &Path,
     marks: Marks,
 ) -> io::Result<()> {
-    // The kernel accepts one page of options. The paths of many layers would not fit, and a path could contain a comma or a
-    // colon. The names of open files are short and have neither.
+    // The kernel accepts one page of mount options. The paths of many layers would not fit, and a path could contain a
+    // comma or a colon. The paths of file descriptors in `/proc` avoid both problems.
     let open = |path: &Path| openat(CWD, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
     let name = |file: &OwnedFd| format!("/proc/self/fd/{}", file.as_raw_fd());
     let files = layers
@@ -60,7 +60,7 @@ pub(crate) fn is_mounted(root: &Path) -> io::Result<bool> {
     Ok(root.symlink_metadata()?.dev() != parent.symlink_metadata()?.dev())
 }
 
-/// Ends the mount at this directory, if there is one.
+/// Unmounts this directory if it is mounted.
 pub(crate) fn unmount_from(root: &Path) -> io::Result<()> {
     while is_mounted(root)? {
         unmount(root, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;

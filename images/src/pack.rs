@@ -21,10 +21,10 @@ use crate::{
 /// The greatest depth of a directory, as for unpacking.
 const MAX_DEPTH: usize = 128;
 
-/// Writes the content of a directory to `out`, as an archive without compression. With `is_whole`, the archive also hides
-/// everything in the layers below.
+/// Writes the content of a directory to `out`, as an archive without compression. With `is_whole`, the archive also
+/// hides everything in the layers below.
 ///
-/// Sockets are left out. A program creates them again, and a file alone is of no use.
+/// Sockets are left out. A socket file is useless without its listener, which creates the file again.
 pub(crate) fn pack(
     directory: OwnedFd,
     marks: Marks,
@@ -43,7 +43,7 @@ pub(crate) fn pack(
     packer.archive.finish().map_err(written)
 }
 
-/// An error of the target. The caller knows what it is.
+/// Wraps an error in writing the output. The caller adds the context.
 fn written(error: io::Error) -> Error {
     Error::io("cannot be written", error)
 }
@@ -51,7 +51,7 @@ fn written(error: io::Error) -> Error {
 struct Packer<W: Write> {
     archive: Builder<W>,
     marks: Marks,
-    /// The first names of files with several names, by inode.
+    /// The first path seen for each hard-linked file, by inode.
     links: HashMap<u64, PathBuf>,
 }
 
@@ -73,12 +73,12 @@ impl<W: Write> Packer<W> {
             &mut io::empty(),
             0,
         )?;
-        // The unpacker marks its own root only for a whole archive.
+        // The root directory is marked as opaque only if `is_whole` is set.
         if depth > 0 && self.marks.is_opaque(directory) {
             self.mark(path, b".wh..wh..opq")?;
         }
         for name in tree::names(directory).map_err(failed)? {
-            // The program can delete files of a container that still runs in a copied root.
+            // A container that still runs in a copied root may have deleted the file in the meantime.
             let Some(stat) = tree::look(directory, &name).map_err(failed)? else {
                 continue;
             };
@@ -166,8 +166,8 @@ impl<W: Write> Packer<W> {
         } else {
             path
         };
-        // A file that grows meanwhile is cut, and one that shrinks is filled up. Otherwise all later headers would be at a
-        // wrong position.
+        // If the file changes size meanwhile, its content is truncated or padded. Otherwise all later headers would be
+        // at the wrong offset.
         let content = io::Read::take(io::Read::chain(content, io::repeat(0)), size);
         self.archive
             .append_data(&mut header, path, content)
@@ -190,7 +190,7 @@ impl<W: Write> Packer<W> {
         self.archive.append_pax_extensions(fields).map_err(written)
     }
 
-    /// Adds an empty file that hides something in the layers below.
+    /// Adds a whiteout: an empty file that hides content of the lower layers.
     fn mark(&mut self, parent: &Path, name: &[u8]) -> Result<(), Error> {
         let mut header = Header::new_gnu();
         header.set_entry_type(EntryType::Regular);

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use crate::{Credentials, Error, digest::Digest, error::invalid, manifest::MAX_DOCUMENT};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a registry can send nothing.
+/// The timeout for a registry that sends no data.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest answer of an authorisation server.
 const MAX_TOKEN: u64 = 1 << 20;
@@ -26,14 +26,14 @@ const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, \
     application/vnd.docker.distribution.manifest.v2+json";
 
-/// Creates the client for all registries. It trusts the root certificates of the system, and it observes `HTTPS_PROXY` and
-/// `NO_PROXY`.
+/// Creates the client for all registries. It trusts the root certificates of the system, and it observes `HTTPS_PROXY`
+/// and `NO_PROXY`.
 pub(crate) fn client() -> Result<Client, Error> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
     if roots.is_empty() {
-        // Registries on this machine work without TLS, so this is no error yet.
+        // This is only a warning, because registries on this machine work without TLS.
         tracing::warn!(
             "this system has no root certificates, so no registry can be trusted; install `ca-certificates`"
         );
@@ -115,7 +115,7 @@ impl Registry {
         self.read(response, MAX_DOCUMENT).await
     }
 
-    /// Requests content, beginning at this position. The answer can begin at the start if the registry does not support this.
+    /// Requests content from this offset. A registry without support for range requests sends the whole content.
     pub(crate) async fn content(&self, digest: &Digest, position: u64) -> Result<Response, Error> {
         let url = format!("{}/blobs/{digest}", self.base);
         self.get(|client| match position {

@@ -16,9 +16,9 @@ pub(crate) struct Found {
 /// The result of a search in one layer.
 pub(crate) enum Search {
     Found(Found),
-    /// The layer hides it in the layers below.
+    /// The layer hides the file in the lower layers.
     Hidden,
-    /// The layers below decide.
+    /// The search must continue in the lower layers.
     Missing,
 }
 

@@ -37,13 +37,13 @@ use crate::{
 pub struct Settings {
     /// Registries that are reached without TLS, as `HOST[:PORT]`. Those on a loopback address always are.
     pub insecure_registries: Vec<String>,
-    /// Images are removed while less than this part of the disk is free, in percent.
+    /// The minimum free disk space in percent. Below it, unused images are removed.
     pub min_free_percent: u8,
     /// The limits for images.
     pub limits: Limits,
 }
 
-/// Limits for what a registry or an archive can make this machine store.
+/// The size limits for images from registries and archives.
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// The largest layer in bytes, packed.
@@ -88,8 +88,7 @@ pub struct Store {
 struct Inner {
     directory: Arc<Directory>,
     settings: Settings,
-    /// The client for all registries. It is created when it is needed first, because it reads the root certificates of the
-    /// system.
+    /// The client for all registries. It is created on first use, because it must read the system's root certificates.
     http: OnceLock<reqwest::Client>,
     /// Whether overlayfs works here.
     has_overlay: OnceLock<bool>,
@@ -117,8 +116,8 @@ impl Image {
         &self.inner.id
     }
 
-    /// Returns the digest that a registry knows the image by, `sha256:…`. An image from a `docker save` archive can have
-    /// none.
+    /// Returns the digest that a registry knows the image by, `sha256:…`. An image from a `docker save` archive can
+    /// have none.
     pub fn digest(&self) -> Option<&str> {
         self.inner.digest.as_deref()
     }
@@ -139,7 +138,7 @@ pub struct Summary {
     pub names: Vec<String>,
     /// The digests that registries know it by.
     pub digests: Vec<String>,
-    /// The size of its unpacked layers in bytes. Images that share layers count them once each.
+    /// The size of its unpacked layers in bytes. A shared layer counts towards every image that has it.
     pub bytes: u64,
     /// The time at which it was pulled, loaded or last used.
     pub used: SystemTime,
@@ -148,7 +147,7 @@ pub struct Summary {
 }
 
 impl Store {
-    /// Opens a store. Creates the directory if it does not exist. Deletes what a crash has left half done.
+    /// Opens a store. Creates the directory if it does not exist. Deletes incomplete files left by a crash.
     pub async fn open(directory: &Path, settings: Settings) -> Result<Self, Error> {
         let path = directory.to_owned();
         let directory = run(move || Directory::open(&path)).await?;
@@ -162,7 +161,7 @@ impl Store {
         })
     }
 
-    /// Returns an image that is here, by its reference, digest or ID. An ID can be shortened.
+    /// Finds a local image by its reference, digest or ID. An ID can be shortened.
     pub async fn get(&self, reference: &str) -> Result<Option<Image>, Error> {
         let reference = reference.to_owned();
         self.run(move |store| {
@@ -175,7 +174,7 @@ impl Store {
     /// Lists all images, sorted by name.
     pub async fn list(&self) -> Result<Vec<Summary>, Error> {
         self.run(|store| {
-            // The lock makes sure that catalogue and containers are of the same moment.
+            // The lock gives a consistent view of the catalogue and the containers.
             let listed = store.directory.look(|catalogue, uses| {
                 let images = catalogue.images.iter();
                 images
@@ -204,11 +203,11 @@ impl Store {
 }
 
 impl Inner {
-    /// Returns an image by its ID, or `None` if it is not here.
+    /// Returns an image by its ID, or `None` if it is not in the store.
     fn image(&self, id: &Digest) -> Result<Option<Image>, Error> {
         let pin = self.directory.pin()?;
         pin.keep([id])?;
-        // The pin keeps only what exists now, so the catalogue must be read after it.
+        // Read the catalogue after pinning, because the image may have been deleted just before.
         let Some(record) = self.directory.catalogue()?.images.remove(id) else {
             return Ok(None);
         };
@@ -237,7 +236,7 @@ impl Inner {
 
     /// Notes that an image is used now.
     fn touch(&self, image: &Digest) {
-        // Only the order in which images are removed depends on it.
+        // A failure is harmless: this time only affects the order in which images are removed.
         let file = fs::File::open(self.directory.config(image));
         let _ = file.and_then(|file| file.set_modified(SystemTime::now()));
     }
@@ -253,7 +252,7 @@ impl Inner {
         })
     }
 
-    /// Fails if the disk has less than `bytes` and a reserve for everything else on this machine.
+    /// Fails unless the disk has room for `bytes` plus a reserve for other programs.
     fn check_space(&self, bytes: u64) -> Result<(), Error> {
         let disk = self.disk()?;
         let reserve = (disk.f_blocks * disk.f_frsize / 100).min(1 << 30);

@@ -61,7 +61,7 @@ pub fn mount_layers(layers: &[&Path], upper: &Path, work: &Path, root: &Path) ->
     crate::overlay::mount_at(root, &highest_first, upper, work, marks())
 }
 
-/// Ends a mount.
+/// Unmounts a directory.
 pub fn unmount(root: &Path) -> io::Result<()> {
     crate::overlay::unmount_from(root)
 }

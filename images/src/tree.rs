@@ -1,5 +1,5 @@
-//! Directory trees below an open directory. Every function opens one name at a time and follows no link, so nothing in a
-//! tree can lead out of it.
+//! Directory trees below an open directory. Every function opens one name at a time and follows no link, so nothing in
+//! a tree can lead out of it.
 
 use std::{
     collections::HashMap,
@@ -17,13 +17,13 @@ use rustix::{
     io::Errno,
 };
 
-/// How a layer on disk marks what it removes from the layers below. It is the form of overlayfs: a whiteout is a
-/// character device with the number 0, and an opaque directory has an extended attribute.
+/// The format in which a layer on disk marks deletions from lower layers. As in overlayfs, a whiteout is a character
+/// device with the number 0, and an opaque directory has an extended attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Marks {
     /// For root: attributes that processes in containers cannot set.
     Trusted,
-    /// For other users. Owners are not stored either, because only root can give files away.
+    /// For other users. Owners are not stored, because only root can change the owner of a file.
     User,
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn open_directory(parent: impl AsFd, name: &CStr) -> io::Result<Owned
     Ok(fs::openat(parent, name, flags, Mode::empty())?)
 }
 
-/// Returns what a name stands for, or `None` if it does not exist.
+/// Returns the metadata of a directory entry, or `None` if it does not exist.
 pub(crate) fn look(parent: impl AsFd, name: &CStr) -> io::Result<Option<Stat>> {
     match fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
         Ok(stat) => Ok(Some(stat)),
@@ -105,14 +105,14 @@ pub(crate) fn empty(directory: BorrowedFd<'_>) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns whether an extended attribute belongs to the content of an image. Others describe the machine that made it, or
-/// have a meaning for overlayfs, which must not come from an archive.
+/// Returns whether an extended attribute belongs to the content of an image. Other attributes describe the build
+/// machine or control overlayfs. An archive must not set those.
 pub(crate) fn is_content(attribute: &[u8]) -> bool {
     let user = attribute.starts_with(b"user.") && !attribute.starts_with(b"user.overlay.");
     user || attribute == b"security.capability" || attribute.starts_with(b"system.posix_acl_")
 }
 
-/// Sets an extended attribute, unless the file system has none of this kind or only root may set it.
+/// Sets an extended attribute. Skips it if the file system does not support it, or if a non-root user may not set it.
 pub(crate) fn set_attribute(file: impl AsFd, name: &CStr, value: &[u8]) -> io::Result<()> {
     match fs::fsetxattr(file, name, value, XattrFlags::empty()) {
         Ok(()) | Err(Errno::NOTSUP) => Ok(()),
@@ -170,7 +170,7 @@ fn times(stat: &Stat) -> Timestamps {
     }
 }
 
-/// Copies a regular file to a new name. File systems that can share blocks do so.
+/// Copies a regular file to a new name. Shares the data blocks if the file system supports that.
 pub(crate) fn copy_file(
     from: BorrowedFd<'_>,
     name: &CStr,
@@ -188,7 +188,7 @@ pub(crate) fn copy_file(
     copy_attributes(&source, &target, marks)
 }
 
-/// Applies a layer to a directory with the merged content of the layers below it.
+/// Applies a layer to a directory. The directory must hold the merged content of the lower layers.
 pub(crate) fn merge(layer: BorrowedFd<'_>, into: BorrowedFd<'_>, marks: Marks) -> io::Result<()> {
     let mut copied = HashMap::new();
     let root = into.try_clone_to_owned()?;
@@ -205,7 +205,7 @@ pub(crate) fn merge(layer: BorrowedFd<'_>, into: BorrowedFd<'_>, marks: Marks) -
     copy_attributes(layer, into, marks)
 }
 
-/// Files with several names that were copied already: where the copy of an inode is.
+/// The path of the first copy of each hard-linked file, by inode.
 struct Links<'a> {
     root: OwnedFd,
     copied: &'a mut HashMap<u64, Vec<CString>>,
@@ -256,7 +256,7 @@ fn merge_directory(
     Ok(())
 }
 
-/// Gives the file at a path below `root` another name.
+/// Creates a hard link to the file at a path below `root`.
 fn link(root: &OwnedFd, path: &[CString], into: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
     let Some((last, directories)) = path.split_last() else {
         return Err(io::ErrorKind::NotFound.into());

@@ -1,8 +1,8 @@
 //! Unpacks a layer into a directory of its own, in the form that overlayfs merges with the layers below.
 //!
-//! An archive comes from a stranger. Everything is created below the handle of a directory that was opened name by name
-//! without following links, so no link can lead out. Links in the path of an entry are resolved as a container would see
-//! them, in the merged files of all layers.
+//! Archives are untrusted. Every file is created relative to a directory handle. That directory is opened one path
+//! component at a time without following links, so no link can escape the layer. Links in the path of an entry are
+//! resolved as a container would see them, in the merged files of all layers.
 
 use std::{
     ffi::{CStr, CString},
@@ -30,9 +30,9 @@ use crate::{
 const MAX_DEPTH: usize = 128;
 /// How many links the path of an entry can contain. It is the limit of the kernel.
 const MAX_LINKS: usize = 40;
-/// How much memory the times of directories can use.
+/// The memory limit for directory timestamps that are not set yet.
 const MAX_DIRECTORY_TIMES: usize = 64 << 20;
-/// After how many bytes, or how many entries, `check` is called.
+/// The number of bytes, and of entries, between two calls of `check`.
 const CHECK_BYTES: u64 = 32 << 20;
 const CHECK_ENTRIES: u64 = 1024;
 
@@ -41,7 +41,7 @@ const STANDARD_DEVICES: &[&str] = &[
     "console", "full", "null", "ptmx", "random", "tty", "urandom", "zero",
 ];
 
-/// What to observe while unpacking.
+/// The settings and limits for unpacking.
 pub(crate) struct Rules<'a> {
     pub(crate) marks: Marks,
     pub(crate) limits: &'a Limits,
@@ -102,7 +102,7 @@ struct Layer<'a> {
     own: OwnedFd,
     lower: &'a [OwnedFd],
     rules: &'a Rules<'a>,
-    /// The directory of the last entry. Most entries lie beside the one before.
+    /// The directory of the previous entry. Most entries are in the same directory as the previous one.
     parent: Option<Rc<Parent>>,
     /// The times of directories. They are set last, because each new file changes them.
     times: Vec<(Vec<CString>, Timestamps)>,
@@ -191,7 +191,7 @@ impl Layer<'_> {
         }
     }
 
-    /// Creates something with `create`. What an earlier entry has created with this name is deleted.
+    /// Creates a file with `create`. Replaces an earlier entry with the same name.
     fn replace<T>(
         &mut self,
         parent: &Parent,
@@ -201,7 +201,7 @@ impl Layer<'_> {
         let failed = |error| Error::io("cannot be created", error);
         match create(&parent.handle, name) {
             Err(Errno::EXIST) => {
-                // The path of the remembered directory may lead through what is deleted here.
+                // The path of the cached directory may contain the entry that is deleted here.
                 self.parent = None;
                 tree::remove(parent.handle.as_fd(), name).map_err(failed)?;
                 create(&parent.handle, name).map_err(|error| failed(error.into()))
@@ -210,8 +210,8 @@ impl Layer<'_> {
         }
     }
 
-    /// Creates a directory, unless it exists. Returns whether it is new. If the name stood for something else in this
-    /// layer, the directories below with the same name are hidden.
+    /// Creates a directory, unless it exists. Returns whether it is new. If it replaces a file of this layer, it
+    /// becomes opaque and hides the same directory in lower layers.
     fn make_directory(&mut self, parent: &OwnedFd, name: &CStr) -> io::Result<(OwnedFd, bool)> {
         let mode = Mode::from_raw_mode(0o755);
         match fs::mkdirat(parent, name, mode) {
@@ -231,7 +231,7 @@ impl Layer<'_> {
         Ok((directory, true))
     }
 
-    /// Hides a name of the layers below. What this layer itself has with this name stays.
+    /// Hides a name in the lower layers. An entry with this name in the current layer stays.
     fn hide(&mut self, parent: &Parent, hidden: &[u8]) -> Result<(), Error> {
         let name = CString::new(hidden)
             .ok()
@@ -252,7 +252,7 @@ impl Layer<'_> {
         hidden.map_err(failed)
     }
 
-    /// Gives a file another name. If the file is in a layer below, it is copied to this one first, as overlayfs does.
+    /// Creates a hard link. If the target is in a lower layer, it is copied to this one first, as overlayfs does.
     fn link(&mut self, entry: &Entry, parent: &Parent, name: &CStr) -> Result<(), Error> {
         let shown = String::from_utf8_lossy(&entry.link).into_owned();
         let target = names(&entry.link)?;
@@ -415,11 +415,11 @@ impl Layer<'_> {
         let failed = |error: Errno| Error::io("its owner, mode or time cannot be set", error);
         let mut mode = entry.mode;
         if self.rules.marks.has_owners() {
-            // This removes special bits of the mode, so it must come first.
+            // `chown` clears the setuid and setgid bits, so it must come before `chmod`.
             let (uid, gid) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
             fs::fchown(file, Some(uid), Some(gid)).map_err(failed)?;
         } else {
-            // Only root could read a file without this, or write to a directory.
+            // An unprivileged owner needs these bits to read the file or to write to the directory.
             let is_directory = entry.kind == EntryType::Directory;
             mode |= if is_directory { 0o700 } else { 0o400 };
         }
@@ -435,7 +435,7 @@ impl Layer<'_> {
         fs::futimens(file, &times(entry)).map_err(failed)
     }
 
-    /// Sets owner and times of what cannot be opened.
+    /// Sets the owner and times of an entry that cannot be opened, such as a symbolic link.
     fn describe_name(&self, parent: &Parent, name: &CStr, entry: &Entry) -> Result<(), Error> {
         let failed = |error: Errno| Error::io("its owner or time cannot be set", error);
         let flags = AtFlags::SYMLINK_NOFOLLOW;
@@ -474,7 +474,7 @@ impl Layer<'_> {
     }
 }
 
-/// Splits a path. An absolute path is one below the root of the image.
+/// Splits a path into components. An absolute path starts at the root of the image.
 fn names(path: &[u8]) -> Result<Vec<CString>, Error> {
     let parts = path.split(|byte| *byte == b'/');
     let parts = parts.filter(|name| !matches!(*name, b"" | b"."));

@@ -1,4 +1,4 @@
-//! Finds the user of a container in its files.
+//! Looks up the user of a container in the container's root file system.
 
 use std::{
     fs::File,
@@ -13,7 +13,7 @@ use rustix::{
 
 use crate::{Error, error::invalid};
 
-/// The largest part of a file that is read.
+/// The maximum number of bytes that are read from a file.
 const MAX_BYTES: u64 = 1 << 20;
 
 /// A user in a container.
@@ -31,8 +31,8 @@ pub struct User {
 
 /// Finds a user in `/etc/passwd` and `/etc/group` of a root file system, as Docker does.
 ///
-/// `user` is `NAME|UID[:GROUP|GID]`. Empty means root. `groups` are more groups, by name or ID. No link in the root file
-/// system leads out of it. Reads at most 1 MiB of each file.
+/// `user` is `NAME|UID[:GROUP|GID]`. Empty means root. `groups` are more groups, by name or ID. No link in the root
+/// file system leads out of it. Reads at most 1 MiB of each file.
 pub fn find_user(root: &Path, user: &str, groups: &[String]) -> Result<User, Error> {
     let passwd = read(root, "etc/passwd")?;
     let group_file = read(root, "etc/group")?;
@@ -67,7 +67,7 @@ pub fn find_user(root: &Path, user: &str, groups: &[String]) -> Result<User, Err
     }
     match (group, &entry) {
         (Some(group), _) => found.gid = group_id(group)?,
-        // The groups of a user count only if the group is not given.
+        // The user's supplementary groups apply only if no group is given.
         (None, Some(fields)) => {
             let of_user = lines(&group_file, 4);
             let of_user =
@@ -97,7 +97,7 @@ fn read(root: &Path, path: &str) -> Result<String, Error> {
     let read = || {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let root = openat(CWD, root, flags, Mode::empty())?;
-        // A pipe of this name must not block.
+        // Opening must not block if the file is a named pipe.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
         match openat2(root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT) {
             Err(Errno::NOENT | Errno::NOTDIR) => Ok(Vec::new()),

@@ -1,4 +1,4 @@
-//! Adds images to the store, whatever they come from.
+//! Adds pulled or loaded images to the store.
 
 use std::{
     collections::BTreeSet,
@@ -62,7 +62,7 @@ impl Inner {
         self.directory.layer(chain).exists()
     }
 
-    /// Unpacks a layer. The layers below it must be here.
+    /// Unpacks a layer. The layers below it must already be in the store.
     pub(super) fn add_layer(
         &self,
         add: &Add,
@@ -130,7 +130,7 @@ impl Inner {
         fs::write(new.join("bytes"), bytes.to_string()).map_err(failed)
     }
 
-    /// Makes an image available whose layers are all here.
+    /// Adds an image to the catalogue. All its layers must already be in the store.
     pub(super) fn commit(
         &self,
         add: &Add,

@@ -1,4 +1,4 @@
-//! The files that a container has changed, as a layer. With them and its image, the container can continue elsewhere.
+//! Packs and restores a container's changed files as a layer. This lets the container continue on another node.
 
 use std::{
     fs::{self, DirBuilder, File},
@@ -18,13 +18,13 @@ use crate::{
 };
 
 impl Store {
-    /// Returns the digest of the image that a container was prepared from. Blocks.
+    /// Returns the digest of the image that a container was prepared from. This call blocks.
     pub fn image_of(&self, container: &str) -> Result<String, Error> {
         Ok(self.inner.used_by(check(container)?)?.image.to_string())
     }
 
-    /// Writes the files that a container has changed to `out`, as a layer without compression. Where overlayfs does not
-    /// work, this is a copy of all its files. No process of the container may run. Blocks.
+    /// Writes a container's changed files to `out`, as an uncompressed layer. Without overlayfs, the layer contains all
+    /// its files. The container must not be running. This call blocks.
     pub fn pack_changes(&self, container: &str, out: impl Write) -> Result<(), Error> {
         let directory = self.inner.directory.container(check(container)?);
         self.inner.used_by(container)?;
@@ -40,9 +40,9 @@ impl Store {
             .map_err(|error| error.of(format!("the files of {container} cannot be packed")))
     }
 
-    /// Replaces all changes of a container by those that [`Self::pack_changes`] has written, perhaps on another machine.
-    /// The container must have been prepared from the same image, and none of its processes may run. After an error, it
-    /// has its old files. Blocks.
+    /// Replaces a container's changed files with an archive from [`Self::pack_changes`], which may come from another
+    /// machine. The container must use the same image and must not be running. After an error, the container keeps its
+    /// old files. This call blocks.
     ///
     /// The archive is not trusted. The rules for layers apply to it.
     pub fn replace_changes(&self, container: &str, archive: impl Read) -> Result<(), Error> {
@@ -63,7 +63,7 @@ impl Inner {
         let failed = |error| Error::io(format!("cannot write {}", directory.display()), error);
         let used = self.used_by(container)?;
         let pin = self.directory.pin()?;
-        // This has the same parts as the directory of a container, and replaces it when it is complete.
+        // The new directory has the layout of a container directory. It replaces the old one when it is complete.
         let new = pin.scratch("root");
         let create = |name: &str| DirBuilder::new().mode(0o700).create(new.join(name));
         for name in ["", "root", "upper", "work"] {

@@ -25,13 +25,13 @@ use crate::{
 
 /// How many files an archive of images can have. An image has about three for each layer.
 const MAX_FILES: usize = 20_000;
-/// How much is copied between two looks at the free space.
+/// The number of bytes that are copied between two checks of the free space.
 const PIECE: u64 = 32 << 20;
 
 impl Store {
-    /// Loads all images of an archive of `docker save`, of an OCI layout in a tar archive or in a directory. The archive
-    /// can be compressed with gzip or zstd, and it can be a pipe. Of an image for several platforms, it loads the one for
-    /// this machine.
+    /// Loads all images from a `docker save` archive or an OCI layout. The layout can be a tar archive or a directory.
+    /// An archive can be compressed with gzip or zstd, and it can be a pipe. For a multi-platform image, only this
+    /// machine's platform is loaded.
     pub async fn load(&self, path: &Path) -> Result<Vec<Summary>, Error> {
         let (path, shown) = (path.to_owned(), path.display().to_string());
         let cancelled = Cancelled::default();
@@ -111,20 +111,20 @@ impl Inner {
         let is_regular = file.metadata().map_err(failed)?.is_file();
         (&file).take(4).read_to_end(&mut start).map_err(failed)?;
         if !is_regular || is_compressed(&start) {
-            // The files of an archive are not in the order in which they are needed, so it must be possible to go back.
+            // The archive must be seekable, because its files are not in the order in which they are needed.
             file = self.unpack_source(&pin.scratch("archive"), start.chain(file))?;
         }
         file.rewind().map_err(failed)?;
         Source::index(file)
     }
 
-    /// Copies an archive to a file of its own, without its compression.
+    /// Decompresses an archive into a temporary file.
     fn unpack_source(&self, path: &Path, packed: impl Read) -> Result<File, Error> {
         let failed = |error| Error::io("cannot be unpacked", error);
         let mut file = File::create_new(path)
             .and_then(|_| File::options().read(true).write(true).open(path))
             .map_err(failed)?;
-        // Nobody else needs the name, and so no crash leaves the file behind.
+        // Unlink the open file now, so that a crash does not leave it behind.
         std::fs::remove_file(path).map_err(failed)?;
         let mut content = decompress(packed)?;
         let mut total = 0;
@@ -154,7 +154,7 @@ pub(crate) fn read_images(file: File, limits: &Limits) -> Result<usize, Error> {
         .count())
 }
 
-/// Files with images.
+/// An archive or a directory that contains images.
 enum Source {
     Directory(PathBuf),
     /// An archive, with the position and size of its files.
@@ -270,7 +270,7 @@ impl Source {
         let Document::Index(index) = Document::parse(&self.document("index.json")?)? else {
             return Err(invalid!("index.json is not an index"));
         };
-        // Only the older of the two formats has all names, and only the newer one has the digests.
+        // Only Docker's `manifest.json` has all names, and only the OCI index has the digests.
         let mut names: BTreeMap<Digest, Vec<String>> = BTreeMap::new();
         for image in docker {
             names
@@ -315,7 +315,7 @@ impl Source {
         };
         let annotation = |name: &str| entry.annotations.get(name);
         let name = annotation("io.containerd.image.name").or_else(|| {
-            // Often this is only a tag, which names no image.
+            // This annotation is often only a tag, which is not enough to name an image.
             annotation("org.opencontainers.image.ref.name").filter(|name| name.contains(['/', ':']))
         });
         Ok(Found {

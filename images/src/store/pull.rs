@@ -28,19 +28,20 @@ use crate::{
 
 /// How many layers are downloaded at the same time. Docker's default is the same.
 const DOWNLOADS: usize = 3;
-/// How often in a row a download can fail without receiving anything.
+/// The maximum number of consecutive download attempts that fail without receiving data.
 const ATTEMPTS: u32 = 5;
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
-/// How often a task looks whether another one has finished the same layer.
+/// The interval for checking whether another task has finished the same layer.
 const POLL: Duration = Duration::from_millis(50);
-/// How many indexes can lead to an image.
+/// The maximum nesting depth of image indexes.
 const MAX_INDEXES: usize = 3;
 
 impl Store {
     /// Returns the image that a task names, for a container that starts now.
     ///
-    /// A reference with a tag is pulled each time, because the tag may have moved. If that fails and the image is here,
-    /// the local image is used. A reference with a digest, or the ID of an image, is only pulled if it is not here.
+    /// A reference with a tag is pulled each time, because the tag may have moved. If that fails, a local copy is used
+    /// if there is one. A reference with a digest is pulled only if the image is not in the store. An image ID is never
+    /// pulled.
     ///
     /// Dropping the future stops the download. The next call continues it.
     pub async fn ensure(
@@ -66,7 +67,7 @@ impl Store {
         }
     }
 
-    /// Pulls an image from its registry. Downloads only the layers that are not here.
+    /// Pulls an image from its registry. Downloads only the missing layers.
     pub async fn pull(
         &self,
         reference: &str,
@@ -135,7 +136,7 @@ impl Store {
         let name = name.to_owned();
         self.run(move |store| {
             let image = store.commit(&add, &[name], digests, true)?;
-            // Its pin would keep the downloads.
+            // Release the pin first. Otherwise the clean-up would keep the downloads.
             drop(add);
             store.directory.clean(&packed)?;
             Ok(image)
@@ -143,7 +144,7 @@ impl Store {
         .await
     }
 
-    /// Downloads and unpacks the layers that are not here.
+    /// Downloads and unpacks the missing layers.
     async fn fetch_layers(
         &self,
         registry: &Arc<Registry>,
@@ -189,7 +190,7 @@ impl Store {
         Ok(())
     }
 
-    /// Downloads a layer, unless it is unpacked already. Continues what an earlier attempt has left.
+    /// Downloads a layer, unless it is unpacked already. Resumes a partial download.
     async fn download(
         &self,
         registry: &Registry,
@@ -220,7 +221,7 @@ impl Store {
                 if is_wrong {
                     return Err(invalid!("the registry sent content with another digest"));
                 }
-                // The first part may be from a damaged disk, so it gets one more chance.
+                // The part from an earlier attempt may be corrupt on disk, so download the layer once more.
                 is_wrong = true;
                 continue;
             }
@@ -237,7 +238,7 @@ impl Store {
                     if failures >= ATTEMPTS {
                         return Err(error);
                     }
-                    tracing::debug!(%error, layer = %packed.digest, "a download broke; continuing it");
+                    tracing::debug!(%error, layer = %packed.digest, "download interrupted; resuming");
                     sleep(FIRST_PAUSE * 2u32.pow(failures)).await;
                 }
             }
@@ -253,7 +254,7 @@ impl Store {
             options.read(true).append(true).create(true).mode(0o600);
             let file = options.open(&path).map_err(failed)?;
             match file.try_lock() {
-                // The last owner may have deleted the file.
+                // The previous holder of the lock may have deleted the file.
                 Ok(()) if file.metadata().map_err(failed)?.nlink() > 0 => return Ok(file),
                 Ok(()) => {}
                 Err(TryLockError::WouldBlock) => sleep(POLL).await,
@@ -283,7 +284,7 @@ impl Store {
         .await
     }
 
-    /// Gives an image that is here another name. Returns `None` if it is not here.
+    /// Adds a name to a local image. Returns `None` if the image is not in the store.
     async fn name(
         &self,
         id: &Digest,
@@ -350,7 +351,7 @@ async fn resolve(
     ))
 }
 
-/// Writes an answer to a file that has `length` bytes already.
+/// Writes a response body to a file that already has `length` bytes.
 async fn receive(
     registry: &Registry,
     mut response: Response,
@@ -370,7 +371,8 @@ async fn receive(
             length = 0;
         }
     }
-    // A busy disk must not stop the other tasks of this thread. The copy also holds the lock until its last write has ended.
+    // Write asynchronously, so that a busy disk does not block this thread. The cloned handle holds the file lock until
+    // its last write has ended.
     let mut writer = tokio::fs::File::from_std(file.try_clone().map_err(failed)?);
     let received = async {
         let broken = |error| registry.failed(error);
@@ -386,7 +388,7 @@ async fn receive(
         Ok(())
     }
     .await;
-    // What has arrived is kept, even if the transfer broke.
+    // Keep the received data, even if the transfer failed.
     writer.flush().await.map_err(failed)?;
     received?;
     match length < size {

@@ -19,15 +19,15 @@ pub struct Removed {
 pub struct Reclaimed {
     /// The IDs of the removed images.
     pub images: Vec<String>,
-    /// The number of bytes that are free now and were not before.
+    /// The number of bytes that were freed.
     pub bytes: u64,
 }
 
 impl Store {
     /// Removes a name, and the image with it if that was its last name. An ID or a digest stands for all names.
     ///
-    /// Refuses to remove an image that a container uses, unless `force` is set: then only the names are removed, and the
-    /// content goes with the last container.
+    /// Refuses to remove an image that a container uses, unless `force` is set. With `force`, only the names of such an
+    /// image are removed. Its content is deleted when the last container is released.
     pub async fn remove(&self, reference: &str, force: bool) -> Result<Removed, Error> {
         let reference = reference.to_owned();
         self.run(move |store| {
@@ -59,20 +59,19 @@ impl Store {
         .await
     }
 
-    /// Removes images that nobody uses while the disk has less free space than the settings ask for. Starts with the image
-    /// that was unused for the longest time. Does nothing if there is enough space. [`pull`](Store::pull) and
-    /// [`load`](Store::load) do this too.
+    /// Removes unused images until the disk has the configured free space. Starts with the least recently used image.
+    /// Does nothing if there is enough space. [`pull`](Store::pull) and [`load`](Store::load) do this too.
     ///
-    /// `needed` contains references, digests or IDs of images that must stay. The image that a running container would
-    /// return to in a rollback stays in any case: the one of the same repository that was used last. Images from archives
-    /// go last, because no registry can bring them back.
+    /// `needed` contains references, digests or IDs of images that must stay. For each running container, the
+    /// previously used image of the same repository also stays, because a rollback needs it. Images from archives are
+    /// removed last, because they cannot be pulled again.
     pub async fn reclaim(&self, needed: &[String]) -> Result<Reclaimed, Error> {
         let needed = needed.to_vec();
         self.run(move |store| store.reclaim(&needed, 0)).await
     }
 }
 
-/// Returns an image and those of its names that a reference stands for.
+/// Resolves a reference to an image and the matching names of that image.
 fn select(catalogue: &Catalogue, reference: &str) -> Result<(Digest, Vec<String>), Error> {
     let missing = || Error::NotFound(reference.to_owned());
     if let Ok(named) = super::parse_reference(reference) {
@@ -130,7 +129,7 @@ impl Inner {
             config.and_then(|config| config.modified()).ok()
         };
         self.directory.change(|catalogue, uses| {
-            // A reference that is not valid names no image.
+            // Ignore invalid references. They cannot match an image.
             let needed = needed
                 .iter()
                 .filter_map(|text| find(catalogue, text).ok().flatten());
@@ -152,8 +151,8 @@ impl Inner {
     }
 }
 
-/// Returns the images that rollbacks would need: for each repository of a running container, the image that was used last
-/// and is not running.
+/// Returns the images that rollbacks would need. For the repository of each running container, this is the most
+/// recently used image that is not running.
 fn rollbacks<T: Ord>(
     catalogue: &Catalogue,
     running: &BTreeSet<&Digest>,

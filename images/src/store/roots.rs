@@ -29,8 +29,8 @@ impl Root {
 }
 
 impl Store {
-    /// Prepares the root file system of a container. If the container has one already, returns it with its changes, and
-    /// mounts it again if a restart of the machine has ended the mount.
+    /// Prepares the root file system of a container. An existing one is returned with its changes. It is mounted again
+    /// if necessary, for example after a reboot.
     ///
     /// `container` consists of letters, digits, `.`, `_` and `-`, and does not begin with a dot.
     pub async fn prepare_root(&self, container: &str, image: &Image) -> Result<Root, Error> {
@@ -51,7 +51,8 @@ impl Store {
         self.run(move |store| store.release_root(&container)).await
     }
 
-    /// Returns the containers that have a root file system. Release those that no longer exist.
+    /// Returns the containers that have a root file system. The caller should release the roots of containers that no
+    /// longer exist.
     pub async fn roots(&self) -> Result<Vec<String>, Error> {
         self.run(|store| {
             let path = store.directory.path().join("containers");
@@ -84,7 +85,7 @@ impl Inner {
             let pin = self.directory.pin()?;
             let new = pin.scratch("root");
             self.create_root(&new, image).map_err(failed)?;
-            // What a crash of an older kind has left here has no description, so nothing uses it.
+            // A crash may have left a directory here. It has no record of its image, so no container uses it.
             delete(&directory).map_err(failed)?;
             fs::rename(&new, &directory).map_err(failed)?;
         }
@@ -112,7 +113,7 @@ impl Inner {
             Some(highest) if self.has_overlay() => {
                 create("upper")?;
                 create("work")?;
-                // The directory for changes also gives the root its owner and mode.
+                // overlayfs takes the owner and mode of the root from the upper directory.
                 tree::copy_attributes(files(highest)?, File::open(new.join("upper"))?, marks)
             }
             _ => {

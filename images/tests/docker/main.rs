@@ -84,7 +84,7 @@ async fn run(docker: &Docker, image: &str, command: &str) -> String {
     id
 }
 
-/// What matters of a file: type and mode, owner, group, and content or link.
+/// The compared properties of a file: type and mode, owner, group, and content or link target.
 type File = (u32, u32, u32, Vec<u8>);
 
 fn is_skipped(path: &str) -> bool {
@@ -127,7 +127,7 @@ fn exported(archive: &[u8]) -> BTreeMap<String, File> {
     files
 }
 
-/// Reads the same from a directory.
+/// Reads the properties of all files in a directory.
 fn read(root: &Path, directory: &Path, files: &mut BTreeMap<String, File>) {
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();

@@ -27,7 +27,7 @@ pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
     packed.finish().unwrap()
 }
 
-/// An archive with any entries, also such that no honest program would write.
+/// An archive with arbitrary entries, including malicious ones.
 pub(crate) struct Layer(Builder<Vec<u8>>);
 
 impl Layer {
@@ -155,7 +155,7 @@ impl TestImage {
         sha256(&self.config)
     }
 
-    /// Returns the archive that an OCI layout in a tar file is. `names` are its annotations.
+    /// Returns the image as an OCI layout in a tar archive. `names` are its annotations.
     pub(crate) fn oci_archive(&self, names: &[(&str, &str)]) -> Vec<u8> {
         let annotations: serde_json::Map<String, Value> = names
             .iter()

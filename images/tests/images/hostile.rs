@@ -153,7 +153,7 @@ fn device_nodes_are_refused() {
         Layer::new().device(EntryType::Char, "null", (1, 3)),
         "device nodes",
     );
-    // To overlayfs, this one deletes a file of the layers below.
+    // overlayfs would treat this device as a whiteout.
     is_refused(
         Layer::new().device(EntryType::Char, "dev/null", (0, 0)),
         "device nodes",

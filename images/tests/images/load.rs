@@ -160,7 +160,7 @@ async fn wrong_archives_are_refused_and_leave_nothing() {
     assert!(missing.unwrap_err().to_string().contains("missing"));
     assert!(store.list().await.unwrap().is_empty());
     is_emptied(directory.path(), "work").await;
-    // What a failed load has unpacked goes with the next clean-up.
+    // The next clean-up deletes the layers that a failed load has unpacked.
     drop(store);
     crate::support::open(directory.path()).await;
     assert!(files(directory.path(), "layers").is_empty());

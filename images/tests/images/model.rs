@@ -16,7 +16,7 @@ use crate::{
     support::{check, is_root},
 };
 
-/// What a path stands for.
+/// The type and content of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Node {
     Directory(u32),
@@ -24,7 +24,7 @@ enum Node {
     Link(u8),
 }
 
-/// All paths of an image. The directory of each path is there too.
+/// All paths of an image, including their parent directories.
 type Tree = BTreeMap<String, Node>;
 
 fn tree() -> impl Strategy<Value = Tree> {
@@ -64,7 +64,7 @@ fn remove(tree: &mut Tree, path: &str) {
     tree.retain(|other, _| other != path && !other.starts_with(&below));
 }
 
-/// How a layer describes a change. All ways must have the same result.
+/// The options for encoding a change in a layer. All combinations must have the same result.
 #[derive(Clone, Copy, Debug)]
 struct Style {
     /// Directories that are in both trees are emptied and filled again.

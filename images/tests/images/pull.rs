@@ -115,7 +115,7 @@ async fn a_registry_without_ranges_starts_again() {
     let image = TestImage::with_file("noise", noise(1, 100_000));
     let name = registry.push("app:1", &image);
     let (directory, store) = store().await;
-    // What an earlier attempt has left. It is wrong, so the first complete download is refused.
+    // Simulate a corrupt partial download. The first completed download then has the wrong digest.
     let partial = directory
         .path()
         .join("downloads")
@@ -152,7 +152,7 @@ async fn wrong_content_is_refused_with_the_layer_named() {
         error.contains(&layer) && error.contains("more than"),
         "{error}"
     );
-    // The digest of the packed layer is right, and its content is not what the configuration says.
+    // The digest of the packed layer is right, but the unpacked content does not match the configuration.
     let other = TestImage::with_file("other", "y");
     let mixed = TestImage {
         manifest: String::from_utf8(other.manifest.clone())

@@ -19,7 +19,7 @@ use tokio::{
 
 use crate::archive::{TestImage, hex, sha256};
 
-/// How a client must identify itself.
+/// The authentication that the registry requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Login {
     None,
@@ -147,7 +147,7 @@ impl Registry {
     }
 }
 
-/// Passes bytes on. Ends the connection after `limit` bytes to the client.
+/// Forwards bytes. Closes the connection after sending `limit` bytes to the client.
 async fn cut(connection: TcpStream, pipe: tokio::io::DuplexStream, mut limit: usize) {
     let (mut from_client, mut to_client) = connection.into_split();
     let (mut from_server, mut to_server) = tokio::io::split(pipe);

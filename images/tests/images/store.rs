@@ -236,7 +236,7 @@ async fn a_full_disk_is_named_and_nothing_is_left() {
     };
     let store = open(disk.0.path()).await;
     let place = tempfile::tempdir().unwrap();
-    // Packed, the layer is small, so the disk fills while it is unpacked.
+    // The compressed layer is small, so the disk fills only during unpacking.
     let large = TestImage::with_file("zeros", vec![0; 8 << 20]).oci_archive(&[]);
     let error = store
         .load(&write(place.path(), "large.tar", &large))
@@ -245,7 +245,7 @@ async fn a_full_disk_is_named_and_nothing_is_left() {
     assert!(matches!(error, Error::DiskFull(_)), "{error:?}");
     assert!(error.to_string().contains("layer blobs/sha256/"), "{error}");
     assert!(files(disk.0.path(), "layers").is_empty() && files(disk.0.path(), "work").is_empty());
-    // An unused image makes room for a new one.
+    // The store removes an unused image to make room for a new one.
     load(
         &store,
         "old:1",

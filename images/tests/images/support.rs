@@ -5,7 +5,7 @@ use std::path::Path;
 use skep_images::{Settings, Store};
 use tempfile::TempDir;
 
-/// Returns `may`, and prints that a test is skipped if it is `false`. With `SKEP_REQUIRE_ALL=1` that is a failure.
+/// Returns `may`. If it is `false`, prints that the test is skipped, or fails with `SKEP_REQUIRE_ALL=1`.
 pub(crate) fn check(may: bool, why: &str) -> bool {
     if !may {
         assert!(
@@ -32,7 +32,7 @@ pub(crate) async fn open(directory: &Path) -> Store {
     Store::open(directory, Settings::default()).await.unwrap()
 }
 
-/// Returns the names in a part of a store, sorted.
+/// Returns the sorted names in a subdirectory of a store.
 pub(crate) fn files(store: &Path, part: &str) -> Vec<String> {
     let entries = std::fs::read_dir(store.join(part)).unwrap();
     let mut names: Vec<_> = entries
@@ -42,7 +42,7 @@ pub(crate) fn files(store: &Path, part: &str) -> Vec<String> {
     names
 }
 
-/// Waits until a part of a store is empty. Cancelled tasks end a little later than their caller.
+/// Waits until a subdirectory of a store is empty. Cancelled tasks end a little later than their caller.
 pub(crate) async fn is_emptied(store: &Path, part: &str) {
     let emptied = async {
         while !files(store, part).is_empty() {
