@@ -14,14 +14,14 @@ use tonic::{Code, Request, Streaming, metadata::MetadataValue};
 
 use crate::{Client, Error};
 
-/// The time for which a broken watch is tried again, and the pause between attempts. A change of leader takes seconds.
+/// How long a broken watch is retried, and the pause between attempts. A change of leader takes seconds.
 const MAX_OUTAGE: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// The changes of the cluster, in their order and without a gap.
 ///
-/// If the connection breaks or the manager restarts, the next call continues after the last change. Secrets contain their
-/// data, so never show the objects as they are.
+/// If the connection breaks or the manager restarts, the next call continues after the last change. The objects include
+/// the data of secrets, so redact them before showing them.
 #[derive(Debug)]
 pub struct Changes {
     client: Client,
@@ -34,7 +34,7 @@ pub struct Changes {
     stream: Option<Streaming<WatchMessage>>,
 }
 
-/// The changes that a manager still has.
+/// The range of versions whose changes a manager can still replay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct History {
     /// The changes after this version are available.
@@ -44,7 +44,7 @@ pub struct History {
 }
 
 impl History {
-    /// Reads which changes the manager still has. Returns `None` if it does not tell.
+    /// Reads the range from the manager. Returns `None` if the manager does not report it.
     ///
     /// # Errors
     /// [`Error::Disconnected`] and [`Error::Refused`]
@@ -58,8 +58,8 @@ impl History {
 }
 
 impl Changes {
-    /// Follows the changes of objects of these kinds: `service`, `task`, `node` and so on. Starts with the next change, or
-    /// with the one after the version `after`.
+    /// Follows the changes of objects of these kinds: `service`, `task`, `node` and so on. Starts with the next change,
+    /// or with the one after the version `after`.
     pub fn new(client: &Client, kinds: &[&str], after: Option<u64>) -> Self {
         let all = WatchActionKind::WatchActionCreate as i32
             | WatchActionKind::WatchActionUpdate as i32
@@ -104,11 +104,11 @@ impl Changes {
 
     /// Waits for the next changes. They belong to one transaction.
     ///
-    /// Some messages have no changes. The first one has no version either, and says that the watch has started. One with a
-    /// version says that all changes until then have been replayed from the log.
+    /// Some messages have no changes. An empty message without a version means that the watch has started. An empty
+    /// message with a version means that the log has been replayed up to that version.
     ///
     /// # Errors
-    /// Fails if the manager no longer has all changes since the last ones, or if no manager answers for a minute.
+    /// Fails if the manager has already discarded the next changes, or if no manager answers for a minute.
     pub async fn next(&mut self) -> Result<WatchMessage, Error> {
         let mut broken: Option<Instant> = None;
         loop {
@@ -124,7 +124,7 @@ impl Changes {
             let was_open = self.stream.take().is_some();
             let is_first = broken.is_none() && !was_open;
             let since = *broken.get_or_insert_with(Instant::now);
-            // The first attempt to open a watch shows errors of the user at once.
+            // A permanent error on the first attempt is probably the user's mistake, so report it at once.
             let is_over = is_first && !error.is_transient() || since.elapsed() > MAX_OUTAGE;
             if is_over || self.version.is_none() || is_gap(&error) {
                 return Err(error);
@@ -165,7 +165,7 @@ impl Changes {
     }
 }
 
-/// Whether the manager does not have the changes that would be next.
+/// Whether the error means that the manager does not have the next changes.
 fn is_gap(error: &Error) -> bool {
     matches!(error, Error::Refused(status) if status.code() == Code::OutOfRange)
 }

@@ -31,13 +31,13 @@ use crate::{Certificates, Error, tls};
 /// The time limit for connecting, with the TLS handshake if there is one.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The time without any data after which a manager on another machine gets a ping. It has the same time to answer. Without
-/// this, a client that follows changes would not notice that the manager has disappeared.
+/// The idle time after which the client pings a remote manager, and also the timeout for the reply. Without pings, a
+/// client that follows changes would not notice that the manager has disappeared.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
-/// A connection to the control socket of a manager.
+/// A connection to a manager, usually through its control socket.
 ///
-/// The connection has no TLS. The permissions of the socket decide who may use it.
+/// The control socket has no TLS. Its file permissions decide who may use it.
 ///
 /// If the connection breaks, for example because the daemon restarts, the next call connects again.
 /// Clones share one connection.
@@ -80,8 +80,9 @@ impl Client {
         Ok(Self { channel })
     }
 
-    /// Connects through the standard streams of a program, such as `ssh HOST swarmctl dial-stdio`. Starts the program again
-    /// for each connection. It must end when its standard input does. `name` describes the manager in errors.
+    /// Connects through the standard streams of a program, such as `ssh HOST swarmctl dial-stdio`. Starts the program
+    /// again for each connection. The program must exit when its standard input closes. `name` describes the manager in
+    /// errors.
     ///
     /// # Errors
     /// [`Error::Unreachable`]
@@ -98,8 +99,8 @@ impl Client {
         Ok(Self { channel })
     }
 
-    /// Connects with TLS to the port of a manager on another machine. `addr` is `HOST:PORT`. The certificate of the manager must
-    /// contain the host.
+    /// Connects with TLS to the port of a manager on another machine. `addr` is `HOST:PORT`. The certificate of the
+    /// manager must contain the host.
     ///
     /// # Errors
     /// [`Error::Certificate`] and [`Error::Unreachable`]
@@ -142,7 +143,7 @@ impl Client {
         LogsClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
     }
 
-    /// Returns a stub of the service that creates checkpoints of tasks and moves them. Ending a call cancels it.
+    /// Returns a stub of the service that checkpoints and moves tasks. Dropping a call cancels its operation.
     pub fn checkpoints(&self) -> CheckpointsClient<Channel> {
         // The list of a large cluster can exceed the default limit. The manager is trusted.
         CheckpointsClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
@@ -153,8 +154,8 @@ impl Client {
         NodeClient::new(self.channel.clone())
     }
 
-    /// Returns the state of replication as this manager sees it. Returns `None` if the manager is not one of
-    /// Skep and does not have this service.
+    /// Returns the state of replication as this manager sees it. Returns `None` if the manager lacks this service,
+    /// which only Skep has.
     ///
     /// # Errors
     /// [`Error::Disconnected`] and [`Error::Refused`]

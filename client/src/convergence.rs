@@ -22,15 +22,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The time limit for one observation.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long observations may fail before following ends with an error. This is enough for a change of
-/// leader and for the restart of a manager.
+/// How long failed observations are retried. This is enough for a change of leader and for the restart of a manager.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
 
 /// Follows one service until it has converged.
 ///
-/// A replicated or global service has converged when all its tasks run with the newest spec, no older
-/// task runs, and this has been so for the monitor period of its update configuration. A job has converged
-/// when all its tasks have completed.
+/// A replicated or global service has converged when all its tasks run with the newest spec and no older task runs.
+/// This state must last for the monitor period of its update configuration. A job has converged when all its tasks have
+/// completed.
 ///
 /// There is no time limit. Wrap the calls in [`tokio::time::timeout`] if one is needed.
 pub struct Convergence {
@@ -176,16 +175,16 @@ pub enum Stage {
     Tasks,
     /// All tasks are ready, and this number of old tasks must stop.
     OldTasks(usize),
-    /// All tasks are ready. They must stay so for `period`, of which `left` remains.
+    /// All tasks are ready, but the monitor period has not ended yet.
     Stability {
         /// The monitor period of the service.
         period: Duration,
-        /// The remaining part of it.
+        /// The remaining part of the period.
         left: Duration,
     },
     /// All tasks are ready, and the managers have not yet ended the update.
     Update,
-    /// Nothing. The service has converged.
+    /// The service has converged.
     Converged,
 }
 

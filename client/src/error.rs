@@ -20,9 +20,9 @@ pub enum Error {
     /// A certificate or private key of this client cannot be used.
     #[error("cannot use the {name}: {reason}")]
     Certificate {
-        /// What the file is for.
+        /// The purpose of the file, such as "private key of this client".
         name: &'static str,
-        /// What is wrong with it.
+        /// The reason why the file cannot be used.
         reason: String,
     },
     /// The connection broke during the call. The manager may or may not have executed it.

@@ -1,16 +1,16 @@
 //! A client of the control API of a manager.
 //!
-//! - [`Client`] connects to the control socket of a manager and returns the gRPC stubs. With [`Certificates`], it connects to
-//!   the port of a manager on another machine.
+//! - [`Client`] connects to the control socket of a manager and returns the gRPC stubs. With [`Certificates`], it
+//!   connects to the port of a manager on another machine.
 //! - [`lookup`] finds an object by its ID, its name, or the beginning of its ID.
 //! - [`Conflicts`] repeats an update when somebody else has changed the object meanwhile.
-//! - [`Convergence`] follows a service until its tasks are as its spec asks for.
-//! - [`Changes`] follows all changes of the cluster, through failures of managers.
+//! - [`Convergence`] follows a service until its tasks match its spec.
+//! - [`Changes`] follows all changes of the cluster, even when managers fail.
 //! - [`network_usage()`] tells how many addresses of a network are in use.
 //! - [`JoinCommands`] tells the user how to add a machine.
 //!
-//! This crate prints nothing, reads no configuration and handles no signals. Command lines, gateways
-//! and pages add those. Dropping any of its futures is safe.
+//! This crate prints nothing, reads no configuration and handles no signals. These are left to the programs that use
+//! it. Dropping any of its futures is safe.
 //!
 //! ```no_run
 //! use skep_client::{Client, Convergence, lookup};

@@ -1,6 +1,7 @@
 //! Finds an object by its full ID, its name, or a prefix of its ID, in this order.
 //!
-//! The name of a task is that of its service with the slot, as `web.2`, or with the node of the task.
+//! The name of a task is the service name and the slot, such as `web.2`. Tasks of a global service use the node instead
+//! of the slot.
 //!
 //! All functions fail with [`Error::NotFound`] if no object matches, and with [`Error::Ambiguous`] if
 //! several objects have the name or the prefix.

@@ -10,7 +10,7 @@ use skep_proto::{
 
 use crate::{Client, Error};
 
-/// The types of the question and of the answer. They are those of Docker engines.
+/// The type URLs of the request and of the response. Docker engines use the same ones.
 const QUESTION: &str = "type.googleapis.com/docker.engine.netextra.GetNetworkExtraOptions";
 const ANSWER: &str = "type.googleapis.com/docker.engine.netextra.Extra";
 

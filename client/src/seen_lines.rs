@@ -1,4 +1,4 @@
-//! Remembers the lines that were read of each task. A log can then be read again without returning a line twice.
+//! Tracks the read position in each task's log. A log can then be read again without returning a line twice.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +19,8 @@ fn time(line: &LogMessage) -> Time {
 
 /// The lines of logs that a client has read.
 ///
-/// The stream of a follower breaks when the leader changes. The follower then reads the logs again from
-/// [`Self::resume_at`], and [`Self::take`] finds the lines that it does not know yet.
+/// A log stream breaks when the leader changes. The client then reads the logs again from [`Self::resume_at`], and
+/// [`Self::take`] identifies the new lines.
 #[derive(Debug, Default)]
 pub struct SeenLines {
     tasks: BTreeMap<String, Position>,
@@ -33,8 +33,7 @@ struct Position {
     /// The time of the last line, and the number of lines with this time.
     last: Time,
     count: usize,
-    /// While the log is read again: the number of lines with the time `last` that have come again. `None` after
-    /// the first new line.
+    /// Counts the repeated lines with the time `last` while the log is read again. `None` after the first new line.
     again: Option<usize>,
 }
 

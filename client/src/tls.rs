@@ -12,12 +12,12 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::Error;
 
-/// The certificates with which a client and a manager prove who they are, as the texts of PEM files.
+/// The certificates and the key for mutual TLS between a client and a manager, in PEM format.
 #[derive(Clone)]
 pub struct Certificates {
     /// The root certificates that may have signed the certificate of the manager.
     pub ca: Vec<u8>,
-    /// The certificate of the client, followed by those between it and its root.
+    /// The certificate of the client, followed by any intermediate certificates.
     pub chain: Vec<u8>,
     /// The private key of the client.
     pub key: Vec<u8>,
@@ -72,9 +72,9 @@ pub(crate) async fn dial(
     Ok(stream)
 }
 
-/// Waits until the manager has accepted the certificate of this client. In TLS 1.3, the manager checks it when the client has
-/// already completed its handshake. Then it sends session tickets, or the reason of its refusal. If the client sent requests
-/// before, the refusal could get lost.
+/// Waits until the manager has accepted the certificate of this client. In TLS 1.3, the manager checks it after the
+/// client has completed its handshake. The manager then sends either session tickets or an alert. If the client sent
+/// requests earlier, the alert could get lost.
 async fn accepted(stream: &mut TlsStream<TcpStream>) -> io::Result<()> {
     let is_accepted = |stream: &TlsStream<TcpStream>| {
         let session = stream.get_ref().1;
@@ -108,7 +108,7 @@ fn explain(error: io::Error) -> io::Error {
         .and_then(|error| error.downcast_ref::<Tls>());
     let text = match tls {
         Some(Tls::InvalidCertificate(problem)) => match problem {
-            // A CA with the same name, but another key, leads to the second one.
+            // `BadSignature` occurs if the CA has the same name but a different key.
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
                 "the given root certificate has not signed the certificate of the manager"
                     .to_owned()

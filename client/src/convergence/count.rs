@@ -1,4 +1,4 @@
-//! Counts the tasks of a service by their meaning for convergence.
+//! Counts the running, pending, finished and failed tasks of a service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +11,9 @@ use super::{Slot, is_job, observe::Observation};
 pub(super) struct Count {
     /// Tasks that the service should have.
     pub wanted: u64,
-    /// Tasks with an old spec, or of a slot that is gone, that still run.
+    /// Running tasks that have an old spec or belong to a removed slot.
     pub old: usize,
-    /// The errors of slots whose last task failed and that get no new one.
+    /// The errors of failed tasks that will not be replaced, one per slot.
     pub failed: Vec<String>,
     pub slots: Vec<Slot>,
     /// Running tasks. A job has none: its tasks are pending until they complete.
@@ -22,7 +22,7 @@ pub(super) struct Count {
     finished: u64,
     /// Tasks that will run or complete.
     pending: u64,
-    /// Whether the number of wanted tasks follows from the nodes.
+    /// Whether the number of wanted tasks depends on the nodes.
     is_global: bool,
 }
 
@@ -33,7 +33,7 @@ enum Place<'a> {
     Node(&'a str),
 }
 
-/// The contribution of one place.
+/// The state of one slot or node.
 enum Outcome {
     Running,
     Finished,
@@ -54,8 +54,8 @@ impl Count {
             ..Default::default()
         };
         let mut places: BTreeMap<Place<'_>, Vec<&Task>> = BTreeMap::new();
-        // The managers choose the nodes of a global service. A node is wanted if it has a task that should
-        // run, whatever the spec of that task.
+        // The managers choose the nodes of a global service. A node counts if it has a task that should run, even one
+        // with an old spec.
         let mut nodes = BTreeSet::new();
         for task in &seen.tasks {
             if is_current(task, seen) && task.desired_state() < TaskState::Remove {
@@ -89,14 +89,14 @@ impl Count {
         count
     }
 
-    /// Counts one place, whose tasks are sorted by age with the oldest first. Returns whether a task should be
-    /// there.
+    /// Counts the tasks of one slot or node, which must be sorted oldest first. Returns whether the slot or node should
+    /// have a task.
     fn add(&mut self, name: String, tasks: &[&Task], seen: &Observation) -> bool {
         let live = tasks.iter().rev().find(|task| is_live(task, seen));
         let Some(last) = live.or(tasks.last()) else {
             return false;
         };
-        // During an update with the order start-first, two tasks of one place run. The newest counts.
+        // During a start-first update, a slot has two running tasks. Only the newest one counts.
         let others = tasks.iter().filter(|task| task.id != last.id);
         self.old += others.filter(|task| runs(task, seen)).count();
         let Some(outcome) = self.outcome(last, live.is_some(), seen) else {
@@ -112,7 +112,7 @@ impl Count {
         let state = last.status().state();
         let error = match state {
             TaskState::Running | TaskState::Complete => None,
-            // A task that waits for its restart has no error. The task before it has.
+            // A task that waits for its restart has no error, so show the error of the last failed task.
             _ => nonempty(&last.status().err).or_else(|| {
                 let before = tasks.iter().rev().find(|task| has_failed(task))?;
                 nonempty(&before.status().err)
@@ -122,7 +122,7 @@ impl Count {
         true
     }
 
-    /// Classifies the newest task of a place. Returns `None` if no task should be there.
+    /// Classifies the newest task of a slot or node. Returns `None` if no task should be there.
     fn outcome(&self, task: &Task, is_live: bool, seen: &Observation) -> Option<Outcome> {
         if is_live {
             let is_running = !is_job(&seen.service) && runs(task, seen);
@@ -135,19 +135,19 @@ impl Count {
         if task.status().state() == TaskState::Complete {
             return Some(Outcome::Finished);
         }
-        // A global service has no task on a node that has become unavailable, so none is missing there.
+        // An unavailable node needs no task of a global service.
         let is_missing = has_failed(task) && (!self.is_global || is_node_active(task, seen));
         is_missing.then_some(Outcome::Failed)
     }
 
-    /// The number of tasks that are as they should be.
+    /// Returns the number of running or finished tasks.
     pub(super) fn ready(&self) -> u64 {
-        // Slots that are gone may have finished tasks. They must not count as more than is wanted.
+        // Removed slots may have finished tasks. These must not raise the count above `wanted`.
         (self.running + self.finished).min(self.running.max(self.wanted))
     }
 
-    /// Whether all tasks are as they should be. A global service needs at least one node: before the managers
-    /// have created its tasks, there is none.
+    /// Whether all wanted tasks are ready. A global service needs at least one task. Otherwise it would seem complete
+    /// before the managers have created its tasks.
     pub(super) fn is_complete(&self) -> bool {
         let has_nodes = !self.is_global || self.wanted > 0;
         has_nodes && self.pending == 0 && self.ready() == self.wanted
@@ -182,7 +182,7 @@ fn is_left_alone(task: &Task, seen: &Observation, mode: Option<&Mode>) -> bool {
         && task.desired_state() <= TaskState::Running
 }
 
-/// Whether `task` should run now or later. A task of a job should not once it has ended.
+/// Whether `task` should run now or later. This is false for a job's task that has ended.
 fn is_live(task: &Task, seen: &Observation) -> bool {
     if is_job(&seen.service) {
         let has_ended = task.status().state() > TaskState::Running;
@@ -198,7 +198,7 @@ fn has_failed(task: &Task) -> bool {
     )
 }
 
-/// Whether `task` runs. The last state of a task on a node that is down says nothing about now.
+/// Whether `task` runs. If its node is down, the last reported state is stale.
 fn runs(task: &Task, seen: &Observation) -> bool {
     task.status().state() == TaskState::Running && is_node_up(task, seen)
 }
@@ -224,7 +224,7 @@ fn nonempty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
-/// The age of `task`, by which the tasks of one place are sorted. The ID decides between equal times.
+/// Returns the key that sorts tasks by age. The ID breaks ties.
 fn created(task: &Task) -> (i64, i32, &str) {
     let created = task.meta().created_at.as_ref();
     let (seconds, nanos) = created.map_or((i64::MIN, 0), |at| (at.seconds, at.nanos));

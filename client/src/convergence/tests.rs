@@ -1,4 +1,4 @@
-//! Observations from a script.
+//! Tests the tracker with scripted observations.
 
 use std::time::{Duration, Instant};
 
@@ -65,7 +65,7 @@ impl World {
         Self::new(Mode::Replicated(ReplicatedService { replicas }))
     }
 
-    /// Puts the task `id` of `slot` in place of the one it was, up to date or not.
+    /// Adds or replaces the task `id` in `slot`, and marks it as up to date.
     fn put(&mut self, id: &str, slot: u64, state: TaskState, desired: TaskState) -> &mut Task {
         self.seen.up_to_date.insert(id.to_owned());
         self.seen.tasks.retain(|task| task.id != id);
@@ -79,7 +79,7 @@ impl World {
                 ..Default::default()
             }),
             meta: Some(Meta {
-                // Later letters are younger.
+                // IDs that come later in the alphabet get later creation times.
                 created_at: Some(Timestamp {
                     seconds: id.as_bytes()[0].into(),
                     nanos: 0,
@@ -238,7 +238,7 @@ fn tasks_that_were_scaled_away_have_to_stop_and_leave_no_trace() {
     world.put("b", 2, TaskState::Running, TaskState::Remove);
     assert_eq!(world.waits(100).stage, Stage::OldTasks(1));
     world.seen.tasks.pop();
-    // History of the slot that is gone.
+    // Add old tasks of removed slots.
     world.put("A", 2, TaskState::Complete, TaskState::Shutdown);
     world.fail("B", 3, "exit 1");
     world.waits(200);
@@ -455,7 +455,7 @@ fn a_global_job_converges_when_it_completed_on_all_nodes() {
     let progress = world.waits(20_000);
     assert_eq!(progress.to_string(), "1 out of 2 complete");
     assert_eq!(lines(&progress), ["host-n1: complete", "host-n2: running"]);
-    // The managers give up the task of a node that is down.
+    // The managers shut down the task of a node that is down.
     world.seen.nodes.get_mut("n2").unwrap().is_down = true;
     world.seen.tasks[1].desired_state = TaskState::Shutdown.into();
     world.converges(20_100);

@@ -6,7 +6,7 @@ use skep_proto::v1::{Service, update_status::UpdateState};
 
 use super::{NotConverged, Progress, Stage, count::Count, is_job, observe::Observation};
 
-/// The monitor period of a service whose update configuration does not say any.
+/// The default monitor period, used if the update configuration sets none.
 const DEFAULT_MONITOR: Duration = Duration::from_secs(5);
 
 /// Compares each observation with the earlier ones.
@@ -16,15 +16,15 @@ pub(super) struct Tracker {
     expects_rollback: bool,
     /// The reason for the rollback that was seen last. Managers drop it when the rollback completes.
     rollback: Option<String>,
-    /// The time since which all tasks have been as they should be.
+    /// The time since which all tasks have been ready.
     stable_since: Option<Instant>,
-    /// The time since which only tasks that are not started again have been missing.
+    /// The time since which the service has been stuck: all missing tasks have failed and have no replacement.
     stuck_since: Option<Instant>,
     /// The number of ready tasks, and the time since which it has been the same.
     ready: Option<(u64, Instant)>,
 }
 
-/// The end of following a service, if it has been reached.
+/// The final result, or `None` while the service is still converging.
 type End = Option<Result<(), NotConverged>>;
 
 impl Tracker {
@@ -113,8 +113,8 @@ impl Tracker {
         }
     }
 
-    /// Fails if the missing tasks have been missing for `period` and will not be started again. For a moment
-    /// between the failure of a task and the creation of its replacement, it may look so.
+    /// Fails if the service has been stuck for `period`. The delay is needed because a service also looks stuck between
+    /// the failure of a task and the creation of its replacement.
     fn judge_stuck(&mut self, count: &Count, period: Duration, now: Instant) -> End {
         let Some(first) = count.failed.first().filter(|_| count.is_stuck()) else {
             self.stuck_since = None;

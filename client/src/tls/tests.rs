@@ -39,7 +39,7 @@ fn issue(
     (certificate.pem(), key.serialize_pem())
 }
 
-/// Accepts one client with a certificate of `clients`, and sends it a byte if it sends one.
+/// Accepts one client whose certificate was signed by `clients`. Answers its first byte with one byte.
 async fn serve(listener: TcpListener, (chain, key): (String, String), clients: &Ca, alpn: &str) {
     let mut roots = RootCertStore::empty();
     roots.add(clients.der().clone()).unwrap();
