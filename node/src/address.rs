@@ -23,8 +23,8 @@ const DEFAULT_PORTS: [u16; 2] = [4242, 2377];
 /// The time limit for a connection to one of these ports.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Returns the `host:port` of the manager to join. If `given` has no port, this is the default port
-/// that answers.
+/// Returns the `host:port` of the manager to join. If `given` has no port, tries the default ports and uses one that
+/// answers.
 pub(crate) async fn to_join(given: &str) -> String {
     let [first, second] = DEFAULT_PORTS.map(|port| with_port(given, port));
     // Text that is not an address is returned unchanged. The caller refuses it.
@@ -40,7 +40,8 @@ pub(crate) async fn to_join(given: &str) -> String {
     first
 }
 
-/// Returns the `host:port` of the first of these managers that accepts a connection. If none does, returns the first one.
+/// Returns the `host:port` of the first of these managers that accepts a connection. If none does, returns the first
+/// one.
 pub(crate) async fn first_reachable(given: &[String]) -> String {
     let mut first = None;
     for given in given {
@@ -56,7 +57,7 @@ pub(crate) async fn first_reachable(given: &[String]) -> String {
 /// Returns the `HOST:PORT` to listen on. `given` may have the name of an interface as host.
 ///
 /// # Errors
-/// A text that says what is wrong with the interface.
+/// Returns a text that says what is wrong with the interface.
 pub(crate) fn listening(given: &str) -> Result<String, String> {
     let Some((host, port)) = given.rsplit_once(':') else {
         return Ok(given.to_owned());
@@ -65,12 +66,10 @@ pub(crate) fn listening(given: &str) -> Result<String, String> {
     Ok(ip.map_or_else(|| given.to_owned(), |ip| with_ip(ip, port)))
 }
 
-/// Returns the `host:port` to advertise for a manager with the option `--advertise-addr` that
-/// listens at `listening`.
+/// Returns the `host:port` to advertise when `--advertise-addr` is set. The manager listens at `listening`.
 ///
 /// # Errors
-/// A text that says why others cannot reach this manager at that address, if this machine can know
-/// it.
+/// Fails if this machine can detect that the address is unreachable for other nodes.
 pub(crate) async fn advertised(given: &str, listening: SocketAddr) -> Result<String, String> {
     let addr = resolve(given, listening.port()).await?;
     let found: Vec<_> = lookup_host(&addr).await.into_iter().flatten().collect();
@@ -93,7 +92,7 @@ pub(crate) async fn advertised(given: &str, listening: SocketAddr) -> Result<Str
 /// Checks whether `given` can be advertised, before anything listens.
 ///
 /// # Errors
-/// A text that says what is wrong with it.
+/// Returns a text that says what is wrong with it.
 pub(crate) async fn check(given: &str) -> Result<(), String> {
     resolve(given, 1).await.map(drop)
 }
@@ -102,7 +101,7 @@ pub(crate) async fn check(given: &str) -> Result<(), String> {
 /// option `--advertise-addr`. `peer` is the address of another manager.
 ///
 /// # Errors
-/// If this machine has no address that others could reach.
+/// Fails if this machine has no address that others could reach.
 pub(crate) fn default(listening: SocketAddr, peer: Option<&str>) -> Result<String, String> {
     let route = route(peer);
     if listening.ip().is_unspecified() {
@@ -112,8 +111,8 @@ pub(crate) fn default(listening: SocketAddr, peer: Option<&str>) -> Result<Strin
         )?;
         return Ok(SocketAddr::new(own, listening.port()).to_string());
     }
-    // The leader would connect to itself at this address, and would accept this manager with the
-    // leader's own address.
+    // A leader on another machine would reach itself at a loopback address. It would then register this manager under
+    // the wrong address.
     if let Some((own, other)) = route
         && peer.is_some()
         && listening.ip().is_loopback()

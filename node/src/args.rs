@@ -84,8 +84,8 @@ pub struct Run {
         requires = "join_addr"
     )]
     pub join_token: Option<String>,
-    /// Wait for `docker swarm init` or `docker swarm join` on the Docker API, as a new Docker engine does, and not found a
-    /// cluster. After `docker swarm leave`, the node waits again.
+    /// Wait for `docker swarm init` or `docker swarm join` on the Docker API, as a new Docker engine does, and not
+    /// found a cluster. After `docker swarm leave`, the node waits again.
     #[arg(long, env = "SWARM_IDLE", value_parser = FalseyValueParser::new())]
     pub idle: bool,
     /// Address on which a manager listens for workers and other managers. The name of a network interface stands for
@@ -212,14 +212,14 @@ pub struct Run {
     #[arg(long, hide = true)]
     pub exit_with_parent: bool,
     /// The options of the Docker API.
-    // These are the last ones, because their heading in the help also counts for what follows.
+    // This field must come last, because its help heading also applies to all later options.
     #[command(flatten)]
     pub docker_api: DockerApi,
 }
 
 impl Run {
-    /// Returns the address of the control API for other machines. A configuration file may contain the option with an empty
-    /// value.
+    /// Returns the address of the control API for other machines. A configuration file may contain the option with an
+    /// empty value.
     pub(crate) fn control_port(&self) -> Option<&str> {
         let addr = self.listen_control_tls.as_deref();
         addr.filter(|addr| !addr.is_empty())
@@ -271,7 +271,7 @@ pub enum Availability {
     Drain,
 }
 
-/// What happens to tasks when the daemon is stopped.
+/// The handling of tasks when the daemon stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum OnStop {
     /// They continue to run.
@@ -338,12 +338,12 @@ pub struct Image {
         default_value = "./swarmkitstate"
     )]
     pub state_dir: PathBuf,
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: ImageCommand,
 }
 
-/// What to do with images.
+/// The subcommands for images.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ImageCommand {
     /// Add the images of an archive: the output of `docker save`, or an OCI layout.
@@ -365,7 +365,7 @@ pub enum ImageCommand {
         /// Names, digests or IDs.
         #[arg(required = true, value_name = "IMAGE")]
         images: Vec<String>,
-        /// Remove the names of images that containers use. Their content goes with the last container.
+        /// Remove the names of images that containers use. Their content is deleted with the last container.
         #[arg(short, long)]
         force: bool,
     },

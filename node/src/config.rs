@@ -13,8 +13,8 @@ use skep_security::{Dial, UnlockKey};
 pub struct Config {
     /// The directory for everything that the node stores.
     pub state_dir: PathBuf,
-    /// The cluster to join on the first start. Without it, the node founds a new cluster. On later starts,
-    /// this is the address of another manager.
+    /// The cluster to join on the first start. Without it, the node creates a new cluster. On later starts, this is the
+    /// address of another manager.
     pub join: Option<Join>,
     /// Whether to form a new cluster with the data in the log of this manager, without the other managers.
     pub force_new_cluster: bool,
@@ -53,6 +53,6 @@ pub struct Config {
 pub struct Join {
     /// `host:port` of any manager.
     pub addr: String,
-    /// A join token of the cluster. A node that is a member already needs none.
+    /// A join token of the cluster. Existing members do not need one.
     pub token: Option<String>,
 }

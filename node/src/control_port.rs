@@ -1,9 +1,9 @@
 //! The control API for other machines: a TCP port in front of the control socket.
 //!
-//! The port demands a certificate from each client, and then copies the bytes between the client and the control socket. So
-//! a client has the rights of a user who may open the socket. The certificates have nothing to do with those of nodes. The
-//! certificate of a node is refused, even if an administrator chose the CA of the cluster by mistake. Otherwise, every worker
-//! could control the cluster.
+//! The port demands a certificate from each client, and then copies the bytes between the client and the control
+//! socket. So a client has the rights of a user who may open the socket. The certificates have nothing to do with those
+//! of nodes. The certificate of a node is refused, even if an administrator chose the CA of the cluster by mistake.
+//! Otherwise, every worker could control the cluster.
 
 use std::{
     io,
@@ -36,8 +36,8 @@ const MAX_HANDSHAKES: usize = 64;
 /// The maximum number of clients with a certificate. Each of them needs two file descriptors.
 const MAX_CLIENTS: usize = 256;
 
-/// The time in milliseconds after which a client that does not acknowledge data is disconnected. The manager sends pings to idle
-/// clients. Without this limit, a client that has disappeared would occupy its place for a quarter of an hour.
+/// The time in milliseconds after which a client that does not acknowledge data is disconnected. The manager sends
+/// pings to idle clients. Without this limit, a dead client would occupy a connection slot for 15 minutes.
 const ACKNOWLEDGE_TIMEOUT: u32 = 20_000;
 
 /// The pause after an error in accepting a connection. Usually the process has no file descriptors left.
@@ -46,7 +46,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The open port. Dropping it closes the port and all its connections.
 #[derive(Debug)]
 pub(crate) struct ControlPort {
-    /// The only task is the server.
+    /// Holds one task, which runs the server.
     _serving: JoinSet<()>,
 }
 
@@ -54,7 +54,7 @@ impl ControlPort {
     /// Listens at `addr` for clients of the control socket at `socket`.
     ///
     /// # Errors
-    /// `addr` is not an address of this machine or is in use, or a certificate is missing or cannot be used.
+    /// Fails if `addr` is not an address of this machine or is in use, or a certificate is missing or cannot be used.
     pub(crate) async fn open(
         addr: &str,
         socket: &Path,
@@ -78,14 +78,14 @@ impl ControlPort {
     }
 }
 
-/// What all connections share.
+/// The state that all connections share.
 #[derive(Clone)]
 struct Server {
     tls: TlsAcceptor,
     socket: PathBuf,
     /// One permit for each connection without a verified certificate.
     handshakes: Arc<Semaphore>,
-    /// One permit for each other connection.
+    /// One permit for each authenticated connection.
     clients: Arc<Semaphore>,
 }
 
@@ -135,7 +135,7 @@ impl Server {
         Ok(())
     }
 
-    /// Connects a client with these certificates to the manager. An error is the reason to refuse it.
+    /// Connects a client with these certificates to the manager. An error says why the client is refused.
     async fn admit(
         &self,
         certificates: &[CertificateDer<'_>],

@@ -14,7 +14,7 @@ pub const MAX_PATH_BYTES: usize = 107;
 /// The maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 1024;
 
-/// What a socket is for, and the option that chooses its path. For error messages.
+/// The purpose of a socket and the option that sets its path. Error messages contain both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Purpose {
     name: &'static str,
@@ -44,7 +44,7 @@ pub enum Error {
          one with {}", purpose.name, path.display(), path.as_os_str().len(), purpose.option
     )]
     TooLong {
-        /// What the socket is for.
+        /// The purpose of the socket.
         purpose: Purpose,
         /// The path.
         path: PathBuf,
@@ -55,7 +55,7 @@ pub enum Error {
         purpose.name, path.display(), purpose.option
     )]
     InUse {
-        /// What the socket is for.
+        /// The purpose of the socket.
         purpose: Purpose,
         /// The path.
         path: PathBuf,
@@ -66,7 +66,7 @@ pub enum Error {
         purpose.name, path.display(), purpose.option
     )]
     Unusable {
-        /// What the socket is for.
+        /// The purpose of the socket.
         purpose: Purpose,
         /// The path.
         path: PathBuf,

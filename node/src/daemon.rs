@@ -7,8 +7,8 @@
 //! | starting: founding, joining or resuming | when the node is a member, or when that has failed |
 //! | member | when the node leaves its cluster |
 //!
-//! Only a daemon with the option `--idle` can be idle. Others found a cluster at their first start, and end when they leave
-//! their cluster. All requests to change the membership arrive on one channel, and each state answers them.
+//! Only a daemon with the option `--idle` can be idle. Other daemons create or join a cluster at their first start, and
+//! exit when they leave it. All requests to change the membership arrive on one channel, and each state answers them.
 
 use std::{
     io::{self, IsTerminal as _, Write as _},
@@ -42,11 +42,11 @@ use crate::{
 /// The time limit for stopping. If it takes longer, something is stuck.
 const STOP_DEADLINE: Duration = Duration::from_secs(60);
 
-/// The answer of a node that has or expects a cluster.
+/// The error message of a node that is already a member of a cluster, or is becoming one.
 const MEMBER: &str = "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and \
                       join another one.";
 
-/// What the node is to a cluster, for the Docker API.
+/// The membership state of the node, for the Docker API.
 #[derive(Clone, Debug)]
 pub(crate) enum Status {
     Idle,
@@ -91,7 +91,7 @@ enum State {
 /// A client that waits until the node has started.
 struct Asked {
     done: Reply,
-    /// Whether the node was idle. Then everything in the state directory belongs to this start.
+    /// Whether the node was idle. If so, this start has created everything in the state directory.
     was_idle: bool,
 }
 
@@ -99,7 +99,7 @@ struct Asked {
 pub(crate) struct Stop {
     terminate: Signal,
     interrupt: Signal,
-    /// The server for metrics. If it fails, the daemon cannot do what its user wants.
+    /// The server for metrics. The daemon stops if it fails.
     pub(crate) metrics: Option<Endpoint>,
 }
 
@@ -129,10 +129,10 @@ impl Stop {
     }
 }
 
-/// The end of something that a request can interrupt.
+/// The outcome of an operation that a request can interrupt.
 enum Outcome<T> {
     Done(T),
-    /// The daemon must stop, for a reason if that is a failure.
+    /// The daemon must stop. Contains the reason if a failure caused the stop.
     Stopped(Option<String>),
     /// A client wants to leave the cluster.
     Left(Reply),
@@ -283,7 +283,7 @@ impl Daemon {
             let _ = done.send(Err(answer));
             return Err(error.into());
         }
-        // If something else was in the directory, nothing has changed it.
+        // After a `StateDir` error, the directory may hold data that this start did not create. Keep that data.
         if !matches!(error, Error::StateDir(_)) {
             self.wipe().await?;
         }
@@ -420,7 +420,7 @@ impl Daemon {
     }
 }
 
-/// An answer with the status that engines use for such messages.
+/// Creates an error with the HTTP status that engines use for membership errors.
 fn refusal(message: &str) -> Refusal {
     Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message)
 }

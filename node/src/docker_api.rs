@@ -24,13 +24,13 @@ use crate::args::Run;
 
 pub(crate) use local_node::LocalNode;
 
-/// The name of the socket beside the control socket. `docker.sock` would be the one of an engine.
+/// The name of the socket beside the control socket. The name `docker.sock` would collide with an engine's socket.
 const SOCKET: &str = "swarmd-docker.sock";
 
 /// The value that turns the API off.
 const OFF: &str = "none";
 
-/// The time limit for answers to requests that have arrived before the daemon ends.
+/// The time that pending requests have to finish when the daemon stops.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// The running server. Dropping it closes its sockets.
@@ -47,7 +47,7 @@ impl DockerApi {
     /// Opens the sockets and serves them. Requests that concern the cluster wait until the node has started.
     ///
     /// # Errors
-    /// If an address that the user has chosen cannot be used.
+    /// Fails if an address that the user has chosen cannot be used.
     pub(crate) async fn open(args: &Run, node: LocalNode) -> anyhow::Result<Self> {
         let mut api = Self {
             sockets: Vec::new(),
@@ -90,7 +90,7 @@ impl DockerApi {
         }
     }
 
-    /// Closes the sockets after the requests that have arrived are answered, or after a second.
+    /// Closes the sockets. Waits up to a second for pending requests.
     pub(crate) async fn close(mut self) {
         self.stop.cancel();
         let answered = async { while self.serving.join_next().await.is_some() {} };
@@ -121,7 +121,7 @@ impl DockerApi {
             return Ok(match self.unix(&path, group) {
                 Ok(listener) => vec![listener],
                 Err(error) => {
-                    // Nobody has asked for this socket, so the node runs without it.
+                    // The user did not ask for this default socket, so the node can run without it.
                     warn!(%error, "the docker API is not served");
                     Vec::new()
                 }

@@ -29,15 +29,14 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// An executor, and the choice that the node must remember.
 pub(crate) struct Chosen {
     pub(crate) executor: Arc<dyn Executor>,
-    /// `None` if the user has chosen.
+    /// `None` if the user has chosen the executor explicitly.
     pub(crate) automatic: Option<Automatic>,
 }
 
-/// Returns the executor of the command line. With `auto`, this is a Docker engine that answers and
-/// is not a member of a swarm. A swarm member runs the tasks of its own managers. Without one, it is
-/// the executor for containers if this process may create them, and otherwise that for processes.
-/// Later starts keep this choice. With `--join-engine`, the engine will be a member, so this node runs
-/// processes.
+/// Returns the executor that the command line selects. `auto` prefers a Docker engine that answers and is not a swarm
+/// member, because a member runs the tasks of its own managers. The second choice is `oci`, if this process may create
+/// containers. The last choice is `process`. Later starts keep the choice. With `--join-engine`, the engine will be a
+/// member, so this node runs processes.
 pub(crate) async fn choose(args: &args::Run) -> anyhow::Result<Chosen> {
     // A configuration file may contain the option with an empty value.
     let docker_host = match args.docker_host.as_str() {
@@ -94,7 +93,7 @@ async fn automatic(args: &args::Run, docker_host: &str) -> anyhow::Result<Chosen
              or choose another executor with --executor"
         ),
         (Some(Automatic::Oci), Err(reason)) => (Automatic::Oci, reason),
-        // An earlier version, which could not create containers itself, has run processes here.
+        // This node ran processes under an earlier version, which could not create containers itself.
         (Some(Automatic::Process | Automatic::Unknown), Err(reason)) => {
             (Automatic::Process, reason)
         }
@@ -124,7 +123,7 @@ async fn automatic(args: &args::Run, docker_host: &str) -> anyhow::Result<Chosen
 
 async fn containers(args: &args::Run) -> anyhow::Result<Arc<dyn Executor>> {
     oci::check().map_err(anyhow::Error::msg)?;
-    // This can be the first thing in the state directory, which must be private.
+    // This step may create the state directory, which must be private.
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -169,7 +168,7 @@ fn processes() -> ProcessExecutor {
     ProcessExecutor::with_launcher(launcher("launch"))
 }
 
-/// Returns how to start this program with a command.
+/// Returns the command line that runs a subcommand of this program.
 fn launcher(command: &str) -> Launcher {
     Launcher {
         // This is the running program, even if its file was replaced by a newer version.

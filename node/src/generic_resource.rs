@@ -27,7 +27,7 @@ pub(crate) fn parse(texts: &[String]) -> Result<Vec<GenericResource>, String> {
         names.sort_unstable();
         if names[0].is_empty() || names.windows(2).any(|pair| pair[0] == pair[1]) {
             return Err(format!(
-                "generic resource {text:?}: a name is empty or twice there"
+                "generic resource {text:?}: a name is empty or appears twice"
             ));
         }
         if kinds.insert(kind, resources).is_some() {

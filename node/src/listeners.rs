@@ -74,7 +74,7 @@ impl Listeners {
 
 /// Listens on the first usable address of the host in `addr`.
 async fn listen(addr: &str) -> io::Result<TcpListener> {
-    let mut failed = io::Error::new(io::ErrorKind::InvalidInput, "it stands for no address");
+    let mut failed = io::Error::new(io::ErrorKind::InvalidInput, "the host has no address");
     for addr in lookup_host(addr).await? {
         let socket = match addr {
             SocketAddr::V4(_) => TcpSocket::new_v4(),
@@ -109,7 +109,8 @@ mod tests {
         let addr = listener.local_addr().unwrap();
         let mut waiting = Vec::new();
         for _ in 0..300 {
-            // A dropped connection is tried again after a second, which also fails: none is accepted.
+            // A dropped connection is retried after a second. The retry fails too, because this test accepts no
+            // connections.
             let connected = timeout(Duration::from_secs(10), TcpStream::connect(addr)).await;
             waiting.push(connected.expect("the queue is full").unwrap());
         }

@@ -1,7 +1,7 @@
-//! Makes the Docker engine on the host of a manager a worker of the same cluster (`--join-engine`).
+//! Implements `--join-engine`: the Docker engine on a manager's host joins the cluster as a worker.
 //!
-//! Only an engine that is a member itself has networks, names of services and published ports. A manager has everything
-//! that the engine needs to join: the token and an address.
+//! An engine must be a member to support overlay networks, service discovery and published ports. A manager has
+//! everything that the engine needs to join: the token and an address.
 
 use std::{
     fs,
@@ -25,7 +25,8 @@ use crate::args::Run;
 /// The pause between two attempts. The engine may be starting, or this node may not be a manager yet.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// How often an engine is asked to leave the cluster. It gives up if its containers and networks take longer than 16 seconds.
+/// The number of attempts to make an engine leave the cluster. The engine aborts an attempt if removing its containers
+/// and networks takes longer than 16 seconds.
 const LEAVE_ATTEMPTS: usize = 3;
 
 /// The name of the file in the state directory that records which engine has joined.
@@ -189,7 +190,7 @@ impl Record {
     }
 }
 
-/// Takes the engine that has joined with this node out of the cluster. Does nothing if none has joined.
+/// Makes the local engine leave the cluster. Does nothing if it never joined.
 ///
 /// A failure is only logged, because the node itself leaves in any case.
 pub(crate) async fn leave(state_dir: &Path) {
@@ -229,8 +230,8 @@ async fn take_out(record: &Record) -> anyhow::Result<()> {
 fn shares_manager(engine: &Membership, managers: &[Peer]) -> bool {
     engine.managers.iter().any(|theirs| {
         managers.iter().any(|ours| match &*theirs.node_id {
-            // The engine has just joined this address. The managers of two clusters can have the same address one after
-            // the other, so the ID decides if it is known.
+            // An engine that has just joined knows only the manager's address. Prefer the ID when it is known, because
+            // another cluster may have used the same address before.
             "" => theirs.addr == ours.addr,
             id => id == ours.node_id,
         })

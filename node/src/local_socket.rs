@@ -36,7 +36,7 @@ impl Leaver {
     /// Returns after the node has left its cluster, and its state is deleted.
     ///
     /// # Errors
-    /// If the node is still a member, or if it is stopping.
+    /// Fails if the node is still a member, or if it is stopping.
     pub(crate) async fn leave(&self, force: bool) -> Result<(), Status> {
         let stopping = || Status::unavailable("this node is stopping");
         let (done, result) = oneshot::channel();

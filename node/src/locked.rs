@@ -31,7 +31,7 @@ use crate::{error::Error, membership::Stored};
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \
                       \"swarmctl cluster unlock\" to unlock it.";
 
-/// Docker's text.
+/// The error message for a wrong key. It is the same as Docker's.
 const WRONG_KEY: &str = "swarm could not be unlocked: invalid key provided";
 
 /// The time limit for connections to end after the key has arrived.

@@ -57,8 +57,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Raises the soft limit of open files to the hard one. Shells and service managers often set the soft limit to 1024 for
-/// the sake of programs that use `select`. A manager needs a descriptor for each node.
+/// Raises the soft limit of open files to the hard limit. Shells and service managers often set the soft limit to 1024,
+/// to protect programs that use `select`. A manager needs a descriptor for each node.
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {

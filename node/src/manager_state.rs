@@ -72,7 +72,7 @@ impl ManagerState {
     /// Forgets the removal. A new certificate has the current role of the node.
     pub(crate) fn clear_removed(&self) {
         match fs::remove_file(&self.inner.mark) {
-            // If the file stays, the node only requests another certificate after its next start.
+            // A leftover file is harmless. It only causes an extra certificate request after the next start.
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 warn!(%error, "the mark of a removed manager cannot be deleted");
             }

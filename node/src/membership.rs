@@ -1,4 +1,4 @@
-//! How a node becomes a member of its cluster: it founds or joins one, or it was a member before.
+//! Makes a node a member of a cluster: it creates a cluster, joins one, or resumes its membership.
 
 use std::{fs, io, path::Path, time::SystemTime};
 
@@ -27,14 +27,14 @@ pub(crate) type Stored = (Credentials, NodeKey);
 pub(crate) struct Member {
     pub(crate) tls: Tls,
     pub(crate) key: NodeKey,
-    /// How its manager starts, if the node is a manager.
+    /// The start mode of the manager, if the node is a manager.
     pub(crate) startup: Startup,
-    /// Whether the node founds its cluster. Then [`finish_founding`] must follow.
+    /// Whether the node is creating a new cluster. If so, [`finish_founding`] must be called next.
     pub(crate) is_founding: bool,
 }
 
-/// Founds, joins or resumes a cluster. `stored` is the certificate of the node, if it has one. Only a new cluster takes
-/// over `networks`.
+/// Creates, joins or resumes a cluster. `stored` is the certificate of the node, if it has one. `networks` applies only
+/// to a new cluster.
 pub(crate) async fn enter(
     config: &Config,
     state_dir: &StateDir,
@@ -178,8 +178,8 @@ async fn join_cluster(config: &Config, state_dir: &StateDir, to: &Join) -> Resul
         Role::Worker => Kek::default(),
     };
     if credentials.identity().role == Role::Manager {
-        // This is written before the certificate is saved. A node with a certificate never joins again, so
-        // after a crash it could not find the address any more.
+        // Write the address before the certificate. A node with a certificate skips this step, so a crash between the
+        // two writes would otherwise lose the address.
         fs::write(state_dir.joining_mark(), &to.addr)
             .map_err(|source| unusable(state_dir, source))?;
     }
@@ -230,7 +230,7 @@ fn check_forced(state_dir: &StateDir, credentials: &Credentials) -> Result<(), E
     if credentials.identity().role != Role::Manager {
         return Err(Error::ForcedWorker { path });
     }
-    // The manager would create a missing log.
+    // Check first, because the manager would silently create a new log.
     if !state_dir.raft().exists() {
         return Err(Error::NothingToForce { path });
     }
@@ -239,9 +239,8 @@ fn check_forced(state_dir: &StateDir, credentials: &Credentials) -> Result<(), E
 
 /// Refuses to resume if the user wants to join another cluster.
 ///
-/// A member needs no join token, and the token in its settings becomes unknown when the root CA or the
-/// tokens are rotated. So an unknown token is only ignored. Only the manager at the address to join can
-/// prove that it belongs to another cluster.
+/// A member needs no join token, and its configured token becomes stale when the root CA or the tokens are rotated. So
+/// an unknown token is ignored. The node refuses only if the manager at the join address belongs to another cluster.
 async fn check_cluster(config: &Config, credentials: &Credentials) -> Result<(), Error> {
     let Some(Join {
         addr,

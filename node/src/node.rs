@@ -38,7 +38,7 @@ pub struct Node {
     local_socket: LocalSocket,
     /// Notifies the client that has told the node to leave.
     leaving: Option<oneshot::Sender<Result<(), Status>>>,
-    /// The last field, because the lock of the directory must be released last.
+    /// This field must come last, so that the lock of the directory is released last.
     state_dir: StateDir,
 }
 
@@ -60,7 +60,7 @@ impl Node {
         opened.start().await
     }
 
-    /// Founds, joins or resumes a cluster, and starts the parts of the node.
+    /// Creates, joins or resumes a cluster, and starts the parts of the node.
     pub(crate) async fn enter(
         config: Config,
         state_dir: StateDir,

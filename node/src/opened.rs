@@ -1,4 +1,4 @@
-//! A node that has not started yet: its state directory, and what that says about the node.
+//! A node that has opened its state directory but has not started yet.
 
 use std::{fs, io};
 
@@ -76,10 +76,10 @@ impl Opened {
         matches!(self.certificate, Certificate::Locked)
     }
 
-    /// Makes the node found a cluster when it starts.
+    /// Makes the node create a cluster when it starts.
     ///
     /// # Errors
-    /// If the state directory cannot be written.
+    /// Fails if the state directory cannot be written.
     pub(crate) fn found(&mut self, found: Found) -> Result<(), Error> {
         self.config.join = None;
         // Without data there is nothing to continue with, so this is an ordinary new cluster.
@@ -96,7 +96,7 @@ impl Opened {
     /// Makes the node join a cluster when it starts.
     ///
     /// # Errors
-    /// If the state directory cannot be written.
+    /// Fails if the state directory cannot be written.
     pub(crate) fn join(&mut self, join: Join, reach: Reach) -> Result<(), Error> {
         self.config.join = Some(join);
         self.reach(reach)
@@ -123,7 +123,7 @@ impl Opened {
     /// Waits for the unlock key, if the node is locked.
     ///
     /// # Errors
-    /// If the control socket cannot be opened.
+    /// Fails if the control socket cannot be opened.
     pub(crate) async fn unlocked(mut self) -> Result<Self, Error> {
         if self.is_locked() {
             let mut listeners = ListenAddrs::new(&self.config).open().await?;
@@ -134,7 +134,7 @@ impl Opened {
         Ok(self)
     }
 
-    /// Founds, joins or resumes a cluster.
+    /// Creates, joins or resumes a cluster.
     pub(crate) async fn start(self) -> Result<Node, Error> {
         let (stored, listeners) = match self.certificate {
             Certificate::Unlocked(stored, listeners) => (Some(*stored), Ok(*listeners)),
@@ -143,8 +143,7 @@ impl Opened {
                 match certificate {
                     Certificate::Loaded(stored) => (Some(*stored), listeners),
                     Certificate::Locked => return Err(skep_security::Error::Locked.into()),
-                    // A worker needs no listeners. So it is no error here if they cannot be opened, unless the node
-                    // must be a manager.
+                    // A worker needs no listeners. So a failure to open them is an error only for a manager.
                     _ if self.config.join.is_none() && !self.config.force_new_cluster => {
                         (None, Ok(listeners?))
                     }
@@ -164,11 +163,11 @@ impl Opened {
 }
 
 impl Addresses {
-    /// Replaces the addresses of the configuration by those that are set.
+    /// Overrides the addresses in `config` with those that the client has set.
     fn replace(&self, config: &mut Config) {
         if !self.listen.is_empty() {
             config.listen_remote_api.clone_from(&self.listen);
-            // The address in the configuration belongs to the other one.
+            // The configured advertise address was meant for the old listen address.
             config.advertise_addr = None;
         }
         if !self.advertise.is_empty() {

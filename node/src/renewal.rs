@@ -38,8 +38,7 @@ const SIGN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest sleep. The clock of the machine may change, or the machine may be suspended.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
-/// The minimum time between two renewals for age. If a clock is wrong, even a new certificate can
-/// seem to be old.
+/// The minimum time between two age-based renewals. If a clock is wrong, even a new certificate can seem to be old.
 const MIN_AGE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The owner of the node's credentials.
@@ -67,7 +66,7 @@ struct RenewalProgress {
     failed: Option<Cause>,
     /// The earliest time of the next attempt.
     earliest: Instant,
-    /// The earliest time of the next renewal for age.
+    /// The earliest time of the next age-based renewal.
     earliest_for_age: Instant,
     /// The last root that was refused. It is logged only once.
     refused_root: Bytes,
@@ -84,9 +83,9 @@ enum Error {
     NoManager,
     #[error("no certificate was issued within {} s", SIGN_TIMEOUT.as_secs())]
     NotIssued,
-    #[error("the certificate is a {issued}'s, and this node is to be a {expected}")]
+    #[error("the certificate has the role {issued}, but this node should be a {expected}")]
     OtherRole { issued: Role, expected: Role },
-    #[error("saving it has panicked")]
+    #[error("the task that saves the certificate panicked")]
     Panicked,
 }
 
@@ -257,9 +256,9 @@ impl Renewal {
         Ok(())
     }
 
-    /// Asks one manager after the other, because the next one may be reachable or know a leader.
-    /// Returns the manager that has answered, whether this node's manager counted as removed at the
-    /// time of the request, and the new credentials.
+    /// Tries the managers in turn, because one may be unreachable or know no leader. Returns the manager that answered,
+    /// a flag, and the new credentials. The flag says whether this node's manager was marked as removed when the
+    /// request was sent.
     async fn ask(&self, current: &Credentials) -> Result<(Manager, bool, Credentials), Error> {
         let mut failed = Error::NoManager;
         for ask in self.managers(&current.identity().node_id) {

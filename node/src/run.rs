@@ -21,7 +21,7 @@ use crate::{
     web_page::WebPage,
 };
 
-/// The number of requests for a change of the membership that wait while another one is handled.
+/// The capacity of the queue for requests to change the membership.
 const MAX_WAITING: usize = 8;
 
 /// Runs a node with these options until SIGTERM or SIGINT, or until it has left its cluster for good.

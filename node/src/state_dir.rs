@@ -137,8 +137,8 @@ impl StateDir {
         self.path.join("joining")
     }
 
-    /// Returns the path of a file that exists while a new cluster is founded. The Raft log has no
-    /// use before the certificate is saved. So a start that finds this file begins again.
+    /// Returns the path of a marker file that exists while a new cluster is being created. The Raft log is unusable
+    /// until the certificate is saved. So a node that finds this file at startup creates the cluster again.
     pub fn founding_mark(&self) -> PathBuf {
         self.path.join("founding")
     }

@@ -49,7 +49,7 @@ pub(crate) struct Supervisor {
     manager: Option<Manager>,
     /// A view of the manager for metrics and health checks. `None` while this node is not a manager.
     observer: watch::Sender<Option<Observer>>,
-    /// The address at which others reach the manager, or have reached it before it was stopped.
+    /// The advertised address of the manager. It is kept after the manager stops.
     advertise_addr: Option<String>,
 }
 
@@ -84,7 +84,7 @@ impl Supervisor {
         self.manager.as_ref()
     }
 
-    /// Returns the address at which others reach the manager, or have reached it before it was stopped.
+    /// Returns the advertised address of the manager, even after the manager has stopped.
     pub(crate) fn advertise_addr(&self) -> Option<&str> {
         self.advertise_addr.as_deref()
     }

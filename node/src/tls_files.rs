@@ -17,7 +17,7 @@ use crate::args::DockerApi;
 /// Loads the certificates for a server.
 ///
 /// # Errors
-/// If a file is missing or cannot be used.
+/// Fails if a file is missing or cannot be used.
 pub(crate) fn server(
     options: &DockerApi,
     protocol: Protocol,
@@ -32,7 +32,7 @@ pub(crate) fn server(
     Ok(https_server(protocol, &chain, &key, roots.as_deref())?)
 }
 
-/// Reads the file of an option. Without the option, it is the file with this name in `~/.docker`.
+/// Reads the file that an option names. The default is the file with this name in `~/.docker`.
 fn read(option: &str, given: Option<&Path>, name: &str) -> anyhow::Result<Vec<u8>> {
     let default = || {
         Some(

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 #[derive(Debug)]
 pub(crate) struct WebPage {
     login: WebLogin,
-    /// The only task is the server.
+    /// Holds one task, which runs the server.
     _serving: JoinSet<()>,
 }
 
@@ -19,7 +19,7 @@ impl WebPage {
     /// Serves at `addr`: `IP:PORT`, or a port of the loopback address.
     ///
     /// # Errors
-    /// `addr` is not an address of this machine, or is in use.
+    /// Fails if `addr` is not an address of this machine, or is in use.
     pub(crate) async fn open(addr: &str, control_socket: &Path) -> io::Result<Self> {
         let addr = match addr.parse::<u16>() {
             Ok(port) => SocketAddr::from(([127, 0, 0, 1], port)),

@@ -132,7 +132,7 @@ impl Manager {
         self.child.kill().await.unwrap();
     }
 
-    /// Stops the manager like a service manager, with SIGTERM.
+    /// Stops the manager with SIGTERM, as systemd does.
     async fn stop(mut self) {
         let pid = Pid::from_raw(self.child.id().unwrap().try_into().unwrap()).unwrap();
         kill_process(pid, Signal::TERM).unwrap();

@@ -78,8 +78,8 @@ fn socket(dir: &Path) -> PathBuf {
     dir.with_extension("sock")
 }
 
-/// A directory with the state directories of nodes that run tasks. A task outlives its daemon, so dropping this ends the
-/// processes of all tasks. The nodes must have ended before.
+/// Holds the state directories of nodes that run tasks. Tasks outlive their daemon, so dropping this value ends their
+/// processes. The nodes must have exited by then.
 struct Dir(tempfile::TempDir);
 
 impl Dir {
@@ -121,7 +121,7 @@ async fn refusal(command: Command) -> String {
     assert_eq!(said.lines().count(), 1, "one line: {said}");
     assert!(said.starts_with("swarmd: "), "{said}");
     let causes = said.matches("os error").count();
-    assert!(causes <= 1, "nothing is told twice: {said}");
+    assert!(causes <= 1, "the error repeats itself: {said}");
     said
 }
 
@@ -221,7 +221,7 @@ impl Manager {
         Pid::from_raw(self.child.id().unwrap().try_into().unwrap()).unwrap()
     }
 
-    /// Stops the manager like a service manager, with SIGTERM.
+    /// Stops the manager with SIGTERM, as systemd does.
     async fn stop(mut self) {
         kill_process(self.pid(), Signal::TERM).unwrap();
         let start = Instant::now();
@@ -329,7 +329,7 @@ async fn a_state_directory_has_one_node_of_one_cluster() {
     second.arg(dir.path().join("second.sock"));
     let path = state.display().to_string();
     refused(second, &[&path, &pid, "--state-dir"]).await;
-    assert_eq!(manager.nodes().await.len(), 1, "the first one runs on");
+    assert_eq!(manager.nodes().await.len(), 1, "the first node still runs");
     manager.stop().await;
 
     // A node of this cluster gets the address of another one.
@@ -457,7 +457,7 @@ async fn settings_that_make_no_sense_are_refused_before_anything_is_done() {
         command.args(["--advertise-addr", addr]);
         refused(command, &["--advertise-addr", "HOST:PORT"]).await;
     }
-    // N04: The other managers would store such a name, and could not reach the manager.
+    // The other managers would store this unresolvable name, and could not reach the manager.
     let mut unknown = node(&state);
     unknown.args(["--advertise-addr", "my-manager.invalid"]);
     refused(

@@ -1,4 +1,5 @@
-//! `swarmd` as the stock `docker` command line sees it: idle, locked, with TLS, started by systemd, and with few rights.
+//! `swarmd` as the stock `docker` command line sees it: idle, locked, with TLS, started by systemd, and with few
+//! rights.
 #![allow(clippy::unwrap_used)] // A test that cannot go on should stop.
 
 #[path = "dev/wait.rs"]
@@ -46,7 +47,7 @@ impl Daemon {
         Docker::new(format!("unix://{}", self.dir.join("docker.sock").display()))
     }
 
-    /// Stops the daemon like a service manager, with SIGTERM.
+    /// Stops the daemon with SIGTERM, as systemd does.
     async fn stop(self) {
         let pid = Pid::from_raw(self.child.id().unwrap().try_into().unwrap()).unwrap();
         kill_process(pid, Signal::TERM).unwrap();
@@ -142,7 +143,8 @@ impl Docker {
         command
     }
 
-    /// Runs a command with this text on its standard input. Returns whether it succeeded, and everything that it printed.
+    /// Runs a command with this text on its standard input. Returns whether it succeeded, and everything that it
+    /// printed.
     async fn run(&self, args: &str, input: &str) -> (bool, String) {
         let mut child = self.command(args).spawn().unwrap();
         // A client that needs no input may have ended.

@@ -45,7 +45,7 @@ const SETTINGS: [&str; 15] = [
     "SWARM_EXECUTOR",
 ];
 
-/// The end of a node.
+/// Describes how a node has exited.
 pub struct Ended {
     /// A text with the name of the node, its exit status and the reason.
     pub what: String,
@@ -162,7 +162,7 @@ impl Process {
         self.manager
     }
 
-    /// Whether [`Process::ended`] has returned the end of the process.
+    /// Whether [`Process::ended`] has reported the exit of the process.
     pub fn has_ended(&self) -> bool {
         self.status.is_some()
     }
@@ -255,7 +255,7 @@ pub fn quoted(word: &str) -> String {
     }
 }
 
-/// Returns the last line of a log. It contains the reason for the end of a daemon.
+/// Returns the last line of a log. It says why the daemon exited.
 fn last_line(path: &Path) -> Option<String> {
     const TAIL: u64 = 4096;
     let mut file = File::open(path).ok()?;

@@ -27,7 +27,7 @@ pub fn directory() -> io::Result<TempDir> {
     tempfile::Builder::new().prefix(PREFIX).tempdir_in(all)
 }
 
-/// Returns the directories of this user in `all` in which no process of a cluster runs.
+/// Returns this user's cluster directories in `all` that no running process uses.
 fn abandoned(all: &Path) -> Vec<PathBuf> {
     let own = rustix::process::geteuid().as_raw();
     let entries = fs::read_dir(all).into_iter().flatten().flatten();

@@ -20,7 +20,7 @@ impl Limited {
     /// Reads all values of the option.
     ///
     /// # Errors
-    /// If a value is wrong, or if the volumes of two stacks could not be told apart.
+    /// Fails if a value is wrong, or if the volumes of two stacks could not be told apart.
     pub(super) fn parse_all(values: &[String]) -> anyhow::Result<Vec<Self>> {
         let values = values.iter().map(|value| value.trim());
         let sockets: Vec<_> = values

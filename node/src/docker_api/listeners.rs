@@ -33,7 +33,7 @@ pub(super) fn unix(path: &Path, group: Option<u32>) -> anyhow::Result<Listener> 
     Ok(Listener::Unix(listener))
 }
 
-/// How the Docker API is served on TCP ports.
+/// The security settings for the TCP ports of the Docker API.
 pub(super) struct Tcp {
     /// The certificates, if there are any.
     pub(super) tls: Option<Tls>,
@@ -45,7 +45,7 @@ impl Tcp {
     /// Opens a port.
     ///
     /// # Errors
-    /// If other machines could use it without a certificate, and the user has not allowed that.
+    /// Fails if other machines could use it without a certificate, and the user has not allowed that.
     pub(super) async fn open(&self, addr: &str) -> anyhow::Result<Listener> {
         let parsed: SocketAddr = addr.parse().with_context(|| {
             format!("{addr} is no address; give an IP address and a port, such as 127.0.0.1:2375")

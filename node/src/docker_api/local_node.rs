@@ -1,4 +1,4 @@
-//! What the Docker API sees of this node.
+//! The interface through which the Docker API reads and changes the membership of this node.
 
 use futures_util::future::BoxFuture;
 use http::StatusCode;
@@ -17,7 +17,7 @@ pub(crate) struct LocalNode {
 }
 
 impl LocalNode {
-    /// A node with this status, which handles these requests.
+    /// Creates the interface from the daemon's status and request channels.
     pub(crate) fn new(status: watch::Receiver<Status>, requests: mpsc::Sender<Request>) -> Self {
         Self { status, requests }
     }

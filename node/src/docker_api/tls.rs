@@ -1,4 +1,4 @@
-//! TLS for the TCP addresses of the Docker API. The options mean what they mean for an engine.
+//! TLS for the TCP addresses of the Docker API. The options have the same meaning as in `dockerd`.
 
 use anyhow::{Context as _, bail};
 use skep_gateway::TlsConfig;
@@ -17,7 +17,7 @@ impl Tls {
     /// Loads the certificates, if the options ask for TLS.
     ///
     /// # Errors
-    /// If a file cannot be used, or if an option would have no effect.
+    /// Fails if a file cannot be used, or if an option would have no effect.
     pub(super) fn load(args: &Run) -> anyhow::Result<Option<Self>> {
         let options = &args.docker_api;
         // As for an engine, `--tlsverify=false` also turns TLS on.

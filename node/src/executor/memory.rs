@@ -1,5 +1,5 @@
-//! Remembers the executor that `--executor auto` has chosen. A node must not change it by itself: its tasks, and the
-//! constraints that refer to it, are for one kind of executor.
+//! Remembers the executor that `--executor auto` has chosen. The choice must not change between starts, because the
+//! node's tasks and placement constraints depend on it.
 
 use std::{fs, io, path::Path};
 
@@ -11,7 +11,7 @@ pub(crate) enum Automatic {
     Docker,
     Oci,
     Process,
-    /// The node has run before, but its version did not store its choice. It was `Docker` or `Process`.
+    /// The node has run under an older version that did not store the choice. The executor was `Docker` or `Process`.
     Unknown,
 }
 
@@ -39,7 +39,7 @@ pub(super) fn load(state_dir: &Path) -> anyhow::Result<Option<Automatic>> {
     }
 }
 
-/// Stores a choice. This is for a node that has started: a failed start must not decide for the next one.
+/// Stores a choice. Call it only after the node has started, so that a failed start does not affect the next one.
 pub(crate) fn save(state_dir: &Path, choice: Automatic) -> anyhow::Result<()> {
     let text = match choice {
         Automatic::Docker => "docker\n",

@@ -34,7 +34,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct Endpoint {
     observer: watch::Sender<Option<Observer>>,
-    /// The only task is the server.
+    /// Holds one task, which runs the server.
     serving: JoinSet<()>,
 }
 
@@ -43,7 +43,7 @@ impl Endpoint {
     /// until [`Self::observe`] is called.
     ///
     /// # Errors
-    /// `addr` is not an address of this machine, or is in use.
+    /// Fails if `addr` is not an address of this machine, or is in use.
     pub async fn open(addr: &str) -> io::Result<Self> {
         let listener = match addr.parse::<u16>() {
             Ok(port) => TcpListener::bind(("127.0.0.1", port)).await,
@@ -73,7 +73,7 @@ impl Endpoint {
 /// State that all connections share.
 struct Shared {
     observer: watch::Receiver<Option<Observer>>,
-    /// Locked while metrics are collected. So many requests at the same time use only one processor.
+    /// Locked while metrics are collected, so that concurrent requests use only one processor.
     collecting: Arc<Mutex<()>>,
 }
 

@@ -5,11 +5,11 @@ use std::time::{Duration, SystemTime};
 use skep_proto::v1;
 use skep_security::Role;
 
-/// A certificate is renewed between these parts of its lifetime. SwarmKit uses the same values.
+/// A certificate is renewed between these fractions of its lifetime. SwarmKit uses the same values.
 const EARLIEST: f64 = 0.5;
 const LATEST: f64 = 0.8;
 
-/// The time that a new reason must last before a manager is asked. SwarmKit uses the same value.
+/// The delay between detecting a new reason for renewal and sending the request. SwarmKit uses the same value.
 const SETTLE: Duration = Duration::from_millis(500);
 
 /// The limits of the pause after failures: 5 s + 5 s * 2^(failures - 1), at most an hour.
@@ -19,12 +19,12 @@ const MAX_BACKOFF: Duration = Duration::from_secs(3600);
 /// The reason for a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// The node should have this role and has another one.
+    /// The node should have this role, but its certificate has a different one.
     Role(Role),
-    /// The manager of this node was removed from its cluster. The certificate does not count as
-    /// that of a manager any more. The next one has the current role of the node.
+    /// The manager of this node was removed from its cluster, so its manager certificate no longer applies. The next
+    /// certificate will have the current role of the node.
     Removed(Role),
-    /// A manager has requested it in this version of the node object.
+    /// A manager has requested a rotation in this version of the node object.
     Rotation(u64),
     /// The private key may have been read.
     Exposed,
@@ -56,8 +56,7 @@ pub(super) struct RenewalFacts {
     pub(super) removed: bool,
     /// Whether the private key was stored unencrypted before it was locked.
     pub(super) exposed: bool,
-    /// A random number from 0 to 1 for each certificate. It determines the time of the renewal for
-    /// age.
+    /// A random number from 0 to 1 for each certificate. It determines the time of the age-based renewal.
     pub(super) renewal_point: f64,
 }
 
@@ -83,9 +82,9 @@ impl NodeInfo {
     }
 }
 
-/// Returns the reason and the time of the next renewal, if nothing changes and no attempt fails.
-/// `requested_version` is the version of the node object for which the last certificate was requested. A
-/// rotation that this version has requested is complete.
+/// Returns the reason and the time of the next renewal, if nothing changes and no attempt fails. `requested_version` is
+/// the version of the node object for which the last certificate was requested. Rotation requests up to this version
+/// count as complete.
 pub(super) fn next(facts: &RenewalFacts, requested_version: u64) -> (Cause, Duration) {
     match forced(facts, requested_version) {
         Some(cause) => (cause, SETTLE),
@@ -98,8 +97,8 @@ pub(super) fn next(facts: &RenewalFacts, requested_version: u64) -> (Cause, Dura
 
 fn forced(facts: &RenewalFacts, requested_version: u64) -> Option<Cause> {
     if let Some(node_info) = facts.node_info {
-        // The CA uses the current role of the node. It follows the desired role when the cluster is
-        // ready for that. A request before that would return the old role.
+        // The CA issues certificates for the node's current role, which lags behind the desired role. Until the two are
+        // equal, a request would return the old role.
         let settled = node_info.role == node_info.desired_role;
         if settled && facts.removed {
             return Some(Cause::Removed(node_info.role));
@@ -114,7 +113,7 @@ fn forced(facts: &RenewalFacts, requested_version: u64) -> Option<Cause> {
     facts.exposed.then_some(Cause::Exposed)
 }
 
-/// Returns the time of the renewal for age. The age is in whole minutes.
+/// Returns the time of the age-based renewal. The age is in whole minutes.
 fn due(facts: &RenewalFacts) -> SystemTime {
     let life = facts.expires_at.duration_since(facts.valid_from);
     let part = EARLIEST + (LATEST - EARLIEST) * facts.renewal_point.clamp(0.0, 1.0);
@@ -191,7 +190,7 @@ mod tests {
         assert_eq!(
             next(&facts, 0).0,
             Cause::Age,
-            "the CA would issue a worker's"
+            "the CA would still issue a worker certificate"
         );
         facts.node_info = node_info(6, Manager, Manager);
         assert_eq!(next(&facts, 0), (Cause::Role(Manager), SETTLE));
@@ -211,7 +210,7 @@ mod tests {
     fn a_removed_manager_asks_what_it_is_now() {
         let mut facts = facts(Manager);
         facts.removed = true;
-        assert_eq!(next(&facts, 0).0, Cause::Age, "nobody has told yet");
+        assert_eq!(next(&facts, 0).0, Cause::Age, "no node object yet");
         facts.node_info = node_info(7, Manager, Worker);
         assert_eq!(next(&facts, 0).0, Cause::Age);
         facts.node_info = node_info(8, Worker, Worker);
@@ -232,7 +231,7 @@ mod tests {
         };
         facts.node_info = rotating(5);
         assert_eq!(next(&facts, 0), (Cause::Rotation(5), SETTLE));
-        assert_eq!(next(&facts, 5).0, Cause::Age, "that is the old news");
+        assert_eq!(next(&facts, 5).0, Cause::Age, "already rotated");
         // The rotation was requested again while the last certificate was downloaded.
         facts.node_info = rotating(7);
         assert_eq!(next(&facts, 5).0, Cause::Rotation(7));

@@ -1,4 +1,4 @@
-//! Checkpoints of a container, and its move to another worker. The container counts in its memory.
+//! Tests checkpoints of a container, and moving it to another worker. The container keeps a counter in memory.
 
 use std::os::unix::fs::MetadataExt as _;
 
@@ -35,7 +35,7 @@ END
     chmod +x "$1/runtime"
 "#;
 
-/// Returns where programs are. `SKEP_CRIU` names a directory with `criu` that is not in `PATH`.
+/// Returns the `PATH` for the test. `SKEP_CRIU` can add a directory that contains `criu`.
 fn path() -> String {
     let path = std::env::var("PATH").unwrap();
     match std::env::var("SKEP_CRIU") {
@@ -72,7 +72,7 @@ async fn missing() -> Option<&'static str> {
     None
 }
 
-/// Lets a node leave that has a container, and checks that nothing is left of it on this machine.
+/// Makes a node with a container leave the cluster. Checks that the node leaves nothing behind on this machine.
 async fn leave(state: &Path) {
     let id = fs::metadata(state).unwrap();
     let containers = Path::new("/run/skep").join(format!("{:x}-{:x}", id.dev(), id.ino()));
@@ -218,7 +218,7 @@ async fn a_counter_keeps_its_memory_on_its_way_through_the_cluster() {
     let create = format!("service create --name counter {IMAGE}");
     run(&create).await;
 
-    // It goes on from a checkpoint on the same node.
+    // The task resumes from a checkpoint on the same node.
     cluster.above(10).await;
     let saved = run("task checkpoint --leave-running --name early counter.1").await;
     assert!(saved.starts_with("early\n"), "{saved}");
@@ -248,7 +248,7 @@ async fn a_counter_keeps_its_memory_on_its_way_through_the_cluster() {
     let expected = format!("counter.1 runs on {node} after a pause of ");
     assert!(moved.starts_with(&expected), "{moved}");
 
-    // A live drain moves what it can, and names the others.
+    // A live drain moves the tasks that can be moved, and lists the others.
     let create = "service create --mount type=volume,source=data,target=/data";
     run(&format!(
         "{create} --name keeper --constraint node.hostname=={node} {IMAGE}"

@@ -1,4 +1,4 @@
-//! Starts after a failure, and starts that cannot complete.
+//! Tests restarting after a failure, and startups that cannot complete.
 
 use std::path::Path;
 

@@ -34,7 +34,7 @@ async fn create_certificates(dir: &Path) -> bool {
     }
 }
 
-/// Returns the certificates of a client, whose certificate is in `dir`, for the manager with the CA in `ca`.
+/// Reads a client's certificate and key from `dir`, and the manager's root certificate from `ca`.
 fn certificates(ca: &Path, dir: &Path) -> Certificates {
     let read = |dir: &Path, name: &str| fs::read(dir.join(name)).unwrap();
     Certificates {

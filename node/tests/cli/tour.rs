@@ -80,7 +80,7 @@ struct Reader {
     manager: Option<Manager>,
     /// The node that has joined.
     node: Option<Child>,
-    /// The last field, because it is dropped last.
+    /// This field must come last, so that it is dropped last.
     dir: Dir,
 }
 

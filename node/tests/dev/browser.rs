@@ -14,7 +14,8 @@ use crate::wait::PATIENCE;
 /// The names of the program. The first one is Debian's.
 const PROGRAMS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 
-/// The browser reads commands from the file descriptor 3, and writes answers to 4. Both are separated by zero bytes.
+/// The browser reads commands from file descriptor 3, and writes answers to descriptor 4. A zero byte ends each
+/// message.
 const PIPES: &str = r#"exec "$0" "$@" 3<&0 4>&1 </dev/null >/dev/null 2>&1"#;
 
 /// A browser with one page. Dropping it kills it.
@@ -108,7 +109,7 @@ impl Browser {
         }
     }
 
-    /// Keeps errors. Requests that fail while a manager is missing are no errors of the page.
+    /// Records the errors of the page. Ignores failed requests, which are expected while a manager is down.
     fn note(&mut self, message: &Value) {
         let params = &message["params"];
         let is_error = match message["method"].as_str().unwrap_or_default() {
@@ -154,7 +155,7 @@ impl Browser {
         }
     }
 
-    /// Clicks on the button or link with this text or name. An open dialog covers the others.
+    /// Clicks the button or link with this text or name. If a dialog is open, only the dialog is searched.
     pub async fn click(&mut self, text: &str) {
         let find = format!(
             "(() => {{ const place = document.querySelector('dialog[open]') ?? document;

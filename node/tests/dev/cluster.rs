@@ -22,27 +22,27 @@ use tokio::{
 
 use crate::wait::{PATIENCE, eventually};
 
-/// Marks the processes of one test's services, so that they can be found.
+/// An environment variable that is set to the test's directory in each daemon.
 const MARK: &str = "SKEP_DEV_TEST";
 
-/// A running `swarmd dev`. Dropping it kills it; what it started then ends by itself.
+/// A running `swarmd dev`. Dropping this value kills the process. Its nodes then exit by themselves.
 pub struct Dev {
     dir: PathBuf,
     child: Child,
-    /// Everything it has printed.
+    /// The standard output so far.
     output: watch::Receiver<String>,
     again: Vec<Child>,
 }
 
 impl Dev {
-    /// `swarmd dev` on a directory, with quiet logs.
+    /// Returns the command that runs `swarmd dev` with the state directory `dir`.
     pub fn command(dir: &Path) -> std::process::Command {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_swarmd"));
         command.args(["dev", "--state-dir"]).arg(dir).env(MARK, dir);
         command
     }
 
-    /// Starts it and waits until it says that all is up.
+    /// Starts `swarmd dev` and waits until it reports that the cluster is ready.
     pub async fn start(dir: &Path, args: &[&str]) -> Self {
         let mut command = Command::from(Self::command(dir));
         command.args(args).args(["--", "sleep", "1000"]);
@@ -71,17 +71,17 @@ impl Dev {
         dev
     }
 
-    /// Waits until it has printed `text`.
+    /// Waits until the output contains `text`. Returns the output so far.
     pub async fn says(&self, text: &str) -> String {
         let mut output = self.output.clone();
         let said = output.wait_for(|output| output.contains(text));
         match tokio::time::timeout(PATIENCE, said).await {
             Ok(Ok(output)) => output.clone(),
-            _ => panic!("it never said {text:?}: {}", *self.output.borrow()),
+            _ => panic!("the output lacks {text:?}: {}", *self.output.borrow()),
         }
     }
 
-    /// Ends it as Ctrl-C does and waits until it has.
+    /// Sends SIGINT, as Ctrl-C does, and waits for a successful exit.
     pub async fn interrupt(&mut self) {
         let pid = Pid::from_raw(self.child.id().unwrap().try_into().unwrap()).unwrap();
         kill_process(pid, Signal::INT).unwrap();
@@ -104,7 +104,7 @@ impl Dev {
             .await;
     }
 
-    /// The line it printed to start a node that ended again with.
+    /// Returns the restart command that `swarmd dev` printed when `node` exited.
     async fn restart_line(&self, node: &str) -> String {
         let ended = format!("{node} ended");
         let line = |output: &str| {
@@ -118,11 +118,11 @@ impl Dev {
         let said = output.wait_for(|output| line(output).is_some());
         match tokio::time::timeout(PATIENCE, said).await {
             Ok(Ok(output)) => line(&output).unwrap(),
-            _ => panic!("no line to start {node} with in {}", *self.output.borrow()),
+            _ => panic!("no restart line for {node} in {}", *self.output.borrow()),
         }
     }
 
-    /// Starts it again by the line that was printed when it ended.
+    /// Restarts `node` with the command that `swarmd dev` printed.
     pub async fn start_again(&mut self, node: &str) {
         let line = self.restart_line(node).await;
         let mut words = line.split(' ');
@@ -143,7 +143,7 @@ impl Dev {
         self.again.push(child);
     }
 
-    /// A client of some manager that answers.
+    /// Returns a client of any manager that answers.
     async fn client(&self) -> Client {
         eventually("a manager that answers", async || {
             for number in 1..=3 {
@@ -178,7 +178,7 @@ impl Dev {
         })
     }
 
-    /// The manager that leads.
+    /// Returns the name of the leader.
     pub async fn leader(&self) -> String {
         eventually("a leader", async || {
             let leads = |node: &Node| {
@@ -192,7 +192,7 @@ impl Dev {
         .await
     }
 
-    /// Waits until a node is in a state.
+    /// Waits until a node has the given state.
     pub async fn node_is(&self, name: &str, state: State) {
         eventually(&format!("{name} {state:?}"), async || {
             (self.node(name).await?.status().state() == state).then_some(())
@@ -200,7 +200,7 @@ impl Dev {
         .await;
     }
 
-    /// A service by name.
+    /// Finds a service by name.
     pub async fn service(&self, name: &str) -> Service {
         eventually("the service", async || {
             let client = self.client().await;
@@ -264,7 +264,7 @@ impl Dev {
         Some(tasks)
     }
 
-    /// Process IDs of a service's tasks, waited for until exactly `count` are wanted and run.
+    /// Waits until a service has exactly `count` desired tasks and all of them run. Returns their process IDs.
     pub async fn task_processes(&self, name: &str, count: usize) -> BTreeSet<i32> {
         eventually(&format!("{count} running tasks"), async || {
             let tasks = self.wanted(name).await?;
@@ -278,7 +278,7 @@ impl Dev {
         .await
     }
 
-    /// Process IDs of a service's tasks on one node.
+    /// Returns the process IDs of a service's tasks on one node.
     pub async fn task_processes_on(&self, name: &str, node: &str) -> BTreeSet<i32> {
         let node = self.node(node).await.unwrap().id;
         let tasks = self.wanted(name).await.unwrap();
@@ -307,8 +307,8 @@ fn is_alive(pid: i32) -> bool {
     Pid::from_raw(pid).is_some_and(|pid| test_kill_process(pid).is_ok())
 }
 
-/// Processes that belong to the cluster in `dir`: its daemons by their command line, and its tasks by
-/// the directory they were started from or the mark their daemon's tasks carry.
+/// Returns the processes of the cluster in `dir`. Daemons are identified by their command line, and tasks by the
+/// environment variable `SKEP_TASK_ID`.
 pub fn processes_of(dir: &Path) -> Vec<i32> {
     let dir = dir.canonicalize().unwrap().display().to_string();
     let tasks = task_marks(Path::new(&dir));
@@ -332,7 +332,7 @@ pub fn processes_of(dir: &Path) -> Vec<i32> {
     found
 }
 
-/// IDs of all tasks that nodes of this cluster know.
+/// Returns the directories of all tasks on the nodes of this cluster, by task ID.
 fn task_marks(dir: &Path) -> BTreeMap<String, PathBuf> {
     let mut tasks = BTreeMap::new();
     for node in fs::read_dir(dir).into_iter().flatten().flatten() {

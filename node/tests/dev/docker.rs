@@ -13,8 +13,8 @@ use crate::{
     wait::{PATIENCE, eventually},
 };
 
-/// A stack with the parts that people use. Its tasks are processes, so those of `web` wait for a node that has overlay
-/// networks.
+/// A stack with commonly used features. The nodes here run only processes, so the tasks of `web` keep waiting for a
+/// node with overlay networks.
 const STACK: &str = r#"
 x-environment: &environment
   REGION: eu
@@ -116,7 +116,7 @@ impl Docker {
         );
     }
 
-    /// Waits until a command that does not end prints a line with `expected`. Then ends the command.
+    /// Runs a streaming command until it prints a line with `expected`. Then stops the command.
     async fn follows(&self, args: &str, expected: &str, meanwhile: impl Future<Output = ()>) {
         let mut command = self.command(args);
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
@@ -235,7 +235,7 @@ async fn services(docker: &Docker) {
         .follows("service logs -f web", "| out", async {})
         .await;
 
-    // The client also stops waiting, without that word, when it sees that the manager has completed the update.
+    // Do not expect "converged". The client exits without printing it if the manager has already completed the update.
     docker
         .prints("service update --env-add A=1 web", "overall progress")
         .await;

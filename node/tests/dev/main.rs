@@ -1,4 +1,4 @@
-//! `swarmd dev` and the processes it starts, killed for real.
+//! Tests `swarmd dev` with real processes, and kills some of them.
 #![allow(clippy::unwrap_used)] // A test that cannot go on should stop.
 
 mod browser;
@@ -79,7 +79,7 @@ async fn the_leader_is_killed_and_an_update_through_a_survivor_restarts_nothing(
     let before = dev.task_processes("demo", 3).await;
     let leader = dev.leader().await;
     dev.kill(&leader).await;
-    // The lines to try work through any manager that is left.
+    // The suggested commands must work through any remaining manager.
     let printed = dev.says("export SWARM_SOCKET=").await;
     let sockets = printed
         .lines()
@@ -87,7 +87,7 @@ async fn the_leader_is_killed_and_an_update_through_a_survivor_restarts_nothing(
     let sockets: Vec<_> = sockets.unwrap().1.split(':').map(Into::into).collect();
     assert_eq!(sockets.len(), 3);
     skep_client::Client::connect_any(&sockets).await.unwrap();
-    // The user's limit: five seconds from the kill to the acknowledged update.
+    // The update must be acknowledged within five seconds after the leader is killed.
     tokio::time::timeout(Duration::from_secs(5), dev.scale("demo", 5))
         .await
         .expect("within 5 s");
@@ -148,7 +148,7 @@ async fn a_killed_worker_comes_back_without_stray_processes() {
     assert_eq!(
         dev.task_processes("demo", 3).await,
         moved,
-        "what runs elsewhere is left alone"
+        "tasks on other nodes keep running"
     );
     dev.interrupt().await;
     assert_eq!(processes_of(dir.path()), Vec::<i32>::new());

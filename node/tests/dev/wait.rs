@@ -1,13 +1,13 @@
-//! Waiting for what a process does in its own time.
+//! Polls until a condition holds.
 
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-/// How long anything may take before a test gives up. Generous: it is no measure of speed.
+/// The timeout for each wait. It is generous, because it only detects hangs.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Looks until `look` finds something. A look that does not end is given up too.
+/// Calls `look` until it returns a value. Panics after the timeout, even if a call hangs.
 pub async fn eventually<T>(what: &str, look: impl AsyncFn() -> Option<T>) -> T {
     let found = timeout(PATIENCE, async {
         loop {

@@ -15,7 +15,7 @@ async fn idle(dir: &Path) -> (Daemon, Docker) {
     (daemon, docker)
 }
 
-/// Returns the only word of a text that begins like this.
+/// Returns the only word in a text that has the given prefix.
 fn word<'a>(text: &'a str, start: &str) -> &'a str {
     let mut words = text.split_whitespace().filter(|it| it.starts_with(start));
     let word = words.next().unwrap_or_else(|| panic!("no {start}: {text}"));
@@ -96,7 +96,7 @@ async fn an_idle_daemon_founds_joins_leaves_and_starts_anew() {
     second.is("inactive false").await;
     worker.stop().await;
 
-    // The address of `docker swarm init` is that of the next start, too.
+    // The next start reuses the address given to `docker swarm init`.
     manager.stop().await;
     let (manager, docker) = idle(&dir.path().join("one")).await;
     let nodes = docker
@@ -146,7 +146,7 @@ async fn the_last_manager_forms_a_new_cluster_on_request() {
         (found == "2").then_some(())
     })
     .await;
-    // One of two managers has no majority.
+    // One manager out of two is not a quorum.
     other.kill().await;
 
     docker.refuses(&init, "already part of a swarm").await;
