@@ -1,9 +1,10 @@
-//! Converts any bytes to text and back. A secret need not be valid UTF-8, but the template engine works on strings.
+//! Converts arbitrary bytes to text and back. A secret need not be valid UTF-8, but the template engine works on
+//! strings.
 //!
 //! Each invalid byte becomes one of the last 256 characters of Unicode, which are for private use. If the data contains
 //! such a character, each of its bytes is converted like an invalid one. So the result can always be converted back.
 
-/// The character for an invalid byte 0. The other bytes follow it.
+/// The first of the 256 escape characters. An invalid byte `n` becomes the character `FIRST + n`.
 const FIRST: u32 = 0x10_FF00;
 /// A character that [`to_text`] never returns, because the byte 0 is always valid UTF-8.
 pub(super) const UNUSED: char = '\u{10FF00}';

@@ -50,12 +50,12 @@ pub fn rehearse(
     Ok(expanded)
 }
 
-/// Expands all templates. Returns whether there is any.
+/// Expands all templates. Returns whether the spec contained a template.
 fn expand(spec: &mut v1::ContainerSpec, context: impl FnOnce() -> Value) -> Result<bool, Error> {
     let context = std::cell::LazyCell::new(context);
     let mut found = false;
     let mut expand = |name: &str, text: &mut String, from: usize| -> Result<(), Error> {
-        // Most have no template.
+        // Most values contain no template.
         if !text[from..].contains("{{") {
             return Ok(());
         }

@@ -11,14 +11,14 @@ use super::{Error, bytes};
 
 /// The largest result of an expansion in bytes.
 const MAX_EXPANDED: usize = 4 << 20;
-/// The limit for loops: the number of all iterations, multiplied by the length of the template in bytes. An iteration
-/// of a longer template can do more work.
+/// The budget for loops. Each iteration costs the length of the template in bytes, because a longer template can do
+/// more work per iteration.
 const MAX_WORK: usize = 100_000_000;
 /// The number of iterations that every template can use.
 const MIN_STEPS: usize = 1000;
 /// The name of the template in the engine. No template can call it.
 const NAME: &str = "expansion";
-/// The functions of the engine that need no further limits.
+/// The built-in functions of the template engine that need no further limits.
 const BUILT_IN: [&str; 11] = [
     "and", "call", "eq", "ge", "gt", "le", "len", "lt", "ne", "not", "or",
 ];
@@ -42,8 +42,8 @@ pub(super) fn expand(data: &[u8], context: &Value, functions: FuncMap) -> Result
 
 /// Parses a template that can use these functions.
 pub(super) fn parse(text: &str, functions: &FuncMap) -> Result<ListNode, Error> {
-    // The parser accepts a template with a missing `{{end}}`, and ignores everything after a superfluous one. In both
-    // cases the mark is not at the end of the parsed tree.
+    // The parser accepts a missing `{{end}}`, and ignores everything after an extra one. To detect both errors, append
+    // a marker and check that the parsed tree ends with it.
     let marked = format!("{text}{}", bytes::UNUSED);
     let parser = Parser::new(&marked, "{{", "}}").map_err(explain)?;
     let (mut tree, defined) = parser.parse().map_err(explain)?;
@@ -121,7 +121,7 @@ impl fmt::Write for Output {
     }
 }
 
-/// Converts an error. The text is the same as on Docker engines, if they have one for it.
+/// Converts an error. Uses Docker's message where Docker has an equivalent error.
 fn explain(error: TemplateError) -> Error {
     Error(match error {
         TemplateError::MissingKey { key } => format!(

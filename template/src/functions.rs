@@ -1,7 +1,7 @@
 //! The template functions that return text.
 //!
-//! The engine has most of them. These versions also count the bytes that they return, and fail above a limit. Without a
-//! limit, a template could double a text in a loop, or repeat a long text with a short format.
+//! The template engine has most of them built in. These versions also count the bytes that they return, and fail above
+//! a limit. Without a limit, a template could double a text in a loop, or repeat a long text with a short format.
 
 use std::sync::{
     Arc,
@@ -14,7 +14,7 @@ use super::{Payload, bytes};
 
 /// The number of bytes that all functions of one expansion can return.
 const MAX_MADE: usize = 64 << 20;
-/// The largest number of bytes that quoting or escaping makes of one byte.
+/// The maximum factor by which quoting or escaping can lengthen a text.
 const MAX_ESCAPED: usize = 6;
 /// The largest width in a format that the engine accepts.
 const MAX_WIDTH: usize = 65_535;

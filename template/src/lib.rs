@@ -57,8 +57,8 @@ pub trait Payload: Send + Sync + 'static {
     fn config(&self, target: &str) -> Option<Vec<u8>>;
 }
 
-/// Expands a secret or config for a task, whose own templates must be expanded already. The data need not be valid
-/// UTF-8.
+/// Expands a secret or config for a task. The templates in the task's spec must already be expanded. The data need not
+/// be valid UTF-8.
 pub fn expand_payload(
     data: &[u8],
     task: &v1::Task,

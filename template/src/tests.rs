@@ -73,7 +73,7 @@ fn payload(text: &str) -> Result<Vec<u8>, Error> {
     expand_payload(text.as_bytes(), &task(), &node(), Arc::new(Files))
 }
 
-/// Templates with the results of a Docker engine.
+/// Templates, each with the output that a Docker engine produces.
 fn check(cases: &[(&str, &str)]) {
     for (text, expanded) in cases {
         assert_eq!(expand(text).as_deref(), Ok(*expanded), "{text}");
