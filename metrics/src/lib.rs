@@ -6,7 +6,8 @@
 //!   atomic operations.
 //! - State, such as the number of tasks, is computed from a snapshot for each scrape, and added to a [`Sample`].
 //!
-//! Counters are shared by the whole process. If several nodes run in one process, as in tests, they contain the sum.
+//! Counters are shared by the whole process. If several nodes run in one process, as in tests, each counter is the sum
+//! over all nodes.
 //!
 //! # Boundaries
 //! This crate does not serve HTTP; the `node` crate does. It does not know the meaning of any metric.
@@ -43,7 +44,7 @@ pub fn counters(name: &str, help: &str, label: &str) -> IntCounterVec {
     register_int_counter_vec!(name, help, &[label]).expect(VALID)
 }
 
-/// Creates a gauge, for state that cannot be computed for a scrape.
+/// Creates a gauge, for state that cannot be computed at scrape time.
 pub fn gauge(name: &str, help: &str) -> IntGauge {
     register_int_gauge!(name, help).expect(VALID)
 }
@@ -92,8 +93,8 @@ impl Sample {
         self.families.extend(filled);
     }
 
-    /// Adds a gauge that counts how often each label value occurs. `all` contains the possible values, so that
-    /// missing ones are 0. The values are converted to lower case, as in SwarmKit.
+    /// Adds a gauge that counts how often each label value occurs. Values in `all` that never occur are reported as 0.
+    /// The values are converted to lower case, as in SwarmKit.
     pub fn counts(
         &mut self,
         name: &str,

@@ -16,7 +16,7 @@ const TICKS: f64 = 100.0;
 /// Adds the current values to a sample.
 ///
 /// # Errors
-/// When `/proc` cannot be read.
+/// Fails if `/proc` cannot be read.
 pub(crate) fn sample(sample: &mut Sample) -> ProcResult<()> {
     let stat = Stat::from_file("/proc/self/stat")?;
     let name = "process_cpu_seconds_total";
