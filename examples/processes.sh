@@ -8,11 +8,11 @@ swarmctl service create --name example-clock --replicas 3 \
     --env 'NAME=clock {{.Task.Slot}}' \
     -- sh -c 'while :; do echo "$NAME: $(date +%T)"; sleep 1; done'
 
-# The nodes on which the tasks run, and what they print.
+# Show the nodes on which the tasks run, and the output of the tasks.
 swarmctl service ps example-clock
 swarmctl service logs example-clock
 
-# Two more copies, and back to three.
+# Scale up to five copies, and back to three.
 swarmctl service update --replicas 5 example-clock
 swarmctl service rollback example-clock
 

@@ -22,7 +22,7 @@ pub struct GreeterExecutor;
 
 impl Executor for GreeterExecutor {
     fn describe(&self, description: &mut NodeDescription) {
-        // Managers take a node without this plugin for a Docker engine.
+        // Managers assume that a node without this plugin is a Docker engine.
         if let Some(engine) = &mut description.engine {
             engine.plugins.push(PluginDescription {
                 r#type: executor::PLUGIN.to_owned(),

@@ -1,4 +1,4 @@
-//! A worker with an executor of its own.
+//! A worker with a custom executor.
 //!
 //! `src/greeter.rs` is the executor. This file joins a cluster and runs an agent with it. Start a cluster with
 //! `swarmd dev`, and use the address and the worker token that it prints:
@@ -9,8 +9,8 @@
 //! swarmctl service ps hello       # shows the port on which the task listens
 //! ```
 //!
-//! This worker is a new node at each start, because it keeps its certificate in memory. To keep it, and to renew it
-//! before it expires, use `skep_node::Node` instead of the agent alone.
+//! This worker is a new node at each start, because its certificate is only in memory. To store and renew the
+//! certificate, use `skep_node::Node` instead of the agent alone.
 
 mod greeter;
 
