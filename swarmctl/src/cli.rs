@@ -60,7 +60,7 @@ pub(crate) struct Cli {
         default_value = "table",
         value_name = "FORMAT",
         hide_default_value = true,
-        // Behind the options of the command itself.
+        // The help lists this flag after the options of the subcommand.
         display_order = 900
     )]
     pub format: Format,
@@ -72,7 +72,7 @@ pub(crate) struct Cli {
 
 /// Returns the definition of the command line.
 pub(crate) fn command() -> clap::Command {
-    // An empty variable means the same as none. clap would take it for a value.
+    // Treat an empty environment variable as unset. clap would use it as a value.
     let is_empty = |name: &OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
     let command = examples::add(Cli::command(), "swarmctl");
     command.mut_args(|arg| match arg.get_env().is_some_and(is_empty) {
@@ -96,7 +96,7 @@ impl Cli {
         if error.kind() != ErrorKind::MissingSubcommand {
             return Err(error);
         }
-        // Show the commands that there are. clap does this only if no flag has a value, not even from the environment.
+        // Parse again without environment variables. clap lists the subcommands only if no flag has a value.
         let command = Self::command().mut_args(|arg| arg.env(None::<&str>));
         Err(command.try_get_matches_from(words).err().unwrap_or(error))
     }

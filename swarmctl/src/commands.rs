@@ -1,4 +1,4 @@
-//! The commands: one folder per kind of object, one file per verb.
+//! The commands: one folder per kind of object, one file per subcommand.
 
 pub(crate) mod cluster;
 pub(crate) mod config;

@@ -30,10 +30,10 @@ use crate::{
 /// The environment variable with which the shell asks for completions.
 pub(crate) const VARIABLE: &str = "COMPLETE";
 
-/// The time in which the cluster must answer. The user waits for it with a finger on the tab key.
+/// The timeout for the cluster's answer. It is short because the shell blocks until then.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Prints completions if a shell asks for them. Returns whether it does. Call this outside of an async runtime.
+/// Prints completions if a shell asks for them. Returns `true` in that case. Call this outside of an async runtime.
 pub(crate) fn answer(args: &[OsString]) -> bool {
     if std::env::var_os(VARIABLE).is_none() {
         return false;
@@ -48,8 +48,8 @@ pub(crate) fn answer(args: &[OsString]) -> bool {
     answered.unwrap_or(true)
 }
 
-/// Returns the manager that the typed command line leads to. Returns `None` for one behind ssh, which could ask for a password,
-/// and if the line is wrong.
+/// Returns the manager that the typed command line selects. Returns `None` if the line is invalid. Also returns `None`
+/// for an ssh host, because ssh could ask for a password.
 fn manager(args: &[OsString]) -> Option<Manager> {
     let manager = Cli::read(manager_flags(args))
         .ok()?
@@ -59,7 +59,7 @@ fn manager(args: &[OsString]) -> Option<Manager> {
     (!matches!(manager.host, Host::Ssh(_))).then_some(manager)
 }
 
-/// Returns a complete command line with the flags of the typed one that choose a manager. The typed line follows `--`.
+/// Copies the flags that select a manager into a new, valid command line. In `args`, the typed line follows `--`.
 fn manager_flags(args: &[OsString]) -> Vec<OsString> {
     let typed = args.iter().skip_while(|word| *word != "--").skip(1);
     let mut typed = typed.cloned();
@@ -106,7 +106,7 @@ enum Kind {
     Context,
 }
 
-/// Adds the names of the cluster to all arguments for objects. `parent` is the name of the command above.
+/// Adds name completion to all arguments that refer to objects. `parent` is the name of the parent command.
 fn with_names(command: Command, parent: &str, manager: Option<&Arc<Manager>>) -> Command {
     let (name, parent) = (command.get_name().to_owned(), parent.to_owned());
     command
@@ -181,7 +181,7 @@ async fn names(kind: Kind, manager: &Manager) -> Result<Vec<String>, Error> {
         }};
     }
     Ok(match kind {
-        // No cluster knows them.
+        // Contexts are stored locally, not in the cluster.
         Kind::Context => Vec::new(),
         Kind::Service => names!(list_services(ListServicesRequest) -> services),
         Kind::ServiceToScale => {

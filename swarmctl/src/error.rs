@@ -33,7 +33,7 @@ pub enum Error {
     NotConverged {
         /// The name of the service.
         service: String,
-        /// What happened instead.
+        /// The reason why the service did not converge.
         reason: NotConverged,
     },
     /// The service did not converge within the time limit of the user.
@@ -52,7 +52,7 @@ pub enum Error {
     /// Another client changed the root CA during the rotation that this command waits for.
     #[error("the root CA was changed again, or the rotation was aborted, by somebody else")]
     RotationReplaced,
-    /// Managers of Skep would not honour some settings of a cluster. They were printed before.
+    /// The cluster has settings that Skep would not honour. The command has already printed them.
     #[error("Skep would not honour {0} of the settings")]
     NotHonoured(usize),
     /// Several objects failed. Their errors were printed before.
@@ -81,7 +81,7 @@ impl From<Status> for Error {
 }
 
 impl Error {
-    /// The error for an answer of a manager that lacks something or cannot be read.
+    /// Creates the error for an incomplete or unreadable answer from a manager.
     pub(crate) fn answer(problem: impl Into<String>) -> Self {
         skep_client::Error::Answer(problem.into()).into()
     }

@@ -1,4 +1,4 @@
-//! The manager that a command talks to: a control socket of this machine, one that ssh leads to, or a port with TLS.
+//! The address of a manager: a local control socket, a remote control socket over ssh, or a TCP port with TLS.
 
 mod certificates;
 mod contexts;
@@ -13,11 +13,11 @@ pub(crate) use certificates::CertificateFiles;
 pub(crate) use contexts::{Context, Contexts, DEFAULT_CONTEXT, check_name};
 pub(crate) use flags::ManagerFlags;
 
-/// What the URL of a manager must look like.
+/// The error text for an invalid manager URL.
 const EXPECTED: &str =
     "expected ssh://[USER@]HOST[:PORT][/SOCKET], tcp://HOST:PORT or unix:///SOCKET";
 
-/// The place of a manager.
+/// The address of a manager.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Host {
     /// The first of these sockets that answers.
@@ -28,7 +28,7 @@ pub(crate) enum Host {
     Tcp(String),
 }
 
-/// A machine that ssh leads to.
+/// A machine that is reached over ssh.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Ssh {
     /// The URL as the user wrote it.
@@ -40,7 +40,7 @@ pub(crate) struct Ssh {
     socket: Option<String>,
 }
 
-/// A manager, and what is necessary to connect to it.
+/// The address of a manager and the certificates for connecting to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Manager {
     pub host: Host,
@@ -105,7 +105,7 @@ impl Ssh {
             }
             _ => (authority, None),
         };
-        // ssh would take a name with a dash for an option.
+        // ssh would treat a name that starts with a dash as an option.
         let host = destination.rsplit('@').next().unwrap_or_default();
         if host.is_empty() || destination.starts_with('-') || host.starts_with('-') {
             return Err(EXPECTED.to_owned());
@@ -126,7 +126,7 @@ impl Ssh {
         }
         command.push("--".into());
         command.push(self.destination.clone().into());
-        // The other side gives these words to a shell.
+        // The remote machine runs this command in a shell.
         let mut remote = "swarmctl".to_owned();
         if let Some(socket) = &self.socket {
             let quoted = socket.replace('\'', r"'\''");

@@ -12,7 +12,7 @@ use crate::{
 
 /// The streams of a command.
 pub struct Io {
-    /// Only results, so that another program can read them.
+    /// The standard output. It carries only results, so that another program can parse it.
     pub out: Box<dyn Write + Send>,
     /// Progress, warnings and errors.
     pub err: Box<dyn Write + Send>,
@@ -20,8 +20,8 @@ pub struct Io {
     pub out_is_terminal: bool,
     /// Whether `err` is a terminal. If so, progress is shown as bars.
     pub err_is_terminal: bool,
-    /// The width of the terminal of `out` in characters. Tables are made to fit. `None` if `out` is no terminal or if
-    /// its width is unknown.
+    /// The width of the terminal of `out` in characters. Tables are made to fit. `None` if `out` is not a terminal or
+    /// if its width is unknown.
     pub columns: Option<usize>,
     /// Whether `out` may contain colours.
     pub colours: bool,

@@ -21,8 +21,7 @@ pub use io::Io;
 /// The control socket that is used if neither `--socket` nor `SWARM_SOCKET` is set.
 pub const DEFAULT_SOCKET: &str = "/var/run/swarmd.sock";
 
-/// Prints completions if a shell asks for them, for the command line in `args`. Returns whether it does. Panics inside of
-/// an async runtime.
+/// Prints completions for `args` and returns `true` if a shell asks for them. Panics inside an async runtime.
 pub fn complete(args: &[OsString]) -> bool {
     completion::answer(args)
 }

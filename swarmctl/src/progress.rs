@@ -1,4 +1,4 @@
-//! Waits until a service has converged, and shows the progress of this and of other operations.
+//! Waits until a service has converged. Also shows the progress of services and of other long operations.
 
 mod notice;
 mod report;
@@ -14,7 +14,7 @@ use crate::Error;
 pub(crate) use report::{Bars, Lines, Quiet, Report};
 pub(crate) use steps::Steps;
 
-/// The options of waiting.
+/// The options for waiting until a service has converged.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Wait {
     /// The time limit.
@@ -48,7 +48,7 @@ impl Wait {
         result
     }
 
-    /// Shows the progress until it ends. Keeps the last one in `seen`.
+    /// Shows the progress until it ends. Keeps the latest progress in `seen`.
     async fn follow(
         self,
         client: &Client,

@@ -2,10 +2,10 @@
 
 use clap::Command;
 
-/// One command line of a shell in each line.
+/// The examples, one shell command per line.
 const EXAMPLES: &str = include_str!("examples.txt");
 
-/// Adds to the help of each command the examples that call it. `path` is its full name, such as `swarmctl node`.
+/// Adds examples to the help of `command` and its subcommands. `path` is its full name, such as `swarmctl node`.
 pub(super) fn add(command: Command, path: &str) -> Command {
     if command.has_subcommands() {
         return command.mut_subcommands(|inner| {

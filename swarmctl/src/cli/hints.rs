@@ -1,11 +1,11 @@
-//! Hints for words that other command lines have.
+//! Hints for users who type the commands or flags of other tools.
 
 use clap::{
     builder::StyledStr,
     error::{ContextKind, ContextValue, ErrorKind},
 };
 
-/// Commands of docker, and what does the same here.
+/// Docker commands, each with a hint that names the Skep equivalent.
 const HINTS: [(&str, &str); 12] = [
     (
         "ps",
@@ -36,11 +36,11 @@ const HINTS: [(&str, &str); 12] = [
     ),
 ];
 
-/// Options that belong before the command, because some commands have others with the same names.
+/// Options that must come before the subcommand, because some subcommands have options with the same names.
 const BEFORE_THE_COMMAND: [&str; 5] = ["-H", "--host", "--tlscacert", "--tlscert", "--tlskey"];
 
-/// Adds a hint if the user typed a command that exists elsewhere. Removes clap's advice to write an unknown flag after
-/// `--`. Here, a command to run follows `--`.
+/// Adds a hint if the user typed a command of another tool. Also removes clap's advice to put an unknown flag after
+/// `--`, because swarmctl would treat the flag as a command to run.
 pub(super) fn add(mut error: clap::Error) -> clap::Error {
     match error.kind() {
         ErrorKind::UnknownArgument => {

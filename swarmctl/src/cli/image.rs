@@ -8,7 +8,7 @@ use std::ffi::OsString;
 
 use clap::{Arg, Command};
 
-/// Returns the words of a command line, with the image of a new service as a flag.
+/// Returns the command line with the image argument of `service create` rewritten as `--image=IMAGE`.
 pub(super) fn as_flag(command: Command, args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut words: Vec<_> = args.into_iter().collect();
     if let Some(at) = position(command, &words) {

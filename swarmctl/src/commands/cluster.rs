@@ -17,7 +17,7 @@ use skep_proto::v1::{Cluster, ClusterSpec, GetClusterRequest, KeyRotation, Updat
 use super::Session;
 use crate::Error;
 
-/// The verbs of the cluster.
+/// The subcommands of `swarmctl cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
     /// List clusters. There is only one

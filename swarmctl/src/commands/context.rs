@@ -1,4 +1,4 @@
-//! `swarmctl context`: managers with names.
+//! `swarmctl context`: named connections to managers.
 
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 use serde_json::{Value, json};
@@ -10,10 +10,10 @@ use crate::{
     output::{Format, Table},
 };
 
-/// The variables that are before the current context.
+/// The environment variables that override the current context.
 const VARIABLES: [&str; 3] = ["SWARM_HOST", "SWARM_SOCKET", "SWARM_CONTEXT"];
 
-/// What to do with contexts.
+/// The subcommands of `swarmctl context`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ContextCommand {
     /// Create a context
@@ -84,8 +84,8 @@ pub(crate) struct Rm {
 
 /// Chooses the context that commands use.
 ///
-/// A command takes the first of these: --host, --socket or --context; SWARM_HOST; SWARM_SOCKET; SWARM_CONTEXT; the context
-/// that this command has chosen; the manager on this machine.
+/// A command takes the first of these: --host, --socket or --context; SWARM_HOST; SWARM_SOCKET; SWARM_CONTEXT; the
+/// context that this command has chosen; the manager on this machine.
 #[derive(Debug, Args)]
 pub(crate) struct Use {
     /// Name. `default` is the manager on this machine
@@ -107,7 +107,7 @@ impl ContextCommand {
     }
 }
 
-/// Returns the name of the context that commands use. If a flag or variable names a manager, that is no context.
+/// Returns the name of the context that commands use. Returns `default` if a flag or variable names a manager directly.
 fn used(session: &Session<'_>, contexts: &Contexts) -> String {
     let name = session.manager.context(contexts);
     name.unwrap_or_else(|| DEFAULT_CONTEXT.to_owned())

@@ -5,8 +5,8 @@ use tokio::{io, net::UnixStream};
 use super::Session;
 use crate::Error;
 
-/// Connects the standard streams with a control socket of this machine. Contexts and `SWARM_HOST` do not count here. They could
-/// lead back to the machine that asks.
+/// Connects the standard streams to a local control socket. Ignores contexts and `SWARM_HOST`, because they could point
+/// back to the calling machine.
 pub(crate) async fn run(session: &Session<'_>) -> Result<(), Error> {
     let mut last = None;
     for socket in &session.manager.sockets {

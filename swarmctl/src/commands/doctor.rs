@@ -1,6 +1,7 @@
 //! `swarmctl doctor`.
 //!
-//! [`facts`] reads everything that the checks look at. The checks are functions of these facts, without any other input.
+//! [`facts`] reads everything that the checks look at. The checks are functions of these facts, without any other
+//! input.
 
 mod facts;
 mod finding;
@@ -22,7 +23,7 @@ use self::{
 use super::Session;
 use crate::{Error, output::Format};
 
-/// Looks for problems of the cluster, says what they lead to, and names the command that helps.
+/// Looks for problems in the cluster. Shows the consequence of each problem and a command that fixes it.
 ///
 /// Run it on a manager as root. Then it also checks the disk and the file descriptors of that manager.
 #[derive(Debug, Args)]

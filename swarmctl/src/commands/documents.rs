@@ -8,7 +8,7 @@ use clap_complete::env::Shells;
 use super::Session;
 use crate::{Error, cli, completion};
 
-/// Prints the script that adds completions to a shell. They ask the cluster for names.
+/// Prints the completion script for a shell. The script asks the cluster for the names of objects.
 #[derive(Debug, Args)]
 pub(crate) struct Completion {
     /// Shell
@@ -16,7 +16,7 @@ pub(crate) struct Completion {
     shell: Shell,
 }
 
-/// The end of the script for zsh. `funcstack` tells whether zsh loads the script by itself, or a user does with `source`.
+/// The end of the zsh script. `funcstack` shows whether zsh autoloaded the script or the user ran `source`.
 const ZSH_FIRST: &str = "
 # zsh loads this file as the function _swarmctl at the first completion, which must be answered, too.
 if [[ \"$funcstack[1]\" == _swarmctl ]]; then

@@ -23,24 +23,24 @@ const KINDS: [&str; 8] = [
     "service", "task", "node", "network", "secret", "config", "volume", "cluster",
 ];
 
-/// The properties for filters.
+/// The keys that `--filter` accepts.
 const FILTERS: [&str; 9] = [
     "type", "event", "id", "name", "label", "service", "node", "state", "role",
 ];
 
-/// The silence that ends the replay of older events, if the newest changes are not events.
+/// The minimum time to wait for the next change. It lets the replay finish when `--until` is in the past.
 const SILENCE: Duration = Duration::from_millis(500);
 
 /// Shows the changes of services, tasks, nodes and all other objects while they happen.
 ///
-/// A manager keeps the changes since one of its last snapshots. With --since, these are shown first. Changes that nobody
-/// can see, such as the allocation of an address, are left out.
+/// A manager keeps the changes since one of its last snapshots. With --since, these are shown first. Changes that
+/// nobody can see, such as the allocation of an address, are left out.
 #[derive(Debug, Args)]
 pub(crate) struct Events {
     #[command(flatten)]
     filters: FilterFlags,
-    /// First show older events since this time (2026-01-02T03:04:05Z, 2026-01-02, Unix seconds), or from this last period
-    /// (42m)
+    /// First show older events since this time (2026-01-02T03:04:05Z, 2026-01-02, Unix seconds), or from this last
+    /// period (42m)
     #[arg(long, value_name = "TIME", value_parser = since::parse)]
     since: Option<skep_proto::Timestamp>,
     /// End after this time
@@ -163,7 +163,7 @@ impl Follower {
         Some(Duration::try_from(left).unwrap_or_default().max(SILENCE))
     }
 
-    /// Says where the history begins if the user asked for more.
+    /// Prints where the history begins if the first event is later than `--since`.
     fn tell_beginning(&mut self, session: &mut Session<'_>, first: &Event) -> Result<(), Error> {
         let is_first = !std::mem::replace(&mut self.has_begun, true);
         match self.since {

@@ -1,11 +1,11 @@
-//! What all `inspect` commands have in common.
+//! The code that all `inspect` commands share.
 
 use clap::Args;
 
 use super::Session;
 use crate::{Error, output::Format};
 
-/// The flags that docker has for every `inspect` and that need no documentation here.
+/// Hidden flags for compatibility with Docker's `inspect` commands.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct InspectFlags {
     /// Show fields for people. This is the default
@@ -28,7 +28,7 @@ impl InspectFlags {
     }
 }
 
-/// Writes an empty line between two objects that people read.
+/// Writes an empty line between two objects in human-readable output.
 pub(crate) fn separate(session: &mut Session<'_>, index: usize) -> Result<(), Error> {
     match index > 0 && session.is_for_people() {
         true => Ok(writeln!(session.io.out)?),

@@ -1,4 +1,4 @@
-//! What all commands that list objects have in common: filters, quiet output, whole IDs.
+//! The code that all list commands share: filters, quiet output and full IDs.
 
 use std::str::FromStr;
 
@@ -24,11 +24,11 @@ pub(crate) struct ListFlags {
     pub quiet: bool,
 }
 
-/// The conditions for objects.
+/// The `--filter` flag.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct FilterFlags {
-    /// Only show objects with this property, such as name=web. With several values of the same property, one of them is
-    /// enough, but all labels must match
+    /// Only show objects with this property, such as name=web. If a property is repeated, any of its values may match.
+    /// Labels must all match
     #[arg(short, long = "filter", value_name = "KEY=VALUE")]
     filters: Vec<Filter>,
 }
@@ -94,7 +94,7 @@ impl Identified for Checkpoint {
 }
 
 impl FilterFlags {
-    /// Checks that the filters have only `keys`. This needs no manager, so call it first.
+    /// Checks that all filters use one of `keys`. Call this before connecting to a manager.
     pub(crate) fn check(&self, keys: &[&str]) -> Result<(), Error> {
         let unknown = self.filters.iter().find(|it| !keys.contains(&&*it.key));
         unknown.map_or(Ok(()), |filter| {
@@ -121,7 +121,7 @@ impl FilterFlags {
 }
 
 impl ListFlags {
-    /// Checks that the filters have only `keys`. This needs no manager, so call it first.
+    /// Checks that all filters use one of `keys`. Call this before connecting to a manager.
     pub(crate) fn check(&self, keys: &[&str]) -> Result<(), Error> {
         self.filters.check(keys)
     }
@@ -141,7 +141,7 @@ impl ListFlags {
         }
     }
 
-    /// Prints objects that are no table: IDs or JSON. Returns whether that was what the user asked for.
+    /// Prints the objects as IDs or JSON if the user asked for that. Otherwise prints nothing and returns `false`.
     pub(crate) fn print_plain<T: Identified>(
         &self,
         session: &mut Session<'_>,
@@ -178,8 +178,8 @@ fn is_label(key: &str) -> bool {
     key.ends_with("label")
 }
 
-/// Whether the value of a property is what a filter asks for. As for docker, the beginning of a name or ID is enough,
-/// and the name of a label without its value.
+/// Whether the value of a property matches a filter. As in Docker, names and IDs match by prefix. A label filter
+/// without a value matches any value.
 fn matches(key: &str, wanted: &str, value: &str) -> bool {
     match key {
         "id" | "name" | "node" | "service" | "task" => value.starts_with(wanted),

@@ -11,7 +11,7 @@ use skep_proto::v1::{IpamConfig, Network};
 use super::Session;
 use crate::Error;
 
-/// The verbs of networks.
+/// The subcommands of `swarmctl network`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum NetworkCommand {
     /// Create a network that connects the tasks of services on all nodes

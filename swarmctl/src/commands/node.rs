@@ -19,12 +19,12 @@ use crate::Error;
 pub(crate) use ls::{availability, manager_status, status};
 pub(crate) use usage::{Room, cpus, rooms};
 
-/// The verbs of nodes.
+/// The subcommands of `swarmctl node`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
     /// Let nodes get tasks again
     Activate(availability::Nodes),
-    /// Make managers workers
+    /// Demote managers to workers
     Demote(demote::Demote),
     /// Move all tasks from nodes to others, and give them no new ones
     Drain(drain::Drain),
@@ -35,7 +35,7 @@ pub(crate) enum NodeCommand {
     Ls(ls::Ls),
     /// Give nodes no new tasks. They keep the ones that they have
     Pause(availability::Nodes),
-    /// Make workers managers
+    /// Promote workers to managers
     Promote(promote::Promote),
     /// List the tasks on nodes
     Ps(ps::Ps),
@@ -44,7 +44,7 @@ pub(crate) enum NodeCommand {
     Rm(rm::Rm),
     /// Change a node
     Update(update::Update),
-    /// Show how much room the nodes have, the fullest first
+    /// Show the free resources of nodes, fullest node first
     #[command(visible_alias = "stats", aliases = ["df", "top"])]
     Usage(usage::Usage),
 }

@@ -143,7 +143,7 @@ macro_rules! payload {
 }
 pub(crate) use payload;
 
-/// Declares the verbs of secrets or configs. They differ in their texts and in the options of `create`.
+/// Declares the subcommands for secrets or configs. They differ in their texts and in the options of `create`.
 macro_rules! verbs {
     ($command:ident of $object:ident { $create:literal: $new:ty, $inspect:literal, $ls:literal,
      $rm:literal, $rotate:literal, $update:literal }) => {

@@ -6,9 +6,9 @@ use skep_proto::skep::GetRaftStatusResponse;
 
 use crate::output::one_line;
 
-/// Returns how many managers may still fail, and which ones count although they do not answer. `name` returns
-/// the name that the list shows for a node ID. Returns `None` if there is only one manager, or if it is unknown
-/// which ones are reachable.
+/// Returns a note that says how many more managers may fail, and lists the unreachable voters. `name` returns the name
+/// that the list shows for a node ID. Returns `None` if there is only one manager, or if it is unknown which ones are
+/// reachable.
 pub(super) fn note(raft: &GetRaftStatusResponse, name: impl Fn(&str) -> String) -> Option<String> {
     let quorum = raft.quorum.filter(|quorum| quorum.voters > 1)?;
     let mut note = format!(

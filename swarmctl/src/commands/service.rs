@@ -20,7 +20,7 @@ pub(crate) use show::{bytes, resources as resource_fields, span, task as task_fi
 pub(crate) use update::update;
 pub(crate) use wait::WaitFlags;
 
-/// The verbs of services.
+/// The subcommands of `swarmctl service`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceCommand {
     /// Create a service and wait until it has converged

@@ -39,7 +39,7 @@ impl<'a> Session<'a> {
             .try_for_each(|object| write_line(&mut self.io.out, object))
     }
 
-    /// Prints a table, or what the template of the user makes of its rows.
+    /// Prints a table. If the user gave a template, expands it for each row.
     pub(crate) fn print_table(&mut self, table: &Table) -> Result<(), Error> {
         let layout = self.io.layout();
         let Format::Template(template) = &self.format else {
@@ -61,7 +61,7 @@ impl<'a> Session<'a> {
         self.format == Format::Table
     }
 
-    /// Prints a note for people on stderr, so that it is no part of the result.
+    /// Prints a note on stderr, to keep it separate from the result.
     pub(crate) fn print_note(&mut self, note: Option<String>) -> Result<(), Error> {
         match note {
             Some(note) => Ok(writeln!(self.io.err, "\n{note}")?),
@@ -69,12 +69,12 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Prints a line about the progress on stderr. Parts of it may come from others, so a terminal must not interpret them.
+    /// Prints a progress line on stderr. Control characters are replaced, because the text may be untrusted.
     pub(crate) fn print_line(&mut self, line: &str) -> Result<(), Error> {
         Ok(writeln!(self.io.err, "{}", harmless(line.as_bytes()))?)
     }
 
-    /// Prints warnings on stderr. Parts of their texts may come from others, so a terminal must not interpret them.
+    /// Prints warnings on stderr. Control characters are replaced, because the text may be untrusted.
     pub(crate) fn print_warnings(&mut self, warnings: &[String]) -> Result<(), Error> {
         for warning in warnings {
             let warning = harmless(warning.as_bytes());
@@ -111,7 +111,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Prints values that are no message: as JSON, by the template of the user, or as the text that `text` returns.
+    /// Prints values that are not a protobuf message: as JSON, with the user's template, or as the result of `text`.
     pub(crate) fn print_values(
         &mut self,
         values: &serde_json::Value,

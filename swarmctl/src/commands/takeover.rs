@@ -13,14 +13,14 @@ use crate::{
     output::{Format, Table, write_pretty},
 };
 
-/// The number of managers that a cluster needs so that one may fail.
+/// The number of managers that a cluster needs to tolerate one failure.
 const ENOUGH: usize = 3;
 
-/// Shows how far the managers of this cluster have changed from Docker engines to Skep, and the next step.
+/// Shows the progress of replacing Docker managers with Skep managers, and the next step.
 #[derive(Debug, Args)]
 pub(crate) struct Takeover {
-    /// List the settings of the cluster that Skep would not honour, and what to do about them. Exits with 1 if there are
-    /// any. Changes nothing
+    /// List the settings of the cluster that Skep would not honour, and what to do about them. Exits with 1 if there
+    /// are any. Changes nothing
     #[arg(long)]
     check: bool,
 }
@@ -126,7 +126,7 @@ fn managers(managers: &[TakeoverManager]) -> Table {
     table
 }
 
-/// Returns the host name, or the ID of a node that has not told it yet.
+/// Returns the host name, or the node ID if the node has not reported a name yet.
 fn name(manager: &TakeoverManager) -> &str {
     match &*manager.hostname {
         "" => &manager.node_id,
@@ -144,14 +144,14 @@ fn next_step(managers: &[TakeoverManager]) -> String {
         let name = name(learner);
         return format!("Next: wait until {name} has caught up. This takes a few seconds.");
     }
-    // Otherwise fewer managers could fail than before.
+    // Add Skep managers before demoting engines, so that the cluster stays fault-tolerant.
     let wanted = engines.len().min(ENOUGH);
     if let Some(missing @ 1..) = wanted.checked_sub(ours.len()) {
         return format!(
             "Next: add {missing} more of Skep. This prints the command: swarmctl cluster join-token manager"
         );
     }
-    // The leader comes last, so that it hands over to a manager of Skep.
+    // Demote the leader last, so that it transfers leadership to a Skep manager.
     let next = engines.iter().find(|manager| !manager.leader);
     let next = next.or(engines.first()).map_or("", |manager| name(manager));
     format!(

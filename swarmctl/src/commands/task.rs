@@ -27,7 +27,7 @@ use crate::{
     output::{NodeNames, sort_tasks, task_name, task_table},
 };
 
-/// The properties of tasks for filters.
+/// The keys that `--filter` accepts for tasks.
 pub(crate) const FILTERS: [&str; 7] = [
     "id",
     "name",
@@ -38,7 +38,7 @@ pub(crate) const FILTERS: [&str; 7] = [
     "state",
 ];
 
-/// The verbs of tasks.
+/// The subcommands of `swarmctl task`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TaskCommand {
     /// Save the memory of a running task
@@ -80,8 +80,8 @@ impl TaskCommand {
     }
 }
 
-/// Prints `tasks` in the output format of the user, sorted by name with the newest first. `waits` contains what tasks
-/// wait for.
+/// Prints `tasks` in the output format of the user, sorted by name with the newest first. `waits` contains the reasons
+/// why tasks wait.
 pub(crate) async fn print_tasks(
     session: &mut Session<'_>,
     client: &Client,

@@ -30,13 +30,13 @@ use self::{
 use super::Session;
 use crate::{Error, output::Table};
 
-/// The shortest time between two frames that no key has caused. A slow connection must not fall behind.
+/// The minimum time between frames, so that a slow connection can keep up. A key press redraws at once.
 const FRAME: Duration = Duration::from_millis(250);
 
-/// The time after which a frame is drawn without any change, because it contains ages.
+/// The maximum time between frames. The ages on the screen change even if the cluster does not.
 const AGEING: Duration = Duration::from_secs(5);
 
-/// The time between two questions to the managers.
+/// The interval for polling the managers.
 const QUESTION: Duration = Duration::from_secs(2);
 
 /// The number of updates that wait for the next frame.
@@ -44,8 +44,8 @@ const QUEUE: usize = 64;
 
 /// Shows services, nodes and waiting tasks while they change.
 ///
-/// Enter shows the tasks of a service or node, and Esc leads back. `s` sorts by the next column, `r` reverses the order, and `/`
-/// filters. The load of a node is what its tasks have reserved, as in `swarmctl node usage`.
+/// Enter shows the tasks of a service or node, and Esc leads back. `s` sorts by the next column, `r` reverses the
+/// order, and `/` filters. The load of a node is what its tasks have reserved, as in `swarmctl node usage`.
 #[derive(Debug, Args)]
 pub(crate) struct Top {
     /// Print everything once, and end

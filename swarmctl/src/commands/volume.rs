@@ -12,7 +12,7 @@ use skep_proto::v1::volume_spec::VolumeAvailability;
 use super::Session;
 use crate::Error;
 
-/// The verbs of volumes.
+/// The subcommands of `swarmctl volume`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum VolumeCommand {
     /// Create a cluster volume with a CSI plugin

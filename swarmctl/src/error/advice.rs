@@ -1,5 +1,5 @@
-//! Advice for errors of the client and of the managers. They know nothing of this command line, and other
-//! clients depend on the exact texts of the managers.
+//! Adds advice to errors from the client library and the managers. The advice is added here because it is specific to
+//! swarmctl, and because other clients depend on the managers' exact error texts.
 
 use std::path::PathBuf;
 

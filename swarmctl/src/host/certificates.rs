@@ -16,23 +16,23 @@ use crate::Error;
 /// The files with the certificates for `tcp://`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
 pub(crate) struct CertificateFiles {
-    /// For tcp://: root certificate that has signed the certificate of the manager [default: ca.pem in $SWARM_CERT_PATH or
-    /// ~/.docker]
+    /// For tcp://: root certificate that has signed the certificate of the manager [default: ca.pem in $SWARM_CERT_PATH
+    /// or ~/.docker]
     #[arg(long, value_name = "PEM")]
     #[serde(skip_serializing_if = "Option::is_none")]
     tlscacert: Option<PathBuf>,
-    /// For tcp://: certificate of this client [default: cert.pem beside it]
+    /// For tcp://: certificate of this client [default: cert.pem in $SWARM_CERT_PATH or ~/.docker]
     #[arg(long, value_name = "PEM")]
     #[serde(skip_serializing_if = "Option::is_none")]
     tlscert: Option<PathBuf>,
-    /// For tcp://: private key of this client [default: key.pem beside it]
+    /// For tcp://: private key of this client [default: key.pem in $SWARM_CERT_PATH or ~/.docker]
     #[arg(long, value_name = "PEM")]
     #[serde(skip_serializing_if = "Option::is_none")]
     tlskey: Option<PathBuf>,
 }
 
 impl CertificateFiles {
-    /// Returns these files, and those of `other` for which there is none.
+    /// Fills in the missing paths from `other`.
     pub(super) fn or(self, other: Self) -> Self {
         Self {
             tlscacert: self.tlscacert.or(other.tlscacert),
@@ -50,14 +50,14 @@ impl CertificateFiles {
         Err(Error::Usage(text.to_owned()))
     }
 
-    /// Returns the private key if other users of this machine can read it.
+    /// Returns the path of the private key if other users of this machine can read it.
     pub(crate) fn exposed_key(&self) -> Option<&Path> {
         let key = self.tlskey.as_deref()?;
         let mode = fs::metadata(key).ok()?.permissions().mode();
         (mode & 0o077 != 0).then_some(key)
     }
 
-    /// Returns the files with their whole paths, including those that were not given.
+    /// Returns absolute paths for all files. A file that was not given gets its default path.
     ///
     /// # Errors
     /// If there is no directory for a file that was not given.
@@ -89,7 +89,7 @@ impl CertificateFiles {
     }
 }
 
-/// Returns the directory of the files that were not given.
+/// Returns the default directory for certificate files.
 fn directory() -> Option<PathBuf> {
     let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
     let given = variable("SWARM_CERT_PATH").map(PathBuf::from);

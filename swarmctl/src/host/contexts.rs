@@ -1,4 +1,5 @@
-//! The contexts of the user: managers with names. They are in one file in the configuration directory.
+//! The user's contexts. A context is a named connection to a manager. All contexts are stored in one file in the
+//! configuration directory.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +20,7 @@ pub(crate) const DEFAULT_CONTEXT: &str = "default";
 /// The file in the configuration directory.
 const FILE: &str = "swarmctl/contexts.json";
 
-/// A manager with a name.
+/// A named connection to a manager.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Context {
     /// The URL of the manager.
@@ -33,7 +34,7 @@ pub(crate) struct Context {
 /// All contexts, and the one in use.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Contexts {
-    /// The context that counts if nothing else names a manager.
+    /// The context to use if no flag or environment variable selects a manager.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<String>,
     #[serde(default)]
@@ -74,7 +75,7 @@ impl Contexts {
             let mut builder = fs::DirBuilder::new();
             builder.recursive(true).mode(0o700).create(directory)?;
         }
-        // A crash must not leave half of a file, and another process may write at the same time.
+        // Write a temporary file and rename it, so that a crash or a concurrent writer cannot leave a partial file.
         let new = path.with_extension(format!("{}.new", std::process::id()));
         let mut options = fs::OpenOptions::new();
         let options = options.write(true).create(true).truncate(true).mode(0o600);
@@ -84,7 +85,7 @@ impl Contexts {
         fs::rename(&new, path)
     }
 
-    /// Returns all names, also that of the manager on this machine.
+    /// Returns the names of all contexts, including `default`.
     pub(crate) fn names(&self) -> Vec<String> {
         let names = self.contexts.keys().cloned();
         [DEFAULT_CONTEXT.to_owned()]

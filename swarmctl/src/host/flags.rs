@@ -1,4 +1,4 @@
-//! The flags that choose a manager, and which of them counts.
+//! The flags that select a manager, and their precedence.
 
 use std::path::PathBuf;
 
@@ -24,8 +24,8 @@ pub(crate) struct ManagerFlags {
         value_name = "PATH"
     )]
     pub sockets: Vec<PathBuf>,
-    /// Manager on another machine: ssh://[USER@]HOST[:PORT][/SOCKET], which needs swarmctl there, or tcp://HOST:PORT with
-    /// certificates
+    /// Manager on another machine: ssh://[USER@]HOST[:PORT][/SOCKET], which needs swarmctl there, or tcp://HOST:PORT
+    /// with certificates
     #[arg(
         short = 'H',
         long,
@@ -34,7 +34,7 @@ pub(crate) struct ManagerFlags {
         value_name = "URL"
     )]
     host: Option<Host>,
-    /// Context with the manager. `swarmctl context` manages them
+    /// Context to use for this command. See `swarmctl context`
     #[arg(
         long,
         global = true,
@@ -46,7 +46,7 @@ pub(crate) struct ManagerFlags {
     context: Option<String>,
     #[command(flatten)]
     files: CertificateFiles,
-    /// The flag that counts. [`Self::weigh`] sets it.
+    /// The flag that takes precedence. [`Self::weigh`] sets it.
     #[arg(skip)]
     decisive: Decisive,
 }
@@ -54,7 +54,7 @@ pub(crate) struct ManagerFlags {
 /// The flag that names the manager.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Decisive {
-    /// None. The current context counts.
+    /// No flag is set, so the current context applies.
     #[default]
     Nothing,
     Host,
@@ -63,8 +63,8 @@ enum Decisive {
 }
 
 impl ManagerFlags {
-    /// Finds out which flag counts. A flag on the command line is before all variables of the environment. Among the
-    /// variables, the order is that of Docker's client.
+    /// Determines which flag takes precedence. Command-line flags override environment variables. The variables have
+    /// the same precedence as in Docker's client.
     ///
     /// # Errors
     /// If the command line names a manager and a context.
@@ -91,7 +91,7 @@ impl ManagerFlags {
         Ok(())
     }
 
-    /// Returns the name of the context that counts, or `None` if a flag names a manager.
+    /// Returns the name of the selected context, or `None` if a flag names a manager.
     pub(crate) fn context(&self, contexts: &Contexts) -> Option<String> {
         let name = match self.decisive {
             Decisive::Host | Decisive::Socket => return None,
@@ -101,10 +101,11 @@ impl ManagerFlags {
         Some(name.unwrap_or_else(|| DEFAULT_CONTEXT.to_owned()))
     }
 
-    /// Returns the manager. The files of the flags are before those of a context.
+    /// Returns the selected manager. Certificate flags override the certificates of a context.
     ///
     /// # Errors
-    /// If there is no such context, if the contexts cannot be read, or if there are files for a manager that needs none.
+    /// If there is no such context, if the contexts cannot be read, or if there are files for a manager that needs
+    /// none.
     pub(crate) fn manager(&self) -> Result<Manager, Error> {
         let mut manager = self.named()?;
         manager.files = self.files.clone().or(manager.files);

@@ -2,9 +2,8 @@
 
 use skep_proto::Timestamp;
 
-/// Returns how long `then` was before `now`, in one unit: `5 seconds ago`. If the clocks of two machines
-/// differ, `then` can be in the future. This counts as less than a second ago. Returns `None` for times outside
-/// the calendar.
+/// Returns the time from `then` to `now`, in one unit: `5 seconds ago`. If the clocks of two machines differ, `then`
+/// can be in the future. This counts as less than a second ago. Returns `None` for times outside the calendar.
 pub(crate) fn ago(then: &Timestamp, now: jiff::Timestamp) -> Option<String> {
     let then = jiff::Timestamp::new(then.seconds, then.nanos).ok()?;
     Some(format!("{} ago", span(now.duration_since(then).as_secs())))

@@ -6,7 +6,7 @@ use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 
 use super::table::{GAP, Table};
 
-/// Ends a colour.
+/// The escape sequence that resets the colour.
 pub(crate) const RESET: &str = "\u{1b}[0m";
 const RED: &str = "\u{1b}[31m";
 const YELLOW: &str = "\u{1b}[33m";
@@ -14,13 +14,13 @@ const YELLOW: &str = "\u{1b}[33m";
 /// The smallest width of a column that is cut.
 const MIN_CUT: usize = 10;
 
-/// The column with images. The end of an image says more than its start.
+/// The heading of the image column. Its cells are cut at the start, because the end of an image name matters more.
 const IMAGE: &str = "IMAGE";
 
 /// The indentation of a text below its row.
 const INDENT: &str = "    ";
 
-/// The properties of the place that a table is written to.
+/// The width and colour support of the output.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Layout {
     /// The width of the terminal. `None` if the output is not a terminal.
@@ -29,10 +29,10 @@ pub(crate) struct Layout {
     pub colours: bool,
 }
 
-/// What happens to a column if the table is too wide.
+/// The way a column shrinks if the table is too wide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Yields {
-    /// Nothing. It can be copied as a whole.
+    /// The column never shrinks, so that users can copy its values.
     Never,
     /// It is left out.
     Out,
@@ -68,8 +68,8 @@ pub(super) struct Fitted {
     pub below: Vec<Vec<String>>,
 }
 
-/// Makes `table` fit into `columns`: with shorter headings, without empty columns, with long texts below their rows,
-/// without columns that matter least, and at last with cut cells.
+/// Shrinks `table` until it fits into `columns`. First it shortens headings and drops empty columns. Then it moves long
+/// texts below their rows and drops unimportant columns. As a last resort, it cuts cells.
 pub(super) fn fit(table: &Table, columns: Option<usize>) -> Fitted {
     let mut fitted = Fitted {
         table: table.clone(),
@@ -121,8 +121,8 @@ fn remove(table: &mut Table, at: usize) -> Vec<String> {
     rows.map(|row| row.remove(at)).collect()
 }
 
-/// Cuts cells until the table fits, or until no column can be cut further. Images are the first, because they are long and
-/// similar.
+/// Cuts cells until the table fits, or until no column can be cut further. Images are cut first, because they are long
+/// and similar.
 fn cut(table: &mut Table, columns: usize) {
     let mut widths = table.widths();
     let mut excess = width(table).saturating_sub(columns);
@@ -151,7 +151,7 @@ fn cut(table: &mut Table, columns: usize) {
     }
 }
 
-/// Shortens `text` to `width`, with a mark where something is missing: at its start, or at its end.
+/// Shortens `text` to `width` by replacing its start or its end with an ellipsis.
 fn shorten(text: &str, width: usize, at_start: bool) -> String {
     let mut room = width.saturating_sub(1);
     let fits = |char: &char| {

@@ -6,7 +6,7 @@ use skep_proto::v1::{Node, PortConfig, Task, TaskState, task_spec::Runtime};
 
 use super::{Table, ago, enum_name, image_name, natural, short_id};
 
-/// The prefix of a task that the task above it replaced.
+/// The prefix that marks an old task, which is listed below its replacement.
 pub(super) const HISTORY: &str = " \\_ ";
 
 /// The names of nodes by ID.
@@ -69,7 +69,7 @@ pub(crate) fn sort_tasks(tasks: &mut [Task]) {
 }
 
 /// Returns the table of `tasks`. Tasks of the same name must be together, with the newest first. The older ones are
-/// indented below it. `waits` contains what tasks wait for, by their ID.
+/// indented below it. `waits` maps task IDs to the reasons why they wait.
 pub(crate) fn task_table(
     tasks: &[Task],
     nodes: &NodeNames,

@@ -47,7 +47,7 @@ pub(crate) fn image_name(reference: &str) -> &str {
         .map_or(reference, |(name, _)| name)
 }
 
-/// Compares texts with numbers by the value of the numbers: `node-2` is before `node-10`.
+/// Compares texts in natural order: `node-2` sorts before `node-10`.
 pub(crate) fn natural(a: &str, b: &str) -> Ordering {
     let (mut left, mut right) = (a, b);
     loop {

@@ -35,7 +35,7 @@ pub(super) fn notice(progress: &Progress) -> Option<String> {
 fn no_node(service: &Service) -> (String, String) {
     let placement = service.spec().task().placement.as_ref();
     let has_constraints = placement.is_some_and(|placement| !placement.constraints.is_empty());
-    // Without a task, there is no explanation of the scheduler. These are the reasons that it would give.
+    // The scheduler only explains tasks that exist. So this uses the texts that it would report.
     let reason = match has_constraints {
         true => "scheduling constraints not satisfied",
         false => "not available for new tasks",

@@ -16,7 +16,7 @@ use crate::output::one_line;
 
 /// Shows the progress of a service.
 pub(crate) trait Report: Send {
-    /// Shows `progress` in place of the one before it.
+    /// Shows `progress`, replacing the previous progress.
     fn show(&mut self, progress: &Progress) -> io::Result<()>;
 
     /// Ends the drawing. The last progress stays on the screen.
@@ -88,7 +88,7 @@ pub(crate) struct Bars {
 
 impl Bars {
     pub(crate) fn new() -> Self {
-        // The default target is stderr, and nothing if that is not a terminal.
+        // By default, the bars are drawn on stderr. They are hidden if stderr is not a terminal.
         let screen = MultiProgress::new();
         let overall = screen.add(text_bar());
         Self {
@@ -160,7 +160,7 @@ fn text_bar() -> ProgressBar {
     ProgressBar::new(1).with_style(template("{msg}"))
 }
 
-/// The look of a task: a bar, or an error in its place.
+/// Returns the style of a task's line: a bar, or an error message.
 fn style(error: bool) -> ProgressStyle {
     if error {
         template("{prefix}: {msg}")

@@ -7,19 +7,19 @@ use skep_proto::skep::CheckpointProgress;
 
 use crate::{Io, output::one_line};
 
-/// The time between two pictures of the spinner.
+/// The time between two frames of the spinner.
 const TICK: Duration = Duration::from_millis(100);
 
 /// Shows the steps of an operation.
 pub(crate) enum Steps {
     Quiet,
-    /// Writes a line for each step. Contains the last one.
+    /// Writes a line for each step. The string is the most recent step.
     Lines(String),
     Bar(ProgressBar),
 }
 
 impl Steps {
-    /// Returns the form that fits the error stream.
+    /// Chooses a bar if stderr is a terminal, and lines otherwise. Shows nothing if `is_quiet` is set.
     pub(crate) fn new(io: &Io, is_quiet: bool) -> Self {
         match (is_quiet, io.err_is_terminal) {
             (true, _) => Self::Quiet,
@@ -32,7 +32,7 @@ impl Steps {
         }
     }
 
-    /// Shows `progress` in place of the one before it.
+    /// Shows `progress`, replacing the previous progress.
     pub(crate) fn show(&mut self, io: &mut Io, progress: &CheckpointProgress) -> io::Result<()> {
         let step = one_line(&progress.step);
         if step.is_empty() {

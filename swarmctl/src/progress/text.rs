@@ -79,7 +79,7 @@ pub(super) fn error(slot: &Slot) -> Option<String> {
     slot.error.as_deref().map(one_line)
 }
 
-/// Returns how many states the task has reached, of [`RUNNING`].
+/// Returns how many states the task has reached. The maximum is [`RUNNING`].
 pub(super) fn position(slot: &Slot) -> u64 {
     let reached = STATES.iter().filter(|&&state| state <= slot.state);
     reached.count() as u64

@@ -141,8 +141,8 @@ impl Edits {
     fn apply_command(&self, spec: &mut ServiceSpec) -> Result<(), Error> {
         if let Some((program, arguments)) = self.command.split_first() {
             let container = container(spec.task_mut())?;
-            // As for a new service, the first word is the command of a process, but an argument of an image's
-            // entrypoint.
+            // The first word becomes the program if the service runs a host process. It also replaces an existing
+            // command, unless `--entrypoint` is given. Otherwise, all words are arguments of the entrypoint.
             let has_entrypoint = self.settings.container.entrypoint.is_some();
             if container.image == super::PROCESS_IMAGE
                 || !container.command.is_empty() && !has_entrypoint

@@ -21,8 +21,8 @@ use super::{
 use crate::Error;
 
 /// Declares the flags of both commands from one table. A row contains: the field names for `create`, `-add` and
-/// `-rm`, the type of an entry, the name of the flag, more properties of the flag for `create`, the placeholder of its value, the placeholder of the key
-/// for `-rm`, the parser, a description of one entry, and the help text for `create`.
+/// `-rm`, the type of an entry, the name of the flag, more properties of the flag for `create`, the placeholder of its
+/// value, the placeholder of the key for `-rm`, the parser, a description of one entry, and the help text for `create`.
 macro_rules! lists {
     ($($new:ident, $add:ident, $rm:ident: $entry:ty,
        $flag:literal $([$($extra:tt)*])?, $value:literal, $key:literal, $parse:expr, $noun:literal, $help:literal;)*) => {

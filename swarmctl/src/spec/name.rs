@@ -8,11 +8,11 @@ use skep_proto::v1::{
 use super::PROCESS_IMAGE;
 use crate::{Error, output::image_name};
 
-/// The maximum length of a name. A number is added to it, and the whole must be a DNS label of 63 characters.
+/// The maximum length of a generated name. It leaves space for a number within the 63 characters of a DNS label.
 const MAX_LENGTH: usize = 55;
 
-/// Names the service after its image or program, with a number if there is such a service already. Does nothing if it
-/// has a name. Returns whether it had none.
+/// Names an unnamed service after its image or program. Appends a number if that name is taken. Returns whether it
+/// generated a name.
 pub(crate) async fn complete(client: &Client, spec: &mut ServiceSpec) -> Result<bool, Error> {
     if !spec.annotations().name.is_empty() {
         return Ok(false);

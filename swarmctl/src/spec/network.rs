@@ -45,8 +45,8 @@ pub(crate) async fn resolve(
     Ok(())
 }
 
-/// Replaces the names of networks in changes of a service by their IDs, because the spec of a service has IDs only. The
-/// names of networks to remove stay as they are if the service does not use them, so that a warning can repeat them.
+/// Replaces network names with IDs in the edits of a service, because its spec contains only IDs. If the user removes a
+/// network that the service does not use, the name is kept for the warning.
 ///
 /// # Errors
 /// [`Error::NotFound`] if there is no network with the name of an added one.

@@ -38,7 +38,7 @@ pub struct NewService {
     /// The settings that can also be changed later.
     #[command(flatten)]
     pub settings: Settings,
-    /// Its lists.
+    /// The list settings, such as mounts and ports.
     #[command(flatten)]
     pub lists: NewLists,
     /// Old names of flags.

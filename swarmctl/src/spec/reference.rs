@@ -15,7 +15,7 @@ use crate::Error;
 const OWNER: &str = "0";
 const MODE: u32 = 0o444;
 
-/// The permission bits. The wire format uses other positions for the bits above them.
+/// The mask of the permission bits. It excludes setuid, setgid and sticky, which the wire format stores elsewhere.
 const MODE_BITS: u32 = 0o777;
 
 const EXPECTED: &str = "expected NAME or source=NAME,target=FILE,uid=ID,gid=ID,mode=0444";

@@ -39,7 +39,7 @@ pub struct Settings {
     /// The health check of its containers.
     #[command(flatten)]
     pub health: HealthFlags,
-    /// Address to which the name of the service leads in its networks [default: vip]
+    /// How the name of the service resolves in its networks [default: vip]
     #[arg(long, value_name = "MODE")]
     pub endpoint_mode: Option<EndpointMode>,
     /// Maximum number of tasks of this service on one node
@@ -89,12 +89,12 @@ pub struct Settings {
     pub rollback: RollbackFlags,
 }
 
-/// The address to which the name of a service leads.
+/// The way the name of a service resolves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum EndpointMode {
-    /// A virtual one, which spreads connections over the tasks
+    /// To a virtual IP address that spreads connections over the tasks
     Vip,
-    /// Those of the tasks in turn (DNS round robin)
+    /// To the addresses of the tasks (DNS round robin)
     Dnsrr,
 }
 

@@ -1,5 +1,5 @@
-//! Flags that SwarmKit's own `swarmctl` has for new services, and that have another form here. They are accepted so that
-//! existing scripts work. They are not documented, because new scripts have no reason to use them.
+//! The `service create` flags of SwarmKit's `swarmctl`. Skep accepts them so that existing scripts work. They are
+//! hidden from the help, because each has a documented equivalent.
 
 use clap::Args;
 use skep_proto::v1::{ContainerSpec, Mount, PortConfig, ServiceSpec, port_config::PublishMode};
@@ -82,7 +82,7 @@ fn volume(text: &str) -> Result<Mount, String> {
     mounted("volume", text)
 }
 
-/// Reads `TARGET`. Options after a colon are those of `mount`, and not supported.
+/// Reads `TARGET`. Mount options after a colon are not supported.
 fn tmpfs(text: &str) -> Result<Mount, String> {
     mount(&format!("type=tmpfs,target={text}"))
 }

@@ -53,7 +53,7 @@ fn cluster(root: u8, next: Option<u8>) -> Cluster {
     cluster
 }
 
-/// A node with a certificate of the root with the key `issuer`.
+/// Returns a node whose certificate was issued by the root with the key `issuer`.
 fn moved(id: &str, issuer: u8) -> Node {
     let mut node = node(id, id);
     node.description.as_mut().unwrap().tls_info = Some(NodeTlsInfo {

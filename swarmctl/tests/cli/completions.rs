@@ -21,7 +21,7 @@ fn cluster() -> Fake {
     })
 }
 
-/// Starts a shell that finds `swarmctl` with the command line `line`. Returns `None` if this machine lacks the shell.
+/// Runs `line` to start a shell that has `swarmctl` in its path. Returns `None` if the shell is not installed.
 fn shell(line: &str, fake: &Fake) -> Option<Terminal> {
     let name = line.split(' ').next().unwrap();
     if Command::new(name).args(["-c", "true"]).status().is_err() {

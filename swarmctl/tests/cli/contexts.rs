@@ -118,7 +118,7 @@ prod *    far           ssh://me@host
         user.ok("context inspect --format {{.host}}", &[]).await,
         "ssh://me@host\n"
     );
-    // Shells offer the names, without any cluster.
+    // Shell completion of context names works without a cluster.
     let variables = [
         ("COMPLETE", "bash"),
         ("_CLAP_IFS", "\n"),

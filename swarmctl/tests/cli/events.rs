@@ -15,7 +15,7 @@ use crate::{
     run::swarmctl,
 };
 
-/// Returns the change of an object in the version `version`, a second after the version before.
+/// Returns a change of an object at `version`. Consecutive versions are one second apart.
 fn change(version: u64, action: WatchActionKind, object: object::Object) -> WatchMessage {
     let at = Some(Timestamp {
         seconds: 1_700_000_000 + version as i64,

@@ -36,7 +36,7 @@ use self::{
     skep::{Explain, Forecast, Takeover},
 };
 
-/// A change of the world during the waiting of a client.
+/// A change that is applied to the fake cluster while a client waits.
 pub type Frame = Box<dyn FnOnce(&mut World) + Send>;
 
 /// The state of the fake cluster.
@@ -53,14 +53,15 @@ pub struct World {
     pub statuses: Vec<ServiceStatus>,
     /// The state of replication. `None` for a manager that does not have this service.
     pub raft: Option<GetRaftStatusResponse>,
-    /// What the service and its tasks wait for. `None` for a manager that does not explain this.
+    /// The reasons why the service and its tasks wait. `None` for a manager without this RPC.
     pub waits: Option<ExplainServiceResponse>,
     /// The answer about a takeover. `None` for a Docker engine.
     pub takeover: Option<CheckTakeoverResponse>,
-    /// The checkpoints of all nodes, and the IDs of nodes that do not answer about theirs.
+    /// The checkpoints of all nodes. The next field lists the nodes that do not answer.
     pub checkpoints: Vec<Checkpoint>,
     pub silent_nodes: Vec<String>,
-    /// The answers to each call that creates or restores a checkpoint, or moves a task. Tasks with other IDs are refused.
+    /// The answers to each call that creates or restores a checkpoint, or moves a task. Tasks with other IDs are
+    /// refused.
     pub steps: BTreeMap<String, Vec<CheckpointProgress>>,
     /// The requests of these calls, as text.
     pub checkpoint_requests: Vec<String>,
@@ -72,7 +73,7 @@ pub struct World {
     pub conflicts: usize,
     /// The number of updates that asked for a rollback.
     pub rollbacks: usize,
-    /// The change of the other client at each conflict.
+    /// The change that the other client makes at each conflict.
     pub meddle: Option<fn(&mut Service)>,
     /// The changes that a watch sends, and the versions from which watches were resumed.
     pub changes: Vec<v1::WatchMessage>,
@@ -87,14 +88,14 @@ pub struct World {
     pub failures: VecDeque<Status>,
     /// The names of all calls, in order.
     pub calls: Vec<&'static str>,
-    /// The changes during the waiting of a client. One is applied after each complete observation.
+    /// The changes to apply while a client waits. One is applied after each complete poll.
     pub script: VecDeque<Frame>,
-    /// The calls of an observation that were answered since the last change.
+    /// The calls of the current poll that have been answered.
     pub looked: BTreeSet<&'static str>,
 }
 
 impl World {
-    /// Records a call of an observation. Applies the next change after all four calls.
+    /// Records one of the four calls that make up a poll. Applies the next change after the last one.
     fn look(&mut self, call: &'static str) {
         self.looked.insert(call);
         if self.looked.len() == 4 {

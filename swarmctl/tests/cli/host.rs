@@ -13,7 +13,7 @@ async fn ssh_leads_to_the_socket_of_another_machine() {
     let program = env!("CARGO_BIN_EXE_swarmctl");
     let dir = tempfile::tempdir().unwrap();
     let ssh = dir.path().join("ssh");
-    // The last argument is the command, which a shell on the other side gets.
+    // The last argument is the command for the remote shell.
     let script =
         format!("#!/bin/sh\nfor last; do :; done\nexec sh -c \"{program} ${{last#swarmctl}}\"\n");
     fs::write(&ssh, script).unwrap();

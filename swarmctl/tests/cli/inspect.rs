@@ -264,7 +264,7 @@ cd        n2     host-2:4242   reachable, learner   -
     }
     let shown = swarmctl(&fake, "node inspect host-1").await.ok();
     assert!(shown.contains("1234"), "{shown}");
-    // A manager of another kind has no such service.
+    // A SwarmKit manager does not have the Raft status service.
     fake.world().raft = None;
     let refused = swarmctl(&fake, "cluster members")
         .await

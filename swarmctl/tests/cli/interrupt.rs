@@ -1,4 +1,4 @@
-//! Ctrl-C during waiting. This test needs a process of its own.
+//! Ctrl-C while a command waits. This test needs a process of its own.
 
 use std::process::Stdio;
 

@@ -1,4 +1,4 @@
-//! Options that all lists have, and the names that other command lines have for things.
+//! Options that all list commands share, and aliases for compatibility with other tools.
 
 use skep_proto::v1::{TaskState, port_config::PublishMode, service_spec::Mode, task_spec::Runtime};
 use swarmctl::Exit;

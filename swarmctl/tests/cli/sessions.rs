@@ -1,4 +1,4 @@
-//! Sessions with the main commands, as a terminal of 80 columns shows them, and as another program reads them.
+//! Snapshot tests of the main commands, both on a terminal of 80 columns and through a pipe.
 //!
 //! The expected output is in `sessions/`. After a wanted change, write it again with
 //! `SKEP_UPDATE_SESSIONS=1 cargo test -p swarmctl --test cli sessions`, and read the difference.
@@ -67,7 +67,7 @@ fn nodes(world: &mut World) {
         if index < 3 {
             node.manager_status = Some(ManagerStatus {
                 raft_id: index as u64 + 1,
-                // Nothing listens here, and the port is never free for others.
+                // Nothing listens on port 1, and the kernel never assigns it to another test.
                 addr: "127.0.0.1:1".to_owned(),
                 leader: index == 0,
                 reachability: if state == State::Ready {
@@ -326,7 +326,7 @@ fn transcript(line: &str, run: &Run) -> String {
     if run.exit.code() != 0 {
         text.push_str(&format!("[exit code {}]\n", run.exit.code()));
     }
-    // Colours are shown as in the source of a terminal program.
+    // Make the escape sequences of colours visible.
     without_times(&text.replace('\u{1b}', "␛")) + "\n"
 }
 

@@ -8,7 +8,7 @@ use tokio::{
     time::timeout,
 };
 
-/// The time limit for an answer. Tests on a busy machine need much more than a user.
+/// The timeout for expected output. It is long because the machine can be busy.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A terminal. Dropping it ends its programs.
@@ -16,7 +16,7 @@ pub struct Terminal {
     _script: Child,
     keys: ChildStdin,
     output: ChildStdout,
-    /// The output behind the text that the test has waited for last.
+    /// The output received since the last match.
     seen: String,
 }
 

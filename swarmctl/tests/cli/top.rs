@@ -12,7 +12,7 @@ use crate::{
     terminal::Terminal,
 };
 
-/// What a terminal gets to show the screen of a program, to show what it had before, and to show the cursor.
+/// The escape sequences that enter the alternate screen, leave it, and show the cursor.
 const OPEN: &str = "\x1b[?1049h";
 const CLOSE: &str = "\x1b[?1049l";
 const SHOW_CURSOR: &str = "\x1b[?25h";

@@ -1,4 +1,4 @@
-//! `swarmctl cluster ls`, which SwarmKit's own command line has.
+//! `swarmctl cluster ls`. It exists for compatibility with SwarmKit's `swarmctl`.
 
 use clap::Args;
 use skep_proto::v1::{Cluster, ListClustersRequest};

@@ -33,7 +33,7 @@ fn table(raft: &GetRaftStatusResponse) -> Table {
     let mut table = Table::new(["RAFT ID", "NODE", "ADDRESS", "STATUS", "LOG"]);
     for member in &raft.members {
         let log = match member.matched_index {
-            // Only a leader knows the position of the others.
+            // Only the leader knows the log positions of the other members.
             0 => "-".to_owned(),
             index => index.to_string(),
         };

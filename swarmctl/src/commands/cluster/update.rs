@@ -45,7 +45,7 @@ pub(crate) struct Update {
     #[arg(long, alias = "taskhistory", value_name = "N", allow_negative_numbers = true,
         value_parser = value_parser!(i64).range(-1..))]
     task_history_limit: Option<i64>,
-    /// Order in which nodes receive the tasks of services without a strategy of their own
+    /// Placement strategy for services that do not set one
     #[arg(long, value_name = "NAME", value_parser = STRATEGIES)]
     strategy: Option<String>,
     /// Number of Raft log entries between two snapshots

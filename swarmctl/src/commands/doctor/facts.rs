@@ -26,11 +26,11 @@ const MAX_PORTS: usize = 200;
 /// The port on which Docker engines exchange the names of services.
 const GOSSIP_PORT: u16 = 7946;
 
-/// What is known of a cluster.
+/// The state of the cluster that the checks examine.
 #[derive(Debug, Clone)]
 pub(super) struct Facts {
     pub now: Timestamp,
-    /// Why the managers do not answer, if they do not. Everything except `raft` is empty then.
+    /// The error if the managers do not answer. In that case, everything except `raft` is empty.
     pub silence: Option<String>,
     pub raft: Option<GetRaftStatusResponse>,
     pub cluster: Cluster,
@@ -41,7 +41,7 @@ pub(super) struct Facts {
     pub networks: Vec<(Network, Vec<SubnetUsage>)>,
     /// The ports that do not accept connections.
     pub closed_ports: Vec<ClosedPort>,
-    /// The manager on this machine, or why it is unknown.
+    /// The resources of the local manager process, or the reason why they could not be read.
     pub process: Result<Process, String>,
 }
 
@@ -78,7 +78,7 @@ impl Facts {
         node.map_or_else(|| id.to_owned(), node_name)
     }
 
-    /// Returns what was checked.
+    /// Returns a summary of the checked objects.
     pub(super) fn extent(&self) -> String {
         let count = |count: usize, noun: &str| match count {
             1 => format!("1 {noun}"),
@@ -95,7 +95,7 @@ impl Facts {
     }
 }
 
-/// Reads the facts. A cluster without a leader does not answer most questions. That is a fact, too.
+/// Reads the facts. Most calls fail if the cluster has no leader. The error is recorded in `silence`.
 pub(super) async fn read(session: &Session<'_>) -> Result<Facts, Error> {
     let client = session.connect().await?;
     let mut facts = Facts::new(Timestamp::now());

@@ -9,7 +9,7 @@ use crate::output::{Table, one_line};
 /// How urgent a problem is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Severity {
-    /// It will lead to a failure, or has led to a small one.
+    /// The problem will cause a failure later, or has caused a minor one.
     Warning,
     /// The cluster or a service does not work, or the next failure stops it.
     Critical,
@@ -19,11 +19,11 @@ pub(super) enum Severity {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Finding {
     pub severity: Severity,
-    /// The check that has found it, as one word.
+    /// The one-word name of the check that found the problem.
     pub check: &'static str,
-    /// What is wrong.
+    /// A description of the problem.
     pub problem: String,
-    /// What it leads to.
+    /// The effect of the problem on the cluster.
     pub consequence: String,
     /// The command or the action that helps.
     pub remedy: String,
@@ -49,7 +49,7 @@ impl Finding {
         })
     }
 
-    /// Writes the problem for people.
+    /// Writes the problem as human-readable text.
     pub(super) fn write(&self, out: &mut dyn Write, colours: bool) -> io::Result<()> {
         let (start, end) = match (colours, self.severity) {
             (false, _) => ("", ""),

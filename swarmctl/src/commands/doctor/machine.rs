@@ -6,11 +6,11 @@ use super::{
 };
 use crate::commands::service::bytes;
 
-/// The free share of the disk that is too little, in percent.
+/// The threshold for low free disk space, in percent.
 const FREE_DISK: u64 = 10;
 const LITTLE_DISK: u64 = 3;
 
-/// The used share of descriptors that is too much, in percent. The alert rules for Prometheus have the same.
+/// The threshold for file descriptor usage, in percent. The Prometheus alert rules use the same value.
 const USED_DESCRIPTORS: u64 = 80;
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {

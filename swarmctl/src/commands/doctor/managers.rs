@@ -9,10 +9,10 @@ use super::{
     finding::{Finding, Severity},
 };
 
-/// The number of log entries that a manager may lag. The alert rules for Prometheus have the same.
+/// The number of log entries that a manager may lag behind. The Prometheus alert rules use the same value.
 const MAX_LAG: u64 = 10_000;
 
-/// The remaining days of the root certificate that are few. The alert rules have the same.
+/// The root certificate is reported this many days before it expires. The Prometheus alert rules use the same value.
 const ROOT_DAYS: i64 = 90;
 
 const DAY: i64 = 24 * 3600;

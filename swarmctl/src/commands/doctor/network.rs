@@ -8,7 +8,7 @@ use super::{
     finding::{Finding, Severity},
 };
 
-/// The share of used addresses or subnets that is too much, in percent.
+/// The usage at which a subnet or an address pool is reported as nearly full, in percent.
 const FULL: u64 = 90;
 
 /// The pool and the size of subnets if the cluster has no settings for them.
@@ -91,7 +91,7 @@ fn pools(facts: &Facts) -> Option<Finding> {
         1_u64.checked_shl(size.checked_sub(prefix)?)
     };
     let total: u64 = pools.iter().filter_map(subnets).sum();
-    // Networks with a subnet of their own may be outside of the pools. Few have one, so they are counted, too.
+    // This also counts networks whose user-defined subnet is outside the pools. They are rare, so the error is small.
     let used = facts.networks.iter().filter(|(_, usage)| !usage.is_empty());
     let used = used.count() as u64;
     let is_full = total > 0 && used * 100 / total >= FULL;

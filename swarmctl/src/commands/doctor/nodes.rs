@@ -14,10 +14,10 @@ use super::{
 };
 use crate::output::node_name;
 
-/// The difference of two clocks that does no harm, in seconds.
+/// The largest tolerated clock skew, in seconds.
 const MAX_SKEW: i64 = 5;
 
-/// The part of the message that managers write if two machines have the certificate of one node.
+/// A part of the status message that managers set when two machines use the same node certificate.
 const DUPLICATE: &str = "use the identity of this node";
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
@@ -90,7 +90,7 @@ fn certificate(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
     };
     let life = end.as_second() - start.as_second();
     let left = end.as_second() - facts.now.as_second();
-    // Nodes renew their certificates after half of this time.
+    // Nodes renew a certificate after 50 to 80 % of its lifetime. If less than 10 % is left, the renewal has failed.
     if left * 10 >= life {
         return;
     }
@@ -113,13 +113,13 @@ fn certificate(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
 
 /// Compares the clocks of nodes with those of the managers.
 ///
-/// A node writes the time of each state of a task. The managers write when they have created and changed the task. So the
-/// time of the node must be between these two.
+/// The node sets the timestamp of a task's status. The managers set the creation and update times of the task. If the
+/// clocks agree, the timestamp lies between those two times.
 fn clocks(facts: &Facts, findings: &mut Vec<Finding>) {
     let mut skews: BTreeMap<&str, i64> = BTreeMap::new();
     for task in &facts.tasks {
         let status = task.status();
-        // Managers write the states up to this one, and this last one.
+        // Managers set these states, so the timestamp does not come from the node's clock.
         if status.state() <= TaskState::Assigned || status.state() == TaskState::Orphaned {
             continue;
         }

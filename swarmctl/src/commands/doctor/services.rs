@@ -7,7 +7,7 @@ use super::{
     finding::{Finding, Severity},
 };
 
-/// The age in seconds at which a task that does not run is a problem.
+/// A task is reported if it is still not running this many seconds after its creation.
 const PATIENCE: i64 = 60;
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {

@@ -1,4 +1,4 @@
-//! Each problem is injected into a healthy cluster and must be found, alone.
+//! Each test injects a problem into a healthy cluster. The checks must find that problem and no other.
 
 use jiff::Timestamp;
 use skep_client::SubnetUsage;

@@ -16,7 +16,7 @@ use crate::{
     output::{image_name, node_name, one_line, task_name},
 };
 
-/// A change that people can see.
+/// A change that is visible to users.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Event {
     pub version: u64,
@@ -32,7 +32,7 @@ pub(super) struct Event {
 }
 
 impl Event {
-    /// Describes a change, or returns `None` if nothing that people can see has changed.
+    /// Describes a change. Returns `None` if no user-visible field has changed.
     pub(super) fn new(change: watch_message::Event, version: u64, past: &mut Past) -> Option<Self> {
         let action = change.action();
         let (new, old) = (change.object?.object?, change.old_object);
@@ -188,7 +188,7 @@ fn has_new_spec(old: &Kind, new: &Kind) -> bool {
     }
 }
 
-/// Returns the part of an object whose changes are described. Each kind has the same names in the same order.
+/// Returns the fields that events report. All objects of one type have the same fields in the same order.
 fn state(object: &Kind, nodes: &HashMap<String, String>) -> State {
     let word = |name: &str| name.to_ascii_lowercase().replace('_', " ");
     match object {
@@ -243,7 +243,7 @@ fn state(object: &Kind, nodes: &HashMap<String, String>) -> State {
     }
 }
 
-/// Returns the properties for filters that connect an object with others.
+/// Returns the filter properties that refer to related objects.
 fn related(
     object: &Kind,
     annotations: &Annotations,

@@ -1,6 +1,7 @@
-//! What is known of the objects before an event.
+//! Tracks the state of objects before each event.
 //!
-//! Older changes come without the object as it was before, and no removal has a time. Both follow from the changes before.
+//! A replayed change lacks the previous version of its object, and a removal has no timestamp. This module derives both
+//! from earlier changes.
 
 use std::{collections::HashMap, mem};
 
@@ -9,18 +10,18 @@ use jiff::Timestamp;
 /// The visible state of an object: names and values, always in the same order.
 pub(super) type State = Vec<(&'static str, String)>;
 
-/// The past of the events.
+/// The state collected from earlier events.
 #[derive(Debug)]
 pub(super) struct Past {
     latest: Timestamp,
-    /// The last state of each object, by its ID. `None` as soon as changes are live.
+    /// The last state of each object, by its ID. `None` after the replay has ended.
     replayed: Option<HashMap<String, State>>,
     /// The names of nodes by their ID.
     pub nodes: HashMap<String, String>,
 }
 
 impl Past {
-    /// Creates the past of events that start with older ones (`is_replay`), or with the next one.
+    /// Creates an empty state. `is_replay` is true if the stream starts with past events.
     pub(super) fn new(is_replay: bool) -> Self {
         Self {
             latest: Timestamp::UNIX_EPOCH,
@@ -29,7 +30,7 @@ impl Past {
         }
     }
 
-    /// All changes that follow happen now.
+    /// Ends the replay. All later changes are live.
     pub(super) fn end_replay(&mut self) {
         self.replayed = None;
     }
@@ -41,7 +42,7 @@ impl Past {
             Some(_) => self.latest,
             None => Timestamp::now(),
         });
-        // The clocks of two leaders can differ, but the order of changes is certain.
+        // Event times must not go backwards, even if the clocks of two leaders differ.
         self.latest = self.latest.max(time);
         self.latest
     }

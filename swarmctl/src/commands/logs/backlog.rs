@@ -4,8 +4,8 @@ use skep_proto::v1::LogMessage;
 
 use super::Tail;
 
-/// The maximum size of the lines that wait to be sorted, in bytes. Nodes send at about the same speed. So when
-/// more lines than this are waiting, all lines that belong before the older half have arrived.
+/// The maximum size of the lines that wait to be sorted, in bytes. Nodes send at about the same speed. So at this
+/// limit, the older half of the lines should be complete and can be printed.
 const MAX_BYTES: usize = 64 << 20;
 
 /// The approximate memory of a line in addition to its text, in bytes.

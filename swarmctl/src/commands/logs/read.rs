@@ -1,8 +1,8 @@
 //! Reads logs in two steps that alternate. The first step reads the existing lines and sorts them by time. The
 //! second step follows new lines.
 //!
-//! A follower returns to the first step when its stream breaks, for example because the leader changed. It also
-//! does so once after its task has ended.
+//! With `--follow`, the reader returns to the first step when its stream breaks, for example because the leader
+//! changed. It also does so once after the task has ended.
 
 use std::{pin::pin, time::Duration};
 
@@ -20,17 +20,17 @@ use tonic::{Code, Status, Streaming};
 use super::{Options, Tail, backlog::Backlog, print::Printer};
 use crate::{Error, commands::Session, output::one_line};
 
-/// The beginning of the broker's last message if lines are missing. All available lines were sent before it.
+/// The prefix of the error that the log broker sends if lines are missing. It comes after all available lines.
 const INCOMPLETE: &str = "warning: incomplete log stream";
 
-/// How long a follower collects existing lines before it prints them. A node may not answer.
+/// How long `--follow` collects existing lines before it prints them. The limit is needed because a node may not
+/// answer.
 const BACKLOG_TIME: Duration = Duration::from_secs(5);
 
 /// The time between two checks whether the followed task has ended.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// How long a follower tries again when no manager answers, and the pause between attempts. A change of leader
-/// takes seconds.
+/// How long `--follow` retries when no manager answers. A leader change takes seconds.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(250);
 
@@ -148,7 +148,7 @@ impl Reader<'_> {
     /// Returns the time since which lines may be missing.
     fn resume_at(&self) -> Option<Timestamp> {
         let first = match self.options.tail {
-            // The user did not ask for older lines, and it is unknown which lines those are.
+            // The lines that `--tail` skipped are unknown. Resume at the command's start time to leave them out.
             Tail::Last(lines) if lines == 0 || !self.is_complete => Some(self.started),
             _ => self.options.since,
         };
@@ -185,7 +185,7 @@ impl Reader<'_> {
                 Ok(None) => break,
                 Err(status) if is_incomplete(&status) => {
                     is_complete = false;
-                    // All available lines have arrived, so this is no error.
+                    // All available lines have arrived, so this is not an error.
                     if self.warning != status.message() {
                         status.message().clone_into(&mut self.warning);
                         writeln!(session.io.err, "{}", one_line(status.message()))?;

@@ -2,8 +2,8 @@
 
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 
-/// Reads one of: a time span before now, a time in RFC 3339, a date with or without a time in the local time
-/// zone, Unix seconds with an optional fraction.
+/// Reads a time. Accepts a duration before now, an RFC 3339 timestamp, or Unix seconds with an optional fraction. Also
+/// accepts a local date with an optional time of day.
 pub(crate) fn parse(text: &str) -> Result<skep_proto::Timestamp, String> {
     let at = unix(text)
         .or_else(|| text.parse().ok())

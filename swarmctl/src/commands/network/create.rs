@@ -10,7 +10,7 @@ use crate::{Error, commands::Session, spec::values};
 /// Creates a network.
 #[derive(Debug, Args)]
 pub(crate) struct Create {
-    /// Let containers use the network that do not belong to a service, as with `docker run --network`
+    /// Let standalone containers use the network, as with `docker run --network`
     #[arg(long)]
     attachable: bool,
     /// Driver of the network: overlay, or one that each node has, such as macvlan
@@ -20,14 +20,14 @@ pub(crate) struct Create {
     /// subnet]
     #[arg(long = "gateway", value_name = "ADDRESS")]
     gateways: Vec<String>,
-    /// Network for ports that are reached on every node. There can be only one
+    /// Create the routing mesh network, which publishes ports on every node. There can be only one
     #[arg(long)]
     ingress: bool,
     /// Give no access to the world outside of the network
     #[arg(long)]
     internal: bool,
-    /// Part of the subnet from which containers get their addresses. The first one belongs to the first --subnet, and so
-    /// on [default: the whole subnet]
+    /// Part of the subnet from which containers get their addresses. The first one belongs to the first --subnet, and
+    /// so on [default: the whole subnet]
     #[arg(long = "ip-range", value_name = "SUBNET")]
     ranges: Vec<String>,
     /// Use IPv6, too

@@ -13,7 +13,7 @@ use crate::{
     output::{Table, ago, natural},
 };
 
-/// The properties for filters.
+/// The keys that `--filter` accepts.
 const FILTERS: [&str; 4] = ["id", "name", "label", "driver"];
 
 /// Lists networks by name.

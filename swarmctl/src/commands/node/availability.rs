@@ -19,7 +19,7 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    /// Returns the words with which the user names the nodes.
+    /// Returns the node names or IDs as the user typed them.
     pub(crate) fn names(&self) -> &[String] {
         &self.nodes
     }

@@ -10,7 +10,7 @@ use crate::{
     commands::{Session, many::Many},
 };
 
-/// Makes managers workers. They leave the Raft group as soon as the other managers are a quorum without them.
+/// Demotes managers to workers. They leave the Raft group as soon as the other managers are a quorum without them.
 #[derive(Debug, Args)]
 pub(crate) struct Demote {
     /// IDs, hostnames or unique ID prefixes of nodes

@@ -1,4 +1,4 @@
-//! `swarmctl node drain`, and the drain that moves tasks with their memory.
+//! `swarmctl node drain`, including the live migration of tasks.
 
 use clap::Args;
 use skep_client::{Client, lookup};
@@ -42,8 +42,8 @@ impl Drain {
     }
 }
 
-/// Moves the running tasks of a node with their memory, one after the other. Says which ones cannot move, and why. The node
-/// is paused afterwards, so that it gets no new tasks.
+/// Moves the running tasks of a node with their memory, one after the other. Says which ones cannot move, and why. The
+/// node is paused afterwards, so that it gets no new tasks.
 pub(super) async fn move_all(
     session: &mut Session<'_>,
     client: &Client,

@@ -113,7 +113,7 @@ fn fields(node: &Node, raft: Option<&GetRaftStatusResponse>) -> Fields {
                 .add("Raft ID", format!("{:x}", manager.raft_id));
             let mut members = raft.iter().flat_map(|raft| &raft.members);
             let member = members.find(|member| member.raft_id == manager.raft_id);
-            // Only the leader knows the positions of the others. 0 means unknown.
+            // Only the leader knows the log positions of the other members. 0 means unknown.
             let matched = member.map(|member| member.matched_index);
             section.maybe("Log", matched.filter(|matched| *matched > 0));
         });

@@ -21,7 +21,7 @@ use crate::{
     output::{Table, enum_name, natural},
 };
 
-/// The properties for filters.
+/// The keys that `--filter` accepts.
 pub(super) const FILTERS: [&str; 8] = [
     "id",
     "name",
@@ -94,7 +94,7 @@ pub(super) fn properties(node: &Node) -> Properties {
             enum_name(spec.membership, Membership::as_str_name),
         ),
     ];
-    // These are docker's words: labels of the engine, and labels of the node in the cluster.
+    // As in Docker, `label` filters by engine labels and `node.label` by node labels.
     let description = node.description.as_ref();
     if let Some(engine) = description.and_then(|it| it.engine.as_ref()) {
         labels(&mut properties, "label", &engine.labels);

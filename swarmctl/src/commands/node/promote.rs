@@ -10,7 +10,7 @@ use crate::{
     commands::{Session, many::Many},
 };
 
-/// Makes workers managers. Each gets a new certificate and joins the Raft group. It votes as soon as it has all
+/// Promotes workers to managers. Each gets a new certificate and joins the Raft group. It votes as soon as it has all
 /// data.
 #[derive(Debug, Args)]
 pub(crate) struct Promote {

@@ -12,17 +12,16 @@ use crate::{
     output::{Table, natural, node_name},
 };
 
-/// Shows how much room the nodes have for tasks. The node with the least room is the first one.
+/// Shows the free resources of nodes, fullest node first.
 ///
-/// Room is what the reservations of tasks leave, because the scheduler counts nothing else. A task without reservations
-/// takes no room.
+/// A resource is free unless a task has reserved it. Like the scheduler, this command ignores actual usage.
 #[derive(Debug, Args)]
 pub(crate) struct Usage {
     #[command(flatten)]
     list: ListFlags,
 }
 
-/// The room on a node. The numbers are billionths of processors, and bytes of memory.
+/// The free and total resources of a node. CPU is in billionths of a processor, and memory is in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Room {
     pub tasks: usize,
@@ -51,13 +50,14 @@ impl Usage {
 }
 
 impl Room {
-    /// Returns the free share of the scarcest resource, between 0 and 1. It is below 0 if a node has become smaller.
+    /// Returns the free share of the scarcest resource, between 0 and 1. It is negative if reservations exceed
+    /// capacity.
     fn share(&self) -> f64 {
         let share = |free: i64, total: i64| free as f64 / total.max(1) as f64;
         share(self.free.0, self.total.0).min(share(self.free.1, self.total.1))
     }
 
-    /// Returns the reserved share of a resource, between 0 and 1. It is above 1 if a node has become smaller.
+    /// Returns the reserved share of a resource, between 0 and 1. It is above 1 if reservations exceed capacity.
     pub(crate) fn reserved(free: i64, total: i64) -> f64 {
         total.saturating_sub(free) as f64 / total.max(1) as f64
     }
@@ -68,7 +68,7 @@ pub(crate) fn cpus(nano: i64) -> f64 {
     (nano as f64 / 1e7).round() / 100.0
 }
 
-/// Returns the room of each node by its ID.
+/// Returns the resources of each node, by node ID.
 pub(crate) fn rooms<'a>(
     nodes: impl IntoIterator<Item = &'a Node>,
     tasks: impl IntoIterator<Item = &'a Task>,

@@ -1,4 +1,4 @@
-//! The verb `inspect` of secrets and configs.
+//! The `inspect` subcommand for secrets and configs.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 

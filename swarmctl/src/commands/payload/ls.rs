@@ -1,4 +1,4 @@
-//! The verb `ls` of secrets and configs.
+//! The `ls` subcommand for secrets and configs.
 
 use clap::Args;
 use skep_proto::Timestamp;
@@ -13,7 +13,7 @@ use crate::{
     output::{Table, ago, natural},
 };
 
-/// The properties for filters.
+/// The keys that `--filter` accepts.
 const FILTERS: [&str; 3] = ["id", "name", "label"];
 
 /// Lists secrets or configs, sorted by name.

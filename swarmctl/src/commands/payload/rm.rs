@@ -1,4 +1,4 @@
-//! The verb `rm` of secrets and configs.
+//! The `rm` subcommand for secrets and configs.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::Client;

@@ -1,7 +1,7 @@
-//! The verb `rotate` of secrets and configs.
+//! The `rotate` subcommand for secrets and configs.
 //!
-//! Their data cannot change. So a new object gets the new data, and the services that use the old one get the new one in
-//! its place. The objects `db`, `db-v2`, `db-v3` are the versions of `db`.
+//! Their data cannot change. So a new object gets the new data, and the services that use the old one get the new one
+//! in its place. The objects `db`, `db-v2`, `db-v3` are the versions of `db`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_proto::v1::{

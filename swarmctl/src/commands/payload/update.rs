@@ -1,4 +1,4 @@
-//! The verb `update` of secrets and configs. Only their labels can change.
+//! The `update` subcommand for secrets and configs. Only their labels can change.
 
 use clap::{ArgGroup, Args, builder::NonEmptyStringValueParser};
 use skep_client::Conflicts;

@@ -17,7 +17,7 @@ use crate::{
     output::{NodeNames, Table},
 };
 
-/// The flag.
+/// The `--dry-run` flag.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DryRun {
     /// Show which tasks would be created, replaced, moved or removed, and change nothing

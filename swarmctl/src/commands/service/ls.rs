@@ -19,7 +19,7 @@ use crate::{
     output::{Table, image_name, natural, published_port},
 };
 
-/// The properties for filters.
+/// The keys that `--filter` accepts.
 const FILTERS: [&str; 4] = ["id", "name", "label", "mode"];
 
 /// Lists services by name.

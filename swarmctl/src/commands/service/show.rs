@@ -1,4 +1,4 @@
-//! Shows a service as fields for people.
+//! Shows a service as human-readable fields.
 
 mod container;
 
@@ -34,8 +34,8 @@ pub(super) fn mode(service: &Service) -> &'static str {
     }
 }
 
-/// Returns the fields of `service`. Settings that are not set are left out. `waits` contains what its update waits
-/// for.
+/// Returns the fields of `service`. Settings that are not set are left out. `waits` contains the reasons why its update
+/// waits.
 pub(super) fn fields(service: &Service, waits: &[Wait]) -> Fields {
     let spec = service.spec();
     let meta = service.meta();
@@ -92,7 +92,7 @@ pub(super) fn fields(service: &Service, waits: &[Wait]) -> Fields {
     fields
 }
 
-/// Adds how others reach the service. The allocated ports include those that the user did not choose.
+/// Adds the endpoint of the service. This includes ports that the cluster has assigned automatically.
 fn endpoint(fields: &mut Fields, service: &Service) {
     let requested = service.spec().endpoint.clone().unwrap_or_default();
     let allocated = service.endpoint.clone().unwrap_or_default();

@@ -39,7 +39,7 @@ impl WaitFlags {
         if self.detach {
             return Ok(());
         }
-        // Print the ID now. The user may need it during the waiting.
+        // Print the ID now. The user may need it while the command waits.
         session.io.out.flush()?;
         let mut report: Box<dyn Report + '_> = if self.quiet {
             Box::new(Quiet)

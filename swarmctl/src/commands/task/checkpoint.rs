@@ -1,4 +1,4 @@
-//! `swarmctl task checkpoint`, and what all commands about checkpoints have in common.
+//! `swarmctl task checkpoint`, and the code that all checkpoint commands share.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
@@ -11,8 +11,8 @@ use crate::{Error, commands::Session, output::task_name, progress::Steps, spec::
 
 /// Saves the memory, the processes and the files of a running task. Prints the name of the checkpoint.
 ///
-/// The task stops until it is restored, unless `--leave-running` is set. The node of the task needs the executor `oci`, the
-/// runtime `runc` and CRIU.
+/// The task stops until it is restored, unless `--leave-running` is set. The node of the task needs the executor `oci`,
+/// the runtime `runc` and CRIU.
 #[derive(Debug, Args)]
 pub(crate) struct Create {
     /// Name of the checkpoint. The node chooses one by default
@@ -35,7 +35,7 @@ pub(crate) struct Create {
     task: String,
 }
 
-/// The flags about what a checkpoint contains. Other tools for checkpoints have the same names.
+/// The flags that control the content of a checkpoint. Other checkpoint tools use the same flag names.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct OptionFlags {
     /// Allow established TCP connections. The task finds them closed when it continues

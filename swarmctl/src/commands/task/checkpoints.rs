@@ -20,7 +20,7 @@ use crate::{
     output::{NodeNames, Table, ago, task_name},
 };
 
-/// The properties of checkpoints for filters.
+/// The keys that `--filter` accepts for checkpoints.
 const FILTERS: [&str; 4] = ["name", "task", "node", "service"];
 
 /// Lists the checkpoints of tasks. Each node keeps its own.

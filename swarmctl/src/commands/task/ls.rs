@@ -76,7 +76,7 @@ impl Ls {
     }
 }
 
-/// Returns what the tasks wait for that should run and do not.
+/// Returns the reason why each task waits. Covers only tasks that should be running but are not.
 async fn waits(client: &Client, tasks: &[Task]) -> Result<Vec<TaskWait>, Error> {
     let waiting = tasks.iter().filter(|task| {
         let states = TaskState::Ready as i32..=TaskState::Running as i32;

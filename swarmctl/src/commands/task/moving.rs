@@ -16,8 +16,8 @@ use crate::{
 
 /// Moves a running task to another node, where it continues with its memory.
 ///
-/// Both nodes need the executor `oci`, the runtime `runc` and CRIU. Tasks with volumes, directories of their node or overlay networks cannot
-/// move. If the move fails, the task continues on its old node.
+/// Both nodes need the executor `oci`, the runtime `runc` and CRIU. Tasks with volumes, directories of their node or
+/// overlay networks cannot move. If the move fails, the task continues on its old node.
 #[derive(Debug, Args)]
 pub(crate) struct Move {
     /// ID, hostname or unique ID prefix of the new node. By default, the scheduler chooses one

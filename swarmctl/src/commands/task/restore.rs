@@ -7,7 +7,7 @@ use skep_proto::skep::RestoreCheckpointRequest;
 use super::checkpoint::{OutputFlags, after};
 use crate::{Error, commands::Session, output::task_name};
 
-/// Lets a task continue from a checkpoint. What it has done since then is lost.
+/// Restores a task from a checkpoint. The task loses all progress since that checkpoint.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
     #[command(flatten)]

@@ -21,7 +21,7 @@ const GAP: usize = 2;
 /// The smallest width of a column that is cut.
 const MIN_CUT: usize = 8;
 
-/// The number of lines for the whole reason of the selected task.
+/// The number of lines below the list that show the full reason why the selected task waits.
 const REASON_LINES: u16 = 2;
 
 const KEYS: &str = "Tab view  Enter tasks  s sort  r reverse  / filter  q quit";
@@ -162,7 +162,7 @@ fn draw_row(
     let mut x = 0;
     for ((text, style), width) in cells.zip(widths) {
         let left = usize::from(area.width).saturating_sub(x);
-        // The conversion is exact, because `left` is not 0.
+        // `x` fits into a u16, because `left > 0` means that it is less than the width of the area.
         if left > 0 && y < area.height {
             buffer.set_stringn(x as u16, y, text, left.min(*width), style);
         }
@@ -191,7 +191,7 @@ fn widths(list: &List, width: usize) -> Vec<usize> {
         let Some(first) = widest.first().map(|width| **width).filter(|_| too_much > 0) else {
             return widths;
         };
-        // Down to the second widest, or as far as necessary.
+        // Shrink the widest column, but not below the width of the next widest.
         let next = widest
             .iter()
             .map(|width| **width)

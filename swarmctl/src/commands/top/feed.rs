@@ -20,13 +20,13 @@ use crate::commands::waits;
 /// The kinds of objects that are shown.
 const KINDS: [&str; 3] = ["node", "service", "task"];
 
-/// The time limit for the answers of the managers. There are none while the cluster has no leader.
+/// The timeout for calls to the managers. They do not answer while the cluster has no leader.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause before everything is read again after an error.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Something new about the cluster.
+/// An update of the cluster state.
 #[derive(Debug)]
 pub(super) enum Update {
     /// All objects.
@@ -37,13 +37,13 @@ pub(super) enum Update {
     },
     /// Changed objects.
     Changes(WatchMessage),
-    /// What no watch tells.
+    /// The state that must be polled, because the Watch API does not report it.
     Managers {
         raft: Option<GetRaftStatusResponse>,
-        /// What tasks wait for, by their IDs.
+        /// The reasons why tasks wait, by task ID.
         waits: BTreeMap<String, String>,
     },
-    /// The reason why there is nothing new.
+    /// An error that prevents updates.
     Problem(String),
 }
 
@@ -78,11 +78,11 @@ pub(super) async fn follow(client: Client, updates: mpsc::Sender<Update>) {
     }
 }
 
-/// Does the same until changes are lost.
+/// Sends all objects and then their changes, until the watch fails.
 async fn follow_once(client: &Client, updates: &mpsc::Sender<Update>) -> Result<(), Error> {
     let mut changes = Changes::new(client, &KINDS, None);
-    // The watch starts before the objects are read, so that no change is missed. Changes that the objects contain already
-    // are harmless.
+    // The watch starts before the objects are read, so that no change is missed. Changes that the objects contain
+    // already are harmless.
     changes.next().await?;
     let mut update = load(client).await?;
     while updates.send(update).await.is_ok() {
@@ -91,7 +91,7 @@ async fn follow_once(client: &Client, updates: &mpsc::Sender<Update>) -> Result<
     Ok(())
 }
 
-/// Asks the managers about themselves, and about what the tasks of these services wait for.
+/// Fetches the Raft status, and the reasons why the tasks of these services wait.
 pub(super) async fn ask(client: Client, services: Vec<String>) -> Update {
     let answer = async {
         let raft = client.raft_status().await?;

@@ -39,7 +39,7 @@ pub(super) struct Row {
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Cell {
     pub text: String,
-    /// The place in a sorted list, instead of that of the text.
+    /// The sort key. If it is `None`, the cell is sorted by its text.
     pub order: Option<f64>,
     /// Whether a user should look at this.
     pub is_bad: bool,
@@ -73,14 +73,14 @@ impl Cell {
 }
 
 impl List {
-    /// Removes the rows without `text`, in any case.
+    /// Keeps only the rows that contain `text`, ignoring case.
     pub(super) fn filter(&mut self, text: &str) {
         let text = text.to_lowercase();
         let has_text = |cell: &Cell| cell.text.to_lowercase().contains(&text);
         self.rows.retain(|row| row.cells.iter().any(has_text));
     }
 
-    /// Sorts by a column. Rows that are equal there have the order of their first column.
+    /// Sorts by a column. The first column breaks ties.
     pub(super) fn sort(&mut self, column: usize, is_reversed: bool) {
         self.rows.sort_by(|a, b| {
             let order = a.cells[column].compare(&b.cells[column]);
@@ -90,7 +90,7 @@ impl List {
     }
 }
 
-/// The tasks of a service in numbers.
+/// The task counts of a service.
 #[derive(Debug, Default)]
 struct Count {
     wanted: u64,
@@ -148,7 +148,8 @@ fn is_updating(service: &Service) -> bool {
     )
 }
 
-/// Whether an update leaves the task alone. A new placement alone replaces only tasks in wrong places.
+/// Whether the task has the current spec. Ignores placement, because new placement rules replace only the tasks that
+/// violate them.
 fn is_up_to_date(task: &Task, service: &Service) -> bool {
     let spec = |spec: &TaskSpec| TaskSpec {
         placement: None,
@@ -157,7 +158,7 @@ fn is_up_to_date(task: &Task, service: &Service) -> bool {
     spec(task.spec()) == spec(service.spec().task())
 }
 
-/// Returns the number of tasks. In a sorted list, the services that lack most are the first.
+/// Returns the cell with the task count. Services with the most missing tasks sort first.
 fn replicas(service: &Service, count: &Count) -> Cell {
     let wanted = match &service.spec().mode {
         Some(Mode::Replicated(replicated)) => replicated.replicas,
@@ -241,16 +242,16 @@ fn reserved(free: i64, total: i64, text: impl Fn(i64) -> String) -> Cell {
 /// The heading of a list of tasks.
 pub(super) const TASKS: &[&str] = &["TASK", "STATE", "SINCE", "NODE", "REASON"];
 
-/// Returns the tasks that should run and do not yet.
+/// Returns the tasks that should be running but have not started yet.
 pub(super) fn waiting(model: &Model, now: Timestamp) -> List {
     tasks(model, now, is_waiting)
 }
 
-/// Returns the tasks of which `is_shown` is true.
+/// Returns the tasks for which `is_shown` is true.
 pub(super) fn tasks(model: &Model, now: Timestamp, is_shown: impl Fn(&Task) -> bool) -> List {
     let shown = model.tasks.values().filter(|task| is_shown(task));
     let mut shown: Vec<_> = shown.collect();
-    // Among tasks with the same name, the one that should run is the first, and then the newest.
+    // Among tasks with the same name, the one that should run comes first. The others follow, newest first.
     let since = |task: &Task| task.status().timestamp.as_ref().map(|it| it.seconds);
     shown.sort_by_key(|task| (!is_wanted(task), Reverse(since(task))));
     let rows = shown.into_iter().map(|task| {

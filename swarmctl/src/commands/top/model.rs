@@ -1,4 +1,4 @@
-//! The cluster as `top` knows it. Nothing here waits.
+//! The cluster state that `top` shows. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,16 +13,16 @@ use crate::output::node_name;
 /// The maximum number of services that the managers are asked about at a time.
 const MAX_EXPLAINED: usize = 20;
 
-/// The objects of the cluster by their IDs, and what the managers say about themselves.
+/// The objects of the cluster by ID, and the status of the managers.
 #[derive(Debug, Default)]
 pub(super) struct Model {
     pub nodes: BTreeMap<String, Node>,
     pub services: BTreeMap<String, Service>,
     pub tasks: BTreeMap<String, Task>,
     pub raft: Option<GetRaftStatusResponse>,
-    /// What tasks wait for, by their IDs.
+    /// The reasons why tasks wait, by task ID.
     pub waits: BTreeMap<String, String>,
-    /// Why this may be out of date.
+    /// The error that prevents updates. If it is set, the model may be out of date.
     pub problem: Option<String>,
 }
 
@@ -78,7 +78,7 @@ impl Model {
         }
     }
 
-    /// Returns the services with waiting tasks, of which the managers know the reasons.
+    /// Returns the IDs of up to `MAX_EXPLAINED` services that have waiting tasks.
     pub(super) fn waiting_services(&self) -> Vec<String> {
         let waiting = self.tasks.values().filter(|task| is_waiting(task));
         let services: BTreeSet<_> = waiting.map(|task| &task.service_id).collect();
@@ -109,7 +109,7 @@ impl Model {
         parts.join(", ")
     }
 
-    /// Returns who leads, and how many managers answer.
+    /// Returns a text with the leader's name and the number of reachable managers.
     fn managers(&self) -> String {
         let Some(raft) = &self.raft else {
             return String::new();
@@ -134,7 +134,7 @@ pub(super) fn is_wanted(task: &Task) -> bool {
     task.desired_state() <= TaskState::Complete
 }
 
-/// Whether a task should run and does not yet.
+/// Whether a task should be running but has not started yet.
 pub(super) fn is_waiting(task: &Task) -> bool {
     is_wanted(task) && task.status().state() < TaskState::Running
 }

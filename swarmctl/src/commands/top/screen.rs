@@ -1,4 +1,4 @@
-//! What the user has chosen: a view, an order, a filter, a row. Nothing here draws.
+//! The state of the user interface, and key handling. This module does not draw.
 
 use std::ops::ControlFlow;
 
@@ -13,7 +13,7 @@ use super::{
 /// The maximum length of a filter in characters.
 const MAX_FILTER: usize = 64;
 
-/// A list that has a key of its own.
+/// A list that the user can open with a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum View {
     Services,
@@ -58,16 +58,16 @@ pub(super) struct Sorting {
     pub is_reversed: bool,
 }
 
-/// What the user has chosen.
+/// The view, sort order, filter and row that the user has selected.
 #[derive(Debug)]
 pub(super) struct Screen {
     pub colours: bool,
     pub view: View,
     pub details: Option<Details>,
-    /// The order of each view, and that of tasks.
+    /// The sort order of each view, followed by that of the task list.
     orders: [Sorting; 4],
     pub filter: String,
-    /// Whether keys change the filter.
+    /// Whether the user is typing a filter.
     pub is_typing: bool,
     /// The selected row, and the ID of its object. The selection follows the object if the order changes.
     selected: (usize, String),
@@ -116,7 +116,7 @@ impl Screen {
         }
     }
 
-    /// Returns the selected row of `list`, and moves it to the screen.
+    /// Returns the selected row of `list`, and scrolls it into view.
     pub(super) fn select(&mut self, list: &List) -> usize {
         let (at, id) = &self.selected;
         let place = list.rows.iter().position(|row| row.id == *id);
@@ -134,7 +134,7 @@ impl Screen {
         self.first = self.first.clamp(lowest, row).min(last.max(lowest));
     }
 
-    /// Handles a key. Breaks if the user wants to leave.
+    /// Handles a key press. Returns `Break` if the user quits.
     pub(super) fn press(&mut self, key: KeyEvent, model: &Model) -> ControlFlow<()> {
         if key.kind == KeyEventKind::Release {
             return ControlFlow::Continue(());

@@ -10,13 +10,13 @@ use ratatui::{
 };
 use tokio::sync::mpsc;
 
-/// The time after which the thread for keys notices that nobody wants them any more.
+/// The interval at which the input thread checks whether it should exit.
 const POLL: Duration = Duration::from_millis(100);
 
 /// The number of keys that wait to be handled.
 const MAX_KEYS: usize = 32;
 
-/// The terminal, which shows a screen of its own. Dropping this brings back what it showed before. A panic does the same.
+/// The terminal, switched to its alternate screen. A drop or a panic restores the original screen.
 pub(super) struct Terminal {
     terminal: DefaultTerminal,
     events: mpsc::Receiver<io::Result<Event>>,
@@ -43,7 +43,7 @@ impl Terminal {
         Ok(Self { terminal, events })
     }
 
-    /// Waits for the next key or another size.
+    /// Waits for the next key press or resize.
     ///
     /// # Errors
     /// If no more keys can come, because the terminal is gone.

@@ -232,7 +232,7 @@ fn every_view_fits_a_small_terminal() {
             "api.1  Pending  1m             waits for a free node",
         ]
     );
-    // A reason that is too long for its column is whole below the list.
+    // A reason that is too long for its column is shown in full below the list.
     let reason = "no suitable node: ".to_owned() + &"x".repeat(80);
     user.model.waits.insert("s2-1-PENDING".to_owned(), reason);
     let lines = user.sees();
@@ -259,11 +259,11 @@ fn enter_leads_to_the_tasks_and_esc_back() {
 fn lists_are_sorted_and_filtered() {
     let mut user = User::new(80, 24);
     assert_eq!(user.types("r").names(), ["web", "api"]);
-    // The services that lack tasks are the first.
+    // Services with missing tasks sort first.
     assert_eq!(user.types("rs").names(), ["api", "web"]);
     assert_eq!(user.types("/NGINX").names(), ["web"]);
     assert!(user.sees()[1].ends_with("/NGINX_"));
-    // These keys are text.
+    // While the user types a filter, `q` does not quit.
     assert_eq!(user.types("q").names(), [""; 0]);
     user.press(&[KeyCode::Backspace, KeyCode::Enter]);
     assert_eq!(user.names(), ["web"]);

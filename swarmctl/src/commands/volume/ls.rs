@@ -12,7 +12,7 @@ use crate::{
     output::{Table, enum_name, natural},
 };
 
-/// The properties for filters.
+/// The keys that `--filter` accepts.
 const FILTERS: [&str; 5] = ["id", "name", "label", "driver", "group"];
 
 /// Lists cluster volumes by name.
@@ -20,7 +20,7 @@ const FILTERS: [&str; 5] = ["id", "name", "label", "driver", "group"];
 pub(crate) struct Ls {
     #[command(flatten)]
     list: ListFlags,
-    /// Docker's flag for cluster volumes. There are no others here
+    /// Accepted for compatibility with Docker. All volumes here are cluster volumes
     #[arg(long, hide = true)]
     cluster: bool,
 }

@@ -22,8 +22,8 @@ pub(super) fn name(text: &str) -> Result<String, String> {
     Ok(format!("CAP_{text}"))
 }
 
-/// Adds and drops capabilities. Adding a dropped capability only removes it from the dropped ones, and dropping
-/// an added one only removes it from the added ones. A capability in both arguments is added.
+/// Adds and drops capabilities. An addition cancels an earlier drop of the same capability, and vice versa. A
+/// capability in both arguments is added.
 pub(super) fn change(container: &mut ContainerSpec, add: &[String], drop: &[String]) {
     let add = add.iter().cloned().collect::<BTreeSet<_>>();
     let drop = drop
@@ -83,7 +83,7 @@ mod tests {
         check(&["b", "a", "a"], &["c"], (&["CAP_A", "CAP_B"], &["CAP_C"]));
         // These changes only undo the first ones.
         check(&["c"], &["a"], (&["CAP_B"], &[]));
-        // The same changes again go beyond the defaults.
+        // Repeating the changes adds and drops the capabilities.
         check(&["c"], &["a"], (&["CAP_B", "CAP_C"], &["CAP_A"]));
         check(&["d"], &["d"], (&["CAP_B", "CAP_C", "CAP_D"], &["CAP_A"]));
         check(&["all"], &["reset"], (&["ALL"], &[]));

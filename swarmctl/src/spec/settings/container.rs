@@ -54,10 +54,10 @@ pub struct ContainerFlags {
     #[arg(long, value_name = "-1000..1000", allow_negative_numbers = true,
         value_parser = value_parser!(i64).range(-1000..=1000))]
     pub oom_score_adj: Option<i64>,
-    /// Add a kernel capability, or undo that it was dropped
+    /// Add a kernel capability, or undo an earlier --cap-drop
     #[arg(long, value_name = "CAPABILITY", value_parser = capabilities::name)]
     pub cap_add: Vec<String>,
-    /// Drop a kernel capability, or undo that it was added
+    /// Drop a kernel capability, or undo an earlier --cap-add
     #[arg(long, value_name = "CAPABILITY", value_parser = capabilities::name)]
     pub cap_drop: Vec<String>,
 }

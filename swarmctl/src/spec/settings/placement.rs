@@ -18,7 +18,8 @@ pub struct PlacementFlags {
     /// Rule about other services on a node, such as service==db. Replaces the present rules. Empty for none
     #[arg(long, value_name = "RULE")]
     pub affinity: Vec<String>,
-    /// Constraint with a list (a|b), a pattern (db-*) or a wish (==~ssd). Replaces the present rules. Empty for none
+    /// Constraint with a list (a|b), a pattern (db-*) or a preference (==~ssd). Replaces the present rules. Empty for
+    /// none
     #[arg(long, value_name = "RULE")]
     pub node_rule: Vec<String>,
 }

@@ -10,7 +10,7 @@ use crate::Error;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct External {
     url: String,
-    /// The certificate of the root that it signs for. `None` means the current root.
+    /// The root certificate that this CA signs with. `None` means the current root.
     cert: Option<PathBuf>,
     options: BTreeMap<String, String>,
 }

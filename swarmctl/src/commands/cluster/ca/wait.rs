@@ -13,17 +13,17 @@ use super::{
 };
 use crate::{Error, commands::Session};
 
-/// The time between two observations. The managers renew some certificates every three seconds.
+/// The time between two polls. The managers renew some certificates every three seconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The time limit for one observation.
+/// The time limit for one poll.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long observations may fail before waiting ends with an error. The managers get new certificates too, and
-/// the leader may change.
+/// How long polls may fail before the command gives up. Polls can fail while managers get new certificates or the
+/// leader changes.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
 
-/// Waits until the root that `cluster` rotates to is the only one. Returns the cluster in its new state.
+/// Waits until the new root CA has replaced the old one. Returns the updated cluster.
 pub(super) async fn wait(
     session: &mut Session<'_>,
     client: &Client,

@@ -1,4 +1,4 @@
-//! Shows the spec of a container as fields for people.
+//! Shows the spec of a container as human-readable fields.
 
 use skep_proto::v1::{
     ConfigReference, ContainerSpec, FileTarget, HealthConfig, Mount, SecretReference,
