@@ -19,7 +19,7 @@ import machine
 
 HERE = pathlib.Path(__file__).resolve().parent
 
-# How long the output of a command that changes nothing may differ. The clusters do not work at the same speed.
+# How long a read-only command is retried while its outputs differ, in seconds. One cluster may be slower.
 TIMEOUT = 20
 
 # Commands that change something run once. Others run until their output is the same.
@@ -36,7 +36,7 @@ API = """api() {
 }
 """
 
-# What is different each time, and what stands for it.
+# Patterns for values that differ between runs, each with its placeholder.
 VALUES = [
     (r"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----(\\n|\n)?", "CERTIFICATE"),
     (r"SWMTKN-1-\w+-\w+", "TOKEN"),
@@ -44,7 +44,7 @@ VALUES = [
     (r"\bsha256:[0-9a-f]{64}\b", "DIGEST"),
     (r"\b[0-9a-f]{64}\b", "ID"),
     (r"\b[0-9a-z]{25}\b", "ID"),
-    # A shortened ID: in the first column of a table, in JSON, or with at least one digit, unlike a word.
+    # A shortened ID. It is recognised in the first column of a table, in JSON, or by containing a digit.
     (r'(?m)(^|"ID":"|\.\d+\.)[0-9a-z]{12}(?=[ "@])', r"\1ID"),
     (r"\b(?=[a-z]*[0-9])[0-9a-z]{12}\b", "ID"),
     (r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?( ?[+-]\d{4})?( UTC| utc|Z)?", "TIME"),
@@ -77,7 +77,7 @@ def run(host, command):
     """Returns what people see of a command: its output, and whether it has failed."""
     try:
         done = host.run(API + command)
-        # A manager has changed the object at the same time. This can happen to everyone.
+        # Retry if a manager changed the object at the same time. This happens with both Skep and Docker.
         while command.startswith("docker") and "update out of sequence" in done.stderr:
             done = host.run(API + command)
     except subprocess.TimeoutExpired:

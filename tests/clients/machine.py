@@ -14,7 +14,8 @@ import time
 
 TIMEOUT = 60
 
-# The names and addresses are the same in each cluster, so that commands print the same. Clusters cannot reach each other.
+# The names and addresses are the same in each cluster, so that commands print the same. Clusters cannot reach each
+# other.
 MANAGER = "manager", "10.99.0.1"
 WORKER = "worker", "10.99.0.2"
 
@@ -22,8 +23,8 @@ WORKER = "worker", "10.99.0.2"
 IMAGE = "busybox:1"
 APPLETS = ["cat", "date", "echo", "env", "false", "id", "ls", "sh", "sleep", "true", "wc"]
 
-# The kernel ends all processes of the machine with the first one, which is the shell that runs START. If this program is
-# killed, the machine ends, too.
+# The first process of a machine is the shell that runs START. When it exits, the kernel kills all other processes of
+# the machine. The machine also stops if this program is killed.
 ISOLATE = ["setpriv", "--pdeathsig", "KILL", "unshare", "--net", "--uts", "--pid", "--mount-proc", "--fork", "--kill-child"]
 START = """
 hostname "$0"
@@ -85,7 +86,7 @@ class Cluster:
     """A cluster of two machines. It serves the Docker API at `socket`. It runs inside of a `with` statement."""
 
     def __init__(self, directory, swarmd=None):
-        """With `swarmd`, that program is the manager of the cluster."""
+        """If `swarmd` is given, it is the manager. Otherwise a stock engine is."""
         self.directory, self.swarmd, self.machines = directory, swarmd, []
         home = directory / "manager"
         self.socket = home / "docker.sock" if swarmd else home / "engine.sock"

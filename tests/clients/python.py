@@ -46,7 +46,7 @@ def check_refusals(channel):
             return error.code(), error.details()
         sys.exit("the call was not refused")
 
-    # Each path takes up room in the HPACK table, until `:authority` has left it and is sent again.
+    # Each new path is added to the HPACK table. Eventually `:authority` is evicted and must be sent again.
     for number in range(100):
         unknown = channel.unary_unary(f"/docker.swarmkit.v1.Control/Unknown{number}")
         code, text = refusal(lambda: unknown(b"", timeout=TIMEOUT))

@@ -1,4 +1,4 @@
-# A stack with the shapes that people use. The tests deploy it with the stock client.
+# A stack that uses common Compose features. The tests deploy it with the stock client.
 x-environment: &environment
   REGION: eu
   LEVEL: info

@@ -1,7 +1,7 @@
 //! Tests real manager processes with random failures.
 //!
-//! Managers are killed, suspended, isolated and slowed down while clients write. At the end, all acknowledged writes
-//! must exist, and no refused one.
+//! Managers are killed, suspended, isolated and slowed down while clients write. At the end, every acknowledged write
+//! must exist, and no refused write may exist.
 //!
 //! The failures come from a seed (`plan`). But a run cannot be repeated exactly, because the timing depends on the
 //! machine.

@@ -49,11 +49,11 @@ pub struct Cluster {
     links: Links,
     dir: TempDir,
     executor: Arc<dyn Executor>,
-    /// The swarm of stock engines that the nodes join. They run no tasks then.
+    /// The swarm of stock Docker engines that the nodes join, if any. Nodes in such a swarm run no tasks.
     swarm: Option<Join>,
 }
 
-/// A node of the cluster. It may run or not.
+/// A node of the cluster, which may be running or stopped.
 struct Host {
     name: String,
     state_dir: PathBuf,
@@ -280,7 +280,7 @@ impl Cluster {
         std::fs::remove_dir_all(self.state_dir(name).join("raft")).unwrap();
     }
 
-    /// Starts a node again that was killed or stopped.
+    /// Restarts a node that was killed or stopped.
     pub async fn restart(&mut self, name: &str) {
         self.launch(name, None, false, None).await;
     }

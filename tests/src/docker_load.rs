@@ -27,7 +27,7 @@ use crate::control::{Call, Direct};
 /// The unit of processor times in `/proc`.
 const TICKS_PER_S: f64 = 100.0;
 
-/// What to measure.
+/// The options of a measurement.
 #[derive(Debug, Args)]
 pub struct Load {
     /// Socket of the Docker API
@@ -60,7 +60,7 @@ pub struct Measured {
     lists_per_s: f64,
     list_bytes: usize,
     list_cpu_ms: f64,
-    /// The same list from the control API.
+    /// The processor time for listing the same services through the control API.
     #[serde(skip_serializing_if = "Option::is_none")]
     control_list_cpu_ms: Option<f64>,
     /// The share of one processor that all pollers cost together.
@@ -98,7 +98,7 @@ pub async fn measure(load: &Load) -> anyhow::Result<Measured> {
         creates_per_s: names.len() as f64 / start.elapsed().as_secs_f64(),
         ..Default::default()
     };
-    // Reconcilers still look at the new services.
+    // Wait until the reconcilers have processed the new services.
     sleep(Duration::from_secs(2)).await;
 
     let mut docker = Docker::connect(&load.socket).await?;

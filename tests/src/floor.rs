@@ -26,7 +26,7 @@ pub struct Floor {
     pub round_trip: Duration,
 }
 
-/// Measures both `rounds` times, with a file in `dir`.
+/// Repeats both measurements `rounds` times, with a file in `dir`.
 pub fn measure(dir: &Path, rounds: usize) -> io::Result<Floor> {
     let file = tempfile::tempfile_in(dir)?;
     Ok(Floor {

@@ -1,6 +1,7 @@
 //! Measures the time until an agent has received an assigned task, in an idle cluster.
 //!
-//! An agent in this process joins the cluster. Then this creates services with one task for it, one after the other.
+//! An agent in this process joins the cluster. The measurement then creates services one at a time, each with a single
+//! task on that agent.
 
 use std::{
     collections::BTreeMap,

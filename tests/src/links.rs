@@ -22,7 +22,7 @@ use tokio::{
 /// The number of bytes that pass a slow link at once.
 const PIECE: usize = 8 * 1024;
 
-/// The largest delay of a timer that is compensated.
+/// The maximum timer delay that the bandwidth limit makes up for.
 const LATE: Duration = Duration::from_millis(50);
 
 /// All links between the nodes of a cluster. Nodes are identified by their names.
@@ -46,8 +46,8 @@ struct State {
 #[derive(Clone, Debug)]
 struct Slow {
     bytes_per_second: u32,
-    /// The times at which the next bytes can pass. The first one is for the direction from the first to the second
-    /// name in alphabetical order.
+    /// The time at which the next bytes can pass, for each direction. Index 0 is for data from the node whose name
+    /// sorts first.
     free: [Instant; 2],
 }
 
@@ -165,7 +165,7 @@ struct Linked {
     inner: BoxedIo,
     link: (String, String),
     links: Links,
-    /// Whether written data goes from the second to the first name in alphabetical order.
+    /// Whether the writer is the node whose name sorts last.
     out: bool,
     /// The timers for writing and reading.
     pauses: [Pause; 2],

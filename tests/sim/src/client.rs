@@ -1,4 +1,4 @@
-//! Clients. Each of them has one operation at a time, on a member that claims to lead.
+//! Simulated clients. Each sends one operation at a time to a member that claims to be the leader.
 //!
 //! The checks prove that the history is linearizable. Every operation has a position in the log: for a
 //! write, the index of its entry; for a read, the index that the store has applied. The result of an
@@ -97,7 +97,7 @@ impl Client {
         }
     }
 
-    /// Begins an operation on a member whose store leads.
+    /// Begins an operation on a member that believes it is the leader.
     pub(super) fn begin(
         &mut self,
         operation: Operation,
@@ -206,7 +206,7 @@ impl Client {
         member.wake(scene);
     }
 
-    /// Reads the store. `None` if the member has refused that.
+    /// Reads the store. `store` is `None` if the member refused the read.
     fn read_now(&mut self, store: Option<&Snapshot>, scene: &mut Scene) -> Result<(), Violation> {
         let Some(busy) = self.busy.take() else {
             return Ok(());
@@ -243,7 +243,7 @@ impl Client {
         Ok(())
     }
 
-    /// Checks whether there is an answer. `store` is that of the member which was asked, if it runs.
+    /// Checks for an answer. `store` belongs to the member that received the request, and is `None` if it is down.
     pub(super) fn poll(
         &mut self,
         store: Option<&Store>,
@@ -262,7 +262,7 @@ impl Client {
                     let store = store.filter(|_| answer.is_ok()).map(Store::snapshot);
                     self.read_now(store.as_ref(), scene)
                 }
-                // The end of a process is noticed by its number.
+                // `World::poll_clients` detects a member that has crashed or restarted.
                 Err(_) => Ok(()),
             },
         }

@@ -51,7 +51,8 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// Creates an empty disk. It injects a fault if it `lies` about writes or `keeps` dropped entries.
+    /// Creates an empty disk. With `lies`, it reports writes as durable too early. With `keeps`, it keeps dropped
+    /// entries.
     pub(super) fn new(room: usize, lies: bool, keeps: bool) -> Result<Self, Error> {
         let platter = Platter::new(MemoryLog::default(), keeps);
         let keys = Keys::default();
@@ -127,7 +128,7 @@ impl Disk {
             return false;
         }
         let Some(job) = self.jobs.pop_front() else {
-            // The product also drops old entries while no job waits.
+            // Like the real log writer, drop old entries while no job is waiting.
             self.writing = self.compact.map(|_| (Work::Drop, None));
             return self.writing.is_some();
         };

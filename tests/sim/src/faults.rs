@@ -93,7 +93,7 @@ impl World {
         self.victim(0.4).map_or(Ok(()), |victim| self.crash(victim))
     }
 
-    /// Draws a member that may go down now. It is the leader with this probability, because that matters most.
+    /// Picks a random member that may go down now. Prefers the leader with the probability `leader_chance`.
     fn victim(&mut self, leader_chance: f64) -> Option<u64> {
         let members = self.members.values();
         let down = members.filter(|member| !member.is_running() && !member.gone);
@@ -151,8 +151,8 @@ impl World {
         for (from, from_side) in ids.iter().zip(&sides) {
             for (to, to_side) in ids.iter().zip(&sides) {
                 let cut = match kind {
-                    // The cluster is split in two; a member is isolated; nothing arrives from it; nothing
-                    // arrives at it; one link is cut.
+                    // In order: split the cluster in two, isolate a member, cut its outgoing links, cut its incoming
+                    // links, or cut a single link.
                     0 => from_side != to_side,
                     1 => *from == alone || *to == alone,
                     2 => *from == alone,

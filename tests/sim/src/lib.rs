@@ -1,6 +1,5 @@
-//! The simulator: whole clusters of the shipping [`skep_raft::drive::Core`] and [`skep_store::Store`] in
-//! virtual time, on a virtual network and virtual disks. A run depends only on its seed, so every failure
-//! can be repeated.
+//! The simulator: whole clusters of the production [`skep_raft::drive::Core`] and [`skep_store::Store`] in virtual
+//! time, on a virtual network and virtual disks. A run depends only on its seed, so every failure can be repeated.
 //!
 //! A run first injects faults of all types under load. Then all faults end, and all members must reach the
 //! same state. The `oracle` compares the members and the answers to clients with a model all the time.
@@ -122,7 +121,7 @@ pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
         plan.add_services(seed);
     }
     let mut world = World::new(seed, plan, options);
-    // The consensus library panics if one of its invariants is broken. That is a failure too.
+    // The consensus library panics if one of its invariants is broken. A panic fails the run.
     let outcome = catch_unwind(AssertUnwindSafe(|| world.run()));
     let violation = match outcome {
         Ok(Ok(summary)) => return Ok(summary),

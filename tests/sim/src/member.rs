@@ -1,4 +1,4 @@
-//! A simulated member. It drives the [`Core`] that ships, with a virtual clock, disk and network.
+//! A simulated member. It drives the production [`Core`], with a virtual clock, disk and network.
 
 mod keys;
 mod outputs;
@@ -136,8 +136,8 @@ impl Member {
             drive::forget_vote(&mut loaded);
         }
         let mut config = ReplicaConfig::new(self.id);
-        // The library draws from this range with a generator of its own. With one value in it, the run
-        // depends only on the seed.
+        // The Raft library picks a timeout from this range with its own random generator. A range with a single value
+        // keeps the run deterministic.
         let timeout = scene.plan.election_ticks.clone();
         let timeout = scene.rng.random_range(timeout);
         config.election_ticks = timeout..timeout + 1;
@@ -226,9 +226,9 @@ impl Member {
 
     pub(super) fn tick(&mut self, scene: &mut Scene) -> Result<(), Violation> {
         let (member, life) = (self.id, self.life);
-        // The library draws a timeout for each election, but a simulated member only when it starts. With
-        // ticks of equal length, two members with the same timeout could be candidates at the same time
-        // again and again.
+        // A real member picks a new timeout for each election. A simulated member picks one only when it starts. With
+        // ticks of equal length, two members with the same timeout could be candidates at the same time again and
+        // again.
         let tick = match scene.healed {
             true => scene.between(&(self.tick..2 * self.tick)),
             false => self.tick,

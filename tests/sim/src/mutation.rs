@@ -1,5 +1,5 @@
-//! Faults that are injected to prove that the simulator finds them. They are in the simulator's drivers and
-//! disk, and in the writes of reconcilers, never in the code that ships.
+//! Faults that are injected to prove that the simulator finds them. They are in the simulator's drivers and disk, and
+//! in the writes of reconcilers, never in production code.
 
 use std::fmt;
 
@@ -22,7 +22,7 @@ pub enum Mutation {
     StaleRead,
     /// The disk reports old entries as dropped, but keeps them.
     KeepDropped,
-    /// A new leader replaces all tasks of an update that was only tried on its first ones.
+    /// A new leader replaces all remaining tasks of a rolling update at once.
     ForgetCanary,
     /// An update never ends.
     NeverComplete,
@@ -56,7 +56,7 @@ pub enum Mutation {
     KeepHistory,
     /// A job runs too many tasks at a time.
     CrowdJob,
-    /// A new leader runs tasks of jobs again that have succeeded.
+    /// A new leader repeats job tasks that have already succeeded.
     RepeatJob,
 }
 

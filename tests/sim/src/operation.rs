@@ -223,7 +223,7 @@ impl Scope<'_> {
     fn read<T: Object>(&mut self, id: &str) -> Option<T> {
         let found = self.tx.get::<T>(id).map(|object| T::clone(object));
         let key = (T::KIND, id.to_owned());
-        // An object that the transaction has written does not show the state before it.
+        // Record the read only if this transaction has not written the object yet.
         if !self.seen.writes.iter().any(|(written, _)| *written == key) {
             let version = found.as_ref().map(T::version);
             self.seen.reads.push((key, version));
@@ -364,7 +364,7 @@ impl Scope<'_> {
                     slot: self.number,
                     ..Task::default()
                 };
-                // Reconcilers ignore a task without a service that has ended.
+                // Reconcilers ignore a completed task that belongs to no service.
                 task.status_mut().set_state(TaskState::Complete);
                 task.set_desired_state(TaskState::Shutdown);
                 self.create(task, None)

@@ -60,7 +60,8 @@ pub(super) struct Scenario {
     pub(super) entries_kept: u64,
     /// The largest relative error of a clock's speed.
     pub(super) drift: f64,
-    /// The probability that a member crashes right after a write, and after a write without entries.
+    /// The probability that a member crashes right after a write. Index 1 is for writes of only a term, vote or commit
+    /// index. Index 0 is for all other writes.
     pub(super) crashes: [f64; 2],
     /// The size of the objects in bytes.
     pub(super) data: Range<usize>,

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::plan::Micros;
 
-/// An event. An event for a process contains the number of its start (`life`). It is ignored if the member
-/// has crashed in the meantime.
+/// A simulation event. An event for a process carries the member's start count (`life`). It is ignored if the member
+/// has crashed since the event was scheduled.
 #[derive(Debug)]
 pub(super) enum Event {
     Tick {
@@ -62,7 +62,7 @@ pub(super) enum Event {
     },
     /// The reconcilers of the leaders run.
     Decide,
-    /// The agent of a node works.
+    /// The agent of a node runs one step.
     Machine {
         machine: usize,
     },

@@ -37,7 +37,7 @@ struct Reported {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ProcessEnd {
     pub(super) member: u64,
-    /// The only peer that receives the report, if the report is wrong.
+    /// For a false report, the only peer that receives it.
     pub(super) wrong_for: Option<u64>,
 }
 
@@ -50,7 +50,7 @@ pub(super) struct Scene {
     pub(super) trace: Trace,
     pub(super) plan: Scenario,
     pub(super) mutation: Option<Mutation>,
-    /// Whether members receive the report that the process of another one has ended.
+    /// Whether members are notified when the process of another member exits.
     pub(super) reports_ends: bool,
     /// The start of virtual time. The core only uses differences of times.
     epoch: Instant,
@@ -60,7 +60,7 @@ pub(super) struct Scene {
     pub(super) counts: Summary,
     /// The ends of processes that are not reported yet.
     pub(super) ends: Vec<ProcessEnd>,
-    /// The last reports about peers, by member, its life, and peer.
+    /// The last reports about peers, keyed by (member, start count, peer).
     reachable: BTreeMap<(u64, u64, u64), Reported>,
     /// Whether all faults have ended.
     pub(super) healed: bool,
@@ -79,8 +79,8 @@ impl Scene {
             trace: Trace::new(options.trace),
             plan,
             mutation: options.mutation,
-            // After such a report, candidates stand for election one after the other. A second vote does
-            // harm only if several of them compete.
+            // `VoteTwice` has an effect only if candidates compete. Exit reports prevent that, because members then
+            // start their elections one after the other.
             reports_ends: !options.without_end_reports
                 && options.mutation != Some(Mutation::VoteTwice),
             epoch: Instant::now(),
@@ -148,7 +148,7 @@ impl Scene {
         self.mutation == Some(mutation)
     }
 
-    /// Sends a message, and reports its fate to the sender as the transport of the product would.
+    /// Sends a message, and reports the delivery result to the sender as the real transport would.
     pub(super) fn send(&mut self, from: u64, from_life: u64, message: WireMessage) {
         let link = (from, message.to);
         let arrivals = self
@@ -185,9 +185,9 @@ impl Scene {
         }
     }
 
-    /// Tells the sender of a message whether it has arrived, `after` that time. The sender always learns
-    /// the fate of a snapshot. A lost message is noticed only sometimes. An arrived one matters only after
-    /// a loss.
+    /// Reports to the sender whether a message arrived, with the delay `after`. The result of a snapshot is always
+    /// reported. A lost message is reported half of the time. A delivered message is reported only if the peer was not
+    /// known to be reachable.
     pub(super) fn report(&mut self, flight: &Flight, has_arrived: bool, after: Micros) {
         if flight.has_snapshot {
             let report = Report::Snapshot {

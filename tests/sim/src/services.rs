@@ -1,5 +1,5 @@
-//! Services on simulated nodes. The leaders run the reconcilers that ship, and agents obey the store of the
-//! leader that they reach.
+//! Services on simulated nodes. The leaders run the production reconcilers. Each agent reads its assignments from the
+//! store of the leader that it can reach.
 //!
 //! An operator changes services and nodes at random while members fail. Three groups of rules must hold:
 //! - `decisions` compares each decision with the snapshot on which it was made.
@@ -48,9 +48,9 @@ const CRASH: f64 = 0.01;
 
 type Members = BTreeMap<u64, Member>;
 
-/// Everything that a simulated cluster with services has in addition.
+/// The additional state of a run with services.
 pub(super) struct Services {
-    /// The parts of each leader that decide, by the Raft ID of the member.
+    /// The reconcilers and node sessions of each leader, by Raft ID.
     terms: BTreeMap<u64, Term>,
     machines: Vec<Machine>,
     operator: Operator,
@@ -83,7 +83,7 @@ impl Services {
     /// Runs the reconcilers of all members that lead. There can be several, because a leader without a quorum
     /// does not notice that at once.
     ///
-    /// Returns a member that must crash now, while its decisions are on their way.
+    /// Returns a member that must crash now, before its writes are committed.
     pub(super) fn decide(
         &mut self,
         members: &mut Members,
@@ -122,7 +122,7 @@ impl Services {
         Ok(victim)
     }
 
-    /// Lets the agent of a node work.
+    /// Runs one step of a node's agent.
     pub(super) fn work(
         &mut self,
         number: usize,
@@ -173,7 +173,7 @@ impl Services {
         }
     }
 
-    /// Returns what is missing in the final state, as the leader's store shows it.
+    /// Checks whether the leader's store has reached the expected final state, and describes the first difference.
     pub(super) fn lacks(&self, members: &Members, scene: &Scene) -> Result<(), String> {
         let Some((_, term)) = self.terms.iter().max_by_key(|(_, term)| term.number) else {
             return Err("there is no leader".to_owned());

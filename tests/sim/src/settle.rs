@@ -1,5 +1,4 @@
-//! The begin of a run, in which the cluster grows, and the end, in which all members must reach the same
-//! state.
+//! The first and last phases of a run. In the first, the cluster grows. In the last, all members must converge.
 
 use super::{
     Violation, broken, digest,
@@ -10,8 +9,8 @@ use super::{
     world::World,
 };
 
-/// The time limit for each of these steps in virtual time: adding a member, answering all clients, and
-/// reaching the same state.
+/// The limit in virtual time for each of the following steps: adding a member, answering all clients, and reaching the
+/// same state.
 const LIMIT: u64 = 60 * SECOND;
 /// The time limit for services. A new task waits up to a minute for the end of the old one.
 const SERVICES_LIMIT: u64 = 100 * SECOND;

@@ -173,7 +173,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Checks that no entry between the last one and `begin` has changes of this route.
+    /// Checks that the watcher has missed no change between its current index and `begin`.
     fn check_nothing_missed(
         &self,
         begin: u64,

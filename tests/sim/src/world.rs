@@ -283,7 +283,7 @@ impl World {
             member.paused_until <= now
                 && process.is_some_and(|process| process.core.leading().is_some())
         };
-        // This includes leaders that do not know their successor yet.
+        // This includes old leaders that have not noticed the new leader yet.
         let leaders = self.members.values_mut().filter(leading);
         let Some(member) = rand::seq::IteratorRandom::choose(leaders, &mut scene.rng) else {
             let wait = scene.between(&(10 * MILLISECOND..200 * MILLISECOND));

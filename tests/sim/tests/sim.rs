@@ -56,7 +56,7 @@ fn a_seed_with_services_always_gives_the_same_run() {
 #[test]
 fn wrong_decisions_about_services_are_found() {
     let end = "after all faults, services run as requested";
-    // Some decisions are rare. Their searches begin with a seed that has one, which saves time.
+    // Some wrong decisions are rarely possible. To save time, the search starts at a seed that triggers them.
     let decisions = [
         (
             Mutation::ForgetCanary,
@@ -221,7 +221,7 @@ fn entries_that_outlive_their_key_are_found() {
     );
 }
 
-/// Wrong reports that a leader has ended must not replace leaders that work.
+/// False reports that the leader has exited must not cause a healthy leader to be replaced.
 #[test]
 fn wrong_reports_on_flaky_links_cost_few_elections() {
     let run = |without_end_reports| {
@@ -231,7 +231,7 @@ fn wrong_reports_on_flaky_links_cost_few_elections() {
             ..Options::default()
         };
         let mut total = Summary::default();
-        // In these seeds, wrong reports replaced 45 leaders when members accepted more than one in a term.
+        // These seeds caused 45 leader changes when members still accepted more than one such report per term.
         for seed in [59, 111, 113, 132, 147] {
             match skep_sim::run(seed, options) {
                 Ok(summary) => total.add(&summary),

@@ -144,7 +144,7 @@ pub async fn run(options: &Options) -> anyhow::Result<Report> {
     let (writes, slowest) = writer.await??;
     ensure!(
         join >= least + least / 4,
-        "{join:?}: the link was not so slow"
+        "{join:?}: the join was faster than the link allows"
     );
     ensure!(
         writes > 0 && slowest < SLOWEST_WRITE,

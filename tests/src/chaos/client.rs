@@ -374,7 +374,8 @@ impl Client {
         known.map(|known| known.id.clone()).unwrap_or_default()
     }
 
-    /// Returns an update of an object. With `wrong`, the update sets this revision and has an old version.
+    /// Returns a request that updates an object. If `wrong` is set, the request writes that revision and carries an
+    /// outdated version.
     fn change(&self, name: &str, wrong: Option<u64>) -> Option<UpdateConfigRequest> {
         let known = self.ledger.get(name)?;
         let revision = wrong.or(known.revision().map(|revision| revision + 1))?;

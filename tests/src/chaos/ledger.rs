@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use skep_proto::v1::Config;
 
-/// The label of a config with the number of its updates.
+/// The label that stores how often a config was updated.
 pub(super) const REVISION: &str = "revision";
 
 /// A violation of a guarantee.
@@ -167,7 +167,7 @@ impl Ledger {
 
     fn check(&mut self, name: &str, config: &Config, state: State) {
         if config.spec().data != data(name) || Some(revision(config)) != state {
-            let text = format!("{name}: another config than the one written was answered");
+            let text = format!("{name}: the returned config differs from the written one");
             self.wrong.push((Fault::Doubled, text));
         }
     }

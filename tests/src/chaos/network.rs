@@ -19,7 +19,7 @@ use super::plan::Link;
 /// The number of bytes that are forwarded at once. A delay applies to each piece.
 const PIECE: usize = 16 * 1024;
 
-/// The largest delay of a timer that is compensated.
+/// The maximum timer delay that the bandwidth limit makes up for.
 const LATE: Duration = Duration::from_millis(50);
 
 /// The current failures of a link.
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     const SOON: Duration = Duration::from_secs(20);
-    /// In this time, data arrives over a link without failures.
+    /// Enough time for data to cross a healthy link.
     const MOMENT: Duration = Duration::from_millis(100);
 
     /// Returns both ends of a connection from manager 0 to manager 1.

@@ -22,7 +22,7 @@ use super::child::{STARTED, STATE, TOKEN};
 /// The timeout for an answer of a manager without failures.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A manager. Its process may run or not.
+/// A manager, whose process may be running or stopped.
 pub struct Process {
     dir: PathBuf,
     listen: SocketAddr,
@@ -124,7 +124,7 @@ impl Process {
         line.context("it does not answer")??.context("it has ended")
     }
 
-    /// Kills the process with SIGKILL and waits for its end. Returns whether it ran.
+    /// Kills the process with SIGKILL and waits for its end. Returns whether it was running.
     pub async fn kill(&mut self) -> anyhow::Result<bool> {
         self.kills += 1;
         let Some(mut running) = self.running.take() else {
@@ -134,7 +134,7 @@ impl Process {
         Ok(true)
     }
 
-    /// Reverts one [`Self::kill`]. Starts the process again if there was no other one.
+    /// Reverts one [`Self::kill`]. Starts the process again once all kills are reverted.
     pub fn revive(&mut self) -> anyhow::Result<()> {
         self.kills -= 1;
         if self.kills > 0 {
@@ -147,7 +147,7 @@ impl Process {
         Ok(())
     }
 
-    /// Suspends the process with SIGSTOP. Returns whether it ran.
+    /// Suspends the process with SIGSTOP. Returns whether it was running.
     pub fn stop(&mut self) -> anyhow::Result<bool> {
         self.stops += 1;
         if self.running.is_none() || self.stops > 1 {
@@ -157,7 +157,7 @@ impl Process {
         Ok(true)
     }
 
-    /// Reverts one [`Self::stop`]. Lets the process continue if there was no other one.
+    /// Reverts one [`Self::stop`]. Lets the process continue once all stops are reverted.
     pub fn resume(&mut self) -> anyhow::Result<()> {
         self.stops -= 1;
         if self.stops > 0 || self.running.is_none() {

@@ -6,10 +6,10 @@ use serde::Serialize;
 
 use super::{Options, client::Tally, ledger::Fault};
 
-/// The largest number of described violations.
+/// The maximum number of violations that a report describes.
 const MAX_FOUND: usize = 20;
 
-/// The number of caused faults, and the unexpected failures.
+/// The counts of injected faults, and a list of unexpected failures.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     pub kills: u64,

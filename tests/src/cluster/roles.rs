@@ -6,7 +6,7 @@ use tonic::Status;
 use super::{Cluster, PATIENCE, eventually};
 
 impl Cluster {
-    /// Runs a node whose manager was removed from the cluster, until it has stopped this manager. Then it is a worker.
+    /// Runs a demoted node until it has stopped its manager and become a worker.
     pub async fn steps_down(&mut self, name: &str) {
         let host = self.host(name);
         let (socket, log) = (host.socket(), host.state_dir.join("raft"));

@@ -1,4 +1,4 @@
-//! Workers that run containers without an engine, beside engines.
+//! Workers that run containers without Docker, in a cluster that also has Docker engines.
 
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ async fn one_service_runs_on_engines_and_on_a_worker_without_one() {
         assert_eq!(line, "sleep\x00100000\x00");
     }
 
-    // The containers continue to run while the daemon does not.
+    // The containers keep running while the daemon is down.
     fixture.cluster.kill("worker-1").await;
     fixture.cluster.restart("worker-1").await;
     fixture.cluster.node_is("worker-1", State::Ready).await;

@@ -20,8 +20,8 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    /// Starts the cluster with an engine of each version. Its managers run no tasks. Returns `None` if this machine cannot
-    /// run stock engines.
+    /// Starts the cluster with an engine of each version. Its managers run no tasks. Returns `None` if this machine
+    /// cannot run stock engines.
     pub async fn start() -> Option<Self> {
         Self::with_engines(1).await
     }
@@ -62,8 +62,7 @@ impl Fixture {
         })
     }
 
-    /// Adds the worker `worker-1`, which is one of ours. It runs its tasks on an engine that is not in a swarm.
-    /// Returns this engine.
+    /// Adds the Skep worker `worker-1`. It runs its tasks on an engine that is not in a swarm. Returns this engine.
     pub async fn drive(&mut self) -> Engine {
         let driven = self.lab.engine(&engine_versions()[0]);
         let engine = docker::Engine::connect(&driven.host()).await.unwrap();

@@ -13,9 +13,9 @@ use skep_tests::{cluster::eventually, engines::Engine};
 
 use crate::fixture::Fixture;
 
-/// How long new certificates are valid. An engine renews its certificate at a random time between 50 and 80 % of the
-/// time from its start, which is one hour in the past, to its end. With a validity of one hour, a new certificate
-/// would be half used, and some engines would renew it at once.
+/// How long new certificates are valid. Certificates are backdated by one hour, and an engine renews at a random point
+/// between 50 and 80 % of the lifetime. With a validity of one hour, some engines would renew a new certificate at
+/// once.
 const VALIDITY: Duration = Duration::from_secs(4 * 3600);
 
 async fn leaders_store(fixture: &Fixture) -> Store {
@@ -102,7 +102,7 @@ async fn an_engine_renews_its_certificate_on_request_and_before_it_expires() {
     assert_eq!(
         certificates(&fixture)[1..],
         before[1..],
-        "nobody else was told"
+        "the other certificates must not change"
     );
     fixture
         .cluster
@@ -138,7 +138,7 @@ async fn an_engine_renews_its_certificate_on_request_and_before_it_expires() {
             Credentials::from_pem(root.cert_pem(), certificate, key.as_bytes()).ok()
         })
         .await;
-        assert_eq!(credentials.identity(), &who, "the node is what it was");
+        assert_eq!(credentials.identity(), &who, "the identity has changed");
         let left = credentials
             .expires_at()
             .duration_since(SystemTime::now())
@@ -179,7 +179,7 @@ async fn a_rotation_survives_its_leader_and_waits_for_an_absent_engine() {
         .cluster
         .configure(|spec| spec.ca_config_mut().force_rotate = 1)
         .await;
-    eventually("all others to have moved", async || {
+    eventually("the other nodes to use the new root", async || {
         let now = issuers(&fixture).await?;
         let moved = now.difference(&old).count();
         (moved == now.len() - 1).then_some(())

@@ -1,4 +1,4 @@
-//! `swarmd --join-engine`: a manager makes the engine of its host a worker.
+//! `swarmd --join-engine`: a manager adds its local Docker engine to the cluster as a worker.
 
 use std::{
     fs,
@@ -52,7 +52,7 @@ impl Daemon {
         self.dir.path().join("state")
     }
 
-    /// Returns a command that runs a node which joins its engine.
+    /// Returns a command that runs `swarmd --join-engine`.
     fn node(&self, options: &[&str]) -> Command {
         let mut command = self.command();
         command
@@ -144,8 +144,8 @@ async fn a_manager_makes_the_engine_of_its_host_a_worker() {
     .await;
     assert_eq!(fixture.cluster.node_objects().await.unwrap().len(), nodes);
 
-    // The engine shares the names of services with the others. It needs port 7946 for that, on which the manager of its
-    // host would listen otherwise. A restart of the engine changes nothing.
+    // Engines exchange service names on port 7946, so the manager on the same host must leave that port free. This must
+    // still work after the engine restarts.
     let count = fixture.engines.len();
     let front = fixture.cluster.create_network("front").await;
     let everywhere = |spec: &mut ServiceSpec| spec.mode = Some(Mode::Global(GlobalService {}));
@@ -166,7 +166,7 @@ async fn an_engine_in_another_swarm_is_refused() {
     let Some(fixture) = Fixture::start().await else {
         return;
     };
-    // This engine is in the swarm of the fixture, and the new node would found another one.
+    // This engine is in the swarm of the fixture, and the new node would create another swarm.
     let engine = &fixture.engines[0];
     let daemon = Daemon::new(engine);
     let refused = daemon.node(&[]).output().unwrap();

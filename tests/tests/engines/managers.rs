@@ -78,8 +78,8 @@ async fn engines_become_managers_and_workers_again() {
     let Some(mut fixture) = Fixture::start().await else {
         return;
     };
-    // An election among stock managers takes ten seconds. With this heartbeat period, no node gets the state DOWN in this
-    // time.
+    // An election among stock managers takes ten seconds. With this heartbeat period, no node gets the state DOWN in
+    // this time.
     fixture.cluster.set_heartbeat(Duration::from_secs(30)).await;
     let each = fixture.engines.len();
     let still = fixture.sleepers("still", each as u64, |_| ()).await;
@@ -131,7 +131,7 @@ async fn engines_become_managers_and_workers_again() {
     fixture.managers_are(3).await;
     for engine in &fixture.engines {
         let format = "{{.Swarm.ControlAvailable}} {{.Swarm.LocalNodeState}}";
-        eventually("a worker that knows of no trouble", async || {
+        eventually("the engine to be an active worker", async || {
             let info = engine.try_docker(&["info", "--format", format]).ok()?;
             (info == "false active").then_some(())
         })

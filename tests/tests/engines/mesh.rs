@@ -7,9 +7,10 @@
 //! SKEP_TEST_VM=1 cargo test --workspace --test engines mesh -- --nocapture
 //! ```
 //!
-//! It has passed on 2026-12-22 with Linux 6.1.195, with two engines 20.10.24 and with the engines 20.10.24 and 28.5.2. A
-//! published port of either engine and the service's name led to all tasks, and the traffic between the engines was encrypted.
-//! No request failed during a rolling update with `start-first` and a health check, of 1,878 and 1,514.
+//! It has passed on 2026-12-22 with Linux 6.1.195, with two engines 20.10.24 and with the engines 20.10.24 and 28.5.2.
+//! A published port of either engine and the service's name led to all tasks, and the traffic between the engines was
+//! encrypted. No request failed during a rolling update with `start-first` and a health check. The two runs sent 1,878
+//! and 1,514 requests.
 
 use std::{env, path::Path, process::Command};
 

@@ -225,7 +225,7 @@ async fn r69_names_resolve_again_after_the_link_of_an_engine_was_cut() {
 
     let cut = &fixture.engines[0];
     cut.cut();
-    // This sleep is the length of the tested absence.
+    // The sleep sets the duration of the outage.
     tokio::time::sleep(Duration::from_secs(30)).await;
     cut.heal();
     fixture.cluster.node_is(cut.name(), State::Ready).await;

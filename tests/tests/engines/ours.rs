@@ -1,4 +1,4 @@
-//! Our workers together with stock engines.
+//! Skep workers together with stock Docker engines.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ async fn a_worker_that_drives_an_engine_and_a_stock_one_run_the_same_service() {
     for engine in fixture.engines.iter().chain([&driven]) {
         assert_eq!(engine.containers_of(&web.id).len(), 2, "tasks are spread");
     }
-    // Both use the same names for containers.
+    // Skep names its containers in the same way as Docker.
     for task in tasks.iter().filter(|task| task.node_id == node.id) {
         let name = format!("web.{}.{}", task.slot, task.id);
         let label = "{{index .Config.Labels \"com.docker.swarm.service.name\"}}";

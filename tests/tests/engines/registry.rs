@@ -8,7 +8,7 @@ use skep_tests::{
 
 use crate::fixture::{Fixture, container};
 
-/// The registry listens on the address of this manager, which does not exist.
+/// The registry uses the IP address for this manager number. No such manager runs.
 const REGISTRY: u8 = 9;
 
 /// Creates a service with one task on a host. The task pulls `image` with these credentials.

@@ -1,4 +1,4 @@
-//! A running swarm of stock engines gets managers of ours, and then its old ones again, while its services are in use.
+//! Skep managers take over a running Docker swarm and then hand it back, while its services are in use.
 
 use std::{
     collections::BTreeSet,
@@ -85,7 +85,7 @@ configs:
   motd: { file: ./motd }
 "#;
 
-/// Counts the requests of a client that have succeeded. Another file lists the failed ones.
+/// The script of the service `client`. It adds a line to `/ok` or `/failed` for each request.
 const SCRIPT: &str = "until busybox timeout 5 busybox wget -qO- http://web/ >/dev/null; do sleep 1; done; \
     while :; do if busybox timeout 5 busybox wget -qO- http://web/ >/dev/null; then echo >>/ok; else \
     busybox date >>/failed; fi; sleep 0.1; done";
@@ -171,7 +171,7 @@ async fn get(address: &str) -> Result<(), String> {
     }
 }
 
-/// Starts engines that form a swarm, and all of which are managers.
+/// Starts a swarm in which every engine is a manager.
 fn swarm(lab: &Lab) -> Vec<Engine> {
     let versions = engine_versions();
     let versions = versions.iter().cycle().take(ENGINES);
@@ -210,7 +210,7 @@ fn deploy(engine: &Engine, image: &str) {
     ]);
 }
 
-/// Returns the stored objects as a manager of ours sees them.
+/// Returns the stored objects as a Skep manager sees them.
 fn stored(cluster: &Cluster) -> Snapshot {
     let manager = cluster.node("manager-1").manager().unwrap();
     manager.store().snapshot()
@@ -292,7 +292,7 @@ async fn check(cluster: &Cluster) -> CheckTakeoverResponse {
     answer.unwrap().into_inner()
 }
 
-/// Waits until these are the managers, as an engine or a manager of ours sees them.
+/// Waits until the cluster has the given numbers of Docker managers and Skep managers.
 async fn managers_are(cluster: &Cluster, engines: usize, ours: usize) {
     eventually(
         &format!("{engines} engines and {ours} of ours"),
@@ -331,7 +331,7 @@ async fn a_swarm_in_use_gets_managers_of_ours_and_its_old_ones_again() {
     };
     all_run(&engines[0], "shop_web").await;
     all_run(&engines[0], "shop_client").await;
-    // The engines of this service must be managers. The check finds that.
+    // This service may run only on managers. The takeover check must report that.
     let create = "service create --detach --no-resolve-image --replicas 0 --name";
     let constraint = ["--constraint", "node.role==manager"];
     let create: Vec<_> = create
@@ -341,7 +341,7 @@ async fn a_swarm_in_use_gets_managers_of_ours_and_its_old_ones_again() {
         .collect();
     engines[0].docker(&[&create[..], &[lab.image()]].concat());
 
-    // Managers of ours join. The engines still lead.
+    // Skep managers join. The engines still lead.
     let join = Join {
         addr: format!("{}:2377", engines[0].address()),
         token: Some(manager_token(&engines[0])),

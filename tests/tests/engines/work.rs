@@ -171,7 +171,7 @@ async fn the_containers_of_a_drained_engine_move() {
         return;
     };
     if fixture.engines.len() < 2 {
-        eprintln!("skipped: there is one engine only, and nowhere to go from it");
+        eprintln!("skipped: this test needs at least two engines");
         return;
     }
     let each = fixture.engines.len();
@@ -204,7 +204,7 @@ async fn r64_after_a_network_failure_no_task_of_an_engine_runs_twice() {
     if each > 1 {
         fixture.cluster.running(&web.id, 2 * each).await;
     }
-    // This sleep is the length of the tested absence.
+    // The sleep sets the duration of the outage.
     tokio::time::sleep(Duration::from_secs(20)).await;
     cut.heal();
     fixture.cluster.node_is(cut.name(), State::Ready).await;

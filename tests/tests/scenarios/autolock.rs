@@ -118,7 +118,7 @@ async fn a_state_directory_contains_no_secret_in_plain_text() {
     files_with(&dir, SECRET.as_bytes(), &mut found);
     assert_eq!(found, Vec::<String>::new());
     files_with(&dir, id.as_bytes(), &mut found);
-    assert!(!found.is_empty(), "the check sees what is there");
+    assert!(!found.is_empty(), "the search must find unencrypted data");
     cluster.restart("manager-1").await;
     assert_eq!(secrets(&cluster).await, 1);
 }

@@ -81,7 +81,7 @@ async fn an_invalid_join_is_refused_with_advice_and_changes_nothing() {
     );
 
     let nodes = cluster.node_objects().await.unwrap();
-    assert_eq!(nodes.len(), 1, "nobody came in");
+    assert_eq!(nodes.len(), 1, "no node may have joined");
     assert!(
         !dir.path()
             .join("state/certificates/swarm-node.crt")
@@ -184,7 +184,7 @@ async fn a_node_can_join_after_an_interrupted_creation_of_a_cluster() {
     assert_eq!(
         cluster.node_objects().await.unwrap().len(),
         1,
-        "nobody came in"
+        "no node may have joined"
     );
 
     std::fs::write(state.join("founding"), "").unwrap();

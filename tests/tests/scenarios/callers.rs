@@ -381,7 +381,7 @@ async fn every_rpc_accepts_only_its_allowed_roles() {
     );
     check_all(&other, &[], unless_open(refused)).await;
     let nodes = swarm.cluster.node_objects().await.unwrap();
-    assert_eq!(nodes.len(), 2, "nobody came in");
+    assert_eq!(nodes.len(), 2, "no node may have joined");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -402,7 +402,7 @@ async fn invalid_certificates_are_refused_in_the_handshake() {
                 continue;
             };
             let answer = timeout(PATIENCE, connection.send_last(&path, &[])).await;
-            let answer = answer.unwrap_or_else(|_| panic!("{what}, {path}: neither yes nor no"));
+            let answer = answer.unwrap_or_else(|_| panic!("{what}, {path}: the call timed out"));
             assert!(answer.is_err(), "{what}, {path}: {answer:?}");
         }
     }
@@ -446,7 +446,7 @@ async fn connections_with_invalid_data_are_closed() {
         let _ = stream.shutdown().await;
         let mut answer = Vec::new();
         let ended = timeout(PATIENCE, stream.read_to_end(&mut answer)).await;
-        assert!(ended.is_ok(), "it does not hang up");
+        assert!(ended.is_ok(), "the manager kept the connection open");
         assert!(answer.len() < 100, "{answer:?}");
     }
     assert!(answers().await);

@@ -156,7 +156,7 @@ async fn r13_an_isolated_leader_stops_answering() {
         "{read}"
     );
     cluster.heal();
-    eventually("the old leader to answer for the new one", async || {
+    eventually("the old leader to forward calls", async || {
         control
             .clone()
             .list_services(ListServicesRequest::default())
@@ -200,7 +200,7 @@ async fn r13_an_isolated_leader_never_returns_old_data() {
         "{refused}"
     );
     cluster.heal();
-    let listed = eventually("the old leader to answer for the new one", async || {
+    let listed = eventually("the old leader to forward calls", async || {
         control.clone().list_services(list()).await.ok()
     })
     .await;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skep_tests::cluster::{Cluster, eventually};
 
-/// This is longer than all periodic work, such as heartbeats and the checks of agents for a new description.
+/// This is longer than the interval of any periodic work, such as heartbeats and refreshing node descriptions.
 const IDLE: Duration = Duration::from_secs(22);
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
@@ -18,7 +18,7 @@ async fn r20_an_idle_cluster_writes_nothing_to_its_log() {
         let managers = cluster.managers();
         managers.iter().map(|name| cluster.index_at(name)).collect()
     };
-    // The start of the cluster and of the service has ended when the index does not change during a heartbeat period.
+    // Wait until the writes from the startup have ended and the log index stops changing.
     let quiet = eventually("the end of all writes", async || {
         let before = indices();
         tokio::time::sleep(HEARTBEAT * 2).await;

@@ -59,7 +59,7 @@ async fn a_second_manager_recovers_from_a_crash_during_its_join() {
     eventually("free port", async || ReservedPort::at(port.addr()).ok()).await;
     let status = founder.manager().unwrap().status();
     assert!(status.borrow().learners.contains(&taken_in.raft_id));
-    // Until then, the first manager can write without the second one.
+    // The second manager is still a learner, so the first one can commit without it.
     cluster
         .set_availability("manager-1", Availability::Drain)
         .await;

@@ -48,7 +48,7 @@ async fn goes_on(cluster: &Cluster, leader: &str, good: &str, enough: impl Fn() 
         "connections were closed"
     );
     assert_eq!(cluster.term_at(leader), term, "there was an election");
-    eventually("the good follower to be level", async || {
+    eventually("the healthy follower to catch up", async || {
         (cluster.configs_at(good) == cluster.configs_at(leader)).then_some(())
     })
     .await;
@@ -85,7 +85,7 @@ async fn r12_a_peer_that_does_not_answer_does_not_affect_others() {
     })
     .await;
     cluster.heal();
-    eventually("the bad peer to be level", async || {
+    eventually("the faulty peer to catch up", async || {
         (cluster.configs_at(&bad) == cluster.configs_at(&leader)).then_some(())
     })
     .await;

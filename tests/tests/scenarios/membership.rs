@@ -97,7 +97,7 @@ async fn r28_a_manager_that_was_demoted_while_it_was_stopped_restarts_as_a_worke
     assert!(cluster.raft().await.member_of(&id).is_none());
     // The same is true if it has lost its log but still has the certificate of a manager.
     let mark = cluster.state_dir(&away).join("removed");
-    eventually("its worker's certificate, and the mark to go", async || {
+    eventually("a worker certificate and no `removed` file", async || {
         let role = cluster.node(&away).identity().role;
         (role == Role::Worker && !mark.exists()).then_some(())
     })
@@ -119,7 +119,7 @@ async fn a_demotion_that_would_lose_the_quorum_is_refused() {
     let dead = managers.pop().unwrap();
     let dead_id = cluster.id(&dead);
     cluster.kill(&dead).await;
-    eventually("the dead one to be missed", async || {
+    eventually("the killed manager to be unreachable", async || {
         let raft = cluster.raft().await;
         let member = raft.member_of(&dead_id).unwrap();
         (member.status().reachability() == Reachability::Unreachable).then_some(())
@@ -166,7 +166,7 @@ async fn r03_a_manager_without_its_log_is_refused_or_becomes_a_new_member() {
     cluster
         .restart_joining(&follower, &leader)
         .await
-        .expect("it is taken in again");
+        .expect("the manager must be able to rejoin");
     cluster.voters_are(3).await;
     let raft = cluster.raft().await;
     let new = raft.member_of(&node_id).unwrap().raft_id;

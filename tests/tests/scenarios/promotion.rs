@@ -45,7 +45,7 @@ async fn promotions_and_demotions_do_not_restart_tasks() {
         certified(&cluster, "worker-1", Role::Worker).await;
         let state = cluster.state_dir("worker-1");
         assert!(!socket.exists() && !state.join("raft").exists());
-        eventually("the mark to go", async || {
+        eventually("the `removed` file to be deleted", async || {
             (!state.join("removed").exists()).then_some(())
         })
         .await;

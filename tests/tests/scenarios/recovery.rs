@@ -1,4 +1,4 @@
-//! Restarts of managers with new addresses, in any order, or as the only one.
+//! Managers that restart with new addresses, in any order, or as a new single-member cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -104,7 +104,7 @@ async fn r32_a_single_manager_can_form_a_new_cluster() {
         force: true,
     });
     removed.await.unwrap();
-    // Another start with the option, and one without it, resume the same cluster.
+    // The manager resumes the same cluster when it restarts, with or without `--force-new-cluster`.
     cluster.stop("manager-2").await;
     cluster.force("manager-2").await;
     cluster.leader().await;

@@ -63,7 +63,7 @@ async fn a_requested_renewal_changes_only_the_certificate() {
     }
     cluster.all_ready().await;
     assert_eq!(cluster.tasks(&web.id).await.unwrap().len(), 6);
-    assert_eq!(cluster.raft().await.term, term, "nobody lost anybody");
+    assert_eq!(cluster.raft().await.term, term, "there was an election");
 }
 
 /// Replaces the certificate of a stopped node by an expired one for the same key.
@@ -183,8 +183,8 @@ async fn a_forged_certificate_request_gives_no_further_rights() {
     let channel = worker.tls().channel(&addr, ServerName::Manager).unwrap();
     let mut ca = NodeCaClient::new(channel);
     let id = worker.identity().node_id;
-    // If a worker asks for the name and the role of a manager, even with a manager's token, it gets a certificate
-    // with its own name and role.
+    // A worker requests the name and role of a manager, with a manager's token. Its new certificate must still have its
+    // own name and role.
     let mut params = CertificateParams::new(vec!["swarm-manager".to_owned()]).unwrap();
     let name = &mut params.distinguished_name;
     name.push(rcgen::DnType::CommonName, cluster.id("manager-1"));

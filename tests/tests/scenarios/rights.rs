@@ -49,7 +49,7 @@ async fn end<T>(mut stream: Streaming<T>) -> Status {
         loop {
             match stream.message().await {
                 Ok(Some(_)) => {}
-                Ok(None) => panic!("it ends as if all had been said"),
+                Ok(None) => panic!("the stream ended without an error"),
                 Err(status) => return status,
             }
         }
@@ -135,7 +135,7 @@ async fn the_certificate_of_a_demoted_manager_gives_the_rights_of_a_worker() {
         }
         panic!("the stream has ended");
     };
-    timeout(PATIENCE, told).await.expect("it is not told");
+    timeout(PATIENCE, told).await.expect("no message arrived");
     eventually("a worker's certificate", async || {
         (cluster.node(&victim).identity().role == Role::Worker).then_some(())
     })
@@ -216,8 +216,8 @@ struct AppendedEntry {
 
 const APPEND: i32 = 3;
 
-/// Sends a log entry that creates a secret to each manager, like a leader of a later term. It uses the former Raft ID
-/// of the demoted manager, an unknown one, and that of the leader.
+/// Poses as the leader of a later term, and sends each manager a forged entry that creates a secret. Tries three sender
+/// IDs: the demoted manager's old Raft ID, an unknown ID, and the leader's ID.
 async fn takes_no_forged_entries(cluster: &Cluster, stolen: &Stolen, former_id: u64) {
     let action = StoreAction {
         action: StoreActionKind::StoreActionCreate.into(),
@@ -347,5 +347,5 @@ async fn a_node_cannot_publish_logs_for_tasks_of_other_nodes() {
             }
         }
     };
-    timeout(PATIENCE, heard).await.expect("it is not heard");
+    timeout(PATIENCE, heard).await.expect("no message arrived");
 }

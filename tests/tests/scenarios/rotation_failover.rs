@@ -39,11 +39,11 @@ async fn r39_a_root_rotation_survives_the_loss_of_two_leaders_and_loses_no_node(
     for _ in 0..2 {
         lose_the_leader(&mut cluster).await;
         let now = root(&cluster).await;
-        assert_eq!(now.ca_cert, before.ca_cert, "the old root counts");
+        assert_eq!(now.ca_cert, before.ca_cert, "the root changed too early");
         let going_on = now.root_rotation.unwrap();
         assert_eq!(
             going_on.ca_cert, rotation.ca_cert,
-            "and it is not begun anew"
+            "the rotation must not restart"
         );
     }
     // All other nodes renew their certificates, including the killed managers.
@@ -112,7 +112,7 @@ async fn r39_a_stopped_node_renews_its_certificate_after_its_restart_with_anothe
         (now.cert_pem() != terms[3].cert_pem()).then_some(())
     })
     .await;
-    eventually("the store to know", async || {
+    eventually("the new certificate to be stored", async || {
         let node = cluster.node_object("worker-1").await;
         let now = cluster.node("worker-1").tls().current();
         let known = node.certificate().certificate == now.cert_pem();

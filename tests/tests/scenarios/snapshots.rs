@@ -15,7 +15,7 @@ async fn r07_a_manager_restarts_from_the_snapshot_that_it_has_received() {
         cluster.create_config(&format!("c-{number}"), 100).await;
     }
     cluster.restart(&late).await;
-    eventually("the late manager to be level", async || {
+    eventually("the late manager to catch up", async || {
         (cluster.configs_at(&late) == 100).then_some(())
     })
     .await;
@@ -28,7 +28,7 @@ async fn r07_a_manager_restarts_from_the_snapshot_that_it_has_received() {
     assert!(configs >= 50, "{configs} configs");
     cluster.heal();
     cluster.create_config("last", 100).await;
-    eventually("the late manager to be level again", async || {
+    eventually("the late manager to catch up again", async || {
         (cluster.configs_at(&late) == 101).then_some(())
     })
     .await;
@@ -47,7 +47,7 @@ async fn joins_over_a_slow_link(configs: usize, bytes_per_second: u32) {
         .slow("manager-1", "manager-2", bytes_per_second);
     let start = Instant::now();
     cluster.add("manager-2", true).await;
-    eventually("the new manager to have it all", async || {
+    eventually("the new manager to catch up", async || {
         (cluster.configs_at("manager-2") == configs).then_some(())
     })
     .await;

@@ -29,7 +29,7 @@ fn configs(resume_from: Option<u64>) -> WatchRequest {
 
 async fn next(stream: &mut Streaming<WatchMessage>) -> Result<WatchMessage, Status> {
     let message = timeout(PATIENCE, stream.message()).await;
-    let message = message.expect("something comes in time")?;
+    let message = message.expect("the watch timed out")?;
     Ok(message.expect("a watch ends with an error"))
 }
 
@@ -112,7 +112,8 @@ async fn a_watch_resumes_on_any_manager_after_a_change_of_leader_and_a_restart()
     let survivor = cluster.follower().await;
     let mut stream = watch(&cluster, &survivor, Some(history[2].1)).await;
     history.extend(read(&mut stream, 2).await);
-    // The watch continues with new changes. The restarted manager returns the same history, from each version on.
+    // The watch continues with new changes. The restarted manager returns the same history, whichever version a watch
+    // resumes from.
     write(&cluster, &["f"]).await;
     history.extend(read(&mut stream, 1).await);
     cluster.restart(&old).await;
@@ -203,7 +204,7 @@ async fn r41_a_slow_client_gets_an_error_and_can_resume() {
         }
     };
     assert_eq!(end.code(), Code::ResourceExhausted, "{end}");
-    let last = history.last().expect("what it had room for").1;
+    let last = history.last().expect("no event arrived before the error").1;
     let missing = 12 - history.len();
     assert!(missing > 0);
     let mut stream = watch(&cluster, &manager, Some(last)).await;

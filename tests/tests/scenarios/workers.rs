@@ -43,7 +43,7 @@ async fn the_tasks_of_a_dead_worker_move_and_it_restarts_without_them() {
     assert!(moved.iter().all(|task| task.node_id == survivor));
     assert!(
         left.iter().all(|&pid| test_kill_process(pid).is_ok()),
-        "nobody was there to stop them"
+        "the processes must survive the crash"
     );
 
     cluster.restart("worker-1").await;
@@ -95,7 +95,7 @@ async fn r64_tasks_of_an_isolated_node_run_once_after_it_returns_and_may_stop_be
         (!runs(&old_db)).then_some(())
     })
     .await;
-    assert!(runs(&old_web), "its service does not ask for that");
+    assert!(runs(&old_web), "the task of web must keep running");
     cluster.node_is("worker-1", State::Down).await;
     let moved = [
         cluster.running(&db.id, 2).await,

@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Member {
-    /// Requests a key change. If the member is not `told`, it notices the request when it starts again.
+    /// Requests a key change. If `told` is false, the member notices the request only at its next start.
     pub(crate) fn request_key_change(
         &mut self,
         cut: Option<Cut>,

@@ -70,7 +70,7 @@ impl Member {
                 scene.note(id, Note::Change { change });
             }
             if let Some(added) = scene.oracle.commits(id, committed)? {
-                // The new member starts when it receives the answer to its request, or repeats it.
+                // The new member starts after a delay, because it may have to repeat its join request.
                 let wait = scene.between(&(0..2 * SECOND));
                 scene.after(wait, Event::Start { member: added });
             }

@@ -37,7 +37,7 @@ type Past<T> = Vec<(u64, Option<T>)>;
 #[derive(Debug, Default)]
 pub(super) struct Model {
     pub(super) objects: BTreeMap<Key, AnyObject>,
-    /// The latest changes, until somebody takes them.
+    /// The changes since the last call of `Oracle::take_changes`.
     pub(super) changes: Vec<Change>,
     digest: u64,
     versions: HashMap<Key, Past<u64>>,
@@ -189,7 +189,7 @@ fn object(target: Target) -> Option<AnyObject> {
         Target::Cluster(object) => object.into(),
         Target::Service(object) => object.into(),
         Target::Network(object) => object.into(),
-        // Nobody in the simulator writes anything else.
+        // The simulator writes no other types of object.
         _ => return None,
     })
 }

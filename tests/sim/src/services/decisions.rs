@@ -23,7 +23,7 @@ pub(super) fn check(writes: &[Write], snapshot: &Snapshot, now: Time) -> Result<
             Write::Update(AnyObject::Task(new)) => (snapshot.get::<Task>(&new.id), new),
             _ => continue,
         };
-        // The tasks of a removed service only end.
+        // Skip the tasks of a removed service, because they are only being stopped.
         let Some(service) = snapshot.get::<Service>(&new.service_id) else {
             continue;
         };
@@ -137,7 +137,7 @@ impl<'a> Decision<'a> {
         let is_start_first = settings(self.service).is_some_and(is_start_first);
         let is_lost = self.node(old).is_none_or(is_down);
         let stops = self.new.desired_state() == TaskState::Shutdown;
-        // A global service stops on a node that it must leave.
+        // A global task may stop without a replacement if it must leave its node.
         let is_exempt = is_job(self.service) || has_slot_per_node(self.service);
         if !stops || !is_start_first || is_lost || is_exempt {
             return Ok(());

@@ -1,5 +1,5 @@
-//! Simple facts about stored tasks, services and nodes. The rules do not use those of the reconcilers, so that a
-//! mistake there cannot hide itself.
+//! Simple predicates about stored tasks, services and nodes. They share no code with the reconcilers, so that a bug in
+//! a reconciler cannot also affect the checks.
 
 use std::time::Duration;
 
@@ -148,7 +148,7 @@ pub(super) fn is_allowed(spec: &TaskSpec, node: &Node) -> bool {
     constraint::parse(constraints).is_ok_and(|all| all.iter().all(|it| it.matches(node)))
 }
 
-/// What a node has left for a task.
+/// Whether a node has enough free resources for a task.
 pub(super) struct Room {
     /// Whether there is enough CPU time for its reservation.
     pub(super) has_cpus: bool,

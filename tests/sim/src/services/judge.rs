@@ -1,4 +1,4 @@
-//! The rules that committed changes and running tasks keep at any time, whatever fails.
+//! The invariants of committed changes and running tasks. They must hold at all times, even during faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,12 +35,12 @@ pub(super) struct Judge {
     stopped: BTreeSet<String>,
 }
 
-/// What the judge has to remember of a service.
+/// The facts about a service that later checks need.
 #[derive(Debug, Default)]
 struct ServiceFacts {
     /// Whether it ever had a spec that starts new tasks before it stops old ones.
     starts_first: bool,
-    /// Whether each node is a slot.
+    /// Whether the service has one slot per node.
     per_node: bool,
 }
 
@@ -206,8 +206,8 @@ impl Judge {
         }
     }
 
-    /// Checks a service after one of its tasks was stopped: an update does not take down more slots than its
-    /// parallelism, and neither does the move of tasks away from drained nodes.
+    /// Checks a service after one of its tasks was stopped. An update or a drain must not take down more slots than the
+    /// parallelism allows.
     fn check_stopped(&self, service: &Service, objects: &Objects) -> Result<(), Violation> {
         // The default replaces one task at a time. 0 means all.
         let parallelism = settings(service).map_or(1, |settings| settings.parallelism);
@@ -227,7 +227,7 @@ impl Judge {
             };
             let runs = |task: &&Task| is_wanted(task) && state(task) == TaskState::Running;
             let is_starting = is_wanted(new) && !is_over(new) && !tasks.iter().any(runs);
-            // Such a task waits for its node, whatever the others do.
+            // A task that waits for a paused node does not count against the parallelism.
             let is_stuck =
                 !is_on_node(new) && get::<Node>(objects, &new.node_id).is_some_and(is_paused);
             let is_current = new.spec_version == service.spec_version;
@@ -240,7 +240,7 @@ impl Judge {
             match (is_same, is_drained) {
                 (false, false) => updated.push(line(new)),
                 (true, true) => moved.push(line(new)),
-                // The reason is not clear.
+                // The replacement cannot be attributed to just an update or just a drain.
                 _ => {}
             }
         }
@@ -291,7 +291,8 @@ fn check_addresses(objects: &Objects) -> Result<(), Violation> {
         ),
         _ => Ok(()),
     };
-    // A task uses its addresses until it has ended. One without a node uses them while it is needed.
+    // A task uses its addresses until it has ended. An unassigned task holds them only while the cluster still needs
+    // the task.
     let tasks = all::<Task>(objects)
         .filter(|task| is_on_node(task) || (!is_over(task) && is_wanted(task)))
         .map(|task| (&*task.id, &task.networks));

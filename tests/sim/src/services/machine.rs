@@ -15,9 +15,9 @@ pub(super) struct Machine {
     pub(super) id: String,
     /// The tasks that the agent knows, by ID. Their status is the true one, which managers may not know yet.
     pub(super) tasks: BTreeMap<String, Task>,
-    /// The end of a loss of power.
+    /// The time at which the power returns.
     off_until: Micros,
-    /// The end of a loss of connection.
+    /// The time at which the connection returns.
     cut_until: Micros,
     session: Option<Session>,
     report: Option<Transaction>,
@@ -77,7 +77,7 @@ impl Machine {
         }
         let now = time(scene.now);
         for task in self.tasks.values_mut().filter(|task| !is_over(task)) {
-            // A task stops more slowly than it goes on to the next state of its start.
+            // Stopping a task takes longer than each step of starting it.
             let chance = match task.desired_state() > TaskState::Complete {
                 true => 0.2,
                 false => 0.7,
@@ -95,7 +95,7 @@ impl Machine {
         started
     }
 
-    /// Sends a heartbeat to the leader, obeys its store and reports the states of the tasks.
+    /// Sends a heartbeat to the leader, reads the assignments from its store, and reports the states of the tasks.
     pub(super) fn contact(
         &mut self,
         terms: &mut BTreeMap<u64, Term>,

@@ -26,7 +26,7 @@ use crate::{
 /// The largest number of services at the same time.
 const SERVICES: usize = 4;
 
-/// Has one operation at a time.
+/// A simulated operator. It runs one operation at a time.
 #[derive(Default)]
 pub(super) struct Operator {
     pending: Option<Pending>,
@@ -99,7 +99,7 @@ impl Operator {
         if result.is_none() && term.is_some_and(|term| term.number == pending.term) {
             return;
         }
-        // A lost answer to the first operation leaves open whether it has succeeded. Its repetition then fails.
+        // If the answer to the first operation is lost, its retry can fail with `Exists`, which counts as success.
         let is_founded = matches!(result, Some(Ok(()) | Err(Error::Exists)));
         self.has_founded |= pending.is_founding && is_founded;
         self.pending = None;

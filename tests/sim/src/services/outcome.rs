@@ -118,7 +118,7 @@ impl<'a> FinalState<'a> {
         })
     }
 
-    /// Whether a task waits for room that does not exist.
+    /// Whether a task is pending because no node has enough free resources.
     fn waits_for_room(&self, service: &Service, task: &Task) -> bool {
         if state(task) >= TaskState::Assigned {
             return false;
@@ -168,7 +168,7 @@ impl<'a> FinalState<'a> {
         for (slot, tasks) in slots {
             let wanted: Vec<_> = tasks.iter().filter(|task| is_wanted(task)).collect();
             present += u64::from(!wanted.is_empty());
-            // A new task that finds no room must not end the one that runs.
+            // If no node can take the new task, the old task must keep running.
             let is_waiting = wanted.iter().any(|task| state(task) == TaskState::Pending);
             if wanted.len() > 1 && !is_waiting {
                 let tasks: Vec<_> = wanted.iter().map(|task| line(task)).collect();
@@ -225,7 +225,7 @@ impl<'a> FinalState<'a> {
         if !may_be_old && !is_allowed(service.spec().task(), node) {
             return Err(format!("{} is on a node that is not allowed", line(task)));
         }
-        // Moves and updates share the parallelism. A new task without room holds up the other slots.
+        // Moves and updates share the parallelism. A new task that fits on no node blocks the other slots.
         let mut others = self.snapshot.find::<Task>(By::service(&service.id));
         let is_held_up = others.any(|it| is_wanted(it) && self.waits_for_room(service, it));
         if is_drained(node) && !is_held_up && self.has_other_place(service, task) {
@@ -318,8 +318,8 @@ impl<'a> FinalState<'a> {
         Ok(())
     }
 
-    /// Checks that reconcilers without any history agree that nothing is to be done. Tasks that fail again and
-    /// again, or wait for room, are a reason to continue.
+    /// Checks that newly created reconcilers propose no writes. Skips the check if tasks keep failing or have not
+    /// started.
     fn check_rest(&self, now: Time) -> Result<(), String> {
         let services = self.snapshot.all::<Service>();
         let mut live = self.tasks().filter(|task| is_wanted(task));

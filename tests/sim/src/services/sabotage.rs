@@ -1,5 +1,5 @@
-//! Wrong decisions that are injected on purpose. They change the writes of reconcilers on their way to the
-//! store, never the code that ships.
+//! Wrong decisions that are injected on purpose. They alter the writes of reconcilers before these reach the store.
+//! Production code is not changed.
 
 use std::sync::Arc;
 
@@ -102,7 +102,7 @@ fn replace(service: &Service, old: &Task, task: &Task, desired: TaskState) -> Wr
     Write::Create(new.into())
 }
 
-/// What a reconciler has seen when it made a plan.
+/// The snapshot from which a reconciler made its plan.
 struct Stored<'a>(&'a Snapshot);
 
 impl<'a> Stored<'a> {

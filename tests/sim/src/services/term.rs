@@ -1,5 +1,4 @@
-//! The parts of a leader that decide about services and nodes. They begin with each term and keep nothing of
-//! the last one.
+//! The reconcilers and node sessions of a leader. They are created for each term and keep no state from earlier terms.
 
 use std::collections::BTreeMap;
 
@@ -138,7 +137,7 @@ impl Term {
         self.update(move |tx| ids.iter().try_for_each(|id| set(tx, id, State::Unknown)));
     }
 
-    /// Declares the nodes down that are silent for too long.
+    /// Marks nodes as down if their heartbeats have timed out.
     fn expire(&mut self, now: Micros) {
         let lapsed = self.sessions.iter().filter(|(_, it)| it.deadline <= now);
         let lapsed: Vec<_> = lapsed.map(|(id, _)| id.clone()).collect();
@@ -223,7 +222,7 @@ impl Seat {
         decisions::check(&writes, &snapshot, now)?;
         writes.iter_mut().for_each(|write| rename(write, scene));
         let store = store.clone();
-        // The plans of simulated clusters are so small that the product, too, commits each in one transaction.
+        // One transaction is realistic here: a real leader would not split such a small plan either.
         self.commit = Some(Transaction::begin(async move {
             let written = store.update(|tx| {
                 let failed = writes.into_iter().filter_map(|write| write.apply(tx).err());

@@ -1,4 +1,4 @@
-//! What a stock engine refuses, the gateway refuses with the same status and message.
+//! The gateway refuses invalid requests with the same status and message as a stock Docker engine.
 
 use http::Method;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Objects of the engine and of the cluster that clients could mean by the same text.
+//! Names and ID prefixes that match both an object of the local engine and an object of the cluster.
 
 use std::{
     path::Path,
@@ -120,7 +120,7 @@ async fn a_local_name_is_not_the_beginning_of_an_id() {
         [format!("DELETE /v1.41/networks/{short}")]
     );
     assert_eq!(name("/networks/back").await, "back");
-    // The beginning of an ID is enough if it is nothing else.
+    // An ID prefix is enough if it matches no other network.
     docker.delete(&format!("/networks/{longer}")).await;
     assert_eq!(engine.changes(), [""; 0]);
     let gone = docker.send(Method::GET, "/networks/back", "").await;

@@ -1,4 +1,4 @@
-//! Stacks as `docker stack deploy` sends them, from Compose files with the shapes that people use.
+//! Stacks from typical Compose files, sent as `docker stack deploy` sends them.
 
 use http::Method;
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use super::Docker;
 
 const NAMESPACE: &str = "com.docker.stack.namespace";
 
-/// What the command line makes of a Compose file. Names have the name of the stack before them.
+/// The objects that the Docker client creates from a Compose file. Their names are prefixed with the stack name.
 struct Stack {
     name: &'static str,
     /// Bodies of `POST /networks/create`.
@@ -74,7 +74,7 @@ impl Stack {
                     docker.post("/services/create", &spec).await;
                 }
                 Some(known) => {
-                    // The command line takes over this counter, so that an update replaces no task.
+                    // The Docker client copies this counter. Otherwise the update would replace all tasks.
                     spec["TaskTemplate"]["ForceUpdate"] =
                         known["Spec"]["TaskTemplate"]["ForceUpdate"].clone();
                     let id = known["ID"].as_str().unwrap();
@@ -182,7 +182,7 @@ fn shop() -> Stack {
     }
 }
 
-/// The same with a network for both, one for the web server alone, and a published port.
+/// Returns the `shop` stack with a shared network, a network for the web server alone, and a published port.
 fn shop_on_networks() -> Stack {
     let mut shop = shop();
     shop.networks = vec![

@@ -1,4 +1,4 @@
-//! Sockets with fewer rights, and the ways out of them.
+//! Restricted sockets, and attempts to bypass their restrictions.
 
 use axum::body::Body;
 use http::Method;
@@ -18,7 +18,7 @@ fn of_stack(stack: &str) -> Access {
     }
 }
 
-/// A service with these labels and a container with these settings.
+/// Returns the spec of a service with this name and these container settings.
 fn service(name: &str, container: Value) -> Value {
     let mut spec = json!({"Name": name, "TaskTemplate": {"ContainerSpec": {"Image": "nginx:1"}}});
     for (setting, value) in container.as_object().unwrap() {
@@ -32,7 +32,7 @@ fn labelled(mut spec: Value, stack: &str) -> Value {
     spec
 }
 
-/// A cluster with objects of the stack `other`, and its IDs.
+/// A cluster with the stack `other`, and the IDs of that stack's objects.
 struct Fixture {
     cluster: Cluster,
     operator: Docker,
@@ -114,7 +114,7 @@ async fn a_team_works_with_its_stack() {
     .await;
     team.update("shop_web", "&rollback=previous", |_| {}).await;
 
-    // The socket has added the label, also where the client has removed it.
+    // The gateway adds the stack label, even if the client removes it.
     team.update("shop_web", "", |spec| spec["Labels"] = json!({}))
         .await;
     for path in ["/services/shop_web", "/secrets/shop_key"] {
@@ -178,7 +178,7 @@ async fn a_team_does_not_see_other_stacks() {
     operator.get(&format!("/networks/{network}")).await;
     operator.running("other_web", 1).await;
 
-    // Events of the past include those of all objects above, and end before now.
+    // The time range covers all objects created above, but the team must see only its own event.
     let own = json!({"Name": "shop_key", "Data": "c2VjcmV0"});
     team.post("/secrets/create", &own).await;
     let now = std::time::SystemTime::now();
@@ -251,7 +251,7 @@ async fn a_team_cannot_refer_to_other_stacks() {
         ],
     )
     .await;
-    // Networks are found by what the client sees.
+    // The lookup finds only networks that are visible to the client.
     let networks: Vec<_> = [
         network.as_str(),
         "back",
@@ -269,7 +269,7 @@ async fn a_team_cannot_refer_to_other_stacks() {
     assert_eq!(team.list("/services", json!({})).await, [Value::Null; 0]);
     assert_eq!(team.list("/secrets", json!({})).await, [Value::Null; 0]);
 
-    // The name of the other stack begins with that of the team, and so do the names of its volumes.
+    // The stack `shop_eu` and its volumes start with the team's prefix `shop_`, but do not belong to the team.
     team.post("/services/create", &volume("shop_eu_data")).await;
     team.delete("/services/a").await;
     let eu = labelled(service("shop_eu_web", json!({})), "shop_eu");
@@ -278,8 +278,8 @@ async fn a_team_cannot_refer_to_other_stacks() {
     team.post("/services/create", &volume("shop_data")).await;
 }
 
-/// An operator may give a service of the stack more rights. The team decides what its image contains, so it must not get
-/// these rights by an update that fails or by a rollback.
+/// An operator may give a team's service more privileges. The team controls the content of the image. So it must not be
+/// able to restore those privileges through a failed update or a rollback.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_team_cannot_return_to_the_rights_of_an_operator() {
     let fixture = Fixture::start().await;
