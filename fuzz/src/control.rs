@@ -259,7 +259,7 @@ pub(crate) fn run(input: &[u8]) {
     // This ends the thread that commits transactions.
     store.follow();
     answered.expect("each call is answered in time");
-    // Clients could not show an object with an invalid enum value.
+    // Stored objects must have valid enum values. Otherwise clients could not display them.
     let stored = store.snapshot().to_wire();
     assert_eq!(skep_proto::bad_value("StoreSnapshot", &stored), None);
 }

@@ -21,7 +21,7 @@ pub(crate) const NODE: &str = "node";
 /// The number of RPCs. An input identifies an RPC by its number in [`call`].
 const CALLS: usize = 6;
 
-/// Encodes a sequence of calls. Before each request are the number of the RPC in one byte and the size in two bytes.
+/// Encodes a sequence of calls. Each request is prefixed with the RPC number (one byte) and its size (two bytes).
 fn pack(calls: &[(u8, Vec<u8>)]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (number, request) in calls {
@@ -147,7 +147,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// The store of a leader, with a cluster, and a node that has a task and must unpublish a volume.
+/// Returns the store of a leader with one node. The node has a task and must unpublish a volume.
 fn store() -> Store {
     use v1::store_action::Target;
     let mut task = v1::Task {
@@ -209,7 +209,7 @@ pub(crate) fn of_node<T>(message: T) -> Request<T> {
     request
 }
 
-/// Decodes a request and replaces [`SESSION`] by the current session ID. Returns from the function if it is invalid.
+/// Decodes a request and replaces [`SESSION`] by the current session ID. Returns early if decoding fails.
 macro_rules! request {
     ($request:ident, $body:expr, $session:expr) => {
         match v1::$request::decode($body) {
@@ -224,7 +224,7 @@ macro_rules! request {
     };
 }
 
-/// Makes a call. The dispatcher may accept or refuse it. Of a stream, this reads the first message.
+/// Makes a call. The dispatcher may accept or refuse it. If the RPC streams, only its first message is read.
 async fn call(dispatcher: &Dispatcher, number: u8, body: &[u8], session: &mut String) {
     match usize::from(number) % CALLS {
         0 => {

@@ -22,7 +22,7 @@ const MAX_BODY: usize = 8 * 1024;
 
 const STATUS: [u16; 8] = [200, 204, 304, 400, 404, 409, 500, 503];
 
-/// Valid answers, by the end of the request's path.
+/// Valid answers, keyed by the suffix of the request path.
 const ANSWERS: &[(&str, &[u8])] = &[
     (
         "/version",
@@ -113,7 +113,7 @@ impl Answer {
         })
     }
 
-    /// Returns the answer to a request: this one, or a valid one for another path.
+    /// Returns this answer if `path` matches it. Otherwise returns a valid answer for `path`.
     fn for_path(&self, path: &str) -> Self {
         let path = path.split('?').next().unwrap_or_default();
         let known = ANSWERS.iter().find(|(end, _)| path.ends_with(end));

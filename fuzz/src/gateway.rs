@@ -1,6 +1,7 @@
 //! Bodies of requests to the Docker API. The first byte of the input chooses the kind of body.
 //!
-//! What passes the conversion is converted back. The result must be the same after a second round.
+//! A body that converts to protobuf is converted back to JSON. For services, a second round trip must give the same
+//! JSON.
 
 use skep_gateway::{
     api,

@@ -1,4 +1,4 @@
-//! Image layers and archives from strangers.
+//! Untrusted image layers and archives.
 
 use std::{fs, path::Path};
 
@@ -30,7 +30,7 @@ fn tar(entries: &[Sample<'_>]) -> Vec<u8> {
     archive.into_inner().unwrap()
 }
 
-/// Unpacks the input as a layer above another one, and merges both. Nothing beside the layer may change.
+/// Unpacks the input as a layer on top of another layer, and merges both. No file outside the new layer may change.
 pub(crate) fn layer(input: &[u8]) {
     unpack(input);
     unpack(&with_checksums(input));

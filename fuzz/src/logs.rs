@@ -20,7 +20,7 @@ use crate::dispatcher::{NODE, of_node};
 /// This subscription ID in an input is replaced by the real one, which is random.
 const SUBSCRIPTION: &str = "S";
 
-/// Sequences of messages. Before each message is its size in two bytes.
+/// Returns sequences of messages. Each message is prefixed with its size (two bytes).
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let line = |text: &str| v1::LogMessage {
         context: Some(v1::LogContext {

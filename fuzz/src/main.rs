@@ -52,8 +52,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// Runs each target for `time`. There are as many at the same time as processors. Returns whether a target has
-/// panicked.
+/// Runs each target for `time`, on one thread per processor. Returns whether a target has panicked.
 fn run_all(targets: Vec<Target>, seed: u64, time: Duration) -> io::Result<bool> {
     let queue = Mutex::new(targets.into_iter());
     let next = || queue.lock().ok()?.next();

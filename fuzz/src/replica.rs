@@ -57,8 +57,8 @@ pub(crate) fn messages() -> Vec<Message> {
     ]
 }
 
-/// Encodes a sequence of messages. Before each message is its size in two bytes. The size 0 stands for a tick of the
-/// clock.
+/// Encodes a sequence of messages. Each message is prefixed with its size (two bytes). The size 0 stands for a tick of
+/// the clock.
 fn pack(messages: &[Message]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for message in messages {

@@ -153,8 +153,8 @@ pub(crate) fn records() -> Vec<Vec<u8>> {
     records_after(&[1; 28])
 }
 
-/// The first byte is the size of the header. It contains the term, the vote, the snapshot, the first entry, and the
-/// ID and address of a member.
+/// Returns records of a log segment. The first byte is the size of the header. The header contains the term, the vote,
+/// the snapshot, the first entry, and the ID and address of a member.
 pub(crate) fn segment_records() -> Vec<Vec<u8>> {
     records_after(&[14, 8, 3, 16, 7, 24, 6, 32, 7, 50, 4, 8, 7, 18, 0])
 }
@@ -401,7 +401,7 @@ pub(crate) fn state_files() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Output in pieces whose sizes are close to the longest piece of a log line.
+/// Returns task output in chunks. Their sizes are close to the length at which a log line is split.
 pub(crate) fn outputs() -> Vec<Vec<u8>> {
     let chunks = |sizes: &[u16]| {
         let mut bytes = Vec::new();

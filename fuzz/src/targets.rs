@@ -1,5 +1,5 @@
-//! The list of targets, and those that are only a few lines long. They also use the decoded values a little, because a
-//! panic can happen there too.
+//! The list of all targets, and the code of the short ones. Targets also use the values that they decode, because that
+//! can panic too.
 
 use std::{
     str::{FromStr as _, from_utf8},
