@@ -1,24 +1,24 @@
-# An image with both programs. Build it from programs that are built already:
+# An image with swarmd and swarmctl. Compile them first, then build the image:
 #
 #     cargo build --profile dist --bin swarmd --bin swarmctl
 #     docker build -t skep -f deploy/container/Dockerfile target/dist
 #
-# A manager whose tasks are containers of the engine on the same machine:
+# To start a manager that runs its tasks on the Docker engine of the same machine:
 #
 #     docker run -d --name swarmd --network host --restart unless-stopped \
 #       -v swarmd:/var/lib/swarmd -v /var/run/docker.sock:/var/run/docker.sock -v /dev/shm:/dev/shm skep
 #     docker exec swarmd swarmctl node ls
 #
-# Options for swarmd follow the name of the image, such as `--join-addr` and `--join-token`. The secrets of tasks are files in
-# /dev/shm, which swarmd writes and the engine mounts. So both need the same directory.
+# Put options for swarmd, such as `--join-addr` and `--join-token`, after the image name. swarmd writes the secrets of
+# tasks to /dev/shm, and the engine mounts them from there. So both must share that directory.
 #
-# Use a new version by removing the container and starting it again with the same volume. The tasks keep running.
-# The C library of the base must not be older than that of the machine that built the programs.
+# To upgrade, remove the container and start a new one with the same volume. The tasks keep running. The base image
+# needs a C library at least as new as the one on the build machine.
 FROM debian:trixie-slim
 COPY swarmd swarmctl /usr/bin/
 ENV SWARM_STATE_DIR=/var/lib/swarmd \
     SWARM_EXECUTOR=docker
 VOLUME /var/lib/swarmd
-# Managers and workers connect to 4242. Engines look for each other on 7946.
+# Managers and workers connect to port 4242. Docker engines discover each other on port 7946.
 EXPOSE 4242 7946
 ENTRYPOINT ["swarmd"]

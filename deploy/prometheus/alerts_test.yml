@@ -2,7 +2,7 @@
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
-  # a leads and sees nothing of c; b follows.
+  # Manager "a" is the leader, "b" is a follower, and "c" is unreachable.
   - interval: 1m
     input_series:
       - series: swarm_manager_leader{job="prod", instance="a"}
@@ -59,7 +59,7 @@ tests:
               summary: The certificate of a is about to expire
               description: Nodes renew their certificates after half of their life. Its log says why this one did not.
 
-  # All is well, then the leader is gone.
+  # A healthy cluster loses its leader.
   - interval: 1m
     input_series:
       - series: swarm_manager_leader{job="prod", instance="a"}
