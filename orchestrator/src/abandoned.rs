@@ -1,8 +1,8 @@
 //! Removes workers that have a certificate but have never opened a session.
 //!
-//! Each is a join that did not come to its end, or the work of somebody who has a join token and fills the store. A node
-//! opens its first session within seconds. What is removed follows from the time at which a node was created, which a
-//! change of leader does not lose.
+//! Such a node is left over from an incomplete join, or was created by an attacker with a join token to fill the store.
+//! A real node opens its first session within seconds. The timeout counts from the stored creation time of the node, so
+//! a change of leader does not reset it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,19 +15,19 @@ use crate::{
     time::Time,
 };
 
-/// How long a node may take for its first session.
+/// The time in which a new node must open its first session.
 const PATIENCE: Duration = Duration::from_secs(60 * 60);
 
-/// More of these nodes than this are not kept for an hour. The oldest go first.
+/// The largest number of abandoned nodes that get the full timeout. Above it, the oldest ones are removed early.
 const MAX_ABANDONED: usize = 2000;
 
-/// But all are kept for this long, which is what Docker engines wait for their first session.
+/// The minimum age of a removed node. Docker engines wait this long for their first session.
 const LEAST_PATIENCE: Duration = Duration::from_secs(20);
 
-/// Least time between two removals, so that one transaction removes many nodes.
+/// The minimum time between two removals, so that one transaction removes many nodes.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Removes nodes.
+/// The reconciler that removes abandoned nodes.
 #[derive(Debug, Default)]
 pub(super) struct Abandoned;
 
@@ -43,7 +43,7 @@ impl Reconciler for Abandoned {
     fn plan(&mut self, view: &View<'_>) -> Plan {
         let mut plan = Plan::default();
         if let Some(mut nodes) = changed::<Node>(view) {
-            // Nothing is due earlier than this because of a new node.
+            // A new node is kept for at least `LEAST_PATIENCE`, so the scan of all nodes is postponed by that time.
             if nodes.any(|node| is_abandoned(node)) {
                 plan.wake_at(view.now + LEAST_PATIENCE);
             }
@@ -70,7 +70,8 @@ impl Reconciler for Abandoned {
     }
 }
 
-/// Whether the node has never had a session. Managers use their certificate for more than sessions.
+/// Whether the node is a worker that has never had a session. Managers are exempt, because they also use their
+/// certificate for other calls.
 fn is_abandoned(node: &Node) -> bool {
     let status = node.status();
     node.role() == NodeRole::Worker
@@ -99,7 +100,7 @@ mod tests {
         Timestamp { seconds, nanos: 0 }.into()
     }
 
-    /// A store whose objects are created at the second that the number says.
+    /// Returns a clock in seconds that the test can set, and a store that uses it.
     fn store() -> (Arc<AtomicI64>, Store) {
         let seconds = Arc::new(AtomicI64::new(0));
         let clock = seconds.clone();
@@ -128,7 +129,8 @@ mod tests {
         }
     }
 
-    /// The IDs of removed nodes, and when it wants to be asked again. Each time by another leader.
+    /// Runs a new reconciler, as after a change of leader. Returns the IDs of the nodes to remove, and the time of the
+    /// next run.
     fn removed(store: &Store, seconds: i64) -> (Vec<String>, Option<Time>) {
         let plan = Abandoned.plan(&View {
             snapshot: &store.snapshot(),
@@ -170,7 +172,7 @@ mod tests {
         assert_eq!(removed(&store, 1019), (vec![], Some(at(1020))));
         let (oldest, wake) = removed(&store, 1020);
         assert_eq!(oldest, ["a", "b"]);
-        assert_eq!(wake, Some(at(4600)), "the others have their hour");
+        assert_eq!(wake, Some(at(4600)), "the others get the full timeout");
     }
 
     #[tokio::test]

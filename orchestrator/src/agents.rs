@@ -10,7 +10,7 @@ use crate::{
     time::Time,
 };
 
-/// What simulated agents do with the tasks of each image. All other images run until they are stopped.
+/// The behaviour of simulated tasks, by image. Tasks with other images run until they are stopped.
 #[derive(Clone, Debug, Default)]
 pub struct Agents {
     /// Images that cannot run, with the state in which their tasks end.
@@ -57,7 +57,8 @@ pub fn image(task: &Task) -> &str {
     }
 }
 
-/// Returns the rule that a change of a stored task breaks: a task only makes progress, and stays on its node.
+/// Checks a change of a stored task, and returns the violated rule, if any. The states of a task must never decrease,
+/// and the task must stay on its node.
 pub fn regression(old: &Task, new: &Task) -> Option<&'static str> {
     if old.desired_state() > new.desired_state() {
         Some("the desired state of a task never goes back")

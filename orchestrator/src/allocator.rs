@@ -1,16 +1,17 @@
-//! The allocator. It gives subnets to networks, virtual IP addresses and published ports to services, and an address in
-//! each of its networks to each task. Then it passes the task to the scheduler.
+//! The allocator. Networks receive subnets, and services receive virtual IP addresses and published ports. A task
+//! receives an address in each of its networks, and then goes to the scheduler.
 //!
 //! # Rules
-//! - What is taken follows from the stored objects ([`holdings`]). An address is free as soon as its task has ended or its
-//!   object is removed.
-//! - An object is only allocated on the basis of stored ones: a network before its services, a service before its tasks.
-//!   Nobody therefore has an address in a subnet whose write has failed.
-//! - What a write gives back is free after the write is committed. Until then, the write can fail.
-//! - An object that is allocated is not changed, whoever has allocated it.
-//! - A task that has to wait has the reason in its status, also if its service or its network is what cannot be allocated.
+//! - The addresses and ports in use are derived from the stored objects ([`holdings`]). An address is free as soon as
+//!   its task has ended or its object is removed.
+//! - An allocation depends only on committed allocations: a network comes before its services, a service before its
+//!   tasks. So no object has an address in a subnet whose write has failed.
+//! - An address or port that a write releases is free only after the write is committed. Until then, the write can
+//!   fail.
+//! - An existing allocation is never changed, even if another allocator made it.
+//! - A task that has to wait has the reason in its status. This includes a task that waits for its service or network.
 //!
-//! A task that needs nothing of this is passed on when it is created, which saves a write.
+//! A task that needs no allocation is created in the state PENDING, which saves a write.
 
 mod context;
 pub(crate) mod holdings;
@@ -81,7 +82,7 @@ impl Reconciler for Allocator {
         let mut plan = Plan::default();
         self.allocate_networks(&context, &mut plan);
         self.allocate_services(&context, &mut plan);
-        // A task on its way to a node needs the address there more than a new task does.
+        // Nodes come before new tasks, because an assigned task cannot start until its node has an address.
         self.allocate_nodes(&context, &mut plan);
         self.allocate_tasks(&context, &mut plan);
         plan
@@ -183,7 +184,7 @@ impl Allocator {
                 };
                 let allocated = services::allocate(service, ledger, context, networks);
                 if allocated.is_err() {
-                    // This gives back what it has taken.
+                    // Release the addresses and ports of the partial allocation.
                     ledger.set_service(id, Some(service), context.snapshot);
                 }
                 plan.update(allocated?);

@@ -1,20 +1,20 @@
 //! Placement constraints: `<key>==<value>` or `<key>!=<value>`, as SwarmKit reads them.
 //!
 //! Keys: `node.id`, `node.hostname`, `node.ip` (address or CIDR), `node.role`, `node.platform.os`,
-//! `node.platform.arch`, `node.labels.NAME`, `engine.labels.NAME`. Values compare without regard to
-//! case, there are no patterns, and what a node does not say is the empty string.
+//! `node.platform.arch`, `node.labels.NAME`, `engine.labels.NAME`. Comparisons ignore case and do not support patterns.
+//! A value that a node does not report counts as the empty string.
 
 use std::{fmt, net::IpAddr};
 
 use skep_proto::v1::Node;
 
-/// Why a constraint cannot be read. The texts are those of SwarmKit, users see them.
+/// The reason why a constraint is invalid. The messages are the same as in SwarmKit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The left side is no key.
+    /// The left side is not a valid key.
     #[error("key '{0}' is invalid")]
     Key(String),
-    /// The right side holds characters that no value may hold.
+    /// The right side contains invalid characters.
     #[error("value '{0}' is invalid")]
     Value(String),
     /// There is no operator.
@@ -99,7 +99,7 @@ impl Subject {
     }
 }
 
-/// Reads all constraints of a placement, or tells what is wrong with the first bad one.
+/// Parses all constraints of a placement. Returns the error of the first invalid one.
 pub fn parse<S: AsRef<str>>(constraints: &[S]) -> Result<Vec<Constraint>, Error> {
     constraints
         .iter()
@@ -148,7 +148,7 @@ impl Constraint {
         }
     }
 
-    /// The value has only ASCII characters.
+    /// Compares without regard to case. The value of a constraint contains only ASCII characters.
     fn compare(&self, actual: &str) -> bool {
         let is_same = if actual.is_ascii() {
             actual.eq_ignore_ascii_case(&self.value)
@@ -170,7 +170,7 @@ impl Constraint {
     }
 }
 
-/// Go's name for an architecture. Images and people use that, nodes report the one of `uname`.
+/// Returns Go's name for an architecture. Images and users use this name, but nodes report the name from `uname`.
 pub fn go_architecture(name: &str) -> &str {
     match name {
         "x86_64" => "amd64",

@@ -1,4 +1,4 @@
-//! When a reconciler runs, and why.
+//! Decides when a reconciler runs, and with which trigger.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::{
     time::Time,
 };
 
-/// The pause before the next run if writes failed for another reason than a conflict.
+/// The delay before the next run after a write error other than a conflict.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// A reconciler, and the time of its next run.

@@ -41,15 +41,15 @@ impl Reconciler for Enforcer {
     }
 }
 
-/// Returns the tasks on the node whose constraints or reservations it does not meet. Older tasks have
-/// the first claim on its resources.
+/// Returns the tasks whose constraints or reservations the node no longer meets. Older tasks have the first claim on
+/// its resources.
 fn violating<'a>(snapshot: &'a Snapshot, node: &'a Node) -> Vec<&'a Arc<Task>> {
     let mut tasks: Vec<_> = snapshot
         .find::<Task>(By::node(&node.id))
         .filter(|task| is_live(task) && is_on_node(task))
         .collect();
     tasks.sort_by_key(|task| (created_at(task), &task.id));
-    // A node that has not described itself yet is not known to lack anything.
+    // The resources of a node without a description are unknown, so they are not checked.
     let resources = node
         .description
         .as_ref()
@@ -68,8 +68,8 @@ fn violating<'a>(snapshot: &'a Snapshot, node: &'a Node) -> Vec<&'a Arc<Task>> {
 
 /// Whether the node meets the constraints of the task, or those that its service has now.
 ///
-/// If only the service's constraints fail, the task is outdated, and an update replaces it. Rejecting it here would stop all
-/// such tasks at once, so a mistyped constraint would take the service down.
+/// If only the service's constraints fail, the task is outdated, and an update replaces it. Rejecting it here would
+/// stop all such tasks at once, so a mistyped constraint would take the service down.
 fn meets_constraints(snapshot: &Snapshot, node: &Node, task: &Task) -> bool {
     let service = snapshot.get::<Service>(&task.service_id);
     let current = service.map(|service| service.spec().task());

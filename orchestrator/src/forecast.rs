@@ -27,11 +27,11 @@ const MAX_STEPS: usize = 20_000;
 pub struct Forecast {
     /// The tasks that are affected or stay, ordered by slot.
     pub tasks: Vec<TaskForecast>,
-    /// How long it would take if every task started at once.
+    /// How long the change would take if tasks needed no time to start.
     pub duration: Duration,
     /// The state of the service's update at the end.
     pub update: UpdateState,
-    /// Whether the end was reached. Otherwise `tasks` shows an intermediate state.
+    /// Whether the simulation ran to its end. Otherwise `tasks` shows an intermediate state.
     pub is_complete: bool,
     /// The warnings about the changed service.
     pub warnings: Vec<String>,
@@ -42,16 +42,16 @@ pub struct Forecast {
 pub struct NodeForecast {
     /// The tasks that would not stay as they are, with the IDs of their services. Ordered by service and slot.
     pub tasks: Vec<(String, TaskForecast)>,
-    /// How long it would take if every task started at once.
+    /// How long the change would take if tasks needed no time to start.
     pub duration: Duration,
-    /// Whether the end was reached. Otherwise `tasks` shows an intermediate state.
+    /// Whether the simulation ran to its end. Otherwise `tasks` shows an intermediate state.
     pub is_complete: bool,
 }
 
 /// The effect of a change on one slot of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskForecast {
-    /// The number of the slot, or 0 if the slots are nodes.
+    /// The number of the slot, or 0 for global services and global jobs.
     pub slot: u64,
     /// The effect.
     pub action: Action,
@@ -66,7 +66,7 @@ pub struct TaskForecast {
 /// The effect of a change on a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Nothing.
+    /// The task would not change.
     Keep,
     /// A task would be created in a new slot.
     Create,
@@ -78,7 +78,7 @@ pub enum Action {
     Remove,
 }
 
-/// Shows what `change` would do. It returns the changed service.
+/// Forecasts the effect of `change`, which must return the changed service.
 ///
 /// # Errors
 /// The error of `change`.
@@ -106,7 +106,7 @@ pub fn forecast<E: From<Error>>(
     })
 }
 
-/// Shows what `change` of a node would do to the tasks of all services.
+/// Forecasts how a change of a node would affect the tasks of all services.
 ///
 /// # Errors
 /// The error of `change`.
@@ -134,7 +134,7 @@ pub fn forecast_node<E: From<Error>>(
     })
 }
 
-/// Runs the simulation until nothing changes any more. Returns whether that was reached.
+/// Runs the simulation until nothing changes any more. Returns `false` if it reaches a limit first.
 fn run(simulation: &mut Simulation, end: Time) -> bool {
     for _ in 0..MAX_STEPS {
         let has_decided = simulation.decide();
@@ -151,7 +151,7 @@ fn run(simulation: &mut Simulation, end: Time) -> bool {
     false
 }
 
-/// Returns the newest task in each slot that is supposed to run, or has done its work.
+/// Returns the newest live or completed task of each slot.
 fn occupants(snapshot: &Snapshot, service_id: &str) -> BTreeMap<SlotId, Arc<Task>> {
     let mut occupants = BTreeMap::<SlotId, Arc<Task>>::new();
     let tasks = snapshot.find::<Task>(By::service(service_id));

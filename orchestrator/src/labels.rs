@@ -13,8 +13,8 @@ pub const REBALANCE: &str = "skep.rebalance";
 /// begins when the node is declared down.
 pub const LOST_NODE_GRACE: &str = "skep.lost-node.grace";
 
-/// The time after which the tasks of an isolated node stop by themselves, for example `1m`. Agents obey it, so a
-/// manager only checks it.
+/// The time after which the tasks of an isolated node stop by themselves, for example `1m`. Agents enforce it. Managers
+/// only validate the value.
 pub use skep_proto::executor::STOP_WHEN_ISOLATED;
 
 /// The settings of a service.
@@ -49,8 +49,8 @@ impl Settings {
         })
     }
 
-    /// Returns the settings of a stored service. The API refuses bad values, but a service that another
-    /// manager of a mixed cluster has stored may have some. They count as absent.
+    /// Returns the settings of a stored service. Invalid values count as absent. The API refuses them, but a Docker
+    /// manager in a mixed cluster may have stored them.
     pub fn of(service: &Service) -> Self {
         Self::parse(&service.spec().annotations().labels).unwrap_or_default()
     }

@@ -3,13 +3,12 @@
 //! Each concern is a [`Reconciler`]: a function of a snapshot and the time that returns writes.
 //!
 //! # Rules
-//! - A decision follows from what is stored and from the time. A change of leader therefore loses
-//!   nothing. For example, the delay of a restart is a time in a task and not a timer.
+//! - A decision depends only on the stored objects and the time. A change of leader therefore loses nothing. For
+//!   example, the delay of a restart is a time in a task and not a timer.
 //! - A cache changes the speed of a reconciler and never its decisions.
-//! - A decision that cannot be made has a reason, and the reason is stored where users look.
-//! - Which resources, ports and generic resources are in use follows from the tasks on a node. It is
-//!   not stored separately.
-//! - The reconcilers meet only in the store. None calls another one.
+//! - If a reconciler cannot proceed, it stores the reason where users can see it.
+//! - The usage of resources and ports is derived from the tasks on a node. It is not stored separately.
+//! - The reconcilers communicate only through the store. None calls another one.
 //!
 //! # Boundaries
 //! This crate has no I/O, clocks, tasks or locks. `skep_manager` runs the reconcilers and commits their

@@ -1,4 +1,4 @@
-//! Moves of running tasks with their memory.
+//! Live migration: moves running tasks together with their memory.
 //!
 //! The managers copy a checkpoint of the task to another node, where a new task continues from it. This module
 //! decides whether that is possible, chooses the node, and returns the writes that hand the slot over. It does not
@@ -30,7 +30,7 @@ impl Refusal {
     }
 }
 
-/// Checks whether a task can move with its memory, whatever the other node is.
+/// Checks the conditions for a live migration that do not depend on the target node.
 ///
 /// # Errors
 /// [`Refusal`] if the task does not run, or depends on its node.
@@ -71,8 +71,8 @@ pub fn check(snapshot: &Snapshot, task: &Task) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Returns the node to which the task should move. `only` is the ID of the node that the user has chosen. `obstacle` returns
-/// why a node cannot continue a task, such as "no support for checkpoints".
+/// Returns the node to which the task should move. `only` is the ID of the node that the user has chosen. `obstacle`
+/// returns why a node cannot continue a task, such as "no support for checkpoints".
 ///
 /// # Errors
 /// [`Refusal`] if no node can take the task.
@@ -92,12 +92,13 @@ pub fn find_node(
         obstacle: |node: &Node| match present {
             Some(present) if has_platform_of(present, node) => {
                 if task.networks.is_empty() && has_bridge(present) != has_bridge(node) {
-                    // Such a container has an address of its own if its node has a bridge. Its memory depends on that.
+                    // The container has its own address only on a node with a bridge. It must be restored with the same
+                    // type of network.
                     return Some("another kind of network");
                 }
                 obstacle(node)
             }
-            // Code in memory only continues on the same kind of processor.
+            // A process can only be restored on the same processor architecture.
             _ => Some("another platform"),
         },
     };
@@ -105,8 +106,8 @@ pub fn find_node(
         .map_err(|reasons| Refusal(format!("no suitable node ({reasons})")))
 }
 
-/// Returns the writes that let the new task `id` on a node take the place of a running task. The node must already have
-/// its checkpoint.
+/// Returns the writes that replace a running task with the new task `id` on the target node. That node must already
+/// have the checkpoint.
 ///
 /// They fail if the running task has changed since the snapshot. Then call this again with a new one.
 ///

@@ -223,7 +223,7 @@ mod tests {
         assert_eq!(
             plan(&mut NetworkKeys::default(), 106).wake_at,
             Some(at(117)),
-            "a new leader knows no better"
+            "a new leader has only the stored time"
         );
         assert!(plan(&mut NetworkKeys::default(), 116).writes.is_empty());
         assert_eq!(plan(&mut NetworkKeys::default(), 117).writes.len(), 1);

@@ -15,8 +15,8 @@ use skep_proto::{
 
 use crate::constraint::{Subject, go_architecture};
 
-/// The largest length of a label with rules, and of a text that can match a pattern, in bytes. The time for
-/// a match can grow with the product of both.
+/// The maximum length in bytes of a rule label, and of a text that is matched against a pattern. The time for a match
+/// can grow with the product of the two lengths.
 const MAX_LENGTH: usize = 1024;
 
 /// The order in which nodes receive the tasks of a service.
@@ -37,7 +37,7 @@ pub(crate) struct Rule<T> {
     pub subject: T,
     /// Whether one of the patterns must match. Otherwise none of them may.
     pub is_equal: bool,
-    /// Whether the rule is only a wish.
+    /// Whether the rule is a preference rather than a requirement.
     pub is_soft: bool,
     /// In lower case.
     patterns: Vec<String>,

@@ -23,7 +23,7 @@ const DEFAULT_HISTORY: i64 = 5;
 #[derive(Debug)]
 pub(super) struct Reaper;
 
-/// The place of a history: the service's ID and the slot.
+/// Identifies a task history by service ID and slot.
 type Place = (String, SlotId);
 
 fn place(snapshot: &Snapshot, task: &Task) -> Place {
@@ -65,9 +65,9 @@ impl Reconciler for Reaper {
     }
 }
 
-/// Returns the places that the trigger concerns. `None` for all.
+/// Returns the histories that the trigger affects. `None` means all.
 fn concerned(view: &View<'_>) -> Option<BTreeSet<Place>> {
-    // The cluster has the history limit, which applies to all places.
+    // The cluster object contains the history limit, which applies to all slots.
     if changed::<Cluster>(view)?.next().is_some() {
         return None;
     }
@@ -144,7 +144,7 @@ fn orphan(task: &Arc<Task>, now: Time, plan: &mut Plan) {
     plan.update(task);
 }
 
-/// Returns the number of tasks to keep in each place of the service. `None` for all.
+/// Returns the number of tasks to keep in each slot of the service. `None` means all.
 fn history_limit(snapshot: &Snapshot, service: &Service) -> Option<usize> {
     let attempts = service
         .spec()
@@ -189,7 +189,7 @@ fn prune(service: &Service, mut tasks: Vec<&Arc<Task>>, limit: usize, plan: &mut
 
 /// Returns the positions in the history (oldest first) of tasks that other reconcilers still need.
 fn evidence(service: &Service, tasks: &[&Arc<Task>]) -> Vec<usize> {
-    // The last task shows that a task that is not restarted has run already.
+    // The last task proves that the slot has already run, even if it is not restarted.
     let mut kept = vec![tasks.len() - 1];
     // The delay before a restarted task may start depends on its predecessor. So does the number of tasks
     // that may leave a drained node at the same time.

@@ -1,4 +1,4 @@
-//! The interface of all components that decide.
+//! The interface of reconcilers.
 //!
 //! A [`Reconciler`] is a pure function: it receives a snapshot, the changes and the time, and
 //! returns the writes that it proposes and the time of its next run. It has no I/O, no tasks, no
@@ -28,7 +28,7 @@ macro_rules! each_kind {
     };
 }
 
-/// A component that decides something while this manager leads.
+/// A component that runs on the leader and proposes writes to the store.
 pub trait Reconciler: Send {
     /// Its name in logs and metrics.
     fn name(&self) -> &'static str;
@@ -38,9 +38,9 @@ pub trait Reconciler: Send {
 
     /// Decides what to write.
     ///
-    /// The driver calls this again only after the writes of the last plan were committed or have
-    /// failed. The objects of failed writes are among the changes of the next run. Every decision must follow from `view.snapshot` and `view.now` alone. `view.trigger`
-    /// only helps to skip objects that have not changed.
+    /// The driver calls this again only after the writes of the last plan were committed or have failed. The objects of
+    /// failed writes are among the changes of the next run. Every decision must follow from `view.snapshot` and
+    /// `view.now` alone. `view.trigger` only helps to skip objects that have not changed.
     fn plan(&mut self, view: &View<'_>) -> Plan;
 }
 
@@ -121,8 +121,8 @@ impl Plan {
 }
 
 impl Write {
-    /// Returns the object in the snapshot that the write changes, as a change to itself. `None` if the
-    /// write creates the object.
+    /// Returns a no-op change for the target of this write: both its old and new state come from the snapshot. `None`
+    /// if the write creates the object.
     pub(crate) fn present(&self, snapshot: &Snapshot) -> Option<Change> {
         fn stored<T: Object>(snapshot: &Snapshot, object: &Arc<T>) -> Option<AnyObject> {
             snapshot

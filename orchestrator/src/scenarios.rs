@@ -64,7 +64,7 @@ fn scaling_down_and_up_reuses_slots() {
     let mut world = world(2, 5);
     world.scale(2);
     world.settle();
-    assert_eq!(world.tasks().len(), 2, "those that went are deleted");
+    assert_eq!(world.tasks().len(), 2, "surplus tasks are deleted");
     assert_eq!(by_node(&world).into_values().collect::<Vec<_>>(), [1, 1]);
     world.scale(4);
     world.settle();
@@ -72,7 +72,7 @@ fn scaling_down_and_up_reuses_slots() {
     assert_eq!(slots, [1, 2, 3, 4]);
     assert!(
         world.service().update_status.is_none(),
-        "a new scale is no update"
+        "scaling starts no update"
     );
 }
 

@@ -1,7 +1,7 @@
 //! The scheduler. It finds a node for each pending task, or stores the reason why there is none.
 //!
-//! What it has read and computed is kept for the next run. A run costs as much as the changes since
-//! the last one, however large the cluster is.
+//! The scheduler caches its data between runs. The cost of a run depends on the number of changes, not on the size of
+//! the cluster.
 
 mod advice;
 mod candidates;
@@ -48,11 +48,11 @@ use crate::{
     time::Time,
 };
 
-/// The largest number of writes after which a plan ends. The first tasks of many then start while the
-/// others are still being placed, and memory stays bounded.
+/// The number of writes at which a plan ends early. This bounds memory, and lets the first tasks of a large batch start
+/// while the others are still being placed.
 const MAX_WRITES: usize = 10_000;
 
-/// The time after which the facts about a waiting task are renewed.
+/// The interval at which the details in the status of a waiting task are refreshed.
 const RENEWAL: Duration = Duration::from_secs(10);
 
 /// Moves tasks from PENDING to ASSIGNED.
@@ -61,7 +61,7 @@ pub(super) struct Scheduler {
     nodes: Nodes,
     kinds: Kinds,
     queue: Queue,
-    /// The tasks that the last plan assigned, as they were before, with the ID of their node.
+    /// The assignments of the last plan: each task in its pending state, and the ID of the chosen node.
     assigned: Vec<(Arc<Task>, String)>,
     /// Whether the last plan has ended early.
     is_unfinished: bool,
@@ -73,7 +73,7 @@ impl Reconciler for Scheduler {
     }
 
     fn watches(&self) -> &'static [Kind] {
-        // The name and the labels of a service can matter for the tasks of others.
+        // Affinity rules depend on the names and labels of other services.
         &[Kind::Task, Kind::Node, Kind::Service]
     }
 
@@ -84,7 +84,7 @@ impl Reconciler for Scheduler {
         let is_affected = has_new || self.is_unfinished || self.nodes.is_outdated();
         if self.queue.is_empty() || !is_affected {
             if self.nodes.is_far_behind() {
-                // Otherwise the next task would wait for this.
+                // Refresh the cache while idle, so that the next task does not have to wait for it.
                 self.nodes.refresh(view.snapshot, view.now);
             }
             return plan;
@@ -124,7 +124,7 @@ impl Scheduler {
             let old = change.old().and_then(|old| old.get::<Task>());
             let new = change.current::<Task>();
             if is_assignment(old, new) {
-                // Only the scheduler does this, so it is already included.
+                // Only the scheduler assigns tasks, so the cache already includes this change.
                 continue;
             }
             let was_pending = old.is_some_and(|old| is_pending(old));
@@ -165,7 +165,7 @@ impl Scheduler {
         }
     }
 
-    /// Marks the nodes whose tasks are not there, because the last plan was not committed completely.
+    /// Invalidates the cached nodes for which an assignment of the last plan was not committed.
     fn check_assigned(&mut self, snapshot: &Snapshot) {
         for (task, node_id) in self.assigned.drain(..) {
             let current = snapshot.get::<Task>(&task.id);
@@ -198,7 +198,7 @@ impl Scheduler {
         self.queue.preassigned = waiting;
     }
 
-    /// Assigns nodes to all groups of tasks, as far as there are any.
+    /// Assigns nodes to the tasks of all groups, as long as suitable nodes are left.
     fn place_all(&mut self, view: &View<'_>, plan: &mut Plan) {
         let mut groups = std::mem::take(&mut self.queue.groups);
         groups.retain(|_, waiting| {
@@ -209,8 +209,8 @@ impl Scheduler {
         self.is_unfinished = plan.writes.len() >= MAX_WRITES;
     }
 
-    /// Assigns nodes to a group of equal tasks. Those that find none stay in the group. Returns whether there
-    /// may be nodes for the others.
+    /// Assigns nodes to one batch of a group of equal tasks. Unassigned tasks stay in the group. Returns whether
+    /// another call may assign more.
     fn place(&mut self, waiting: &mut Waiting, view: &View<'_>, plan: &mut Plan) -> bool {
         let Some(ById(first)) = waiting.tasks.first().cloned() else {
             return false;
@@ -258,7 +258,7 @@ impl Scheduler {
         may_continue
     }
 
-    /// Writes an assignment that the view of the node already includes.
+    /// Adds an assignment to the plan. The node cache must already include it.
     fn assign(
         &mut self,
         task: Arc<Task>,
@@ -279,8 +279,8 @@ impl Scheduler {
 
     /// Stores the reason in each task that did not find a node.
     ///
-    /// The numbers of nodes in it are always right. The facts after them are renewed from time to time.
-    /// Otherwise each change of a full cluster would change all waiting tasks.
+    /// The node counts in the reason are always current. The details that follow them are only refreshed periodically.
+    /// Otherwise each change in a full cluster would rewrite all waiting tasks.
     fn explain_all(&mut self, view: &View<'_>, plan: &mut Plan) {
         let now = view.now;
         let seen = self.nodes.journal_end();
@@ -296,7 +296,7 @@ impl Scheduler {
                 .kinds
                 .find(Needs::find(first, view.snapshot), &self.nodes);
             if !candidates.is_empty() {
-                // It was not its turn yet.
+                // The group has suitable nodes, so the next run can place it.
                 self.is_unfinished = true;
                 continue;
             }
@@ -344,7 +344,7 @@ fn branches_of(
     let stored = stored
         .filter(|task| is_active(task))
         .map(|task| &task.node_id);
-    // Groups are ordered by service, so those of this service are the last.
+    // Groups are placed in the order of their services, so the assignments of this service are at the end.
     let assigned = assigned.iter().rev();
     let assigned = assigned
         .take_while(|(task, _)| task.service_id == service_id)

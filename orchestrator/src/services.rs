@@ -1,5 +1,5 @@
-//! The orchestrator of services. It keeps the tasks that each service needs, with the current spec,
-//! on nodes that are available.
+//! The orchestrator of services. It ensures that each service has the tasks it needs, with the current spec and on
+//! available nodes.
 //!
 //! The mode of a service only determines which slots it needs: see [`replicated`], [`global`] and
 //! [`jobs`]. Restarts and updates are the same for all modes.
@@ -46,12 +46,11 @@ type Place = (String, Option<SlotId>);
 /// The orchestrator of services.
 #[derive(Debug, Default)]
 pub(super) struct Services {
-    /// When services and slots must be planned again. A plan for some of them keeps the times of
-    /// the others.
+    /// The times at which services and slots must be planned again. A partial plan does not change the other entries.
     wakes: BTreeMap<Place, Time>,
-    /// Services at rest, with the version in which they were found so. In such a service a change
-    /// in one slot does not affect the others. Only this reconciler creates tasks of services, so
-    /// no slots can have been added since.
+    /// The services that are at rest (converged), with their version at that time. In such a service a change in one
+    /// slot does not affect the others. Only this reconciler creates tasks of services, so no slots can have been added
+    /// since.
     at_rest: BTreeMap<String, u64>,
     /// The global services and jobs. A change of a node can add or remove a slot of theirs.
     per_node: BTreeSet<String>,
@@ -80,7 +79,7 @@ impl Reconciler for Services {
         let cluster = facts::cluster(view.snapshot);
         let places: Vec<_> = places.into_iter().collect();
         let mut whole = Plan::default();
-        // In this order the whole service, if it is included, comes before its slots.
+        // The entry for a whole service sorts before the entries for its slots.
         for places in places.chunk_by(|a, b| a.0 == b.0) {
             let Some((id, first)) = places.first() else {
                 continue;
@@ -124,7 +123,8 @@ impl Services {
             }
             let per_node = self.per_node.contains(&task.service_id);
             let slot = SlotId::in_service(task, per_node);
-            // A task with desired state REMOVE does not belong to its slot any more. But a new one may wait for its end.
+            // A task with the desired state REMOVE has left its slot. But a new task in that slot may be waiting for it
+            // to stop.
             let is_awaited = || {
                 let tasks = slots::tasks_in(view.snapshot, &task.service_id, &slot);
                 let mut tasks = tasks.into_iter();
@@ -310,8 +310,7 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
 
 /// Ends the tasks of a slot that the service does not need any more.
 fn end(context: &Context<'_>, slot: &Slot<'_>, plan: &mut Plan) {
-    // A node may come back, so what ran on it stays as its history. A numbered slot that is not
-    // used any more needs none.
+    // A node may come back, so its tasks are kept as history. An unused numbered slot needs no history.
     let has_history =
         matches!(&slot.id, SlotId::Node(id) if context.snapshot.get::<Node>(id).is_some());
     for task in &slot.tasks {

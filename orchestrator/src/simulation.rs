@@ -37,7 +37,7 @@ struct Seat {
     subscription: Subscription,
 }
 
-/// The replication of a store that is alone: every proposal is committed.
+/// A log without replication. It commits every proposal.
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<Proposal>>>);
 

@@ -22,7 +22,7 @@ impl SlotId {
         )
     }
 
-    /// Returns the slot of a task. `per_node` tells whether the slots of its service are nodes.
+    /// Returns the slot of a task. `per_node` tells whether its service has one slot per node.
     pub fn in_service(task: &Task, per_node: bool) -> Self {
         if per_node {
             Self::Node(task.node_id.clone())
@@ -32,7 +32,7 @@ impl SlotId {
     }
 }
 
-/// Whether each slot of the service is a node.
+/// Whether the service has one slot per node.
 pub(super) fn has_slot_per_node(service: &Service) -> bool {
     let mode = &service.spec().mode;
     matches!(mode, Some(Mode::Global(_) | Mode::GlobalJob(_)))

@@ -1,7 +1,7 @@
-//! Declares nodes down that are connected but have been unable to run tasks for too long.
+//! Marks a connected node as down if it has been unable to run tasks for too long.
 //!
-//! Their tasks are replaced elsewhere then, as those of a lost node. The time before that is the one
-//! that a lost node has, so a container engine can be restarted or upgraded without moving tasks.
+//! Its tasks are then replaced on other nodes. The grace period is the same as for missed heartbeats. So a container
+//! engine can be restarted or upgraded without moving tasks.
 
 use skep_proto::{
     executor,
@@ -36,8 +36,8 @@ impl Reconciler for Unavailable {
     }
 }
 
-/// The time since when a node is unavailable is that of its object's last change. Changing the object
-/// begins the grace period anew.
+/// Marks an unavailable node as down after the grace period. The period starts again with each change of the node
+/// object.
 fn look(view: &View<'_>, node: &Node, plan: &mut Plan) {
     let unavailable = node.description.as_ref().and_then(executor::unavailable);
     let waits = node.status().state() == State::Disconnected && unavailable.is_some();

@@ -23,7 +23,7 @@ pub(super) use crate::simulation::Simulation as World;
 /// The ID of the service that most tests use.
 pub(super) const SERVICE: &str = "service";
 
-/// The largest number of steps. A cluster that still changes after so many never comes to rest.
+/// The largest number of steps. If the cluster still changes after that, the test assumes that it never converges.
 const STEPS: usize = 2000;
 
 impl World {
@@ -164,7 +164,7 @@ impl World {
                 return;
             }
         }
-        panic!("the world does not come to rest: {:?}", self.states());
+        panic!("the cluster does not converge: {:?}", self.states());
     }
 
     /// Runs single steps until a condition is true. Time does not pass.
@@ -176,13 +176,13 @@ impl World {
             self.decide();
             self.act();
         }
-        panic!("it never comes to that: {:?}", self.states());
+        panic!("the condition was never met: {:?}", self.states());
     }
 
     /// Runs only the reconcilers until nothing changes any more.
     pub fn plan_only(&mut self) {
         let still = (0..STEPS).any(|_| !self.decide());
-        assert!(still, "no end of plans: {:?}", self.states());
+        assert!(still, "planning never ends: {:?}", self.states());
     }
 
     /// Lets `duration` pass. Reconcilers run at the times that they have requested.

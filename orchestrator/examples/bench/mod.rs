@@ -1,4 +1,4 @@
-//! What the benchmarks of reconcilers have in common: a real store without replication, and measurements.
+//! Shared code of the reconciler benchmarks: a real store without replication, and measurements.
 
 use std::{
     sync::{
@@ -36,7 +36,7 @@ impl Propose for Log {
     }
 }
 
-/// Creates a store that leads.
+/// Creates a store in the leader role.
 pub fn leading() -> Store {
     let store = Store::new(|| now().into());
     let (proposals, queue) = mpsc::channel();
@@ -101,7 +101,7 @@ pub fn cpu_seconds() -> f64 {
     nanos.sum::<f64>() / 1e9
 }
 
-/// Returns the largest amount of memory that this process has had.
+/// Returns the peak resident memory of this process.
 pub fn peak_rss_mb() -> f64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));

@@ -1,4 +1,4 @@
-//! What all allocations of a plan have in common.
+//! The input that all allocations of a plan share.
 
 use std::{cell::OnceCell, sync::Arc};
 
@@ -37,7 +37,7 @@ impl<'a> Context<'a> {
         })
     }
 
-    /// Returns an allocated network. `waiting` are the networks that are not.
+    /// Returns an allocated network. `waiting` contains the networks that are not allocated yet.
     pub fn network(&self, id: &str, waiting: &Queue) -> Result<&'a Arc<Network>, Wait> {
         let network = self.snapshot.get::<Network>(id);
         let network = network.ok_or_else(|| Obstacle::NoNetwork(id.to_owned()))?;

@@ -1,4 +1,4 @@
-//! The addresses and ports that an object uses. Everything that is taken follows from these functions.
+//! The addresses and ports that an object uses. The allocator derives all usage from these functions.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -26,7 +26,7 @@ pub(crate) fn of_task(task: &Task) -> impl Iterator<Item = (&Network, IpAddr)> {
     attachments.into_iter().flatten().flat_map(addresses)
 }
 
-/// Returns the load balancers on a node. Old managers stored the one of the ingress network in a field of its own.
+/// Returns the load balancers on a node. Old managers stored the ingress load balancer in a separate field.
 #[allow(deprecated)]
 pub(crate) fn load_balancers(node: &Node) -> impl Iterator<Item = &NetworkAttachment> {
     let attachments = node.attachments.iter();
@@ -53,8 +53,10 @@ pub(crate) fn of_service(service: &Service) -> impl Iterator<Item = (&str, IpAdd
     virtual_ips.filter_map(|ip| Some((&*ip.network_id, parse(&ip.addr)?)))
 }
 
-/// Returns the published ports that no other service may receive, and whether the service already has them in the
-/// routing mesh. The others are requested, or published on single nodes.
+/// Returns the published ports that no other service may receive.
+///
+/// The value is `true` if the port is already allocated in the routing mesh. It is `false` if the port is only
+/// requested, or is published in host mode.
 pub(crate) fn ports_of(service: &Service) -> BTreeMap<Port, bool> {
     let requested = service.spec().endpoint.iter().flat_map(|spec| &spec.ports);
     let allocated = service.endpoint.iter().flat_map(|endpoint| &endpoint.ports);

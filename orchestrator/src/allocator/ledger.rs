@@ -1,4 +1,4 @@
-//! What is taken.
+//! Tracks the addresses and ports in use.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -23,10 +23,11 @@ use crate::{
     time::Time,
 };
 
-/// Everything that is taken.
+/// All addresses and ports in use.
 ///
-/// It follows from the snapshot: each object is recorded again when it has changed. It also includes what the current plan
-/// gives to objects. If such a write fails, the driver reports the object as changed, and its stored state counts again.
+/// The ledger is derived from the snapshot: each object is recorded again when it has changed. It also includes the
+/// allocations of the current plan. If such a write fails, the driver reports the object as changed, and its stored
+/// state counts again.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     /// The allocated networks, by ID.
@@ -38,7 +39,7 @@ pub(super) struct Ledger {
     last_vni: u32,
     /// The nodes that can join overlay networks.
     nodes: HashSet<String>,
-    /// What each object has taken. IDs are unique over all kinds.
+    /// The addresses and ports of each object, by ID. IDs are unique across all object types.
     claims: HashMap<String, Vec<Claim>>,
 }
 
@@ -46,7 +47,7 @@ pub(super) struct Ledger {
 #[derive(Debug)]
 struct Entry {
     network: Arc<Network>,
-    /// Whether the network exists. If not, its last tasks still run.
+    /// `false` if the network was removed but some of its tasks still run.
     exists: bool,
     pool: Pool,
     /// The number of claims for addresses.
@@ -244,8 +245,8 @@ impl Ledger {
         self.set(id, claims);
     }
 
-    /// Returns the entry of a network. The network in an attachment may have been removed before this manager became the
-    /// leader.
+    /// Returns the entry of a network. The network in an attachment may have been removed before this manager became
+    /// the leader.
     fn entry(&mut self, network: &Network) -> (Arc<str>, &mut Entry) {
         let key = match self.networks.get_key_value(&*network.id) {
             Some((key, _)) => key.clone(),
@@ -325,7 +326,7 @@ impl Entry {
         }
     }
 
-    /// Continues with the claims of an older entry of the same network.
+    /// Takes over the claims from an older entry of the same network.
     fn take_over<'a>(&mut self, old: Self, claims: impl Iterator<Item = &'a Claim>) {
         if old.network.ipam == self.network.ipam {
             let (network, exists) = (self.network.clone(), self.exists);
@@ -347,8 +348,8 @@ impl Entry {
 
     /// Returns the number of addresses that are kept for load balancers. `nodes` is the number of nodes that can join.
     ///
-    /// A node needs one as soon as its first task of the network arrives. Without it, the task could not start. So others
-    /// leave enough addresses for the nodes to which the new tasks may go.
+    /// A node needs an address in a network before its first task in that network can start. So services and new tasks
+    /// must leave an address for each node that may receive a new task.
     fn reserved(&self, user: User, nodes: u64) -> u64 {
         let nodes = nodes.saturating_sub(self.load_balancers);
         match user {

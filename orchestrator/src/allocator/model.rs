@@ -1,5 +1,5 @@
-//! Random histories of a cluster. Whatever happens, nothing is given twice, and an allocator with a history agrees with one
-//! that has just started.
+//! A property test with random sequences of events. Nothing may be allocated twice, and a long-running allocator must
+//! agree with a new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -317,7 +317,7 @@ fn check_rest(world: &World) -> Result<(), TestCaseError> {
             let id = holdings::id(attachment);
             let mut balancers = node.attachments.iter();
             let has_one = balancers.any(|balancer| holdings::id(balancer) == id);
-            // New nodes can come when everything is in use.
+            // A node that joins after the subnet is full gets no address.
             let usage = attachment
                 .network
                 .iter()
@@ -329,8 +329,8 @@ fn check_rest(world: &World) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// Checks that each write of a new allocator is right without the others. A write fails if somebody else changed its object
-/// first.
+/// Checks that each write of a new allocator is right without the others. A write fails if somebody else changed its
+/// object first.
 fn check_each_write(world: &World) -> Result<(), TestCaseError> {
     let snapshot = world.snapshot();
     let plan = Allocator::default().plan(&View {

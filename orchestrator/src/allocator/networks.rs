@@ -26,8 +26,8 @@ pub(super) fn is_allocated(network: &Network) -> bool {
     network.driver_state.is_some() && network.ipam.is_some()
 }
 
-/// Returns the place of a network in the order of allocation. The ingress network is the first, so that it has the first
-/// subnet in every cluster. Then come the networks whose users have chosen a subnet.
+/// Returns the place of a network in the order of allocation. The ingress network is the first, so that it has the
+/// first subnet in every cluster. Then come the networks whose users have chosen a subnet.
 pub(super) fn rank(network: Option<&Network>) -> (bool, bool) {
     let has_subnet = |network: &Network| ipam::subnets(network).next().is_some();
     network.map_or((true, true), |network| {
@@ -154,7 +154,7 @@ fn choose(
     let pools = Pools::of(facts::cluster(context.snapshot));
     let size = if size == 0 { pools.size } else { size };
     let own = own.iter().filter(|net| !net.addr().is_unspecified());
-    // Those that other networks have requested, but not received yet, are taken too.
+    // Subnets that other networks have requested count as used, even before they are allocated.
     let stored = || {
         let stored = context.snapshot.all::<Network>();
         stored.filter(|other| other.id != network.id)
@@ -194,7 +194,7 @@ fn vnis(
             return Err(refuse(vni.to_string()));
         }
     }
-    // Those that other networks have requested, but not received yet, are taken too.
+    // IDs that other networks have requested count as used, even before they are allocated.
     let stored = context.snapshot.all::<Network>();
     used.extend(stored.flat_map(|it| ids(&it.spec().driver_config)));
     let subnets = configs.iter().filter_map(net);

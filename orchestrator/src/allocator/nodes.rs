@@ -26,7 +26,8 @@ pub(super) fn can_join(node: &Node) -> bool {
 
 /// Returns the load balancers that the node needs, and the obstacle if one has no address.
 ///
-/// These are the networks of its tasks and the ingress network, which accepts connections on every node.
+/// The node needs one in each network of its tasks. It also needs one in the ingress network, which accepts connections
+/// on every node.
 pub(super) fn allocate(
     node: &Node,
     ledger: &mut Ledger,

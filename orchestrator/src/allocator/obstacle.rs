@@ -9,7 +9,7 @@ use crate::networks::IpamError;
 /// Why an allocation has to wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Wait {
-    /// A write that has not been seen yet resolves it. There is nothing to tell the user.
+    /// The allocation waits for a write that is not in the snapshot yet. Users see no message.
     Soon,
     /// Something is missing or used up.
     Blocked(Obstacle),
@@ -21,9 +21,10 @@ impl From<Obstacle> for Wait {
     }
 }
 
-/// What is missing or used up. The text is the reason that users see in the status of a task.
+/// A resource that is missing or exhausted. The text is the reason that users see in the status of a task.
 ///
-/// Objects with equal obstacles wait for the same thing. So the text must not contain numbers that change while they wait.
+/// Objects with equal obstacles wait for the same thing. So the text must not contain numbers that change while they
+/// wait.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Error)]
 pub(super) enum Obstacle {
     #[error("network {0} does not exist; create it, or detach the service from it")]

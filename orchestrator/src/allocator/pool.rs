@@ -13,8 +13,8 @@ use crate::{networks::SubnetUsage, time::Time};
 
 /// The addresses of a network, and which of them are in use.
 ///
-/// It gives out addresses in ascending order, and continues with the lowest one after the highest. So an address that was
-/// freed recently is reused last: other containers may still have it in their caches.
+/// It gives out addresses in ascending order, and continues with the lowest one after the highest. So an address that
+/// was freed recently is reused last: other containers may still have it in their caches.
 #[derive(Debug, Default)]
 pub(crate) struct Pool(Vec<Subnet>);
 
@@ -57,13 +57,13 @@ impl Pool {
         })
     }
 
-    /// Returns the subnets for users.
+    /// Formats the subnets for a message.
     pub fn subnets(&self) -> String {
         let subnets: Vec<_> = self.0.iter().map(|subnet| subnet.net.to_string()).collect();
         subnets.join(", ")
     }
 
-    /// Returns how many addresses the subnets have, for users.
+    /// Formats the sizes of the subnets for a message.
     pub fn size(&self) -> String {
         let sizes = self.usage().map(|usage| {
             let SubnetUsage { subnet, total, .. } = usage;

@@ -1,4 +1,4 @@
-//! Published ports. The routing mesh sends each to one service, whichever node a client connects to.
+//! Published ports. The routing mesh forwards each port to one service, on every node.
 
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
@@ -27,8 +27,8 @@ pub(super) fn name(protocol: Protocol) -> String {
 
 /// Returns the ports of a service with their published numbers.
 ///
-/// A port without a requested number keeps the one that it has as long as its name, protocol and target stay the same. The
-/// nodes themselves choose the number of a port that is published only there.
+/// A port without a requested number keeps its allocated number as long as its name, protocol and target stay the same.
+/// The nodes themselves choose the number of a host-mode port.
 pub(super) fn allocate(
     service: &Service,
     ledger: &mut Ledger,
@@ -67,8 +67,8 @@ pub(super) fn is_ingress(port: &PortConfig) -> bool {
     port.publish_mode() == PublishMode::Ingress
 }
 
-/// Fails if the routing mesh sends the port to another service. The control API refuses such a service, but two managers of
-/// different versions may have accepted both.
+/// Fails if the routing mesh sends the port to another service. The control API refuses such a service, but two
+/// managers of different versions may have accepted both.
 fn check(
     service: &Service,
     port: &PortConfig,

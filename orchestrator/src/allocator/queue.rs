@@ -6,8 +6,8 @@ use super::obstacle::{Obstacle, Wait};
 
 /// The objects of one kind that have to be allocated.
 ///
-/// Objects with the same obstacle are a group. As long as its first object meets this obstacle, the others do too, so only
-/// that one is tried. A run therefore costs as much as it changes, however many objects wait.
+/// Objects with the same obstacle form a group. While the first object of a group is blocked, the others are too, so
+/// they are not tried. The cost of a run therefore does not depend on the number of waiting objects.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     /// The IDs of objects that have changed.
@@ -34,15 +34,14 @@ impl Queue {
         self.blocked.get(id)
     }
 
-    /// Tries to allocate the objects that have changed, in the order of `key`, and those that wait if their turn may have
-    /// come. Those that have waited longer come first.
+    /// Retries the groups of blocked objects. Then tries to allocate the changed objects, in the order of `key`.
     pub fn run<K: Ord>(
         &mut self,
         key: impl Fn(&str) -> K,
         mut allocate: impl FnMut(&str) -> Result<(), Wait>,
     ) {
         let mut due: Vec<_> = std::mem::take(&mut self.due).into_iter().collect();
-        // An object that has changed may have another obstacle than the others of its group.
+        // A changed object may no longer have the obstacle of its group.
         due.iter().for_each(|id| self.unblock(id));
         for obstacle in self.groups.keys().cloned().collect::<Vec<_>>() {
             while let Some(id) = self.first(&obstacle) {

@@ -29,7 +29,8 @@ pub(super) fn is_allocated(service: &Service, context: &Context<'_>) -> bool {
         && ips.all(|ip| needed.contains(&&*ip.network_id) && is_complete(ip, context))
 }
 
-/// Returns the service with its virtual IP addresses and published ports. It keeps those that it has and still needs.
+/// Returns the service with its virtual IP addresses and published ports. Existing allocations are kept if they are
+/// still needed.
 pub(super) fn allocate(
     service: &Service,
     ledger: &mut Ledger,
@@ -73,8 +74,8 @@ pub(super) fn allocate(
     Ok(allocated)
 }
 
-/// Returns the IDs of the networks in which the service needs a virtual IP address. With DNS round robin, clients connect to
-/// the tasks directly.
+/// Returns the IDs of the networks in which the service needs a virtual IP address. With DNS round robin, clients
+/// connect to the tasks directly.
 fn networks<'a>(service: &'a Service, context: &'a Context<'_>) -> Vec<&'a str> {
     let endpoint = service.spec().endpoint.as_ref();
     if endpoint.is_some_and(|spec| spec.mode() == ResolutionMode::Dnsrr) {
@@ -91,7 +92,7 @@ fn networks<'a>(service: &'a Service, context: &'a Context<'_>) -> Vec<&'a str> 
     networks
 }
 
-/// Whether the virtual IP address needs nothing more. There is none in a network that exists separately on each node.
+/// Whether the virtual IP is fully allocated. In a node-local network it needs no address.
 fn is_complete(ip: &VirtualIp, context: &Context<'_>) -> bool {
     let network = || context.snapshot.get::<Network>(&ip.network_id);
     !ip.addr.is_empty() || network().is_some_and(|network| is_node_local(network))

@@ -16,7 +16,8 @@ use crate::networks::{is_node_local, requested};
 
 /// Returns the task with its endpoint and its addresses. The ingress network comes first, then those of the spec.
 ///
-/// `networks` and `services` are those that could not be allocated. A task has the same obstacle as they.
+/// `networks` and `services` contain the objects that could not be allocated. A task that depends on one of them
+/// inherits its obstacle.
 pub(super) fn allocate(
     task: &Task,
     ledger: &mut Ledger,

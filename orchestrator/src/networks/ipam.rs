@@ -1,4 +1,4 @@
-//! The check of the subnets that a user wants.
+//! Validates the subnets that a user requests.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -94,7 +94,7 @@ pub fn check_ipam<'a>(
     Ok(())
 }
 
-/// Returns the subnets of a network: those that it has, or those that it will have because its user wants them.
+/// Returns the allocated subnets of a network, or the requested ones if it is not allocated yet.
 pub(crate) fn subnets(network: &Network) -> impl Iterator<Item = IpNet> {
     let ipam = network.ipam.as_ref().or(network.spec().ipam.as_ref());
     let configs = ipam.into_iter().flat_map(|ipam| &ipam.configs);

@@ -99,7 +99,7 @@ fn an_update_and_a_move_end_well_in_either_order() {
             world.until(|world| images(world).contains(&"v2".to_owned()));
         }
         let moving = world.running().into_iter().find(|task| {
-            // The others are being replaced.
+            // A task that the update is already replacing cannot move.
             check(&world.snapshot(), task).is_ok()
         });
         let moving = moving.unwrap();

@@ -297,7 +297,7 @@ fn a_new_run_of_a_job_ends_the_last_one() {
     assert!(completed(&world, 0).len() < 2);
 }
 
-/// Both tasks of a slot could write to the same volume.
+/// Otherwise the old and the new task of a slot could write to the same volume at the same time.
 #[test]
 fn a_new_run_of_a_job_waits_until_the_last_one_has_stopped() {
     let mut world = World::with_nodes(1);

@@ -88,7 +88,7 @@ fn r51_a_waiting_task_says_what_would_help() {
         "no suitable node (insufficient resources on 3 nodes): needs 5 GiB of reserved memory";
     let free = "the largest free amount is 2.45 GiB on n0";
     assert_eq!(reason(&world), format!("{needs}; {free}"));
-    // More memory on another node changes only the facts. They follow within some seconds.
+    // More memory on another node changes only the details of the message. They are refreshed after some seconds.
     world.change::<Node>("n2", |node| {
         let description = node.description.get_or_insert_default();
         description.resources.get_or_insert_default().memory_bytes = 10 << 30;

@@ -100,7 +100,7 @@ fn allocate_otherwise(world: &mut World) {
     }
 }
 
-/// Returns who uses each address, port, VXLAN ID and subnet. Fails if something has two users.
+/// Returns the owner of each address, port, VXLAN ID and subnet. Fails if one of them has two owners.
 fn users(world: &World) -> BTreeMap<String, String> {
     let snapshot = world.snapshot();
     let mut users = BTreeMap::new();
@@ -158,7 +158,7 @@ fn what_engines_have_allocated_is_kept_and_never_given_out_again() {
     assert_eq!(users(&world), before);
     assert!(world.fresh_writes().is_empty());
 
-    // New objects receive something else, and there is room for all.
+    // All new objects are allocated, without conflicts with the existing ones.
     for round in 0..3 {
         let name = format!("new-{round}");
         world.create(network(&name, ""));

@@ -1,4 +1,4 @@
-//! What updates, restarts and drains say that they wait for.
+//! Scenarios for the reasons that waiting updates, restarts and drains report.
 
 use skep_proto::v1::{
     Node, Placement, TaskState, UpdateConfig, node_spec::Availability, node_status,

@@ -1,7 +1,7 @@
-//! The facts behind the reasons why no node can run a task: what is missing, and where it is almost there.
+//! Details on why no node can run a task: the missing requirement, and the nodes that come closest.
 //!
-//! The reasons of the filters have the texts of SwarmKit, because clients search for them. They only count
-//! nodes. These facts follow after them.
+//! The filters use the messages of SwarmKit, because clients search for them. Those messages only count nodes. This
+//! module appends the details.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::networks;
 /// The largest number of nodes or values in a list.
 const MAX_LISTED: usize = 3;
 
-/// Returns the reason and the facts. `reason` is the text of the filters.
+/// Appends the details to `reason`, which is the message of the filters.
 pub(super) fn explain(reason: String, needs: &Needs, nodes: &[NodeInfo]) -> String {
     let facts = [
         missing_resources(needs, nodes),
@@ -35,7 +35,7 @@ pub(super) fn explain(reason: String, needs: &Needs, nodes: &[NodeInfo]) -> Stri
     }
 }
 
-/// Returns the nodes that could run the task but for this filter.
+/// Returns the nodes that fail only this filter.
 fn almost<'a>(
     filter: Filter,
     needs: &'a Needs,
@@ -52,7 +52,7 @@ fn missing_resources(needs: &Needs, nodes: &[NodeInfo]) -> Option<String> {
     let nodes = almost(Filter::Resource, needs, nodes);
     let first = nodes.clone().next()?;
     let lack = |needed: i64, free: &dyn Fn(&NodeInfo) -> i64| {
-        // Of equal nodes, the first by name.
+        // Ties are broken by node name.
         let best = nodes
             .clone()
             .min_by_key(|info| (Reverse(free(info)), info.name()));
@@ -86,7 +86,7 @@ fn missing_resources(needs: &Needs, nodes: &[NodeInfo]) -> Option<String> {
 /// Names a driver that none of the nodes has.
 fn missing_plugin(needs: &Needs, nodes: &[NodeInfo]) -> Option<String> {
     let nodes = almost(Filter::Plugin, needs, nodes);
-    // Without such nodes, all have the drivers or lack something else, too.
+    // Report a driver only if it is the sole obstacle on at least one node.
     nodes.clone().next()?;
     let (kind, name) = needs.plugins.missing(nodes)?;
     let kind = kind.to_lowercase();

@@ -1,8 +1,7 @@
 //! The nodes that can run a kind of task, ordered by their load.
 //!
-//! Filtering and sorting all nodes for each group of tasks would take most of the scheduler's time.
-//! The result of the last time is therefore kept, and only the nodes that have changed since are
-//! looked at again.
+//! Filtering and sorting all nodes for each group of tasks would take most of the scheduler's time. So the result is
+//! cached, and only changed nodes are checked again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +22,7 @@ use super::{
 /// about 200 MB, and leaves room for 20 kinds of tasks on 100,000 nodes.
 const MAX_ENTRIES: usize = 2_000_000;
 
-/// The largest number of lists. A list is found by comparing the needs of all.
+/// The largest number of lists. A lookup is a linear search through them.
 const MAX_KINDS: usize = 100;
 
 /// The number of nodes among which a random one is chosen.
@@ -66,10 +65,10 @@ pub(super) struct Candidates {
     /// The number of each branch of the tree of placement preferences.
     branches: BTreeMap<Path, u32>,
     order: BTreeSet<Key>,
-    /// The result for each node, by its place in the list of nodes.
+    /// The result for each node, by its index in the list of nodes.
     results: Vec<Result<Key, Filter>>,
     pub refusals: Refusals,
-    /// The part of the journal of nodes that these results include. `None` before the first refresh.
+    /// The position in the node journal up to which the results are current. `None` before the first refresh.
     seen: Option<u64>,
 }
 
@@ -79,13 +78,13 @@ struct Key {
     branch: u32,
     unmet: u32,
     load: u64,
-    /// The node's ID, filled up with zeros. IDs have 25 characters.
+    /// The node's ID, padded with zeros. IDs have 25 characters.
     id: [u8; 28],
     place: u32,
 }
 
 impl Key {
-    /// Returns the lowest key with this start.
+    /// Returns the lowest key with this prefix.
     fn first(branch: u32, unmet: u32, load: u64) -> Self {
         Self {
             branch,
@@ -128,7 +127,7 @@ impl Candidates {
         self.seen = Some(nodes.journal_end());
     }
 
-    /// Looks again at the node in this place. There may be none any more.
+    /// Checks the node at this index again. The node may have been removed.
     fn look(&mut self, nodes: &Nodes, place: usize) {
         let Some(info) = nodes.infos().get(place) else {
             let count = nodes.infos().len().min(self.results.len());
@@ -192,13 +191,13 @@ impl Candidates {
             .take_while(move |key| key.branch == branch)
     }
 
-    /// Returns the places of the best `count` nodes of a branch for a group, best first.
+    /// Returns the indexes of the best `count` nodes of a branch for a group, best first.
     ///
     /// Of the nodes that satisfy the same number of soft rules, those without tasks of the service come
     /// first, ordered by load. So the search usually ends after `count` nodes.
     pub fn best(&self, branch: u32, group: Group<'_>, count: usize, nodes: &Nodes) -> Vec<usize> {
         let mut found = Vec::new();
-        // The number of nodes that no later one can precede.
+        // The number of found nodes that no remaining node can outrank.
         let mut certain = 0;
         let mut unmet = 0;
         for key in self.nodes_in(branch) {
@@ -224,7 +223,7 @@ impl Candidates {
         places.take(count).collect()
     }
 
-    /// Returns the place of a random node of a branch for a task.
+    /// Returns the index of a random node of a branch for a task.
     ///
     /// The nodes are ordered by the hash of their ID. A hash of the task's ID selects a point in this order,
     /// and the node after it. Nodes with a large gap before them would be selected too often. So several

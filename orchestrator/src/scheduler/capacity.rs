@@ -12,7 +12,7 @@ use super::{
 /// The room for the tasks of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Capacity {
-    /// The number of suitable nodes, but no more than were asked for.
+    /// The number of suitable nodes. Counting stops when there are enough for the requested tasks.
     pub nodes: u64,
     /// The largest number of tasks on each. `None` if there is no limit.
     pub per_node: Option<u64>,
@@ -24,7 +24,7 @@ impl Capacity {
     /// Counts the suitable nodes for a task of a service until there is room for this number of tasks.
     ///
     /// # Errors
-    /// The reason if no node is suitable, although some accept tasks.
+    /// Returns the reason if there are available nodes but none is suitable.
     pub fn of(snapshot: &Snapshot, task: &Task, tasks: u64) -> Result<Self, String> {
         let needs = Needs::find(task, snapshot);
         let has_host_ports = needs.has_host_ports();
@@ -39,7 +39,8 @@ impl Capacity {
             let info = NodeInfo::new(node.clone());
             is_any_ready |= info.is_ready();
             match needs.obstacle(&info) {
-                // This is the last filter, so the node has passed all others. Other services may still come.
+                // Affinity is the last filter, so the node has passed all others. The affinity may be satisfied later,
+                // when other services start.
                 None | Some(Filter::Affinity) => nodes += 1,
                 Some(filter) => refusals.add(filter),
             }

@@ -122,7 +122,7 @@ pub(crate) enum Image {
 }
 
 impl Needs {
-    /// Returns everything that the task needs. Other objects of the snapshot can be a part of it.
+    /// Returns all requirements of the task, including those that depend on other objects in the snapshot.
     pub fn find(task: &Task, snapshot: &Snapshot) -> Self {
         Self {
             wishes: Wishes::of(task, snapshot),
@@ -225,7 +225,7 @@ impl Image {
         }
     }
 
-    /// Whether the node has an executor for it. A node that does not report an engine is not checked.
+    /// Whether the node has an executor for this type of image. A node that does not report an engine is not checked.
     pub fn runs_on(self, node: &Node) -> bool {
         let description = node.description.as_ref();
         let Some(engine) = description.and_then(|d| d.engine.as_ref()) else {

@@ -1,4 +1,4 @@
-//! A property test: the scheduler decides like a simple one that keeps nothing and looks at everything.
+//! A property test: the scheduler must make the same decisions as a simple reference scheduler without caches.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -297,7 +297,7 @@ impl Tested {
                 prop_assert_eq!(&task.node_id, node_id.as_deref().unwrap_or(""), "{}", id);
             }
         }
-        // Reasons and failed writes need further runs, and facts are renewed later.
+        // Further runs store the reasons, retry failed writes, and refresh the details of the reasons.
         for _ in 0..2 {
             while self.run(world, |_| {}) {}
             world.advance(RENEWAL);

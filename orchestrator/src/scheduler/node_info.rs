@@ -36,7 +36,7 @@ pub(super) fn group(task: &Task) -> Group<'_> {
 /// The protocol and number of a port that is published on the node itself.
 pub(super) type HostPort = (i32, u32);
 
-/// A node and its use. It includes tasks that the current plan assigns.
+/// A node and its resource usage, including the tasks that the current plan assigns.
 #[derive(Debug)]
 pub(super) struct NodeInfo {
     pub node: Arc<Node>,
@@ -180,8 +180,8 @@ pub(super) fn is_active(task: &Task) -> bool {
     is_on_node(task) && task.desired_state() <= TaskState::Complete
 }
 
-/// Whether a node looks the same to the scheduler after this change of a task. Most changes are of this
-/// kind: the task starts, and reports each step.
+/// Whether a change of a task leaves the usage of its node unchanged. This is true for most changes, such as the status
+/// reports of a starting task.
 pub(super) fn uses_the_same(old: Option<&Arc<Task>>, new: Option<&Arc<Task>>) -> bool {
     match (old.map(|old| usage(old)), new.map(|new| usage(new))) {
         (None | Some(Usage::None), None | Some(Usage::None)) => true,

@@ -19,21 +19,20 @@ const FAR_BEHIND: usize = 1000;
 pub(super) struct Nodes {
     /// The nodes, in any order.
     infos: Vec<NodeInfo>,
-    /// The place of each node in `infos`, by ID.
+    /// The index of each node in `infos`, by ID.
     places: HashMap<String, usize>,
     /// The IDs of nodes that have changed. `None` means that any node may have.
     changed: Option<BTreeSet<String>>,
     /// The nodes whose view changes with time alone, and when.
     expiring: BTreeSet<(Time, String)>,
-    /// The places in which something has changed, in order. Lists of candidates are kept up to date
-    /// with it.
+    /// The indexes of changed nodes, in the order of the changes. The candidate lists use it for incremental updates.
     journal: Vec<usize>,
     /// The number of entries that were removed from the start of the journal.
     removed: u64,
 }
 
 impl Nodes {
-    /// Marks a node as changed, because its object or one of its tasks has.
+    /// Marks a node as outdated after a change of the node or one of its tasks.
     pub fn touch(&mut self, id: &str) {
         if let Some(changed) = &mut self.changed
             && !id.is_empty()
@@ -74,19 +73,19 @@ impl Nodes {
         for id in changed {
             self.read(&id, snapshot, now);
         }
-        // A list of candidates that is so far behind is built again.
+        // Limit the size of the journal. A candidate list that lags further behind is rebuilt.
         if self.journal.len() > self.infos.len() {
             self.removed += self.journal.len() as u64;
             self.journal.clear();
         }
     }
 
-    /// Returns the views of all nodes. The place of a node can change with each [`Self::refresh`].
+    /// Returns the views of all nodes. The index of a node can change with each [`Self::refresh`].
     pub fn infos(&self) -> &[NodeInfo] {
         &self.infos
     }
 
-    /// Returns the place of a node.
+    /// Returns the index of a node.
     pub fn place(&self, id: &str) -> Option<usize> {
         self.places.get(id).copied()
     }
@@ -97,8 +96,8 @@ impl Nodes {
         self.infos[place].assign(task)
     }
 
-    /// Returns the places in which something has changed since the journal had this end. `None` if
-    /// the journal does not reach back so far.
+    /// Returns the indexes of the nodes that changed after the journal position `end`. `None` if those entries were
+    /// already discarded.
     pub fn changed_since(&self, end: u64) -> Option<&[usize]> {
         let start = end.checked_sub(self.removed)?;
         self.journal.get(usize::try_from(start).ok()?..)

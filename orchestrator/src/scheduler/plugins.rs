@@ -22,7 +22,7 @@ pub(super) struct Needed {
     volumes: Vec<String>,
     networks: Vec<String>,
     log: Option<String>,
-    /// Whether a port of the node has another number than the port of the container.
+    /// Whether the task needs port forwarding, because a host port differs from its container port.
     forwarding: bool,
 }
 
@@ -96,8 +96,8 @@ fn is_forwarded(port: &PortConfig) -> bool {
         && ![0, port.target_port].contains(&port.published_port)
 }
 
-/// Whether the node can forward a port to a port of a container with another number. Without a bridge, containers of the
-/// executor `oci` use the network of the host.
+/// Whether the node can forward a host port to a different container port. The executor `oci` needs a bridge for this.
+/// Without one, its containers use the host network.
 fn forwards_ports(node: &Node) -> bool {
     let description = node.description.as_ref();
     let Some(engine) = description.and_then(|description| description.engine.as_ref()) else {

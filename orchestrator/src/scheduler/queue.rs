@@ -31,7 +31,7 @@ pub(super) struct Waiting {
 /// An explanation of why tasks must wait.
 #[derive(Debug)]
 pub(super) struct Told {
-    /// The counted reasons, which begin the text.
+    /// The number of nodes that failed each filter. The text begins with these numbers.
     pub reasons: Refusals,
     pub text: String,
     /// When the text was written.
@@ -107,7 +107,7 @@ impl GroupKey {
     }
 }
 
-/// Orders a type by a part of it.
+/// Implements ordering for a type by comparing a key.
 macro_rules! order_by {
     ($type:ident, $part:ident) => {
         impl Ord for $type {

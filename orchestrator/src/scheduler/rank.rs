@@ -83,8 +83,8 @@ impl Turns {
         is_better: impl Fn(usize, usize) -> bool,
     ) -> Option<usize> {
         let count = self.ring.len();
-        // Two rounds are needed. Moving on to a better node skips one that may be the only one with
-        // room in the end.
+        // Two passes are needed. The first can skip a node for a better one, and then find that only the skipped node
+        // has room.
         for _ in 0..2 * count {
             let turn = self.at % count;
             let place = self.ring[turn];
@@ -113,7 +113,7 @@ impl Turns {
 mod tests {
     use super::*;
 
-    /// Distributes `n` tasks over nodes that already have `tasks`, and have room for `room` more.
+    /// Distributes `n` tasks. For each node, `tasks` is its current task count and `room` is its free capacity.
     fn fill(tasks: &[usize], room: &[usize], n: usize) -> Vec<usize> {
         let mut has = tasks.to_vec();
         let mut ring: Vec<_> = (0..has.len()).filter(|&place| room[place] > 0).collect();

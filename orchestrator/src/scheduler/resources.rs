@@ -82,7 +82,7 @@ impl Free {
         self.generic.get(kind).map_or(0, Kind::amount)
     }
 
-    /// Whether the resources that a task on the node has are still there.
+    /// Whether the node still has the resources that an assigned task reserves.
     pub fn holds(&self, task: &Task) -> bool {
         let assigned = task.assigned_generic_resources.iter();
         let mut named = assigned.filter_map(|resource| match &resource.resource {

@@ -1,6 +1,6 @@
 //! Finds a node for a task that runs already and is about to move.
 //!
-//! This happens seldom, so it reads all nodes again and keeps nothing.
+//! Moves are rare, so this module reads all nodes each time and has no cache.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,12 +21,12 @@ use crate::{placement::Strategy, time::Time};
 pub(crate) struct Choice<F> {
     /// The ID of the only node that is considered. `None` for all.
     pub only: Option<String>,
-    /// Returns why a node cannot take the task, although the scheduler has no objection, such as "no room".
+    /// An additional filter. It returns the reason why a node cannot take the task, such as "no room".
     pub obstacle: F,
 }
 
-/// Returns the node that the scheduler prefers for the task, except its present one. The error is the reason why there is
-/// none.
+/// Returns the node that the scheduler prefers for the task, except its present one. The error is the reason why there
+/// is none.
 pub(crate) fn choose<F>(
     snapshot: &Snapshot,
     task: &Task,
@@ -75,8 +75,8 @@ where
     })
 }
 
-/// Returns the generic resources that the task would receive on the node. The error is the reason why the node cannot take
-/// it.
+/// Returns the generic resources that the task would receive on the node. The error is the reason why the node cannot
+/// take it.
 pub(crate) fn assign(
     snapshot: &Snapshot,
     task: &Task,

@@ -15,7 +15,7 @@ pub(super) type Path = Vec<String>;
 
 /// Returns the labels over which the task's service is spread.
 ///
-/// SwarmKit knows no other preferences, and ignores what it does not know.
+/// Other preferences are ignored, as in SwarmKit.
 pub(super) fn labels(task: &Task) -> Vec<Subject> {
     let placement = task.spec().placement.as_ref();
     let preferences = placement.map_or(&[][..], |placement| &placement.preferences);
@@ -90,9 +90,9 @@ impl Tree {
         }
     }
 
-    /// Returns the place of the node for the next task. `None` if all nodes are full.
+    /// Returns the index of the node for the next task. `None` if all nodes are full.
     ///
-    /// `nodes` returns the nodes of a branch. See [`Turns::next`] for the others.
+    /// `nodes` returns the nodes of a branch. See [`Turns::next`] for the other arguments.
     pub fn next(
         &mut self,
         nodes: &impl Fn(u32) -> Vec<usize>,

@@ -29,7 +29,7 @@ struct Affinity {
 }
 
 impl Wishes {
-    /// Returns the rules of the task's service, and the strategy of the cluster if it has none.
+    /// Returns the rules of the task's service. The strategy defaults to that of the cluster.
     pub fn of(task: &Task, snapshot: &Snapshot) -> Self {
         let rules = Rules::of(task.service_annotations());
         let default = || {
@@ -37,7 +37,7 @@ impl Wishes {
             Rules::of(cluster.spec().annotations()).strategy
         };
         let affinities = rules.affinities.into_iter().map(|rule| {
-            // A rule that requires another service would keep the first task of its own service waiting.
+            // A positive affinity ignores the task's own service. Otherwise its first task could wait for ever.
             let concerned = snapshot.all::<Service>().filter(|service| {
                 rule.concerns(service) && !(rule.is_equal && service.id == task.service_id)
             });

@@ -1,6 +1,6 @@
-//! What updates, restarts and moves of tasks wait for.
+//! Explains why updates, restarts and moves of tasks are waiting.
 //!
-//! The answers come from the functions that decide, so nothing about them is stored.
+//! The reasons are not stored. They are computed on request by the same functions that make the decisions.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -31,16 +31,16 @@ pub struct TaskWait {
     pub task: Arc<Task>,
     /// Its name, such as `web.2`.
     pub name: String,
-    /// What it waits for.
+    /// The reason why the task waits.
     pub wait: Wait,
 }
 
 /// Everything that a service waits for.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Waits {
-    /// What the update or rollback waits for before its next step. Empty if there is none.
+    /// The reasons why the update or rollback waits. Empty if none is in progress.
     pub update: Vec<Wait>,
-    /// What the tasks wait for. The reason of a task without a node is in its status instead.
+    /// The reasons why tasks wait. A task without a node has its reason in its status instead.
     pub tasks: Vec<TaskWait>,
 }
 
@@ -107,7 +107,7 @@ pub fn node(snapshot: &Snapshot, node: &Node, now: Time) -> Vec<TaskWait> {
     waits
 }
 
-/// Returns the reason to wait for the newest task of a slot, and why that task itself waits.
+/// Describes the wait for the newest task of a slot to start. Includes the reason why that task is blocked, if any.
 pub(super) fn start_of(context: &Context<'_>, slot: &Slot<'_>) -> String {
     let name = name(context, slot);
     let newest = slot.tasks.last();

@@ -47,8 +47,8 @@ pub(super) fn is_stuck(context: &Context<'_>, slot: &Slot<'_>) -> bool {
 
 /// The properties that a node must have for the tasks of a service.
 ///
-/// A global service has no task on other nodes. So the executor of a node matters here, too: a task of a container would
-/// wait for ever on a node that runs only processes, and the service would never converge.
+/// A global service has no task on other nodes. So the executor of a node matters here, too: a task of a container
+/// would wait for ever on a node that runs only processes, and the service would never converge.
 #[derive(Debug)]
 pub(super) struct Requirements {
     constraints: Vec<Constraint>,

@@ -27,9 +27,10 @@ pub(super) enum Progress<'a> {
         first: &'a Task,
         /// When it started or, if it is not running any more, when it ended.
         at: Time,
-        /// Since when a task with the current spec is running. The earliest possible time if it has
-        /// ended with success and may do so. When it ended if it has failed and is not restarted any
-        /// more. `None` if the slot is down.
+        /// The time since which a task with the current spec has been running. `None` if the slot is down.
+        ///
+        /// For a task that completed as intended, this is the earliest possible time. For a failed task that will not
+        /// be restarted, it is the time of the failure.
         up_since: Option<Time>,
     },
 }
@@ -107,9 +108,9 @@ fn may_complete(task: &Task) -> bool {
 
 /// Returns the tasks of the update that ended although they should run. The last one comes first.
 ///
-/// The time at which a task started is not stored. But the update went on to its next slots after that
-/// time and after `delay`. So the task that was created `parallelism` places later gives a time by which
-/// the task was running. Without such a later task, the monitor period has not ended.
+/// The start time of a task is not stored, so this function uses an upper bound. The update proceeds only after a task
+/// has started and `delay` has passed. So task `n` was running when task `n + parallelism` was created. If that later
+/// task does not exist, task `n` is still being monitored.
 pub(super) fn failures<'a>(
     context: &Context<'_>,
     progress: impl Iterator<Item = Progress<'a>>,

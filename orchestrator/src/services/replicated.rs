@@ -13,7 +13,7 @@ pub(super) fn demand<'a, 'b>(held: Vec<&'b Slot<'a>>, replicas: u64) -> Demand<'
     Demand::new(staying, leaving, numbers, missing)
 }
 
-/// Splits slots into at most `replicas` that stay, and the others that are removed.
+/// Splits the slots into those to keep and those to remove. At most `replicas` are kept.
 ///
 /// Slots without a node or with several tasks are removed first, then those on the nodes with the
 /// most tasks of the service. Among these, slots that are not running go first, and then the

@@ -68,12 +68,12 @@ pub(super) fn plan(context: &Context<'_>, slot: &Slot<'_>, plan: &mut Plan) -> b
         }
         let is_replaced = slot.live().any(|other| {
             if is_lost(context, other) {
-                // An update has reached this slot. Only its task gets a successor. Otherwise the slot would return
-                // to the old spec.
+                // If an update has reached this slot, only the task with the new spec gets a successor. Otherwise the
+                // slot would return to the old spec.
                 let is_newer = context.is_dirty(task) && !context.is_dirty(other);
                 return is_newer && !context.is_paused() && is_allowed(other, slot);
             }
-            // While an update is paused, the old task beside a failed new one is all that the slot needs.
+            // While an update is paused, a failed new task is not replaced if the old task is still live.
             let stays = !context.is_dirty(other) && !is_leaving(context, other);
             stays || context.is_paused()
         });
@@ -86,7 +86,7 @@ pub(super) fn plan(context: &Context<'_>, slot: &Slot<'_>, plan: &mut Plan) -> b
     done
 }
 
-/// Returns the waiting successor of a job's task that was told to stop, but has completed before it could.
+/// Returns a waiting successor that a job no longer needs. This happens if a task completes after it was asked to stop.
 fn needless_successor<'a>(slot: &Slot<'a>) -> Option<&'a Arc<Task>> {
     let mut tasks = slot.tasks.iter();
     tasks.find(|task| task.job_iteration.is_some() && state(task) == TaskState::Complete)?;
@@ -96,8 +96,8 @@ fn needless_successor<'a>(slot: &Slot<'a>) -> Option<&'a Arc<Task>> {
 
 /// Creates the task that replaces one that has ended or must leave its node.
 ///
-/// A restart does not anticipate an update. Otherwise tasks would get a new spec that may be broken,
-/// although the update has not reached them yet or is paused.
+/// The successor keeps the old spec until the update has completed. Otherwise tasks would get a new spec that may be
+/// broken, although the update has not reached them yet or is paused.
 pub(super) fn successor(context: &Context<'_>, slot: &Slot<'_>, task: &Task) -> Task {
     let is_updated = matches!(
         context.update_state(),
@@ -159,7 +159,7 @@ pub(super) fn is_lost(context: &Context<'_>, task: &Task) -> bool {
     }
 }
 
-/// Returns the end of the time for which the service waits for a node that is down. `None` if it is over.
+/// Returns the end of the grace period for a node that is down. `None` if the period is over.
 fn grace_end(context: &Context<'_>, node: Option<&Node>) -> Option<Time> {
     // The node object changed last when the node was declared down.
     let since = node?.meta().updated_at.map(Time::from)?;
@@ -167,8 +167,8 @@ fn grace_end(context: &Context<'_>, node: Option<&Node>) -> Option<Time> {
     (end > context.now).then_some(end)
 }
 
-/// Whether a node may still run a task of the slot, so that a new one must wait. It can be one that was removed when the
-/// service was scaled down, or one of an earlier run of a job.
+/// Whether an old task of the slot may still be running, so that a new task must wait. This includes tasks that a
+/// scale-down removed, and tasks of earlier job runs.
 pub(super) fn is_occupied(context: &Context<'_>, slot: &SlotId) -> bool {
     let tasks = tasks_in(context.snapshot, &context.service.id, slot);
     tasks.into_iter().any(|task| may_run(context, task))
@@ -184,7 +184,7 @@ pub(super) fn is_allowed(task: &Task, slot: &Slot<'_>) -> bool {
         condition: RestartCondition::Any.into(),
         ..RestartPolicy::default()
     });
-    // The task of a job that has ended with success has done its work.
+    // A job task that succeeded is never restarted.
     let may_repeat = state(task) != TaskState::Complete || task.job_iteration.is_none();
     let wanted = match policy.condition() {
         RestartCondition::None => false,
@@ -232,7 +232,7 @@ fn is_blocked(context: &Context<'_>, slot: &Slot<'_>, older: &[&Arc<Task>]) -> b
     if older.any(|older| (stop_first || !is_live(older)) && may_run(context, older)) {
         return true;
     }
-    // These do not belong to the slot any more.
+    // Removed tasks and tasks of earlier job runs have left the slot, but may still be running.
     let tasks = tasks_in(context.snapshot, &context.service.id, &slot.id);
     let mut removed = tasks.into_iter().filter(|task| {
         task.desired_state() == TaskState::Remove || task.job_iteration != context.job_iteration()
@@ -243,8 +243,8 @@ fn is_blocked(context: &Context<'_>, slot: &Slot<'_>, older: &[&Arc<Task>]) -> b
 /// Returns the delay of a waiting task, counted from its creation.
 fn delay(context: &Context<'_>, older: &[&Arc<Task>], task: &Task) -> Duration {
     let Some(predecessor) = older.last() else {
-        // The reaper keeps the predecessor of a task until that has started. So this one has only waited for the end
-        // of a removed task, unless it has failed already.
+        // The reaper keeps a predecessor until its successor has started. So a task without a predecessor is not a
+        // restart. It needs a delay only if it has already failed itself.
         return match is_over(task) {
             true => restart_delay(task),
             false => Duration::ZERO,
@@ -271,7 +271,7 @@ fn back_off(tasks: &[&Arc<Task>], delay: Duration) -> Duration {
     let mut next = None::<Duration>;
     for task in tasks {
         let has_failed = matches!(state(task), TaskState::Failed | TaskState::Rejected);
-        // The task was created before its own delay.
+        // A task waits for its restart delay after it is created. This wait does not count as run time.
         let ran = status_at(task).saturating_since(created_at(task) + next.unwrap_or_default());
         next = match next {
             _ if !has_failed || ran >= STABLE => None,

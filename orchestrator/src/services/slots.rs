@@ -56,7 +56,7 @@ pub(super) fn tasks_in<'a>(
     }
 }
 
-/// Groups the tasks of one service by slot. `per_node` tells whether its slots are nodes.
+/// Groups the tasks of one service by slot. `per_node` tells whether the service has one slot per node.
 pub(super) fn group<'a>(
     tasks: impl Iterator<Item = &'a Arc<Task>>,
     per_node: bool,

@@ -5,7 +5,7 @@
 //!   new tasks have run through the monitor period. A task that may end has passed when it ends with
 //!   success.
 //! - No further slot is touched while the tasks of `parallelism` replaced slots are not running.
-//! - With start-first, the old task beside one on trial stays until the new one has passed.
+//! - With start-first, the old task keeps running until the new task has passed the trial.
 //!
 //! SwarmKit has none of these rules. It is slow enough to notice most failures before it has replaced
 //! everything.
@@ -49,7 +49,7 @@ pub(super) struct Update<'a, 'b> {
     replaced: usize,
     /// The number of replaced slots whose new task has not started yet.
     in_flight: usize,
-    /// The number of replaced slots without a running task, or whose pause afterwards is not over.
+    /// The number of replaced slots that have no running task, or whose update delay is not over.
     busy: usize,
     /// The number of replaced slots whose new task has passed the monitor period.
     passed: usize,
@@ -59,7 +59,7 @@ pub(super) struct Update<'a, 'b> {
 }
 
 impl<'a, 'b> Update<'a, 'b> {
-    /// Looks at all slots of a service that it will keep.
+    /// Computes the progress from the slots that the service keeps.
     pub fn of(context: &Context<'_>, slots: &[&'b Slot<'a>]) -> Self {
         let mut update = Self::default();
         for slot in slots.iter().filter(|slot| !global::is_stuck(context, slot)) {
@@ -108,15 +108,15 @@ impl<'a, 'b> Update<'a, 'b> {
         self.busy
     }
 
-    /// Whether the update is still tried on its first slots.
+    /// Whether the update is still in the trial on its first slots.
     pub fn is_on_trial(&self, context: &Context<'_>) -> bool {
-        // More slots than these are replaced only after the trial, so a leader that is new recognizes
-        // from their number that it is over.
+        // Further slots are replaced only after the trial. So a new leader can tell from the number of replaced slots
+        // that the trial is over.
         let first = self.first(context);
         self.replaced <= first && self.passed < first
     }
 
-    /// Returns the number of slots on which the update is tried.
+    /// Returns the number of slots in the trial.
     fn first(&self, context: &Context<'_>) -> usize {
         context
             .parallelism()
@@ -342,7 +342,7 @@ pub(super) fn finish(
     })
 }
 
-/// Adds a task to a slot that replaces the present one, in the order that the service requests.
+/// Replaces the current task of a slot with `task`, in the update order of the service.
 pub(super) fn exchange(context: &Context<'_>, slot: &Slot<'_>, mut task: Task, plan: &mut Plan) {
     let stop_first = context.update().order() == UpdateOrder::StopFirst;
     task.set_desired_state(if stop_first && is_occupied(context, &slot.id) {
@@ -352,7 +352,8 @@ pub(super) fn exchange(context: &Context<'_>, slot: &Slot<'_>, mut task: Task, p
     });
     plan.create(task);
     for task in slot.live() {
-        // A task without a node serves nobody. If it stayed, it could later take the room that the new one needs.
+        // An unassigned old task is always stopped. Otherwise it could later take the resources that the new task
+        // needs.
         if stop_first || state(task) < TaskState::Assigned {
             desire(plan, task, TaskState::Shutdown);
         }

@@ -1,6 +1,6 @@
 //! Warnings about a service that is valid but cannot work as its settings suggest.
 //!
-//! Without them, such a service fails in silence: an update waits for ever, or a limit has no effect.
+//! Without them, such a service fails silently: an update waits for ever, or a limit has no effect.
 
 use std::time::Duration;
 
@@ -118,7 +118,7 @@ fn placement(
     })
 }
 
-/// Warns about an update that stops watching a task before its health check expects the end of its start.
+/// Warns if the monitor period of updates is shorter than the start period of the health check.
 fn monitor(spec: &ServiceSpec, update: &UpdateConfig) -> Option<String> {
     let Some(Runtime::Container(ContainerSpec {
         healthcheck: Some(health),
@@ -139,8 +139,7 @@ fn monitor(spec: &ServiceSpec, update: &UpdateConfig) -> Option<String> {
     })
 }
 
-/// Warns about a limit for restarts that is never reached, because the first attempts are forgotten before the
-/// last one.
+/// Warns if the restart limit can never be reached, because the attempts do not fit into the restart window.
 fn attempts(restart: &RestartPolicy) -> Option<String> {
     let window = duration_or(restart.window, Duration::ZERO);
     let delay = duration_or(restart.delay, DEFAULT_DELAY);
@@ -155,7 +154,7 @@ fn attempts(restart: &RestartPolicy) -> Option<String> {
     })
 }
 
-/// Warns about an update that can replace all tasks by failing ones for good.
+/// Warns if a bad update can leave no task running, because it ignores failures and tasks are not restarted.
 fn failures(restart: &RestartPolicy, update: &UpdateConfig) -> Option<String> {
     let ignores = update.failure_action() == FailureAction::Continue;
     let is_final = restart.condition() == RestartCondition::None;
@@ -166,7 +165,7 @@ fn failures(restart: &RestartPolicy, update: &UpdateConfig) -> Option<String> {
     })
 }
 
-/// Warns if a task on an isolated node can run longer than until its replacement starts.
+/// Warns if a task on an isolated node can still be running when its replacement starts.
 fn isolation(snapshot: &Snapshot, spec: &ServiceSpec, restart: &RestartPolicy) -> Option<String> {
     let settings = Settings::parse(&spec.annotations().labels).ok()?;
     let stop_after = settings.stop_when_isolated?;
