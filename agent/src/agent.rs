@@ -57,7 +57,7 @@ pub struct Config {
     pub ephemeral: bool,
 }
 
-/// The fate of the tasks when the agent is stopped.
+/// Selects whether tasks keep running when the agent stops.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnStop {
     /// They continue to run. The next agent with the same state directory takes them over.

@@ -1,11 +1,12 @@
 //! The checkpoints of this node's tasks.
 //!
 //! A checkpoint has two parts: the images of the processes, which contain their memory, and the changed files of the
-//! container. Both are encrypted on disk, because memory contains secrets. A checkpoint lies in the directory of its task,
-//! and is removed when the task ends. The docker executor is an exception: its engine stores the memory, unencrypted.
+//! container. Both are encrypted on disk, because memory contains secrets. A checkpoint is stored in the directory of
+//! its task, and is removed when the task ends. The docker executor is an exception: its engine stores the memory,
+//! unencrypted.
 //!
-//! A *held* task has a container that was stopped after its checkpoint. Its state does not change until it continues from
-//! the checkpoint or ends. The file `held.json` marks it across restarts of the daemon.
+//! A *held* task has a container that was stopped after its checkpoint. Its state does not change until it is restored
+//! from the checkpoint or ends. The file `held.json` marks it across restarts of the daemon.
 
 mod files;
 mod received;
@@ -61,7 +62,7 @@ impl CheckpointError {
         Self::new(Code::Cancelled, "cancelled")
     }
 
-    /// Converts an error of the disk. `action` is what was tried.
+    /// Converts an I/O error. `action` describes the failed operation.
     pub(crate) fn io(action: &str, error: &io::Error) -> Self {
         let code = match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Code::ResourceExhausted,
@@ -80,19 +81,19 @@ pub(crate) async fn on_thread<T: Send + 'static>(
     done.unwrap_or_else(|error| Err(CheckpointError::failed(error.to_string())))
 }
 
-/// The options of a checkpoint. They also apply when its container continues.
+/// The options of a checkpoint. They also apply when it is restored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Options {
     /// The container continues to run after the checkpoint.
     pub leave_running: bool,
-    /// The container may have established TCP connections. It finds them closed when it continues: the other side has seen
-    /// its end, and its address can change.
+    /// Allows established TCP connections. They are closed on restore, because the peer has seen them end and the
+    /// container's address can change.
     pub tcp_established: bool,
-    /// Unix sockets may be connected to the outside.
+    /// Allows Unix sockets that are connected to a process outside the container.
     pub external_unix_sockets: bool,
-    /// The session and the terminal may come from the outside.
+    /// Allows a session and terminal that belong to a process outside the container.
     pub shell_job: bool,
-    /// The container must have a network namespace of its own. That one is always created anew when it continues.
+    /// Requires the container to have its own network namespace. A restore always recreates this namespace.
     pub empty_network: bool,
 }
 
@@ -117,18 +118,18 @@ impl TryFrom<skep::CheckpointOptions> for Options {
     }
 }
 
-/// What is known about a checkpoint. It is stored beside its files.
+/// The metadata of a checkpoint. It is stored beside its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Description {
     /// The name, which is unique among the checkpoints of the task.
     pub name: String,
-    /// The ID of the task whose container it was.
+    /// The ID of the checkpointed task.
     pub task_id: String,
     /// The ID of its service.
     pub service_id: String,
-    /// The time since 1970.
+    /// The creation time, since the Unix epoch.
     pub created: Duration,
-    /// The user who asked for it, as the client states it.
+    /// The user who requested the checkpoint, according to the client.
     #[serde(default)]
     pub creator: String,
     /// How it was created.

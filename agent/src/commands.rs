@@ -3,9 +3,10 @@
 //! All commands that have not ended are cancelled with the session. A cancelled command leaves its task running.
 //!
 //! # Moves
-//! The managers store in one transaction that the task runs on the new node and ends on the old one. If the session ends
-//! after the checkpoint was sent, the old node cannot know whether that has happened. So it keeps the container stopped until
-//! it has the next complete list of assignments. Only if the task must still run here then, its container continues.
+//! The managers store in one transaction that the task runs on the new node and ends on the old one. If the session
+//! ends after the checkpoint was sent, the old node cannot know whether that has happened. So it keeps the container
+//! stopped until it has the next complete list of assignments. It restores the container only if that list says that
+//! the task must still run here.
 
 mod transfer;
 
@@ -170,7 +171,7 @@ impl Running {
         self.tasks.spawn(work.run(command));
     }
 
-    /// Lets a task continue here that was stopped to move to another node.
+    /// Restores a task on this node after its move was cancelled.
     fn undo(&mut self, commands: &Commands, task_id: String, command: String) {
         let worker = commands.worker.clone();
         self.tasks.spawn(async move {
@@ -190,7 +191,7 @@ impl Running {
 }
 
 impl Commands {
-    /// Returns the tasks that wait for the end of a move of an earlier session, and its command.
+    /// Returns the task ID and command ID of each move that an earlier session left unfinished.
     async fn interrupted(&self) -> Vec<(String, String)> {
         let tasks = self.checkpoints(String::new()).await;
         let found = tokio::task::spawn_blocking(move || {
@@ -295,7 +296,7 @@ impl Work {
         self.id.clone()
     }
 
-    /// Notes what happens now. The next report contains it.
+    /// Records the current step for the next report.
     fn step(&self, name: &str, done: u64, total: u64) {
         self.progress.send_replace(CheckpointProgress {
             step: name.to_owned(),

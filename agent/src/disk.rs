@@ -46,7 +46,7 @@ fn replace(path: &Path, bytes: &[u8], sync: fn(&File) -> io::Result<()>) -> io::
 /// Returns the content of `path`, or `None` if there is no such file.
 ///
 /// # Errors
-/// Also if the file has more than `limit` bytes.
+/// Fails if the file cannot be read or has more than `limit` bytes.
 pub(crate) fn read(path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>> {
     let file = match File::open(path) {
         Ok(file) => file,

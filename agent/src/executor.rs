@@ -82,8 +82,8 @@ pub trait Executor: Send + Sync + 'static {
         let _ = description;
     }
 
-    /// Waits until [`Executor::describe`] may return other facts than at the time of this call. The agent also checks
-    /// the description every 20 seconds.
+    /// Waits until the result of [`Executor::describe`] may have changed. The agent also checks the description every
+    /// 20 seconds.
     fn changed(&self) -> BoxFuture<'static, ()> {
         std::future::pending().boxed()
     }
@@ -164,8 +164,8 @@ pub trait Controller: Send + 'static {
 
     /// Writes a checkpoint of the running task to `draft`.
     ///
-    /// With `hold`, the task is stopped and held after that: [`Self::wait`] does not return before [`Self::restore`] was
-    /// called. Otherwise the task runs when this returns, also after an error. The future must not be dropped.
+    /// With `hold`, the task is stopped and held after that: [`Self::wait`] does not return before [`Self::restore`]
+    /// was called. Otherwise the task runs when this returns, also after an error. The future must not be dropped.
     fn checkpoint(
         &mut self,
         draft: Draft,
@@ -175,8 +175,8 @@ pub trait Controller: Send + 'static {
         std::future::ready(Err(CheckpointError::refused(NO_CHECKPOINTS))).boxed()
     }
 
-    /// Lets the task continue from a checkpoint. Kills it first if it runs. After an error it is held. The future must not
-    /// be dropped.
+    /// Restores the task from a checkpoint. A running task is killed first. After an error, the task is held. The
+    /// future must not be dropped.
     fn restore(&mut self, saved: Saved) -> BoxFuture<'_, Result<(), CheckpointError>> {
         let _ = saved;
         std::future::ready(Err(CheckpointError::refused(NO_CHECKPOINTS))).boxed()

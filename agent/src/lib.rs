@@ -6,21 +6,20 @@
 //! [`executor::Executor`] runs it.
 //!
 //! # Rules
-//! - What a task must survive is durable before it is reported. So the daemon can be killed at any
-//!   moment, and the next one takes over what still runs.
-//! - After any doubt about a session, the agent ends it. A new session starts with a complete list
-//!   of assignments.
+//! - The state of a task is durable before it is reported. So the daemon can be killed at any moment, and the next one
+//!   takes over the running tasks.
+//! - The agent ends a session if it may be out of sync. A new session starts with a complete list of assignments.
 //! - States in which a task has nothing to do are neither stored nor reported.
-//! - An unreachable host is given up after five seconds, a busy manager after twenty. Agents that
-//!   give up earlier would start again at the end of the queue and keep the manager busy.
+//! - The timeout is five seconds for an unreachable host and twenty for a busy manager. Agents that give up earlier
+//!   would start again at the end of the queue and keep the manager busy.
 //! - A process keeps its own output pipes open, so they survive the daemon. While no daemon runs, a
 //!   task can write 256 KiB and then waits.
 //! - A process that needs limits starts as a launcher. It runs nothing until its limits are set,
 //!   and exits if the daemon stops before that.
 //! - Secrets are files in memory if the host has a suitable file system. They are removed with the
 //!   task.
-//! - A container that was stopped for a checkpoint continues when the daemon ends. If it must stay stopped, that is on
-//!   disk first.
+//! - A container that was stopped for a checkpoint continues when the daemon ends. If it must stay stopped, the agent
+//!   first records that on disk.
 //! - An executor refuses what it cannot do. It never leaves out a part of a spec silently.
 //!
 //! # Boundaries

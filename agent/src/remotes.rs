@@ -1,7 +1,8 @@
 //! The managers that a worker knows, and the choice of the next one.
 //!
-//! Each manager has a weight. It rises when a manager lists it, and falls after a failed session. The choice is
-//! random in proportion to the weights. So workers spread evenly over the managers, and rarely try one that fails.
+//! Each manager has a weight. It rises when the manager appears in a session message, and falls after a failed session.
+//! The choice is random in proportion to the weights. So workers spread evenly over the managers, and rarely try one
+//! that fails.
 //!
 //! `state.json` contains the managers across restarts, in the same format as on stock Docker workers.
 
@@ -112,8 +113,8 @@ impl Remotes {
         *weight = observed(*weight, observation);
     }
 
-    /// Replaces the managers by those in the list of a manager. An empty list is ignored, because a worker
-    /// without managers could never connect again.
+    /// Replaces the known managers with a received list. An empty list is ignored, because a worker without managers
+    /// could never connect again.
     ///
     /// Returns whether the set of managers has changed.
     pub(crate) fn listed(&mut self, managers: &[v1::WeightedPeer]) -> bool {
@@ -209,7 +210,7 @@ mod tests {
         assert_eq!(
             choose(&weights, 0.00001),
             Some(&"bad"),
-            "but never out of reach"
+            "it can still be chosen"
         );
         assert_eq!(choose(&weights, 0.01), Some(&"good"));
         assert_eq!(choose(&weights, 0.999), Some(&"good"));

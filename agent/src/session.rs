@@ -45,7 +45,7 @@ use crate::{
 /// at the same time. A node that gave up earlier would start again at the end of the queue. HTTP/2 pings detect
 /// an unreachable host sooner.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// The time between two heartbeats if the manager sends none.
+/// The time between two heartbeats if the manager does not specify one.
 const PERIOD: Duration = Duration::from_secs(5);
 /// The shortest accepted time between two heartbeats. With 0 the loop would use a whole processor.
 const MIN_PERIOD: Duration = Duration::from_millis(100);

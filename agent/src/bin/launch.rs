@@ -1,4 +1,4 @@
-//! The launcher of the process executor and the monitor of the OCI executor as a separate program, for tests.
+//! A helper program for tests. It acts as the launcher of the process executor or as the monitor of the OCI executor.
 
 use std::process::ExitCode;
 

@@ -23,9 +23,9 @@ use crate::disk;
 const MAX_COUNT: usize = 10;
 /// The largest size of a checkpoint in bytes.
 const MAX_BYTES: u64 = 256 << 30;
-/// The largest part of the disk in bytes that stays free for everything else on this machine.
+/// The upper limit in bytes for the disk space that checkpoints must leave free.
 const MAX_RESERVE: u64 = 1 << 30;
-/// The largest file with a description in bytes.
+/// The largest size of a description file in bytes.
 pub(super) const MAX_DESCRIPTION: u64 = 64 << 10;
 /// The directory of a checkpoint that is being created. No checkpoint can have this name.
 const NEW: &str = ".new";
@@ -127,7 +127,7 @@ impl Checkpoints {
                 format!("the task already has {MAX_COUNT} checkpoints; remove one"),
             ));
         }
-        // Only the last failure is of interest.
+        // Remove the records of earlier failed checkpoints. Only the latest failure is kept.
         for broken in broken {
             remove(&self.root().join(&broken.name)).map_err(failed)?;
         }
@@ -211,7 +211,7 @@ impl Checkpoints {
         self.task_dir.join("held.json")
     }
 
-    /// Returns whether and from which checkpoint the task continues.
+    /// Returns the checkpoint that a held task will be restored from. `None` if the task is not held.
     pub fn held(&self) -> io::Result<Option<Held>> {
         let bytes = disk::read(&self.held_file(), MAX_DESCRIPTION)?;
         Ok(bytes
@@ -283,7 +283,7 @@ pub struct Draft {
     dir: PathBuf,
     target: PathBuf,
     key: DataKey,
-    /// What is known about the checkpoint so far.
+    /// The metadata collected so far.
     pub description: Description,
     cancel: CancellationToken,
 }
@@ -320,8 +320,8 @@ impl Draft {
         }
     }
 
-    /// Writes the part with this index. `write` fails early when the disk is nearly full, the checkpoint is too large, or
-    /// the operation was cancelled.
+    /// Writes the part with this index. `write` fails early when the disk is nearly full, the checkpoint is too large,
+    /// or the operation was cancelled.
     pub(crate) fn write<T>(
         &mut self,
         part: usize,
@@ -417,7 +417,7 @@ impl Write for Counted<'_> {
     }
 }
 
-/// A file that leaves some of the disk free.
+/// A file whose writes fail when the disk is nearly full.
 struct Guarded(File);
 
 impl Write for Guarded {
@@ -431,7 +431,7 @@ impl Write for Guarded {
     }
 }
 
-/// Fails if the disk with this file has no room for more `bytes` and a reserve.
+/// Fails unless the file's disk has room for `bytes` plus a reserve.
 pub(super) fn check_space(file: &File, bytes: u64) -> io::Result<()> {
     let disk = rustix::fs::fstatvfs(file)?;
     let reserve = (disk.f_blocks * disk.f_frsize / 100).min(MAX_RESERVE);
@@ -447,7 +447,7 @@ pub(super) fn check_space(file: &File, bytes: u64) -> io::Result<()> {
 pub struct Saved {
     dir: PathBuf,
     key: DataKey,
-    /// What is known about the checkpoint.
+    /// The metadata of the checkpoint.
     pub description: Description,
 }
 

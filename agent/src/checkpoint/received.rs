@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{disk, task_store::is_safe};
 
-/// How long a checkpoint waits for its task.
+/// How long a received checkpoint is kept if its task is not assigned to this node.
 const KEEP: Duration = Duration::from_secs(600);
 
 /// The received checkpoints of a node. All methods block.
@@ -60,7 +60,8 @@ impl Received {
         self.dir(task_id).map_or(Ok(()), |dir| remove(&dir))
     }
 
-    /// Removes the checkpoints whose tasks have not come. At the start of the daemon, also those that are not complete.
+    /// Removes the checkpoints whose tasks were not assigned in time. With `is_start`, also removes incomplete
+    /// checkpoints.
     pub(crate) fn clean(&self, is_start: bool) -> io::Result<()> {
         let entries = match fs::read_dir(self.root()) {
             Ok(entries) => entries,

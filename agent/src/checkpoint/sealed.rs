@@ -1,7 +1,7 @@
 //! Encrypted files of any size.
 //!
-//! A file is a sequence of records of at most [`PIECE`] bytes, each encrypted by itself. A record also contains its number
-//! and whether it is the last one. So records cannot be exchanged or left out unnoticed.
+//! A file is a sequence of records of at most [`PIECE`] bytes, each encrypted by itself. A record also contains its
+//! number and whether it is the last one. So records cannot be exchanged or left out unnoticed.
 
 use std::io::{self, Read, Write};
 
@@ -166,7 +166,7 @@ mod tests {
         );
         assert!(
             opened(&file[first..], key(1)).is_err(),
-            "the begin is missing"
+            "the start is missing"
         );
         assert!(opened(&file[..first - 1], key(1)).is_err());
         assert!(opened(&[], key(1)).is_err());

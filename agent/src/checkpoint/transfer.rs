@@ -1,4 +1,4 @@
-//! The form in which a checkpoint travels to another node: the size and the text of its description, then its parts.
+//! The transfer format of a checkpoint: the length of its description, the description, and then its parts.
 //!
 //! The connections are encrypted. The new node encrypts the files with a key of its own.
 
@@ -39,8 +39,8 @@ impl Outgoing {
     }
 }
 
-/// Stores a checkpoint of `size` bytes that another node has sent for the task `task_id`. After an error, nothing of it is
-/// left.
+/// Stores a checkpoint of `size` bytes that another node has sent for the task `task_id`. After an error, nothing of it
+/// is left.
 pub(crate) fn receive(
     mut data: impl Read,
     size: u64,

@@ -111,7 +111,7 @@ fn open(path: &Path) -> Result<(redb::Database, Contents), redb::Error> {
     let is_new = !path.exists();
     let database = unless_panicked(|| wait_for_release(path))?;
     if is_new && let Some(dir) = path.parent() {
-        // Without this, a power cut could take away the whole file.
+        // Without this, the whole file could be lost in a power cut.
         disk::sync_dir(dir)?;
     }
     let contents = unless_panicked(|| read(&database))?;

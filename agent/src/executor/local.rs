@@ -38,7 +38,7 @@ const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 
 /// Starts and stops a task. Clones control the same task.
 ///
-/// Methods that are not async block.
+/// All synchronous methods may block.
 pub(crate) trait Backend: Clone + Send + Sync + 'static {
     /// The program or container to run. It is derived from the spec of the task.
     type Spec: Clone + Send + Sync + 'static;
@@ -68,8 +68,8 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
     /// Ends all processes that the ended task has left behind. Can be cancelled and called again.
     fn sweep(&self) -> BoxFuture<'_, io::Result<()>>;
 
-    /// Writes a checkpoint of the running task. With `hold`, its processes are killed after that. Otherwise they run when
-    /// this returns, also after an error.
+    /// Writes a checkpoint of the running task. With `hold`, its processes are killed after that. Otherwise they run
+    /// when this returns, also after an error.
     fn checkpoint(
         &self,
         _draft: Draft,

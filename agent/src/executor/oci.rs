@@ -1,8 +1,8 @@
 //! The executor that runs tasks as containers without an engine.
 //!
-//! Images come from the store of [`skep_images`]. A runtime creates the containers: the built-in one, or a program such as
-//! `runc`. Each container has a monitor, a small process that waits for its end and stores its exit code. Monitors and
-//! containers continue to run when the daemon ends.
+//! Images come from the store of [`skep_images`]. A runtime creates the containers: the built-in one, or a program such
+//! as `runc`. Each container has a monitor, a small process that waits for its end and stores its exit code. Monitors
+//! and containers continue to run when the daemon ends.
 //!
 //! Tasks with the image `process` run as processes of the host, as with the [process executor](super::process).
 
@@ -60,7 +60,7 @@ pub struct Settings {
     pub runtime: Option<PathBuf>,
     /// A directory with the program `criu`, for checkpoints. Without it, runtimes look for the program in `PATH`.
     pub criu: Option<PathBuf>,
-    /// The state directory of the daemon. Its bridge is named after it.
+    /// The state directory of the daemon. The name of the bridge is derived from it.
     pub state_dir: PathBuf,
     /// The subnet of the bridge for containers. `None` means a free one.
     pub subnet: Option<Ipv4Net>,

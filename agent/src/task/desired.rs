@@ -1,4 +1,4 @@
-//! What a manager wants from a task on this node.
+//! The desired state of a task on this node.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ pub(crate) struct DesiredTask {
 pub(crate) enum Teardown {
     /// The desired state of the task applies.
     No,
-    /// The node is isolated, and the service of the task asks for its end then.
+    /// The node is isolated, and the service requires its tasks to stop in that case.
     Isolated,
     /// The agent stops all its tasks.
     Stop,

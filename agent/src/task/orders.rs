@@ -1,5 +1,4 @@
-//! Orders for a single task: its checkpoints, and its part of a move to another node. The runner of the task executes them
-//! one after the other.
+//! Checkpoint and migration requests ("orders") for a single task. The runner of the task executes them one at a time.
 
 use std::{
     future::pending,
@@ -21,22 +20,22 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct TaskOrder {
     pub(crate) action: Action,
-    /// Cancels the order. A container that does not run any more at that moment continues from its checkpoint.
+    /// Cancels the order. If the container was already stopped, it is restored from its checkpoint.
     pub(crate) cancel: CancellationToken,
     pub(crate) answer: oneshot::Sender<Result<Done, CheckpointError>>,
 }
 
-/// What to do with a task.
+/// The operation that an order requests.
 #[derive(Clone, Debug)]
 pub(crate) enum Action {
     /// Creates a checkpoint.
     Create(Creation),
-    /// Lets the task continue from a checkpoint. An empty name stands for the newest one.
+    /// Restores the task from a checkpoint. An empty name means the newest one.
     Restore(String),
     Remove(String),
     /// Creates a checkpoint for the command with this ID, which moves the task to another node. The task is held then.
     Send(String, Options),
-    /// Lets the task continue that [`Self::Send`] has stopped for this command.
+    /// Restores a task that [`Self::Send`] stopped for this command.
     Continue(String),
 }
 
@@ -44,7 +43,7 @@ pub(crate) enum Action {
 #[derive(Debug)]
 pub(crate) struct Done {
     pub(crate) checkpoint: Description,
-    /// How long the container did not run. `None` if it still does not.
+    /// How long the container was stopped. `None` if it is still stopped.
     pub(crate) pause: Option<Duration>,
 }
 
@@ -62,8 +61,8 @@ impl From<Result<Done, CheckpointError>> for Effect {
     }
 }
 
-/// Executes an order for a task. The order is cancelled when the task must stop. `controller` is `None` if the task does not
-/// run.
+/// Executes an order for a task. The order is cancelled when the task must stop. `controller` is `None` if the task
+/// does not run.
 pub(super) async fn execute(
     action: Action,
     cancel: &CancellationToken,
@@ -87,7 +86,7 @@ pub(super) async fn execute(
                     .into()
             }
             (Action::Send(command, mut options), Some(controller)) => {
-                // Otherwise no server with clients could move.
+                // Otherwise a server with open connections could not move.
                 options.tcp_established = true;
                 let order = Creation {
                     name: MOVE.to_owned(),
@@ -220,7 +219,7 @@ async fn create(
     Ok(Done { checkpoint, pause })
 }
 
-/// Lets the task continue from a checkpoint. `command` is that of the move that is undone.
+/// Restores the task from a checkpoint. When a move is undone, `command` is the ID of its command.
 async fn restore(
     name: String,
     command: Option<&str>,
@@ -289,7 +288,7 @@ async fn restore(
     }
 }
 
-/// Checks that another node can have everything that the task needs.
+/// Checks that the task is a container without volumes, because volumes stay on their node.
 fn check_move(task: &v1::Task) -> Result<(), CheckpointError> {
     let Some(Runtime::Container(spec)) = &task.spec().runtime else {
         return Err(CheckpointError::refused("only containers can move"));

@@ -244,8 +244,8 @@ impl Runner {
         let _ = answer.send(effect.result);
     }
 
-    /// Reports facts that have changed although the state has not. A container that has continued from a checkpoint can have
-    /// other ports.
+    /// Reports runtime details that changed without a change of state. For example, a restored container can have
+    /// different ports.
     async fn refresh(&mut self, facts: RuntimeFacts) {
         let container = facts.container.map(RuntimeStatus::Container);
         // A held task has no ports until it continues. That is not worth a report.
@@ -395,7 +395,8 @@ impl Runner {
         }
     }
 
-    /// Removes the checkpoints of a task that has ended. It cannot continue from them any more, and they contain its memory.
+    /// Removes the checkpoints of a task that has ended. It cannot continue from them any more, and they contain its
+    /// memory.
     async fn remove_checkpoints(&self) {
         let checkpoints = self.checkpoints();
         if checkpoints.exist() {
@@ -412,7 +413,8 @@ impl Runner {
 
     /// Reports why a step is retried. The state of the task stays the same, so this is not stored.
     fn explain(&mut self, step: Step, why: &str) {
-        // A running task does not enter another state when its executor can be reached again. So nothing would remove the reason.
+        // The error is not reported for a running task. Only a change of state clears it, and none follows when the
+        // executor recovers.
         if step != Step::Wait {
             self.status.message = "retrying".to_owned();
             self.status.err = why.to_owned();

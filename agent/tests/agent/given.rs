@@ -106,7 +106,7 @@ async fn a_missing_secret_or_an_invalid_template_rejects_the_task_by_name() {
 #[tokio::test]
 async fn r46_a_crash_loop_leaves_no_more_than_the_tasks_that_are_still_assigned() {
     const KEPT: usize = 5;
-    // If anything grew with each restart, this would be enough to see it.
+    // Enough restarts to reveal a leak.
     const ROUNDS: usize = 12;
     const AT_ONCE: usize = 10;
     let node = Node::new();

@@ -168,7 +168,7 @@ async fn a_process_that_ignores_the_signal_is_killed_after_the_grace_period_with
     let child = numbers(&dir.path().join("pid"), 1).await[0];
     let before = Instant::now();
     controller.shutdown().await.unwrap();
-    assert!(before.elapsed().as_millis() >= 300, "it has its time");
+    assert!(before.elapsed().as_millis() >= 300, "killed too early");
     assert_eq!(controller.container().unwrap().exit_code, 137);
     until("the child is gone", || !alive(child)).await;
 }

@@ -17,7 +17,7 @@ use crate::{
     support::{command, until},
 };
 
-/// An executor that can prepare no task while its registry is away.
+/// An executor that cannot prepare tasks while its registry is unreachable.
 #[derive(Clone, Default)]
 struct Pulling {
     has_registry: Arc<AtomicBool>,

@@ -119,8 +119,7 @@ pub(crate) fn launching() -> ProcessExecutor {
     })
 }
 
-/// Returns `may`, and prints that a part of a test is skipped if it is `false`. With `SKEP_REQUIRE_ALL=1` this panics
-/// instead.
+/// Returns `may`. If it is `false`, prints a skip notice, or panics with `SKEP_REQUIRE_ALL=1`.
 pub(crate) fn able(what: &str, may: bool) -> bool {
     if !may {
         assert!(
@@ -136,7 +135,7 @@ pub(crate) fn able(what: &str, may: bool) -> bool {
 pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "waited in vain: {what}");
+        assert!(Instant::now() < deadline, "timed out: {what}");
         sleep(Duration::from_millis(10)).await;
     }
 }

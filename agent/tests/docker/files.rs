@@ -98,7 +98,7 @@ async fn a_missing_secret_is_reported_by_name() {
         why.starts_with("secret \"key\" is not on this node"),
         "{why}"
     );
-    // After a restart of the daemon, a manager may still send it.
+    // After a restart of the daemon, a manager may still send the missing secret.
     let mut controller = bench.controller(&task);
     controller.adopt(v1::TaskState::Preparing).await.unwrap();
     let result = controller.prepare().await;

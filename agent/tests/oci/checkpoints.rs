@@ -1,4 +1,4 @@
-//! Checkpoints of containers, and containers that continue from them.
+//! Tests that create and restore checkpoints of containers.
 
 use std::{
     cell::OnceCell,
@@ -90,7 +90,7 @@ async fn a_counter_goes_on_where_it_was() {
     let passed = *numbers(&task).last().unwrap();
     counts_to(&task, passed + 5).await;
 
-    // It is stopped after the second one.
+    // The container stays stopped after the second checkpoint.
     let second = checkpoint(&bench, &task, controller.as_mut(), false).await;
     assert_eq!(
         (second.unwrap().name.as_str(), first.name.as_str()),
@@ -110,7 +110,7 @@ async fn a_counter_goes_on_where_it_was() {
         "no number is lost or repeated: {all:?}"
     );
 
-    // The first one takes the running container back.
+    // Restoring the first checkpoint rolls the running container back.
     let saved = checkpoints(&bench, &task).open("1").unwrap();
     controller.restore(saved).await.unwrap();
     let back = |all: &[u64]| all.windows(2).position(|pair| pair[1] < pair[0]);

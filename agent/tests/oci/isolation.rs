@@ -1,4 +1,4 @@
-//! What a container can see and do.
+//! Tests of the isolation of containers from the host.
 
 use skep_proto::v1::{
     self, SecretReference,

@@ -71,7 +71,7 @@ async fn a_container_is_killed_after_its_grace_period() {
         let mut controller = bench.started(&task).await;
         let before = Instant::now();
         controller.shutdown().await.unwrap();
-        assert!(before.elapsed().as_millis() >= 1000, "it has its time");
+        assert!(before.elapsed().as_millis() >= 1000, "killed too early");
         assert_eq!(controller.container().unwrap().exit_code, 137);
         controller.remove().await.unwrap();
         bench.assert_clean(&task);

@@ -4,7 +4,7 @@
 #[path = "../agent/dispatcher.rs"]
 mod dispatcher;
 
-/// What the fake manager needs.
+/// Helpers that the fake manager needs.
 mod support {
     pub(super) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
         crate::support::until(what, async || condition()).await;
@@ -252,7 +252,7 @@ async fn a_move_that_is_not_committed_leaves_the_task_where_it_was() {
     };
     let commands = &node.manager.commands;
 
-    // The manager cancels it after the checkpoint was sent.
+    // The manager cancels the move after the checkpoint was sent.
     commands.send("r1", receive("u1")).await;
     assert_eq!(commands.run("s1", node.send(&task, "u1")).await.code, 0);
     let last = *node.numbers(&task).last().unwrap();

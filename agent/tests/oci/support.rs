@@ -180,7 +180,7 @@ fn archive(dir: &Path, busybox: &str) -> PathBuf {
 pub(crate) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let start = tokio::time::Instant::now();
     while !condition().await {
-        assert!(start.elapsed() < TIMEOUT, "waited in vain: {what}");
+        assert!(start.elapsed() < TIMEOUT, "timed out: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

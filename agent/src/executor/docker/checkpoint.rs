@@ -1,7 +1,7 @@
 //! Checkpoints that a Docker engine creates. The engine must run with `--experimental`.
 //!
-//! An engine restores a container only from its own directory. So the memory stays there, unencrypted, and the task cannot
-//! move. The directory of the task has only the description of each checkpoint, and the mark of a held task.
+//! An engine restores a container only from its own directory. So the memory stays there, unencrypted, and the task
+//! cannot move. The directory of the task has only the description of each checkpoint, and the mark of a held task.
 
 use std::time::{Duration, Instant};
 
@@ -108,7 +108,8 @@ impl EngineCheckpoints<'_> {
         self.remove_matching(|listed| listed == name).await
     }
 
-    /// Removes all checkpoints of a task that has ended. Its container stays for its logs, but its memory must not.
+    /// Removes all checkpoints of an ended task. The container is kept for its logs, but its saved memory must be
+    /// deleted.
     pub async fn clear(&self) {
         if self.files.exist()
             && let Err(error) = self.remove_matching(|_| true).await

@@ -28,8 +28,8 @@ use crate::{
     },
 };
 
-/// The time after a restart of the daemon in which a manager can send the secrets and configs of
-/// tasks. Tasks resume before there is a session.
+/// How long a task waits for its secrets and configs after a restart of the daemon. Tasks resume before the agent has a
+/// session with a manager.
 const SESSION: Duration = Duration::from_secs(30);
 /// The grace period in seconds for a task whose spec is not known any more.
 const UNKNOWN_GRACE: i32 = 10;

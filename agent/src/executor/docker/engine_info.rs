@@ -194,7 +194,7 @@ mod tests {
         assert_eq!(
             plugins,
             ["bridge", "host", "local"],
-            "overlays are not ours"
+            "overlay is not listed"
         );
         let resources = description.resources.unwrap();
         assert_eq!(resources.nano_cpus, 3_000_000_000);

@@ -40,7 +40,8 @@ impl Engine {
     /// When the engine refuses, or has not joined after 20 seconds. In the second case, it continues in the background.
     pub async fn join_swarm(&self, addr: &str, token: &str) -> Result<(), Failure> {
         let request = SwarmJoinRequest {
-            // A worker does not listen. Engines require the value nevertheless. This is the default of `docker swarm join`.
+            // A worker does not listen. Engines require the value nevertheless. This is the default of
+            // `docker swarm join`.
             listen_addr: Some("0.0.0.0:2377".to_owned()),
             remote_addrs: Some(vec![addr.to_owned()]),
             join_token: Some(token.to_owned()),

@@ -190,7 +190,7 @@ impl Cgroups {
         })
     }
 
-    /// Kills all processes in the groups of a task. Paused ones end when they continue.
+    /// Kills all processes in the groups of a task. Paused processes exit only after they are resumed.
     pub(crate) fn kill(&self, task_id: &str) {
         for dir in self.dirs(task_id) {
             kill_all(&dir);

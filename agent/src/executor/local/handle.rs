@@ -1,4 +1,4 @@
-//! Handles of processes that stay valid when the kernel reuses a process ID.
+//! Process handles that stay valid when the kernel reuses a process ID.
 
 use std::os::fd::OwnedFd;
 

@@ -46,7 +46,7 @@ impl Launcher {
     }
 }
 
-/// Sends the request and waits up to `limit` for the answer, which is the reason of a failure. It is empty after a success.
+/// Sends the request and waits up to `limit` for the answer. The answer is an error message, or empty on success.
 pub(crate) fn send(
     mut socket: UnixStream,
     request: &impl Serialize,
@@ -65,7 +65,7 @@ pub(crate) fn send(
 /// copies of the socket are closed, including the standard input.
 ///
 /// # Errors
-/// Also when the daemon has stopped.
+/// Fails if no valid request arrives, for example because the daemon has stopped.
 pub(crate) fn receive<T: DeserializeOwned>() -> io::Result<(T, UnixStream)> {
     let mut socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let mut bytes = Vec::new();

@@ -56,7 +56,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// The largest file of a bundle in bytes.
 const MAX_FILE: u64 = 16 << 20;
 
-/// A task, and the means of this host.
+/// A task, and the host facilities that run it as a container.
 #[derive(Clone)]
 pub(super) struct OciBackend {
     pub(super) host: Arc<Host>,
@@ -64,7 +64,7 @@ pub(super) struct OciBackend {
     pub(super) checkpoints: Checkpoints,
     /// The directory of the task.
     dir: PathBuf,
-    /// The directory for volumes with a name.
+    /// The directory for named volumes.
     volumes: PathBuf,
     record: TaskRecord,
     dependencies: Dependencies,
@@ -72,7 +72,7 @@ pub(super) struct OciBackend {
     prepared: Arc<Mutex<Option<Prepared>>>,
     /// Locked while files of the container are created or removed.
     busy: Arc<tokio::sync::Mutex<()>>,
-    /// How often the image could not be pulled.
+    /// The number of failed attempts to pull the image.
     failed_pulls: Arc<AtomicU32>,
 }
 
@@ -123,7 +123,8 @@ impl OciBackend {
             .request(ports.collect::<Result<_, _>>()?, config::hostname(plan))
     }
 
-    /// Starts a monitor and lets it create the container. With images, the container continues from them. Blocks.
+    /// Starts a monitor, which creates the container. If CRIU images are given, it restores the container from them.
+    /// Blocks.
     pub(super) fn run(
         &self,
         plan: &ContainerSetup,
@@ -139,7 +140,7 @@ impl OciBackend {
                 _ => {}
             }
         }
-        // A container that continues can have another address than before, and its node other name servers.
+        // A restored container can have a different address, and its node can have different name servers.
         etc::write(plan, Path::new("/etc"), &self.container.bundle.join("etc"))
             .map_err(|error| format!("cannot write the files for /etc: {error}"))?;
         let network = match prepared.network {
@@ -185,7 +186,7 @@ impl OciBackend {
                 let process = monitor::process(&self.container);
                 let process = process.and_then(ProcessIdentity::pid);
                 Ok(ProcessHandle {
-                    // A container that has ended at once may have no file any more.
+                    // If the container exited immediately, its process file may already be gone.
                     pid: process.unwrap_or(pid),
                     pidfd: monitor.pidfd,
                 })
@@ -297,7 +298,7 @@ impl Backend for OciBackend {
         if self.is_held(monitor.and_then(|it| it.process))? {
             return Ok(match last {
                 TaskState::Running => SearchResult::Held,
-                // Its start continues from the checkpoint.
+                // Starting the task will restore the checkpoint.
                 _ => SearchResult::Nothing(Adopted::Absent),
             });
         }
@@ -327,7 +328,7 @@ impl Backend for OciBackend {
             };
             let pipes = match monitor.pid().map(Pipes::of_monitor).transpose()?.flatten() {
                 Some(pipes) => Some(pipes),
-                // An earlier version has created pipes with names.
+                // Earlier versions created named pipes.
                 None => Pipes::find(&self.dir)?,
             };
             return Ok(SearchResult::Process(process, pipes));

@@ -57,7 +57,7 @@ pub(super) fn of(spec: &v1::ContainerSpec, all: &Capabilities) -> Result<Capabil
     Ok(capabilities)
 }
 
-/// Returns a name as users write it in the form `NET_ADMIN`.
+/// Normalizes a capability name to the form `NET_ADMIN`.
 fn normal(name: &str) -> String {
     let upper = name.trim().to_ascii_uppercase();
     upper.strip_prefix("CAP_").unwrap_or(&upper).to_owned()

@@ -1,8 +1,8 @@
-//! Checkpoints of containers, and containers that continue from them.
+//! Creates and restores checkpoints of containers.
 //!
 //! A monitor pauses the container and lets CRIU write the images of its processes to memory. While it is paused, the
-//! changed files are packed. The monitor lets the container continue when the daemon closes a pipe, so also when the daemon
-//! is killed.
+//! changed files are packed. The monitor resumes the container when the daemon closes a pipe. This also happens if the
+//! daemon is killed.
 
 use std::{
     io,
@@ -30,11 +30,11 @@ use crate::{
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1800);
 /// How long a killed container may take to end.
 const END_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a container that was killed while it was paused may take to end. Each failed checkpoint takes this time.
+/// The time to wait for the exit of a container that was killed while paused. Each failed checkpoint waits this long.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// A paused container. It continues when this is dropped, which blocks until then.
+/// A paused container. Dropping this value resumes the container and blocks until it runs.
 struct Paused {
     release: Option<io::PipeWriter>,
     monitor: Child,
@@ -118,7 +118,7 @@ impl OciBackend {
         Ok(description)
     }
 
-    /// Returns the paused container if it must not continue yet.
+    /// Writes the parts of the checkpoint. Returns the container if it must stay paused.
     fn write_parts(
         &self,
         draft: &mut Draft,
@@ -198,17 +198,17 @@ impl OciBackend {
         Ok(started)
     }
 
-    /// Returns whether the task continues from a checkpoint later. `monitor` is the monitor of its last container. Also
-    /// removes what a killed daemon has left of a checkpoint in memory. Blocks.
+    /// Returns whether the task waits to be restored from a checkpoint. `monitor` is the monitor of its last container.
+    /// Also removes CRIU images that a killed daemon left in memory. Blocks.
     pub(super) fn is_held(&self, monitor: Option<ProcessIdentity>) -> io::Result<bool> {
         let is_marked = self.checkpoints.held()?.is_some();
         if is_marked && let Some(monitor) = monitor {
-            // The container may be continuing at this moment, and CRIU needs the images for that.
+            // A restore may be in progress, and CRIU needs the images for it.
             self.wait_until_created(monitor, TIMEOUT);
         }
         scratch::remove(&self.container.bundle)?;
-        // The last daemon may have ended right before it stopped the container, or right after the container continued.
-        // Only a container that was killed ends soon.
+        // The mark can be stale: the last daemon may have died just before it killed the container, or just after a
+        // restore. In both cases the container keeps running.
         if is_marked && !ends(monitor, END_TIMEOUT) {
             self.checkpoints.hold(None)?;
             return Ok(false);
@@ -216,7 +216,8 @@ impl OciBackend {
         Ok(is_marked)
     }
 
-    /// Whether the container has ended. One that was killed while it was paused ends right after that.
+    /// Whether the container has ended. Waits briefly, because a container that was killed while paused exits only
+    /// after it is resumed.
     fn has_ended(&self) -> bool {
         ends(monitor::process(&self.container), RESUME_TIMEOUT)
     }

@@ -1,5 +1,5 @@
-//! Builds the configuration of a container for its runtime. Everything here is a pure function of the task, its image and
-//! the node.
+//! Builds the configuration of a container for its runtime. Everything here is a pure function of the task, its image
+//! and the node.
 
 use std::path::{Path, PathBuf};
 
@@ -101,7 +101,7 @@ pub(super) fn build(plan: &ContainerSetup, around: &Surroundings<'_>) -> Result<
         .build()
         .map_err(invalid)?;
     let mut labels = container::labels(&plan.task, spec, &container::name(&plan.task));
-    // Runtimes pass the name of this file on to CRIU. A label of the user must not choose another one.
+    // Runtimes pass the name of this file on to CRIU. Users must not be able to override it with a label.
     let criu = runtime::criu_config(around.bundle);
     labels.insert("org.criu.config".to_owned(), criu.display().to_string());
     SpecBuilder::default()

@@ -1,4 +1,4 @@
-//! Finds out whether this host has what checkpoints need.
+//! Checks whether this host supports checkpoints.
 
 use std::{
     env,
@@ -8,7 +8,7 @@ use std::{
     process::Command,
 };
 
-/// Returns the directories in which runtimes look for programs. `first` is one that is not in the `PATH` of the daemon.
+/// Returns the search path for runtimes: `first`, followed by the daemon's `PATH`.
 pub(super) fn search_path(first: Option<&Path>) -> OsString {
     let path = env::var_os("PATH").unwrap_or_default();
     let paths = env::split_paths(&path);
@@ -23,7 +23,7 @@ pub(super) fn search_path(first: Option<&Path>) -> OsString {
 /// installed, because then a new package would change how all containers of the node run.
 ///
 /// # Errors
-/// The reason for users why not.
+/// A message that tells users why checkpoints are unavailable.
 pub(super) fn check(runtime: Option<&Path>, path: &OsStr) -> Result<(), String> {
     if runtime.is_none() {
         return Err(

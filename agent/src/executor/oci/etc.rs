@@ -19,8 +19,8 @@ const MAX_FILE: u64 = 1 << 20;
 /// The hosts file of a container without a network.
 const LOCAL: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n";
 
-/// The files with name servers, relative to `/etc`. If the host has a resolver of its own, the last two contain the servers
-/// that this resolver asks. They belong to systemd-resolved and NetworkManager.
+/// The files with name servers, relative to `/etc`. If the host has a resolver of its own, the last two contain the
+/// servers that this resolver asks. They belong to systemd-resolved and NetworkManager.
 const RESOLVERS: [&str; 3] = [
     "resolv.conf",
     "../run/systemd/resolve/resolv.conf",
@@ -58,8 +58,8 @@ pub(super) fn write(plan: &ContainerSetup, host: &Path, dir: &Path) -> io::Resul
     Ok(())
 }
 
-/// Removes the name servers that a container on the bridge cannot reach: those on the loopback interface of the host, and
-/// those with IPv6 addresses.
+/// Removes the name servers that a container on the bridge cannot reach: those on the loopback interface of the host,
+/// and those with IPv6 addresses.
 fn reachable(resolv: &str) -> String {
     let reachable = |line: &&str| {
         let mut words = line.split_whitespace();
@@ -82,7 +82,7 @@ fn with_hosts(plan: &ContainerSetup, mut hosts: String) -> String {
     if !hosts.is_empty() && !hosts.ends_with('\n') {
         hosts.push('\n');
     }
-    // The monitor adds the address on the bridge, which it chooses.
+    // On the bridge, the monitor chooses the address and adds this entry.
     let own = (plan.network != Network::Bridge).then(|| format!("127.0.1.1\t{}", hostname(plan)));
     for line in own.iter().chain(&plan.spec().hosts) {
         hosts.push_str(line);
@@ -91,7 +91,7 @@ fn with_hosts(plan: &ContainerSetup, mut hosts: String) -> String {
     hosts
 }
 
-/// Replaces those settings of name servers that the service has.
+/// Overrides the host's resolver settings with the DNS settings of the service.
 fn with_dns(plan: &ContainerSetup, host: String) -> String {
     let Some(dns) = &plan.spec().dns_config else {
         return host;

@@ -1,4 +1,4 @@
-//! The means of this host that all containers share.
+//! The host facilities that all containers share.
 
 use std::{
     ffi::OsString,
@@ -81,7 +81,7 @@ pub(super) struct Host {
     pub(super) cgroups: Cgroups,
     /// The directories in which runtimes look for other programs.
     pub(super) path: OsString,
-    /// Why containers can have no checkpoints, if they cannot.
+    /// An error with the reason if this host does not support checkpoints.
     pub(super) checkpoints: Result<(), String>,
     /// `None` if this host cannot have a bridge.
     pub(super) bridge: Option<BridgeDriver>,
@@ -92,14 +92,14 @@ impl Host {
     pub(super) fn check_checkpoints(&self, container: &Container) -> Result<(), CheckpointError> {
         let why = match (&self.checkpoints, &container.program) {
             (Ok(()), Some(_)) => return Ok(()),
-            // It was started before swarmd got another runtime.
+            // The container was started before swarmd was configured with another runtime.
             (Ok(()), None) => "its container has the built-in runtime, which has no checkpoints",
             (Err(why), _) => why,
         };
         Err(CheckpointError::refused(why))
     }
 
-    /// Returns the container of a task. One that exists keeps its runtime, because another one has other state.
+    /// Returns the container of a task. An existing container keeps its runtime, because runtimes do not share state.
     pub(super) fn container(&self, state_dir: &Path, task_id: &str, init: bool) -> Container {
         let bundle = run_dir(state_dir).join(task_id);
         Container::load(&bundle).unwrap_or_else(|| Container {

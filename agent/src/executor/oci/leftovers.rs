@@ -98,8 +98,8 @@ pub(crate) fn end_leftovers(state_dir: &Path) -> io::Result<()> {
         memory_dir::remove(&id, None)?;
         containers.extend(Container::load(&run_dir(state_dir).join(id)));
     }
-    // The monitor of a container stores its exit code, and then removes the state of the runtime. If it still wrote, the
-    // caller could not delete the state directory. A monitor that was killed removes nothing.
+    // The monitor of a container stores its exit code, and then removes the state of the runtime. The caller cannot
+    // delete the state directory while a monitor still writes to it. A monitor that was killed removes nothing.
     let deadline = Instant::now() + MONITOR_TIMEOUT;
     while containers.iter().any(Container::exists) && Instant::now() < deadline {
         thread::sleep(PAUSE);

@@ -34,8 +34,8 @@ use crate::{
 
 /// The exit code of a health check whose command could not be started.
 const CANNOT_START: u8 = 126;
-/// The preference of the kernel for processes to kill when memory is short. Only -1000 is lower. Without its monitor, a
-/// container has no exit code.
+/// The OOM score adjustment of a monitor. The kernel should kill it last, because the exit code of its container would
+/// be lost. Only -1000 is lower.
 const OOM_SCORE: &str = "-999";
 const MAX_FILE: u64 = 4096;
 
@@ -44,8 +44,8 @@ const MAX_FILE: u64 = 4096;
 pub(super) enum Request {
     /// Creates a container and waits for its end.
     Run(Creation),
-    /// Pauses a container and writes the images of its processes. It continues when the standard output of the monitor, a
-    /// pipe from the daemon, is closed.
+    /// Pauses a container and writes the images of its processes. It continues when the standard output of the monitor,
+    /// a pipe from the daemon, is closed.
     Checkpoint(Container, Images),
     /// Runs another command in a container. The path is that of its description.
     Exec(Container, PathBuf),
@@ -53,7 +53,7 @@ pub(super) enum Request {
     Delete(Container),
 }
 
-/// What a container is created from.
+/// The parameters for creating a container.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Creation {
     pub(super) container: Container,
@@ -61,7 +61,7 @@ pub(super) struct Creation {
     pub(super) end: PathBuf,
     /// `None` means the network of the host.
     pub(super) network: Option<network::Request>,
-    /// The container continues from these images.
+    /// The CRIU images to restore the container from.
     pub(super) images: Option<Images>,
 }
 
@@ -160,7 +160,7 @@ fn exec(container: &Container, process: &Path) -> ExitCode {
 }
 
 fn checkpoint(container: &Container, images: &Images, null: &File, socket: &UnixStream) -> bool {
-    // An error means that this process is not allowed to have a lower one.
+    // An error means that this process may not lower its OOM score.
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
     let runtime = container.runtime();
     let pipe = io::stdout().as_fd().try_clone_to_owned();
@@ -196,8 +196,8 @@ fn run(creation: &Creation, socket: &UnixStream) -> bool {
             return answer(socket, Err(why));
         }
     };
-    // The built-in runtime has given this process the score of the container. An error means that this process is not
-    // allowed to have a lower one.
+    // The built-in runtime has given this process the OOM score of the container. An error means that this process may
+    // not lower its score.
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
     // This process keeps the pipes of the container open. The next daemon finds them here.
     answer(socket, Ok(()));

@@ -74,8 +74,8 @@ pub(super) struct ServiceMounts {
     pub(super) sources: Vec<Source>,
 }
 
-/// Converts the mounts of a service. `volumes` is the directory for volumes with a name, and `own` that for volumes
-/// that are removed with the task.
+/// Converts the mounts of a service. `volumes` is the directory for named volumes. `own` is the directory for anonymous
+/// volumes, which are removed with the task.
 pub(super) fn of_service(
     mounts: &[v1::Mount],
     volumes: &Path,

@@ -116,16 +116,15 @@ impl Bridge {
         subnet.map(|it| it.trunc()).map_err(io::Error::other)
     }
 
-    /// Returns the number of addresses for containers. The first one of the subnet, the last one, and that of the host
-    /// are none.
+    /// Returns the number of addresses for containers. It excludes the network, broadcast and gateway addresses.
     fn capacity(&self) -> io::Result<u32> {
         let all = 1_u32.checked_shl(32 - u32::from(self.prefix));
         let free = all.and_then(|all| all.checked_sub(3));
         free.ok_or_else(|| io::Error::other("the subnet is too small"))
     }
 
-    /// Returns the beginning of the names of its ports. With a number, it fits into the 15 characters that the kernel
-    /// allows.
+    /// Returns the name prefix of the bridge's ports. The prefix plus a number fits the kernel's limit of 15
+    /// characters.
     fn tag(&self) -> String {
         self.name.replacen("skep-", "sk", 1)
     }
@@ -223,8 +222,8 @@ impl BridgeDriver {
         Ok(known.insert(bridge).clone())
     }
 
-    /// Loads the rules again if the bridge exists. The administrator may have removed them while the daemon did not run.
-    /// `state_dir` is that of the daemon. Blocks.
+    /// Loads the rules again if the bridge exists. The administrator may have removed them while the daemon did not
+    /// run. `state_dir` is that of the daemon. Blocks.
     pub(super) fn restore(&self, state_dir: &Path) -> Result<(), String> {
         let exists = Netlink::open().is_ok_and(|kernel| kernel.index(&self.name).is_some());
         if !exists {
@@ -243,7 +242,8 @@ impl BridgeDriver {
 impl Bridge {
     fn create(&self, kernel: &Netlink) -> io::Result<()> {
         let [a, b, c, d] = hash(&self.name).to_be_bytes();
-        // A bridge without an address of its own has that of a port, and changes it when that port is removed.
+        // Without a fixed MAC address, a bridge uses the address of one of its ports. That address would change when
+        // the port is removed.
         kernel.create_bridge(&self.name, [0x02, 0x5c, a, b, c, d])?;
         let index = kernel.index(&self.name).ok_or(io::ErrorKind::NotFound)?;
         kernel.disable_ipv6(index)?;
@@ -300,7 +300,7 @@ fn lock() -> io::Result<File> {
     Ok(file)
 }
 
-/// Checks that no other interface than `own` reaches addresses of the subnet.
+/// Checks that only the interface `own` has routes to the subnet.
 fn check_free(subnet: Ipv4Net, own: &str) -> Result<(), String> {
     let mut routes = subnet::routes().map_err(|error| error.to_string())?;
     routes.retain(|route| route.interface != own);
@@ -313,7 +313,7 @@ fn check_free(subnet: Ipv4Net, own: &str) -> Result<(), String> {
     }
 }
 
-/// Returns a number that only depends on the text (FNV-1a). It must stay the same in later versions.
+/// Returns the FNV-1a hash of the text. The result must stay the same in later versions.
 fn hash(text: &str) -> u32 {
     text.bytes().fold(0x811c_9dc5, |hash, byte| {
         (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)

@@ -158,8 +158,8 @@ fn unsupported(task: &v1::Task, spec: &v1::ContainerSpec) -> Vec<&'static str> {
     asked.map(|(name, _)| name).collect()
 }
 
-/// Returns the network that a task asks for. Without one, a container gets a bridge, as with a Docker engine. If this node
-/// has none, the container uses the network of the host.
+/// Returns the network that a task asks for. Without one, a container gets a bridge, as with a Docker engine. If this
+/// node has none, the container uses the network of the host.
 fn network(task: &v1::Task, has_bridge: bool) -> Result<Network, String> {
     let mut found = None;
     for attachment in &task.networks {

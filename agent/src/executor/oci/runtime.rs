@@ -50,8 +50,7 @@ pub(super) trait Runtime {
         Err(NO_CHECKPOINTS.to_owned())
     }
 
-    /// Creates the container from images, and lets it continue. It has the standard output of this process, and becomes a
-    /// child of it.
+    /// Restores the container from CRIU images. It inherits the standard output of this process and becomes its child.
     fn restore(&self, _images: &Images) -> Result<Pid, String> {
         Err(NO_CHECKPOINTS.to_owned())
     }
@@ -67,7 +66,8 @@ pub(super) struct Images {
     options: Options,
 }
 
-/// Returns the path of the settings for CRIU that runtimes have no flag for. `bundle` is the directory of the container.
+/// Returns the path of the CRIU configuration file, for options that runtimes have no flag for. `bundle` is the
+/// directory of the container.
 pub(super) fn criu_config(bundle: &Path) -> PathBuf {
     bundle.join("criu.conf")
 }

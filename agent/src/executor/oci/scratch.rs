@@ -48,7 +48,8 @@ impl Scratch {
         self.path.join("log")
     }
 
-    /// Writes all images: for each its name with its length, its size, and its content. A length of 0 marks the end.
+    /// Writes all images. Each record has the name length, the name, the file size and the content. A name length of 0
+    /// marks the end.
     pub(super) fn pack(&self, out: &mut dyn Write) -> io::Result<()> {
         for entry in fs::read_dir(self.images())? {
             let entry = entry?;

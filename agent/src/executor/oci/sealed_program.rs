@@ -1,7 +1,8 @@
 //! A copy of the daemon's program that nobody can change.
 //!
-//! The first process of a container is a fork of its monitor, so the container can open that program as `/proc/self/exe`. If
-//! this were the file on the host, the container could overwrite it and become root there (CVE-2019-5736).
+//! The first process of a container is a fork of its monitor, so the container can open that program as
+//! `/proc/self/exe`. If this were the file on the host, the container could overwrite it and become root there
+//! (CVE-2019-5736).
 
 use std::{fs::File, io, os::fd::AsRawFd as _};
 

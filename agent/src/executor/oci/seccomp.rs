@@ -1,8 +1,8 @@
 //! The filter for system calls of containers.
 //!
-//! A container may use all calls that only concern itself. Calls that concern the whole machine fail with `EPERM`, unless
-//! the container has the capability for them. Calls that this table does not know fail with `ENOSYS`, so that C libraries
-//! use an older one. One table serves both kinds of runtime.
+//! A container may use all calls that only concern itself. Calls that concern the whole machine fail with `EPERM`,
+//! unless the container has the capability for them. Calls that this table does not know fail with `ENOSYS`, so that C
+//! libraries use an older one. One table serves both kinds of runtime.
 
 use std::collections::BTreeMap;
 
@@ -120,8 +120,8 @@ const GUARDED: &[(Capability, &[Call])] = &[
     (Capability::DacReadSearch, calls! { SYS_open_by_handle_at }),
 ];
 
-/// Calls that no container may use. The kernel keeps one set of keys, swap files and kernel images for all of them, and
-/// the others have often been a way out of a container.
+/// Calls that no container may use. Keyrings, swap files and kernel images are shared by the whole host. The remaining
+/// calls have often been used to escape from containers.
 const FORBIDDEN: &[Call] = calls! {
     SYS_add_key SYS_io_uring_enter SYS_io_uring_register SYS_io_uring_setup SYS_kexec_file_load SYS_kexec_load
     SYS_keyctl SYS_migrate_pages SYS_move_pages SYS_pivot_root SYS_request_key SYS_swapoff SYS_swapon
@@ -138,13 +138,13 @@ const NAMESPACES: [u64; 7] = [
     0x2000_0000,
     0x4000_0000,
 ];
-/// The personalities that do not weaken the address space: Linux, Linux with 32 bits, both with the old `uname`, and
-/// asking for the current one.
+/// The allowed arguments of personality(2). None of them weakens memory protection. They are `PER_LINUX` and
+/// `PER_LINUX32`, each with or without `UNAME26`, and the query for the current value.
 const PERSONALITIES: [u64; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 /// The address family of sockets between virtual machines and their host. It has no namespaces.
 const AF_VSOCK: u64 = 40;
 
-/// The calls of a container, by what happens to them.
+/// The system calls of a container, grouped by the action of the filter.
 struct Table {
     allowed: Vec<Call>,
     denied: Vec<Call>,
@@ -225,7 +225,7 @@ pub(super) fn for_runtimes(capabilities: &Capabilities) -> Result<LinuxSeccomp, 
         .default_action(LinuxSeccompAction::ScmpActErrno)
         .default_errno_ret(libc::EPERM.unsigned_abs())
         .syscalls(calls);
-    // Programs for the older architecture of the same processor have other numbers.
+    // 32-bit programs use different system call numbers.
     if cfg!(target_arch = "x86_64") {
         seccomp = seccomp.architectures(vec![
             Arch::ScmpArchX86_64,

@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// A task and the means of this host.
+/// A task, and the host facilities that run it as a process.
 #[derive(Clone, Debug)]
 pub(super) struct ProcessBackend {
     pub(super) host: Host,

@@ -65,8 +65,7 @@ pub(super) struct File {
     mode: u32,
 }
 
-/// Returns the files in the spec of a task. The error contains the name of a file that is
-/// impossible, and the reason.
+/// Returns the files in the spec of a task. The error names the invalid file and the reason.
 pub(super) fn of(spec: &v1::ContainerSpec) -> Result<Vec<File>, String> {
     let mut files = Vec::new();
     for secret in &spec.secrets {

@@ -1,4 +1,4 @@
-//! The means of this host that all tasks share.
+//! The host facilities that all tasks share.
 
 use super::marks::Sweeper;
 use crate::executor::local::{cgroup::Cgroups, launcher::Launcher};

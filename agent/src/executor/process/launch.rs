@@ -72,8 +72,8 @@ fn become_command(request: &LaunchRequest) -> io::Error {
         .exec()
 }
 
-/// Changes the additional groups, the group and the user. They must be changed in this order,
-/// because the process loses the permission with the user.
+/// Changes the additional groups, the group and the user. The user must be last, because an unprivileged user cannot
+/// change groups.
 fn change_user(request: &LaunchRequest) -> io::Result<()> {
     if let Some(groups) = &request.groups {
         let groups: Vec<_> = groups.iter().map(|gid| Gid::from_raw(*gid)).collect();

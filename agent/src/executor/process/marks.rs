@@ -122,7 +122,7 @@ pub(super) fn end_unknown(state_dir: &Path, known: &[String]) -> io::Result<()> 
 /// A process can start another one just before its end. So this repeats the search until it finds none.
 ///
 /// # Errors
-/// Also when processes are left after `timeout`.
+/// Fails if the search fails, or if processes are left after `timeout`.
 #[expect(
     clippy::disallowed_methods,
     reason = "this runs while the agent starts, or on a thread that may block"

@@ -98,7 +98,7 @@ impl ProcessSpec {
                 grace: grace(spec),
                 logs: logs::Options::of(task)?,
                 health_check: HealthCheck::of(spec.healthcheck.as_ref())?,
-                // Users see them in the settings of the service, because they cannot be changed.
+                // No ports are reported, because they are always the same as in the service spec.
                 ports: Vec::new(),
             },
             files: files::of(spec)?,

@@ -1,4 +1,4 @@
-//! Checkpoints of the task, and how it continues from them.
+//! Creates and restores checkpoints of the task.
 
 use std::os::fd::AsFd as _;
 
@@ -35,7 +35,7 @@ impl<B: Backend> LocalController<B> {
         match &self.stage {
             Stage::Held => {}
             Stage::Running(running) => {
-                // What the task has done since the checkpoint is lost, so it gets no time to end.
+                // The restore discards all work since the checkpoint, so the task gets no grace period.
                 self.backend.signal(running.pid, Signal::KILL);
                 self.hold().await;
             }

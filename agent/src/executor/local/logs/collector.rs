@@ -38,14 +38,14 @@ const MAX_REST: usize = 4 * PIPE_SIZE;
 /// The pause after a failed write, because the disk may be full.
 const DISK_RETRY: Duration = Duration::from_secs(1);
 
-/// The daemon's ends of the pipes of a task.
+/// The read ends of a task's pipes, which the daemon holds.
 #[derive(Debug)]
 pub(crate) struct Pipes {
     stdout: File,
     stderr: File,
 }
 
-/// The task's ends.
+/// The write ends of the pipes, which the task holds.
 #[derive(Debug)]
 pub(crate) struct Ends {
     pub(crate) stdout: File,
@@ -81,7 +81,7 @@ impl Pipes {
         Ok((Self { stdout, stderr }, ends))
     }
 
-    /// Creates pipes without names for a container. Only these can be part of a checkpoint. The monitor of the container
+    /// Creates anonymous pipes for a container. Only these can be part of a checkpoint. The monitor of the container
     /// keeps them open for [`Self::of_monitor`].
     pub(crate) fn unnamed(dir: &Path, owner: Option<(u32, u32)>) -> io::Result<(Self, Ends)> {
         super::begin(dir)?;

@@ -27,23 +27,23 @@ use crate::{
     },
 };
 
-/// How often an image is requested before its task fails.
+/// The number of attempts to pull an image before its task fails.
 const PULL_ATTEMPTS: u32 = 6;
 /// The pause before the second attempt. It doubles with each one.
 const FIRST_PULL_PAUSE: Duration = Duration::from_secs(1);
 
-/// The settings of a prepared container. They are stored beside its configuration, because the tag of its image can refer
-/// to another one later.
+/// The settings of a prepared container. They are stored beside its configuration, because the tag of its image can
+/// refer to another one later.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in super::super) struct Prepared {
-    /// After a restart of the machine, the root directory is not mounted any more.
+    /// Detects a reboot, after which the root directory is no longer mounted.
     boot_id: String,
     /// The number of the signal.
     pub(super) stop_signal: i32,
     pub(super) health_check: Option<HealthCheck>,
     /// The owner of the standard output.
     pub(super) owner: (u32, u32),
-    /// Earlier versions only had the network of the host.
+    /// Defaults to the host network, the only one that earlier versions supported.
     #[serde(default)]
     pub(in super::super) network: Network,
 }
@@ -88,7 +88,7 @@ impl OciBackend {
 
     /// Returns the image of the container.
     ///
-    /// If its registry does not answer, this is a temporary failure a few times. The agent shows it and calls this again. After
+    /// If the registry does not answer, the first few failures are temporary: the agent reports them and retries. After
     /// that, the task fails, so that the managers can start another one on a node that reaches the registry.
     async fn pull(&self, name: &str, login: &Credentials) -> Result<Image, Failure> {
         let failed = self.failed_pulls.load(Ordering::Relaxed);
@@ -109,7 +109,7 @@ impl OciBackend {
 
     /// Creates everything that the container needs. This must not be cancelled, because its threads would continue.
     async fn create(self, plan: ContainerSetup, image: Image) -> Result<(), Failure> {
-        // This directory must exist first: the removal of leftovers spares root directories that have one.
+        // Create the bundle directory first. The cleanup of leftovers removes any root directory without a bundle.
         disk::create_dir(&self.container.bundle).map_err(|error| {
             let dir = self.container.bundle.display();
             Failure::Fatal(format!("cannot create {dir}: {error}"))

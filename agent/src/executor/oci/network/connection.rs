@@ -1,9 +1,9 @@
 //! The network namespace of a container, and its connection to the bridge.
 //!
-//! The [monitor](super::super::monitor()) creates the namespace before the container, and the runtime only enters it. So a
-//! container that continues from a checkpoint has its address before any of its processes runs. The monitor lives as long as
-//! the container, so its open sockets reserve the published ports. The kernel removes the interfaces together with the
-//! namespace.
+//! The [monitor](super::super::monitor()) creates the namespace before the container, and the runtime only enters it.
+//! So a container that continues from a checkpoint has its address before any of its processes runs. The monitor lives
+//! as long as the container, so its open sockets reserve the published ports. The kernel removes the interfaces
+//! together with the namespace.
 
 use std::{
     fs::{self, File},
@@ -44,7 +44,7 @@ pub(in super::super) enum Request {
     },
 }
 
-/// The network that a container has. Its directory contains this while the container exists.
+/// The network settings of a container. They are stored in its directory while it exists.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in super::super) struct Connection {
     pub(super) bridge: String,
@@ -52,30 +52,32 @@ pub(in super::super) struct Connection {
     pub(in super::super) ports: Vec<Port>,
 }
 
-/// The network namespace of a container. It exists as long as this, or a process of the container.
+/// The network namespace of a container. It exists until this value is dropped and all processes in it have ended.
 pub(in super::super) struct Namespace {
     /// Keeps the namespace. [`path`] is a link to this open file.
     _file: File,
     /// `None` if there is only a loopback interface.
     connection: Option<Connection>,
-    /// Keep published ports reserved. No packet reaches these sockets, because all are forwarded before.
+    /// Sockets that reserve the published ports. They receive no packets, because the kernel forwards those to the
+    /// container.
     reserved: Vec<OwnedFd>,
 }
 
-/// Returns the path by which the configuration of the container with this directory names its network namespace.
+/// Returns the path of a container's network namespace, as used in its configuration.
 pub(in super::super) fn path(bundle: &Path) -> PathBuf {
     bundle.join("network")
 }
 
 impl Request {
-    /// Creates the network namespace for a container, which must not exist yet. `id` is its ID, and `bundle` its directory.
+    /// Creates the network namespace for a container, which must not exist yet. `id` is its ID, and `bundle` its
+    /// directory.
     pub(in super::super) fn create(&self, id: &str, bundle: &Path) -> Result<Namespace, String> {
         let failed =
             |error: io::Error| format!("cannot create the network of the container: {error}");
         let file = create_namespace().map_err(failed)?;
         let link = path(bundle);
         match fs::remove_file(&link) {
-            // The container of a held task has left it.
+            // The link can be left over from the previous container of a held task.
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
             _ => {}
         }
@@ -242,11 +244,11 @@ fn activate_loopback(kernel: &Netlink) -> io::Result<()> {
     kernel.set_up(index)
 }
 
-/// Returns the hardware address for an address. If it was random, other hosts would look for a new container at the
-/// hardware address of the one that had its address before.
+/// Derives a MAC address from an IP address. With random MAC addresses, ARP caches would be stale when a new container
+/// reuses an IP address.
 fn mac(address: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = address.octets();
-    // The second bit means that no manufacturer has assigned it.
+    // The bit 0x02 marks a locally administered address.
     [0x02, 0x5c, a, b, c, d]
 }
 

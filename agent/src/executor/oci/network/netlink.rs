@@ -1,6 +1,6 @@
 //! Requests to the kernel that change links, addresses and routes.
 //!
-//! The [monitor](super::super::monitor()) uses this too, which must have only one thread. So all calls block.
+//! All calls block, because the [monitor](super::super::monitor()) also uses this module and must have only one thread.
 
 use std::{
     fs::File,
@@ -79,7 +79,7 @@ impl Netlink {
         )
     }
 
-    /// Creates two connected interfaces: `name` as a port of the bridge, and `inner` in another network namespace.
+    /// Creates a veth pair: `name` as a port of the bridge, and `inner` in another network namespace.
     ///
     /// # Errors
     /// [`io::ErrorKind::AlreadyExists`] if there is an interface with this name.
@@ -112,8 +112,8 @@ impl Netlink {
         )
     }
 
-    /// Prevents that an interface gets an IPv6 address when it is activated. Containers only have IPv4 addresses, and each
-    /// new interface would send packets about its other address to all others on the bridge.
+    /// Prevents an interface from getting an IPv6 address when it is activated. Containers use only IPv4. With IPv6,
+    /// each new interface would announce its address to all others on the bridge.
     ///
     /// Writing to `/proc/sys` does the same, but the kernel then uses a whole processor while other interfaces change.
     pub(super) fn disable_ipv6(&self, index: u32) -> io::Result<()> {

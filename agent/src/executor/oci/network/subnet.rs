@@ -6,8 +6,8 @@ use ipnet::Ipv4Net;
 
 /// The size of chosen subnets. A bridge has at most 1023 ports.
 const PREFIX: u8 = 22;
-/// The private networks from which subnets are chosen. Overlay networks of a swarm begin at 10.0.0.0, and the networks of
-/// Docker engines at 172.17.0.0.
+/// The private networks from which subnets are chosen. Overlay networks of a swarm begin at 10.0.0.0, and the networks
+/// of Docker engines at 172.17.0.0.
 const POOLS: [Ipv4Net; 3] = [
     Ipv4Net::new_assert(Ipv4Addr::new(10, 208, 0, 0), 12),
     Ipv4Net::new_assert(Ipv4Addr::new(172, 24, 0, 0), 13),
@@ -26,7 +26,7 @@ pub(super) fn routes() -> io::Result<Vec<Route>> {
     Ok(parse(&fs::read_to_string("/proc/self/net/route")?))
 }
 
-/// Parses the routing table of the kernel. It has the numbers of an address in the order of this machine.
+/// Parses the routing table of the kernel. It prints addresses as integers in the native byte order.
 fn parse(table: &str) -> Vec<Route> {
     let address = |text: &str| {
         let number = u32::from_str_radix(text, 16).ok()?;

@@ -48,7 +48,7 @@ impl<'a> Builtin<'a> {
             .map_err(|error| causes(&error))
     }
 
-    /// Returns what a process of the container does before its command.
+    /// Returns the entry point for a process of the container.
     fn entry(&self, is_main: bool) -> Result<Entry, String> {
         let path = self.container.bundle.join("config.json");
         let spec = Spec::load(&path).map_err(|error| causes(&error))?;
@@ -131,8 +131,9 @@ impl Runtime for Builtin<'_> {
     }
 }
 
-/// What a process of a container does in place of the runtime's own code: it installs the filter for system calls, which
-/// the runtime can only do with a C library, and becomes the command.
+/// The entry point of a container process. It installs the seccomp filter and then executes the command.
+///
+/// It replaces the runtime's own entry point, which needs a C library for seccomp.
 #[derive(Clone)]
 struct Entry {
     /// The capabilities that decide which calls are allowed. `None` means no filter.

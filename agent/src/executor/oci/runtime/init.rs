@@ -10,7 +10,8 @@ pub(super) fn run(mut command: Command, started: impl FnOnce()) -> io::Result<i3
     let child = command.spawn()?;
     let main = Pid::from_child(&child);
     started();
-    // The child would inherit blocked signals, so they are blocked after its start. It may have ended before.
+    // Block signals only after the spawn, because the child would inherit the mask. The child may already have exited,
+    // so the loop reaps before it waits.
     let signals = SigSet::all();
     signals.thread_block()?;
     loop {
