@@ -129,7 +129,7 @@ mod tests {
         assert_eq!(decoded, spec);
         assert!(
             decoded.data.is_unique(),
-            "the stream has not the same bytes"
+            "the message must not share the receive buffer"
         );
     }
 }

@@ -23,7 +23,7 @@ pub const OCI: &str = "oci";
 /// The engine label of a node whose executor cannot run tasks at the moment. Its value is the reason.
 pub const UNAVAILABLE: &str = "skep.unavailable";
 
-/// The label of a service whose tasks stop by themselves when their node has not reached the managers for this time,
+/// The service label that stops tasks on an isolated node. Its value is the allowed time without contact to a manager,
 /// for example `1m`. Skep's own agents obey it. Docker engines ignore it.
 pub const STOP_WHEN_ISOLATED: &str = "skep.isolated-node.stop-after";
 
@@ -37,11 +37,11 @@ pub const MOVES: &str = "skep.moves";
 /// The reason why the tasks of a node with [`CHECKPOINTS`] but without [`MOVES`] cannot move.
 pub const NO_MOVES: &str = "a Docker engine restores a checkpoint only on the same node";
 
-/// The engine label of a node that cannot have checkpoints, although its executor could. Its value is the reason, such as
-/// "criu is not installed".
+/// The engine label of a node that cannot have checkpoints, although its executor could. Its value is the reason, such
+/// as "criu is not installed".
 pub const NO_CHECKPOINTS: &str = "skep.no-checkpoints";
 
-/// Returns whether a node can create and restore checkpoints. The error is the reason for users why it cannot.
+/// Returns whether a node can create and restore checkpoints. The error is a message for users.
 pub fn checkpoints(description: &NodeDescription) -> Result<(), &str> {
     if label(description, CHECKPOINTS) == Some("true") {
         return Ok(());
@@ -64,7 +64,7 @@ fn label<'a>(description: &'a NodeDescription, name: &str) -> Option<&'a str> {
     engine.labels.get(name).map(String::as_str)
 }
 
-/// The image of services without an image. Their command runs as a process on the host.
+/// The placeholder image of services whose command runs as a process on the host.
 ///
 /// Every service needs a valid image reference in the wire protocol. A container engine would try to pull an
 /// image with this name.

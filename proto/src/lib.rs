@@ -45,13 +45,13 @@ pub use packages::skep::v1 as skep;
 /// The compiled descriptors of everything in [`v1`] and [`skep`], an encoded `google.protobuf.FileDescriptorSet`.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// Metadata key of the RPC `Dispatcher.Session`. Its value identifies the machine that an agent runs on
-/// and the state directory that it uses. Managers tell by it whether two machines use the identity of
-/// one node. SwarmKit does not know it.
+/// Metadata key of the RPC `Dispatcher.Session`. Its value identifies the machine that an agent runs on and the state
+/// directory that it uses. Managers use it to detect that two machines use the identity of one node. SwarmKit does not
+/// know it.
 pub const INSTANCE: &str = "skep-instance";
 
-/// Metadata key of the RPC `Watch`. With it, an empty message with a version follows the changes that a resumed watch
-/// has replayed from the log. SwarmKit does not know it.
+/// Metadata key of the RPC `Watch`. If it is set, a resumed watch marks the end of the replayed changes. The marker is
+/// a message with a version and no events. SwarmKit does not know this key.
 pub const MARK_REPLAY: &str = "skep-mark-replay";
 
 pub use prost_types::{Any, Duration, Timestamp};

@@ -1,5 +1,5 @@
-//! Tests that `Debug` of a message never shows a secret, at any depth. The names of the fields in the
-//! compiled `.proto` files decide which ones are secrets, not the list that hides them.
+//! Tests that `Debug` of a message never shows a secret, at any depth. The test recognizes secrets by their field
+//! names, so it is independent of the list in `src/hidden.rs`.
 
 use std::collections::BTreeSet;
 
