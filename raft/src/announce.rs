@@ -5,8 +5,8 @@
 //! address at once. Otherwise a group of managers that have all moved could not elect a leader.
 //!
 //! An announced address only determines where messages are sent. It comes from the member itself, which
-//! is authenticated and called back, or from a manager that has received it so. The source address of a
-//! connection is never used.
+//! is authenticated and called back, or from a manager that has received it in this way. The source
+//! address of a connection is never used.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -110,7 +110,8 @@ impl Raft {
             let members = status.members.iter();
             members.filter(|member| member.raft_id != status.raft_id)
         };
-        // This happens even if there is a leader. It may reach this member but not the reverse.
+        // Addresses are looked up even if there is a leader. The leader may reach this member while
+        // this member cannot reach the leader.
         let unreachable = others().filter(|member| {
             member.status().reachability() != raft_member_status::Reachability::Reachable
         });

@@ -17,14 +17,14 @@ pub(crate) enum Command {
     Transfer(Answer),
     /// Reads the entries after the first index, up to the second one.
     Entries(u64, u64, oneshot::Sender<Result<Vec<Entry>, Error>>),
-    /// Reports that a member has another address than in the log.
+    /// Reports that the address of a member differs from the one in the log.
     Moved {
         raft_id: u64,
         addr: String,
-        /// Whether another member says so, and not the one that has moved.
+        /// Whether the report comes from a third member, and not from the member that has moved.
         from_other: bool,
     },
-    /// Reports that another member has confirmed this one, which the log does not contain yet.
+    /// Reports a member that is not in the log yet, but that another member has confirmed.
     Confirmed(RaftMember, Answer),
     /// Reports that a peer has closed a stream to this member.
     StreamClosed(u64),

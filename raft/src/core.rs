@@ -80,7 +80,7 @@ pub struct Core {
     appended: u64,
     /// The number of the newest append that is durable.
     persisted: u64,
-    /// The number of ticks since an append was last durable, while another one waits.
+    /// The number of ticks for which appends have waited without any of them becoming durable.
     stalled_ticks: usize,
     /// Set while the process of the leader has ended and there is no new leader yet.
     early_election: Option<EarlyElection>,

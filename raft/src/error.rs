@@ -183,7 +183,7 @@ impl Error {
         matches!(self, Self::Store(skep_store::Error::Newer { .. }))
     }
 
-    /// Whether this status of another manager means that this one was removed.
+    /// Whether a gRPC status from a peer says that this manager was removed.
     pub(crate) fn tells_removal(status: &tonic::Status) -> bool {
         status.code() == tonic::Code::NotFound && status.message() == crate::service::REMOVED
     }

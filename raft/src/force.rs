@@ -138,8 +138,7 @@ mod tests {
         }
     }
 
-    /// The log of member 1 with these entries, the first `commit` of which are known to be
-    /// committed.
+    /// Creates the log of member 1 with these entries and the commit index `commit`.
     fn log(commit: u64, entries: Vec<Entry>) -> MemoryLog {
         let mut log = MemoryLog::default();
         log.set_member(&local(1)).unwrap();
@@ -164,7 +163,7 @@ mod tests {
             .collect()
     }
 
-    /// The members in the end, and how far the log goes.
+    /// Returns the membership after all entries, and the last index of the log.
     fn outcome(log: &mut MemoryLog) -> (Membership, u64) {
         let loaded = log.load().unwrap();
         loaded.check().unwrap();
@@ -196,7 +195,7 @@ mod tests {
         assert_eq!(last, 12);
         assert_eq!(log.load().unwrap().entries[8], write(9));
         assert_eq!(log.load().unwrap().hard_state.term, 5);
-        // Doing it again changes nothing, another address is one more change.
+        // A second call with the same address changes nothing. A new address adds one entry.
         force_new_cluster(&mut log, "elsewhere:1").unwrap();
         assert_eq!(outcome(&mut log).1, 12);
         force_new_cluster(&mut log, "third:1").unwrap();
@@ -248,7 +247,7 @@ mod tests {
         let mut empty = MemoryLog::default();
         let refused = force_new_cluster(&mut empty, "host1:1").unwrap_err();
         assert!(matches!(refused, Error::NoLog));
-        // It was taken in, but nothing has reached it yet.
+        // The member has joined, but has not received any entry yet.
         empty.set_member(&local(1)).unwrap();
         let refused = force_new_cluster(&mut empty, "host1:1").unwrap_err();
         assert!(matches!(refused, Error::NoLog));

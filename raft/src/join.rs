@@ -76,16 +76,15 @@ enum JoiningNode {
     New,
 }
 
-/// Finds out what a join request means. A member that has its log and only a new address does not
-/// send one.
+/// Classifies the node that asks to join. A member that still has its log announces a new address instead.
 fn joining_node(status: &Status, node_id: &str, addr: &str) -> JoiningNode {
     let Some(known) = status.member_of(node_id) else {
         return JoiningNode::New;
     };
     let raft_id = known.raft_id;
-    // A voter has acknowledged entries. So has a learner whose log position this leader knows. A
-    // learner that only an earlier leader had contact with does not count for any quorum, so it may
-    // safely start again.
+    // A voter has acknowledged entries. So has a learner whose log position this leader knows. Any
+    // other learner may have received entries from an earlier leader. It counts for no quorum, so it
+    // may safely start again.
     let matched = status.positions.matched.get(&raft_id).copied();
     let had_log = !status.learners.contains(&raft_id) || matched.unwrap_or_default() > 0;
     // A member that accepts messages has its log. One without a log accepts none.
@@ -286,7 +285,7 @@ pub(crate) fn is_address(addr: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// This member leads; member 2 is of node n2.
+    /// Returns the status of a leader. The arguments describe member 2, which runs on the node `n2`.
     fn status(votes: bool, matched: u64, reachable: bool) -> Status {
         let member = |raft_id, reachability: raft_member_status::Reachability| RaftMember {
             raft_id,
@@ -325,13 +324,13 @@ mod tests {
         let (old, new) = ("host2:4242", "elsewhere:4242");
         let other = joining_node(&status(true, 9, true), "n3", old);
         assert_eq!(other, JoiningNode::New, "another node");
-        // It died before it had anything.
+        // The learner crashed before it received any entry.
         let fresh = status(false, 0, false);
         check(&fresh, old, JoiningNode::Known(2));
         check(&fresh, new, JoiningNode::Moved(2));
-        // It runs, and asks once more.
+        // The member is running and repeats its request.
         check(&status(true, 9, true), old, JoiningNode::Known(2));
-        // It has been there and has nothing any more.
+        // The member had a log and has lost it.
         check(&status(true, 0, false), old, JoiningNode::Wiped(2));
         check(&status(false, 9, false), old, JoiningNode::Wiped(2));
         check(&status(true, 9, false), new, JoiningNode::Wiped(2));

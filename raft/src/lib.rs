@@ -17,15 +17,16 @@
 //!
 //! **Elections**
 //! - An unreachable leader is replaced after the election timeout.
-//! - If the process of the leader has ended, the others replace it at once: its connections are closed, and
-//!   its address refuses new ones. This is only a hint. It has no effect unless a majority has it.
+//! - If the process of the leader has ended, the others replace it at once: its connections are closed,
+//!   and its address refuses new ones. This is only a hint. It has no effect unless a majority of the
+//!   members observes it.
 //!
 //! **Membership**
 //! - A new manager joins as a learner and does not count for the quorum. The leader makes it a
 //!   voter when it has caught up. Managers of SwarmKit vote at once, because some versions refuse a
 //!   snapshot in which they are learners.
-//! - A membership change is durable as committed before it is applied, and before any other member
-//!   can notice it.
+//! - The commit index of a membership change is durable before the change is applied, and before any
+//!   other member can notice it.
 //! - A leader that has removed itself remains leader until the others know, for fifty ticks at
 //!   most.
 //! - A member with a new address announces it until the log contains it. The source address of a
@@ -41,8 +42,8 @@
 //! **Compatibility**
 //! - Messages and stored entries have the format of etcd's `raftpb`, so managers of Docker can be
 //!   members of the same group.
-//! - Managers of this kind use two lasting streams between each other: one for entries, and one for
-//!   messages that must not wait behind them.
+//! - Skep managers use two long-lived streams between each other: one for entries, and one for messages
+//!   that must not wait behind them.
 //!
 //! # Boundaries
 //! This crate does not know what a service or a task is. The caller must have checked who may call

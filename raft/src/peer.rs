@@ -1,7 +1,7 @@
 //! Sending messages to one peer: a bounded queue, and a task that owns the connection.
 //!
-//! Managers of this kind receive messages over two lasting streams (`streams`). Managers of SwarmKit
-//! receive one call per message (`calls`). Snapshots are sent as calls to both. While a peer is slow, the
+//! Skep managers receive messages over two long-lived streams (`streams`). Managers of SwarmKit receive
+//! one call per message (`calls`). Snapshots are sent as calls to both. While a peer is slow, the
 //! appends that wait for it are merged. A peer that does not answer delays no other peer.
 
 mod calls;

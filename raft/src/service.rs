@@ -139,7 +139,7 @@ impl RaftService {
 }
 
 /// Returns the ID of the node at the other end of the connection. Raft messages are never forwarded, so
-/// the node for which a request was forwarded does not matter.
+/// the metadata for forwarded calls is ignored.
 #[allow(
     clippy::result_large_err,
     reason = "a Status is what the caller answers with"
@@ -232,7 +232,7 @@ impl raft_server::Raft for RaftService {
             .map_err(|_| Status::deadline_exceeded("the rest of the message did not come"))??
         {
             let piece = decode(&piece.message)?;
-            // Only members may use this one's memory.
+            // The sender is checked at the first piece, so that only members can make this manager buffer a snapshot.
             if assembly.first.is_none() && !self.counts(&piece, &sender).await? {
                 return Ok(Response::new(StreamRaftMessageResponse {}));
             }

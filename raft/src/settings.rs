@@ -207,8 +207,7 @@ mod tests {
         assert_eq!(Ticks::of_log(&loaded), Ticks::default());
         loaded.snapshot = Some(snapshot(4, cluster(2, 20)));
         assert_eq!(Ticks::of_log(&loaded).election, 20);
-        // A membership change does not decode as a change of the store, or says nothing of
-        // clusters.
+        // Membership changes contain no cluster settings, so their data is ignored.
         let change = Entry {
             entry_type: EntryType::EntryConfChange,
             index: 6,
@@ -229,7 +228,7 @@ mod tests {
         assert_eq!(
             Ticks::of_log(&loaded),
             Ticks::default(),
-            "nonsense is not used"
+            "invalid settings are ignored"
         );
     }
 }

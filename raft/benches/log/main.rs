@@ -1,9 +1,9 @@
 //! The time for an append to the log, compared with other storage and with the disk itself.
 //!
-//! Appends batches of several sizes to both logs that ship, to a log in memory, and to a bare file. With
-//! `--features raft-engine`, it also appends them to the log of TiKV. Each target runs alone, and then three
-//! of it at a time on one disk, as in a cluster on one machine. The targets take turns, so that other load
-//! on the machine affects all of them.
+//! Appends batches of several sizes to both logs of the product, to a log in memory, and to a bare
+//! file. With `--features raft-engine`, it also appends them to the log of TiKV. Each target runs
+//! alone, and then as three concurrent instances on one disk, as in a cluster on one machine. The
+//! targets take turns, so that other load on the machine affects all of them.
 //!
 //! The result is the median and the 99th percentile in microseconds. The files are in the directory
 //! `LOG_BENCH_DIR`. The default is the temporary directory, which may be in memory.
@@ -31,11 +31,11 @@ use bytes::Bytes;
 use skep_raft::{Batch, LogKind, LogStore, MemoryLog, open_log};
 
 const ENTRY_BYTES: usize = 256;
-/// Turns of each target, and appends in each.
+/// The number of turns of each target. A turn consists of `ROUNDS` appends.
 const TURNS: usize = 10;
 const ROUNDS: usize = 50;
 
-/// Something that can be appended to, durably.
+/// A function that appends entries durably. Its arguments are the first index and the number of entries.
 type Target = Box<dyn FnMut(u64, usize) + Send>;
 
 fn log(mut log: impl LogStore + 'static) -> Target {
@@ -81,7 +81,7 @@ const NAMES: &[&str] = &[
     "memory",
 ];
 
-/// The times of one turn of targets that run at the same time.
+/// Runs one turn of all `targets` concurrently. Returns the duration of each append.
 fn turn(targets: &mut [Target], turn: usize, count: usize) -> Vec<Duration> {
     let ready = Barrier::new(targets.len());
     let run = |append: &mut Target| {
@@ -108,7 +108,7 @@ fn turn(targets: &mut [Target], turn: usize, count: usize) -> Vec<Duration> {
 }
 
 fn main() {
-    // Names may be given; cargo gives an option, too.
+    // The arguments select targets by name. Options are skipped, because cargo passes `--bench`.
     let wanted: Vec<_> = std::env::args().skip(1).collect();
     let wanted = |name: &&str| {
         let mut names = wanted

@@ -336,7 +336,7 @@ fn a_number_with_another_meaning_there_is_not_taken_for_ours() {
         ("vote", number(9)),
     ]);
     let message: Message = decode(&write("raftpb.Message", &fields).into()).unwrap();
-    assert_eq!(message.request_snapshot, 9, "or this test is of no use");
+    assert_eq!(message.request_snapshot, 9, "the test needs this field");
     let incoming = Incoming::new(message).unwrap();
     assert_eq!(incoming.message.request_snapshot, 0);
 }

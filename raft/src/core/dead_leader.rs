@@ -5,13 +5,13 @@
 //! So it is only a hint: this member forgets its leader and starts an election early.
 //!
 //! The election begins with a pre-vote, as always. A member that still has a leader ignores it. So an
-//! election needs a majority of members with the same report. A wrong report at fewer members changes
-//! nothing: the next heartbeat makes them follow the leader again. An unreachable leader, which sends no
-//! report, is replaced after the election timeout.
+//! election needs a majority of members with the same report. If only a minority receives a wrong
+//! report, nothing changes: the next heartbeat makes them follow the leader again. An unreachable
+//! leader, which sends no report, is replaced after the election timeout.
 //!
-//! A member accepts one report in each term. If the leader is still there after it, something on the network
-//! causes wrong reports, and they would come again and again. With many of them, a majority would sometimes
-//! have one at the same time, and replace a leader that works.
+//! A member accepts one report in each term. If the leader is still there after it, something on the
+//! network causes wrong reports, and they would come again and again. A majority would then sometimes
+//! receive wrong reports at the same time, and replace a healthy leader.
 
 use std::time::Duration;
 

@@ -10,13 +10,13 @@ use super::Core;
 
 /// The largest size in bytes of the proposals in one iteration. This fits in one message to each peer.
 const MAX_BYTES: usize = 512 * 1024;
-/// An iteration with at least so many proposals is a burst: many writers are active, and each of them
+/// An iteration with at least this many proposals is a burst: many writers are active, and each of them
 /// soon has the next proposal.
 pub(super) const BURST: usize = 16;
 /// The pause after a burst, in which proposals accumulate.
 ///
-/// Each iteration with proposals costs a write to the log and a message to each peer. The writers of a
-/// burst wait several times as long anyway.
+/// Each iteration with proposals costs a write to the log and a message to each peer. The pause adds
+/// little latency, because a write in a burst already takes several times longer.
 const BURST_PAUSE: Duration = Duration::from_millis(1);
 
 /// Creates the queue into which the store of a leader puts its proposals. The argument is the term,

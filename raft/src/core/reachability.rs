@@ -79,7 +79,7 @@ impl Core {
         self.replica.report_snapshot(to, delivered);
     }
 
-    /// Reports that the connection to a peer was replaced by one to another address, or closed.
+    /// Reports that the connection to a peer was closed, or replaced because its address has changed.
     pub(crate) fn peer_replaced(&mut self, id: u64) {
         self.peers.0.remove(&id);
         self.status_changed = true;

@@ -1,8 +1,8 @@
-//! When a snapshot is taken, and which entries it replaces.
+//! Decides when a snapshot is taken, and which entries it replaces.
 //!
 //! The cluster object sets the number of entries between two snapshots. A large snapshot waits until
 //! the log has grown to the same size. Otherwise a few changes would cause a write of the whole state,
-//! again and again. The size of the log in memory limits both.
+//! again and again. If the log in memory reaches its size limit, the snapshot is taken earlier.
 
 use skep_proto::v1;
 
@@ -13,7 +13,7 @@ use crate::{OwnSnapshot, Rotation, WrittenSnapshot, log::Loaded, replica::Snapsh
 const DEFAULT_INTERVAL: u64 = 10_000;
 /// The number of entries that are kept before a snapshot, if there is no cluster object.
 const DEFAULT_RETAINED: u64 = 500;
-/// A snapshot of fewer bytes does not wait until the log has grown.
+/// A snapshot below this size in bytes does not wait until the log has grown.
 const SMALL_BYTES: usize = 1024 * 1024;
 /// The size of the log in bytes at which a snapshot waits no longer. These entries are in memory, and a
 /// restart applies them again.
@@ -82,9 +82,9 @@ impl Core {
         Some((header, store))
     }
 
-    /// Offers a snapshot to the peers that need it, and returns the job that makes it the current one of
-    /// the log. `None` if that is not necessary, or if the disk `has_room` for no more jobs. In the
-    /// latter case, the next snapshot follows soon.
+    /// Offers a written snapshot to the peers that need it. Returns the job that makes it the log's
+    /// current snapshot, or `None` if no job is necessary. Also returns `None` if the queue of the disk
+    /// is full (`has_room` is false). The next snapshot then follows soon.
     pub fn snapshot_written(
         &mut self,
         own: OwnSnapshot,
@@ -147,8 +147,9 @@ impl Core {
 /// Whether a snapshot is due after `entries` entries of `log_bytes` bytes, if the last snapshot has
 /// `snapshot_bytes` bytes.
 ///
-/// At least as many bytes of log as of snapshot must be written in between. So the snapshots at most
-/// double the writes, however large the state is. Few large entries are a reason too.
+/// Between two large snapshots, the log must grow by the size of a snapshot. So snapshots at most
+/// double the written bytes. The exception is a log of `MAX_LOG_BYTES`: it causes a snapshot even if it
+/// has few entries.
 fn is_due(entries: u64, log_bytes: usize, interval: u64, snapshot_bytes: usize) -> bool {
     let needed = match snapshot_bytes {
         ..SMALL_BYTES => 0,

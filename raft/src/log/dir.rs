@@ -49,7 +49,7 @@ impl LogDir {
 
     /// Returns the error for a log in which durable entries from `index` on are missing.
     pub(super) fn damaged(&self, index: u64) -> Error {
-        let reason = "later ones, or the commit index, say that it was there";
+        let reason = "later entries or the commit index show that it existed";
         Error::damaged(&self.path, index, reason)
     }
 

@@ -64,7 +64,7 @@ impl Format {
     }
 
     pub(crate) fn parse(dir: &Path, text: &str) -> Result<Self, Error> {
-        let damaged = || Error::damaged(dir, 1, "its file `format` makes no sense");
+        let damaged = || Error::damaged(dir, 1, "its file `format` is malformed");
         let mut lines = text.lines();
         let version = lines.next().and_then(|line| line.strip_prefix(TITLE));
         let version: u64 = version

@@ -5,7 +5,7 @@
 //! is durable. So after an incomplete last record there are no further ones. If the search finds a
 //! header behind the broken record, the file is damaged.
 //!
-//! sled also takes damage for the end of its file, and deletes what follows. It stores values
+//! sled also mistakes damage for the end of its file, and deletes what follows. It stores values
 //! unchanged, so the search works on its file too, if it runs before sled opens it. A header is too
 //! long and too random to appear by chance.
 

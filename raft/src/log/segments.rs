@@ -1,7 +1,7 @@
 //! A log that is stored in segments: files that are written sequentially.
 //!
-//! Each append writes one record ([`record`]) and makes it durable with one fdatasync. Segment files are
-//! preallocated and zero-filled before use, as far as there is time. An append then changes no
+//! Each append writes one record ([`record`]) and makes it durable with one fdatasync. Segment files
+//! are preallocated and zero-filled before use, if there is enough time. An append then changes no
 //! file-system metadata, and its fdatasync writes only the new data. Segments that are not needed any
 //! more are reused.
 //!
@@ -243,7 +243,7 @@ impl SegmentLog {
         (self.size * 2).clamp(FIRST_BYTES, MAX_BYTES)
     }
 
-    /// Returns the number of the oldest segments that are not needed any more.
+    /// Returns how many of the oldest segments are not needed any more.
     fn free(&self) -> usize {
         let is_free = |segment: &&Segment| segment.last < self.first;
         let free = self.segments.iter().take_while(is_free).count();
@@ -312,7 +312,7 @@ impl LogStore for SegmentLog {
             _ => loaded.check(),
         };
         check.map_err(|error| match error {
-            // If a segment is missing, its first entry is known more exactly.
+            // If a segment is missing, `found.lost` is a more exact index of the first lost entry.
             Error::Hole(index) => self.dir.damaged(index.max(found.lost.unwrap_or(0))),
             error => error,
         })?;

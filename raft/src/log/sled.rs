@@ -5,8 +5,8 @@
 //! database.
 //!
 //! The `flush` of sled does not survive a power cut, because it leaves the data in the cache of the
-//! disk. So every flush is followed by an fdatasync of the database file, and its creation by an
-//! fsync of the directories.
+//! disk. So every flush is followed by an fdatasync of the database file. When that file is created,
+//! the directories are synced too.
 //!
 //! An append writes as few keys as possible, because sled spends most of its time on them. The
 //! commit index is stored with the entries, and the term and vote are written only when they
@@ -219,8 +219,8 @@ impl LogStore for SledLog {
         if let Some(new) = &batch.hard_state {
             let old = &self.hard_state;
             let same = (new.term, new.vote) == (old.term, old.vote);
-            // The record of new entries has the commit index, so a new one alone needs no extra
-            // write.
+            // A record with entries already contains the commit index. If only that index has changed,
+            // the hard state needs no separate write.
             if !same || batch.snapshot.is_some() || batch.entries.is_empty() {
                 writes.insert(HARD_STATE, codec::encode(new)?);
             }

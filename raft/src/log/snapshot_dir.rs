@@ -235,7 +235,7 @@ pub(crate) fn read_from(mut file: impl Read, size: u64) -> io::Result<Snapshot> 
     // memory.
     let expected = data_bytes.checked_add(metadata_bytes + HEAD_BYTES as u64);
     if expected != Some(size) {
-        return Err(damaged("it does not have the size that it says"));
+        return Err(damaged("its size does not match its header"));
     }
     let mut metadata = vec![0; metadata_bytes as usize];
     let mut data = vec![0; data_bytes as usize];

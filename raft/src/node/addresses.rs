@@ -6,7 +6,7 @@ use skep_proto::v1::{RaftMember, raft_member_status::Reachability};
 
 use super::Node;
 
-/// Members that have another address than in the log, by Raft ID.
+/// Members whose address differs from the one in the log, by Raft ID.
 #[derive(Debug, Default)]
 pub(super) struct Moved(BTreeMap<u64, Move>);
 
@@ -20,8 +20,8 @@ struct Move {
 impl Moved {
     /// Records that `member` is at `addr`.
     ///
-    /// If this comes `from_other` members, it is less reliable. It replaces neither an address that
-    /// works, nor one that the member itself has announced by the one in the log.
+    /// A report from a third member (`from_other`) is less reliable. It is ignored if the current
+    /// address `works`, or if it only repeats the address in the log.
     fn record(&mut self, member: &RaftMember, addr: String, from_other: bool, works: bool) {
         if from_other && (works || addr == member.addr) {
             return;
@@ -65,7 +65,7 @@ impl Node {
         self.status_changed = true;
     }
 
-    /// Returns the members, including this one, that have another address than in the log.
+    /// Returns the members, including this one, whose address differs from the one in the log.
     pub(super) fn moved_members(&self) -> BTreeMap<u64, String> {
         let mut moved: BTreeMap<u64, String> = self.moved.addresses().collect();
         let own = &self.local;

@@ -7,7 +7,7 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 
 use crate::core::{Proposer, QueuedProposal};
 
-/// The number of proposals that can wait. The store never has so many in progress.
+/// The number of proposals that can wait. The store never has this many in progress.
 const MAX_PROPOSALS: usize = 8192;
 
 /// The queue in one term.

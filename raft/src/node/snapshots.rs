@@ -46,7 +46,7 @@ impl SnapshotTask {
     pub(super) async fn close(mut self) {
         if let Some(task) = self.task.take() {
             task.abort();
-            // The result does not matter. Only `LogStore::save_snapshot` makes it the current one.
+            // The result is ignored. A written snapshot has no effect until `LogStore::save_snapshot` is called.
             let _ = task.await;
         }
     }

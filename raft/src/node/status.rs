@@ -7,8 +7,8 @@ use super::Node;
 use crate::Status;
 
 impl Node {
-    /// Updates the published status. Its subscribers are notified only if more than the positions in the
-    /// log has changed.
+    /// Updates the published status. Its subscribers are notified only if something other than the log
+    /// positions has changed.
     pub(super) fn publish_status(&mut self) {
         if self.core.take_status_changed() | std::mem::take(&mut self.status_changed) {
             let status = self.compute_status();
@@ -59,8 +59,8 @@ impl Node {
             members.push(member);
         }
         let unreachable = replica.members().keys().filter_map(|id| {
-            // A follower sends messages only to its leader. What it knows about the others is as old as
-            // the last election.
+            // A follower sends messages only to its leader. Its information about the other members
+            // dates from the last election.
             let since = self.core.unreachable_since(*id)?;
             let leaderless_since = self.leaderless_since.unwrap_or(since);
             Some((*id, leaderless_since.max(since)))

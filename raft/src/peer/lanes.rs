@@ -13,8 +13,8 @@ use crate::codec::{self, Message, MessageType};
 
 /// The number of messages that can wait. It equals the number of unanswered appends of a replica.
 const MAX_WAITING: usize = 256;
-/// An append of fewer bytes is merged with the next one. The result stays below the 4 MiB of gRPC, even
-/// if the next one has an entry of the largest size.
+/// An append below this size in bytes is merged with the next one. The result stays below the 4 MiB of
+/// gRPC, even if the next one has an entry of the largest size.
 const MERGE_BYTES: usize = 1024 * 1024;
 
 /// The time for which an append without entries waits for the next one. After the last write, a follower
@@ -38,7 +38,7 @@ pub(super) struct Lanes {
     /// Appends and snapshots, in order.
     ordered: VecDeque<Message>,
     others: VecDeque<Message>,
-    /// The time until which the first of `ordered` waits, if it has no entries and is the only one.
+    /// The end of the delay for an append without entries. It applies only while that append is alone in `ordered`.
     delayed_until: Option<Instant>,
 }
 

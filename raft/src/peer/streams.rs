@@ -1,4 +1,4 @@
-//! Sending messages over two lasting streams: one for appends, which keep their order, and one for
+//! Sending messages over two long-lived streams: one for appends, which keep their order, and one for
 //! messages that must not wait behind them (heartbeats, votes, answers). Snapshots are sent as calls.
 
 use std::time::Duration;
@@ -112,7 +112,7 @@ struct Pipe {
     progress: Streaming<RaftProgress>,
     sent: u64,
     received: u64,
-    /// The time of the last progress, or of the first message after it.
+    /// The start of the time limit: the last progress, or the last time that a message was sent on an idle stream.
     since: Instant,
     /// The time limit without progress.
     limit: Duration,
@@ -155,7 +155,7 @@ impl Pipe {
         sent.map(|()| Done::Nothing)
     }
 
-    /// Returns when the peer counts as unreachable if there is no progress until then.
+    /// Returns the deadline for the next progress. After it, the peer counts as unreachable.
     fn overdue(&self) -> Option<Instant> {
         (self.sent > self.received).then(|| self.since + self.limit)
     }

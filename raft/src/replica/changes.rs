@@ -11,7 +11,7 @@ use crate::{
     member::MembershipChange,
 };
 
-/// A learner has caught up when it has every entry that was in the log so many ticks ago.
+/// A learner has caught up when it has every entry that was in the log this many ticks ago.
 ///
 /// As a voter it may be needed for a quorum. A write then waits about as long as the learner lags, so
 /// the limit is a time and not a number of entries. Under load, a learner always lacks some entries.
@@ -103,8 +103,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether a committed entry is a membership change whose commit index must become durable before
-    /// it is applied and before anyone is informed.
+    /// Whether a committed entry is a membership change that must wait for a durable commit index.
+    /// Until then, it is not applied and no other member is informed.
     ///
     /// A removed member stops as soon as it knows of its removal. If this member then lost power and
     /// forgot the commit index, it would wait for ever for the vote of the removed one. The removal of
@@ -140,7 +140,8 @@ impl Replica {
         self.finish_own_removal();
     }
 
-    /// Deactivates a leader that has removed itself when all others know of it or the time is over.
+    /// Deactivates this leader after its own removal. This happens when all other members know of the
+    /// removal, or after a timeout.
     pub(super) fn finish_own_removal(&mut self) {
         let Some(removal) = &self.own_removal else {
             return;

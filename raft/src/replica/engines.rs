@@ -2,11 +2,12 @@
 //!
 //! The ticks of an engine take one second, ten times as long as ours. This has two consequences.
 //!
-//! - An engine that leads sends a heartbeat every second. Members of ours would start an election before it arrives. So
-//!   they count time more slowly while they follow an engine.
-//! - An engine ignores candidates for ten seconds after the last heartbeat of its leader. If its vote is needed, the
-//!   group would have no leader for that long. Engines make one exception: a candidate to which the leader has
-//!   transferred leadership. A candidate of ours claims this if most managers of ours have lost the leader too.
+//! - An engine that leads sends a heartbeat every second. Skep managers would start an election before
+//!   it arrives. So they count time more slowly while they follow an engine.
+//! - An engine ignores candidates for ten seconds after the last heartbeat of its leader. If its vote
+//!   is needed, the group would have no leader for that long. Engines make one exception: a candidate
+//!   to which the leader has transferred leadership. A Skep candidate claims such a transfer if most
+//!   Skep managers have lost the leader too.
 //!
 //! Neither changes who may win. A member votes once in a term, and only for a candidate whose log has all entries that
 //! can be committed.
@@ -17,18 +18,17 @@ use raft::{CAMPAIGN_TRANSFER, INVALID_ID, StateRole};
 
 use super::Replica;
 
-/// The smallest number of our ticks without a heartbeat of an engine before an election. In this time, an engine sends
-/// three of them.
+/// The minimum election timeout in Skep's ticks while an engine leads. In this time, the engine sends three heartbeats.
 const ENGINE_TIMEOUT: usize = 30;
 
-/// What a replica knows about the engines in its group.
+/// The state that a replica keeps about the Docker engines in its group.
 #[derive(Debug, Default)]
 pub(super) struct Engines {
     /// The Raft IDs of the members that are engines.
     known: BTreeSet<u64>,
-    /// The number of ticks since the library has received the last one.
+    /// The number of ticks that were skipped since the library last received a tick.
     skipped: usize,
-    /// Whether a candidate of this member has already claimed a transfer since it has lost its leader.
+    /// Whether this member has already claimed a leadership transfer since it lost its leader.
     has_claimed: bool,
 }
 
@@ -52,7 +52,7 @@ impl Replica {
         false
     }
 
-    /// Claims a transfer of leadership if the votes of engines are needed and most managers of ours agree.
+    /// Claims a transfer of leadership if the votes of engines are needed and most Skep managers agree.
     pub(super) fn ask_engines(&mut self) {
         let raft = &self.node.raft;
         if raft.leader_id != INVALID_ID {
@@ -71,8 +71,9 @@ impl Replica {
         if ours == voters.len() || agree < 2 || agree <= ours / 2 {
             return;
         }
-        // If the log of an engine is longer than ours, only that engine can win. Each claim restarts its election timeout,
-        // so a second one could prevent its election. None is needed: the first one makes engines forget the leader.
+        // A member claims a transfer only once, which is enough to make the engines forget the leader.
+        // If an engine has a longer log, only that engine can win. Each further claim would restart its
+        // election timeout, and could prevent its election.
         self.engines.has_claimed = true;
         self.node.raft.campaign(CAMPAIGN_TRANSFER);
     }

@@ -87,7 +87,7 @@ pub struct ReadIndex {
 /// The work that a replica requests. Do it in the order of the fields.
 #[derive(Debug, Default)]
 pub struct Output {
-    /// The new role, if it has changed. Pending proposals of an earlier term as leader have failed.
+    /// The new role, if it has changed. If this replica was the leader, its pending proposals have failed.
     pub role: Option<Role>,
     /// Messages to send. They may be lost, delayed or reordered.
     pub messages: Vec<Outgoing>,

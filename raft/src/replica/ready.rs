@@ -1,5 +1,5 @@
-//! Converts the library's [`raft::Ready`] into an [`Output`], and holds back what must not leave
-//! before an append is durable.
+//! Converts the library's [`raft::Ready`] into an [`Output`], and holds back the messages that must
+//! wait for a durable append.
 
 use bytes::Bytes;
 
@@ -143,8 +143,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Moves committed entries into the output, up to the first membership change whose commit index
-    /// must become durable before.
+    /// Moves committed entries into the output. Stops at the first membership change that must wait for
+    /// a durable commit index.
     fn hand_out_committed(&mut self, output: &mut Output) -> Result<(), Error> {
         while let Some(next) = self.unapplied.front()
             && !self.needs_durable_commit(next)

@@ -100,7 +100,7 @@ impl Replica {
         self.node.mut_store().compact(index);
     }
 
-    /// Returns the index of the last entry that every peer that is catching up already has.
+    /// Returns the highest index that is already present on all peers that are catching up.
     fn needed(&self) -> Option<u64> {
         if !self.leads() {
             return None;

@@ -261,7 +261,7 @@ mod tests {
         tail.append(&entries(4..6, 7));
         assert_eq!(tail.bytes(), 44);
         assert_eq!((tail.bytes_after(4), tail.bytes_after(9)), (7, 0));
-        // An entry of another leader replaces three.
+        // An entry of another leader replaces three entries.
         tail.append(&entries(3..4, 1));
         assert_eq!((tail.last(), tail.bytes()), (3, 21));
         tail.compact(2);

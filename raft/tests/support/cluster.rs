@@ -65,7 +65,7 @@ impl Cluster {
         manager.run(Some(through), log).await;
         self.managers.push(manager);
         let new = self.managers.len() - 1;
-        self.wait("the new member votes and knows all", |cluster| {
+        self.wait("the new member votes and knows all members", |cluster| {
             let status = cluster.managers[new].status();
             status.members.len() >= cluster.running().count() && status.votes()
         })

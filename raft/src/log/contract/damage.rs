@@ -144,7 +144,7 @@ fn r02_a_large_torn_append_is_dropped_as_a_whole(kind: LogKind) {
     let mut at = old.len();
     let mut kept = 0;
     while at < new.len() {
-        // A disk can write its sectors in any order. First one sector is missing, and then also all after it.
+        // A disk can write its sectors in any order. The test first erases one sector, and then all later ones too.
         let end = new.len().min(at + 512);
         let mut lost = new.clone();
         lost[at..end].fill(0);
@@ -219,7 +219,7 @@ fn r02_damage_in_the_middle_is_refused_each_time(kind: LogKind) {
                 seen += 1;
                 assert!(
                     refused(kind, &dir),
-                    "a second start takes what the first one refused"
+                    "a second start accepts a log that the first one refused"
                 );
             }
         }

@@ -38,8 +38,7 @@ fn only_the_newest_snapshot_stays_on_disk(kind: LogKind) {
     save(&mut log, snapshot(9, 10));
     save(&mut log, snapshot(10, 10));
     assert_eq!(files(dir.path()), ["snapshot-10"]);
-    // These files remain after a crash during the write of a snapshot, and after a crash before the log refers
-    // to the snapshot.
+    // Two crashes leave such files: one while a snapshot is written, and one before the log refers to the new snapshot.
     fs::write(dir.path().join("snapshot-15.0.tmp"), "half").unwrap();
     let writer = log.snapshot_writer();
     writer.write(&snapshot(12, 10).into()).unwrap();

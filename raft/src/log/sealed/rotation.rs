@@ -76,7 +76,7 @@ impl std::fmt::Debug for Rotation {
 /// The encryption state, shared by the log, its snapshot writer and [`Rotation`].
 pub(super) struct Sealer {
     keyring: Arc<dyn Keyring>,
-    /// Locked while a change begins or ends. That writes the keyring, which takes time.
+    /// Locked while a change begins or ends. Both steps write the keyring, which takes time.
     step: Mutex<()>,
     /// Locked only briefly, never during a write.
     state: Mutex<State>,

@@ -1,8 +1,8 @@
 //! Records the number and size of a log's newest segment, so that its loss can be seen.
 //!
 //! A log without its newest segment looks like a shorter log, and a lone manager would start without
-//! writes that it has acknowledged. The record is the name of an empty file. Renaming that file is
-//! durable with the sync of the directory that a new segment needs anyway.
+//! writes that it has acknowledged. The record is the name of an empty file. Renaming that file needs
+//! no extra sync, because the directory is synced for each new segment anyway.
 
 use std::{
     fs::{self, File},
@@ -49,8 +49,8 @@ impl Newest {
 
     /// Replaces the record `old`. This is durable once the directory is synced.
     ///
-    /// The segment must have its name and size before: after a crash between the two steps, a record
-    /// of a segment that does not exist yet would look like a loss.
+    /// The segment file must already have its name and size. Otherwise a crash could leave a record
+    /// without its segment, which would look like a loss.
     pub(super) fn replace(self, old: Option<Self>, dir: &Path) -> io::Result<()> {
         match old {
             Some(old) => fs::rename(old.path(dir), self.path(dir)),

@@ -47,8 +47,9 @@ impl Recovered {
         let mut found = Self::default();
         for number in numbers(&dir.path).map_err(Error::log("read"))? {
             if number != found.number {
-                // Records are missing. Either the earlier segments were removed, and a crash has undone
-                // that. Or the missing records are needed, which `load` detects.
+                // Records are missing before this segment. This is harmless if a crash has undone the
+                // removal of some older segments. If the missing records are still needed, `load`
+                // detects the loss.
                 let covered = found.meta.snapshot;
                 let before = found.lost.filter(|lost| *lost > covered);
                 let here = (!found.segments.is_empty()).then(|| found.next_entry());
@@ -80,8 +81,8 @@ impl Recovered {
         let Some(newest) = Newest::read(&dir.path).map_err(Error::log(read))? else {
             return Ok(());
         };
-        // After a crash between the creation and the record of a segment there is a newer one. An older
-        // version of this program also creates segments without recording them.
+        // A newer segment exists if a crash happened after it was created but before it was recorded.
+        // An older version of this program also creates segments without recording them.
         let is_outdated = self
             .segments
             .back()

@@ -65,7 +65,7 @@ pub(super) fn encode(head: Head, meta: &Meta, entries: &[Entry]) -> Result<Vec<u
     Ok(record)
 }
 
-/// Returns the checksum of the bytes before it and of the body.
+/// Computes the checksum of a record. It covers the fields before the checksum, and the body.
 fn checksum(start: &[u8], body: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&start[..Head::BYTES + 4]);

@@ -68,10 +68,10 @@ impl Spare {
         self.thread = thread.ok();
     }
 
-    /// Renames the file to that of a segment. Without a file, this creates one of `size` bytes. The name is
-    /// durable when the directory is synced.
+    /// Gives the spare file the name of a segment. Without a file, this creates one of `size` bytes.
+    /// The name is durable when the directory is synced.
     pub(super) fn take(&mut self, segment: &Path, size: u64) -> io::Result<File> {
-        // If the thread had no space, there may be some now.
+        // The thread may have failed because the disk was full. There may be free space now.
         if !self.end() {
             reserve(&self.path, size)?;
         }
@@ -88,7 +88,7 @@ impl Spare {
     }
 }
 
-/// Renames a file to that of a segment. The name is durable when the directory is synced.
+/// Gives a file the name of a segment. The name is durable when the directory is synced.
 pub(super) fn rename(file: &Path, segment: &Path) -> io::Result<File> {
     fs::rename(file, segment)?;
     File::options().read(true).write(true).open(segment)

@@ -58,7 +58,8 @@ pub(super) struct Recovered {
 
 impl Records {
     /// Adds a record of consecutive entries to `writes`. `commit` is the current commit index, `id`
-    /// identifies the log. A record without entries only proves that other data was written.
+    /// identifies the log. A record without entries marks a write of other data, so that its loss can
+    /// be detected.
     pub(super) fn append(
         &mut self,
         entries: &[Entry],

@@ -1,8 +1,8 @@
-//! Changes of the log's tree that are made together.
+//! Atomic changes of the log's sled tree.
 
 use crate::Error;
 
-/// Keys, and what they are set to or that they are removed.
+/// A list of keys with their new values. `None` removes the key.
 #[derive(Debug, Default)]
 pub(super) struct Writes(Vec<(Vec<u8>, Option<Vec<u8>>)>);
 
@@ -15,11 +15,12 @@ impl Writes {
         self.0.push((key.to_vec(), None));
     }
 
-    /// Makes all changes or none.
+    /// Applies all changes atomically.
     pub(super) fn apply(mut self, tree: &sled::Tree) -> Result<(), Error> {
         let applied = match self.0.pop() {
             None => return Ok(()),
-            // sled puts something before a batch, and waits for the disk between the two.
+            // A single insert is faster without a batch. sled writes a marker before each batch, and
+            // waits for the disk between the two.
             Some((key, Some(value))) if self.0.is_empty() => tree.insert(key, value).map(drop),
             last => {
                 let mut batch = sled::Batch::default();

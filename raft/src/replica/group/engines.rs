@@ -9,7 +9,7 @@ const LEASE: u64 = 90;
 const SOON: u64 = 60;
 
 impl Group {
-    /// Creates a group of members of ours, `1..=ours`, and then engines.
+    /// Creates a group in which the members `1..=ours` are Skep managers and the others are engines.
     fn mixed(seed: u64, ours: u64, engines: u64) -> Self {
         let mut group = Self::of(seed, ours);
         for id in ours + 1..=ours + engines {

@@ -115,7 +115,7 @@ fn a_learner_that_lags_has_no_vote() {
     group.stalled = Some(9);
     let mut entries = 0;
     while entries == 0 {
-        group.run_until("it is sent something", |group| {
+        group.run_until("it receives entries", |group| {
             !group.members[&9].unwritten.is_empty()
         });
         let member = group.members.get_mut(&9).unwrap();
@@ -395,7 +395,7 @@ fn a_removal_is_not_reported_before_its_commit_is_durable() {
         // The leader writes the removal to disk, but not that it is committed.
         group.isolated = Some(leader);
         let removal = MembershipChange::Remove(other);
-        group.run_until("the disk has all", |group| {
+        group.run_until("all writes are durable", |group| {
             group.members[&leader].unwritten.is_empty()
         });
         group.replica(leader).propose_change(7, &removal).unwrap();

@@ -1,4 +1,4 @@
-//! Tests of new groups after the loss of a quorum, and of other timeouts.
+//! Tests of new groups after the loss of a quorum, and of non-default timeouts.
 
 use std::collections::BTreeSet;
 

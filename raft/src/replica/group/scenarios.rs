@@ -201,7 +201,7 @@ fn a_new_member_gets_a_snapshot_in_which_it_is_a_member() {
     group.change(&MembershipChange::Add(local(4).to_wire()));
     group.members.insert(4, Member::default());
     group.start(4);
-    // This is less time than after which the leader drops an unused snapshot.
+    // The leader keeps an unused snapshot for longer than these 15 ticks.
     for _ in 0..15 * STEPS_PER_TICK {
         group.step();
     }
