@@ -76,7 +76,7 @@ impl Leader {
         leader
     }
 
-    /// Runs one transaction up to its result.
+    /// Runs and commits one transaction.
     fn commit(&self, transaction: impl FnOnce(&mut Tx) -> Result<(), Error>) {
         let mut write = pin!(self.store.update(transaction));
         let mut context = Context::from_waker(Waker::noop());
@@ -104,7 +104,7 @@ fn create_nodes_in_one_transaction(bencher: Bencher<'_, '_>) {
         });
 }
 
-/// The same on a follower, which must decode the entry.
+/// Creates nodes on a follower, which must decode the entry.
 #[divan::bench(counters = [ItemsCount::new(CREATED)])]
 fn create_nodes_on_a_follower(bencher: Bencher<'_, '_>) {
     let leader = Leader::new();
@@ -122,7 +122,7 @@ fn create_nodes_on_a_follower(bencher: Bencher<'_, '_>) {
         });
 }
 
-/// Each in a transaction of its own.
+/// Updates nodes, each in a separate transaction.
 #[divan::bench(counters = [ItemsCount::new(TRANSACTIONS)])]
 fn update_nodes(bencher: Bencher<'_, '_>) {
     let leader = Leader::nodes();
@@ -185,7 +185,7 @@ fn update_node(leader: &Leader, id: &str) {
     });
 }
 
-/// Each in a transaction of its own.
+/// Updates the states of tasks, each in a separate transaction.
 #[divan::bench(counters = [ItemsCount::new(TRANSACTIONS)])]
 fn report_states_of_tasks(bencher: Bencher<'_, '_>) {
     let leader = Leader::tasks();

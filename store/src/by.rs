@@ -148,8 +148,8 @@ impl Index {
 
     /// Whether a table keeps keys for this value.
     ///
-    /// Of the task states, only those have keys in which a task waits for a component of the
-    /// manager. Few tasks are in these states at a time, and the components query them often.
+    /// A task state has keys only if tasks in that state wait for a component of the manager. Few tasks
+    /// are in these states at a time, and the components query them often.
     pub(crate) fn keeps(self, value: Value<'_>) -> bool {
         let states: &[TaskState] = match self {
             Self::TaskState => &[TaskState::New, TaskState::Pending],

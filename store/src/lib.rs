@@ -56,10 +56,10 @@ pub use tx::Tx;
 pub use watch::{Commit, Event, Route, Subscription};
 pub use wire::Action;
 
-/// The largest number of changes in one transaction of a batch. SwarmKit has the same limit, and
-/// both may lead the same group.
+/// The largest number of changes in one transaction of a batch. It equals SwarmKit's limit, because a
+/// group can contain managers of both programs.
 pub const MAX_CHANGES_PER_BATCH: usize = 200;
 
-/// The largest serialised proposal in bytes: 1.5 MiB. SwarmKit has the same limit, and both may
-/// lead the same group.
+/// The largest serialised proposal in bytes: 1.5 MiB. It equals SwarmKit's limit, because a group can
+/// contain managers of both programs.
 pub const MAX_PROPOSAL_BYTES: usize = 3 * 1024 * 1024 / 2;

@@ -87,8 +87,7 @@ pub trait Object: Message + Clone + Default + PartialEq + Send + Sync + 'static 
     fn origin(&self) -> Option<(&str, u64)> {
         None
     }
-    /// Replaces a part that equals one of `other` by a reference to that one. Returns whether it
-    /// did.
+    /// Shares a part with `other` in memory if it is equal in both objects. Returns whether a part was shared.
     #[doc(hidden)]
     fn share(&mut self, _other: &Self) -> bool {
         false

@@ -1,10 +1,9 @@
 //! The previously published tables, reused to build the next ones.
 //!
-//! The tables are persistent maps: changing a node of the tree that another snapshot still refers
-//! to copies that node. The published snapshot refers to every node, so building the next tables
-//! from it would copy a lot. But by then usually nobody holds the snapshot before it any more. The
-//! store therefore applies the missing changes to those older tables in place, and the two sets
-//! alternate.
+//! The tables are persistent maps: changing a node of the tree that another snapshot still refers to
+//! copies that node. The published snapshot refers to every node, so building the next tables from it
+//! would copy a lot. The previous snapshot, however, usually has no readers left. The store therefore
+//! applies the missing changes to those older tables in place, and the two sets alternate.
 
 use std::sync::Arc;
 

@@ -126,7 +126,7 @@ impl Drop for Attempt<'_> {
 }
 
 impl Leading {
-    /// Rebuilds the head from the `committed` tables, so that both share their nodes in memory.
+    /// Rebuilds the head from the `committed` tables, so that both share their tree nodes in memory.
     fn share(&mut self, committed: &Tables) {
         self.head = committed.clone();
         for change in self.pending.iter().flat_map(|pending| &pending.changes) {

@@ -244,7 +244,7 @@ impl<T: Object> Table<T> {
 pub(crate) struct Part<T> {
     objects: Vec<(Text, Arc<T>)>,
     keys: Vec<Key>,
-    /// For each origin, the latest object that could not share its parts with the one before.
+    /// For each origin, the object with which the next object tries to share its parts.
     origins: HashMap<(Text, u64), Arc<T>>,
 }
 
@@ -307,7 +307,7 @@ fn key((index, value): (Index, Value<'_>), id: &Text) -> Key {
 
 /// Returns the index values of an object for which the table keeps keys.
 fn values<T: Object>(object: &T) -> Vec<(Index, Value<'_>)> {
-    // A task has the most: its name, node, slot, desired state and observed state.
+    // Tasks have the most values: name, node, slot, desired state and observed state.
     let mut values = Vec::with_capacity(5);
     if !object.name().is_empty() {
         values.push((Index::Name, Value::NoCase(object.name())));

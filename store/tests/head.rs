@@ -96,7 +96,7 @@ fn head_snapshots_and_followers_stay_alike_while_tables_take_turns() {
     let mut writes = VecDeque::new();
     let mut held = VecDeque::new();
     let mut index = 0;
-    // So many changes that the tables share their nodes again in between.
+    // These are enough changes to make the tables share their tree nodes again.
     for round in 0..2500_u64 {
         for number in 0..8 {
             let id = format!("task{}", (round * 7 + number * 11) % 90);

@@ -63,7 +63,7 @@ struct Waiting {
     write: Write,
     /// The expected result.
     answer: Result<(), Error>,
-    /// The number of commits before which the store must not return the result.
+    /// The store must not return the result before this number of commits.
     after: u64,
 }
 
@@ -118,7 +118,7 @@ impl World {
 
     fn lead(&mut self) {
         self.next_version = self.index() + 1;
-        // Far from the IDs of earlier leaders, as a random number is.
+        // The first request ID is far from the IDs of earlier leaders, as a random number would be.
         let first_request = (self.index() + 1) << 32;
         self.stores[self.leader].lead(first_request, Arc::new(self.log.clone()));
     }
@@ -165,8 +165,8 @@ impl World {
         );
     }
 
-    /// Checks that a caller has the right result if everything that its transaction has read is
-    /// committed, and otherwise still waits.
+    /// Checks the waiting callers. If everything that a transaction has read is committed, its caller
+    /// must have the right result. Otherwise the caller must still wait.
     fn answers(&mut self) {
         let committed = self.transactions;
         self.waiting.retain_mut(|waiting| {

@@ -90,7 +90,7 @@ fn an_update_keeps_the_spec_unless_it_differs() {
     let change = |change: &dyn Fn(&mut Task)| {
         pair.write(|tx| {
             let mut task = Task::clone(tx.get(&sample::id(0)).unwrap());
-            // An equal spec in memory of its own.
+            // This spec is equal, but has a separate allocation.
             task.spec = Some(Shared::from(task.spec().clone()));
             change(&mut task);
             tx.update(task).map(drop)

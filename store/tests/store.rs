@@ -78,7 +78,7 @@ fn an_error_that_follows_from_uncommitted_state_waits_for_it() {
     let mut second = pin!(store.update(|tx| tx.create(task("a", "n")).map(drop)));
     assert!(
         poll(second.as_mut()).is_pending(),
-        "nobody may learn of \"a\" yet"
+        "\"a\" must not be visible yet"
     );
     log.lose();
     store.follow();
@@ -171,10 +171,10 @@ fn a_writer_that_goes_away_leaves_its_place_taken() {
     }
     let mut one_more = pin!(write(4096));
     assert!(poll(one_more.as_mut()).is_pending());
-    assert_eq!(log.len(), 4096, "it is not built before there is a place");
+    assert_eq!(log.len(), 4096, "the transaction waits for a free slot");
     store.apply(&log.take(0, 1)).unwrap();
     assert!(poll(one_more.as_mut()).is_pending());
-    assert_eq!(log.len(), 4096, "4,095 were left, and this one came");
+    assert_eq!(log.len(), 4096, "4,095 older proposals plus this one");
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn those_who_wait_for_others_take_places_too() {
         assert!(poll(pin!(again)).is_pending());
     }
     assert!(poll(pin!(store.update(|tx| tx.create(task("b", "n")).map(drop)))).is_pending());
-    assert_eq!(log.len(), 1, "no place for it");
+    assert_eq!(log.len(), 1, "no free slot");
 }
 
 #[test]

@@ -208,7 +208,7 @@ fn task(id: u8, node: u8) -> Task {
     task
 }
 
-/// A number in the spec of a task that depends on its node. Two nodes have the same one.
+/// Returns a number for the spec of a task, derived from its node. Two of the nodes have the same number.
 fn spec_of(node_id: &str) -> u64 {
     u64::from(node_id.ends_with(['0', '1']))
 }

@@ -13,7 +13,7 @@ pub struct Reader {
     objects: BTreeMap<(Kind, String), AnyObject>,
     /// The snapshot of the last commit.
     snapshot: Snapshot,
-    /// For each object, even a removed one: its last version, and the index of the commit with it.
+    /// For each object, even a removed one: its last version, and the index of the commit that wrote this version.
     versions: BTreeMap<(Kind, String), (u64, u64)>,
     /// The number of [`Event::Lagged`].
     pub lagged: usize,
@@ -65,7 +65,7 @@ impl Reader {
         assert_eq!(
             self.objects.get(&key),
             change.old(),
-            "what was there before"
+            "the old state is the known one"
         );
         if matches!(change, Change::Remove(_)) {
             self.objects.remove(&key);
