@@ -67,7 +67,7 @@ mod tests {
         assert_eq!(
             lengths(&[usize::MAX, 1, usize::MAX]),
             [1, 1, 1],
-            "too large goes alone"
+            "an oversized item gets its own part"
         );
     }
 }

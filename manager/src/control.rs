@@ -1,7 +1,8 @@
-//! The control API: what users and their tools ask of a swarm.
+//! The control API: the calls with which users and their tools manage a swarm.
 //!
-//! The module `validate` checks each request without looking at the store. `unsupported` refuses features that do not exist
-//! yet. A read then uses one snapshot, and a write is one transaction. There is one module for each type of object.
+//! The module `validate` checks each request without looking at the store. `unsupported` refuses
+//! features that do not exist yet. A read then uses one snapshot, and a write is one transaction. There
+//! is one module for each type of object.
 //!
 //! The server in front of this API checks the permissions of callers. Reconcilers carry out what a spec asks for.
 

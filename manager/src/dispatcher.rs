@@ -133,7 +133,7 @@ impl Dispatcher {
         if timeout(STREAM_GRACE, term.streams.wait()).await.is_err() {
             debug!(
                 streams = term.streams.len(),
-                "dispatcher stops before all agents have heard"
+                "dispatcher stops before all agents were notified"
             );
         }
         info!("dispatcher stopped");

@@ -1,4 +1,4 @@
-//! Lets Docker engines find each other on managers without an engine.
+//! Lets Docker engines find each other when the hosts of the managers run no engine.
 //!
 //! Engines exchange the names of services and the addresses of containers among themselves, on port 7946. A new engine
 //! first connects to this port on the hosts of all managers, because in Docker an engine runs there. Without this relay
@@ -37,8 +37,7 @@ use crate::time;
 /// The port on which engines exchange their state.
 pub(crate) const PORT: u16 = 7946;
 
-/// The time after which the relay looks at the addresses of this host again, and after which it tries again to listen on
-/// a port in use.
+/// The interval at which the relay reads the addresses of this host again, and retries a port that was in use.
 const RECHECK: Duration = Duration::from_secs(30);
 
 /// The maximum number of connections at the same time. An exchange takes less than a second, and engines try again.

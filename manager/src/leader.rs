@@ -158,8 +158,8 @@ impl Leader {
         }
     }
 
-    /// Creates the objects that every cluster has, if they are missing. The manager that founds the cluster also creates
-    /// the cluster object, its own node and the ingress network.
+    /// Creates the objects that every cluster has, if they are missing. The manager that founds the
+    /// cluster also creates the cluster object, its own node and the ingress network.
     async fn create_first_objects(&self) -> Result<(), Error> {
         self.store
             .update(|tx| {

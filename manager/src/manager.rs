@@ -79,8 +79,9 @@ pub struct Config {
     pub listener: TcpListener,
     /// The listener for local users.
     pub control: UnixListener,
-    /// Returns the addresses of this host. With it, the manager relays the gossip of Docker engines while no engine runs
-    /// on this host. Without it, only engines on the hosts of managers let new engines find the others.
+    /// A function that returns the addresses of this host. If it is set, the manager relays the gossip
+    /// of Docker engines while no engine runs on this host. If it is `None`, new engines find the
+    /// others only through an engine on a manager's host.
     pub gossip_relay: Option<fn() -> Vec<IpAddr>>,
     /// Creates links to the web page of this node, if it serves one.
     pub web_login: Option<WebLogin>,
@@ -111,12 +112,12 @@ pub enum Error {
     #[error("the listener cannot be used: {0}")]
     Listener(#[from] std::io::Error),
     /// The log of a manager that was removed earlier cannot be deleted.
-    #[error("what is left of the log of a removed manager cannot be deleted: {0}")]
+    #[error("the leftover log of a removed manager cannot be deleted: {0}")]
     Remains(std::io::Error),
     /// The node has a manager's certificate, but no cluster has accepted the manager yet, and there is no
     /// address of another manager.
     #[error(
-        "this manager was never taken into its cluster; start it once more with --join-addr and \
+        "this manager was never added to its cluster; start it once more with --join-addr and \
          --join-token"
     )]
     NotTakenIn,

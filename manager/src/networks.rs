@@ -28,7 +28,7 @@ pub(crate) fn ingress() -> Network {
     }
 }
 
-/// Creates the networks that stand for those that each engine has.
+/// Creates the objects for the predefined networks, which exist on every Docker engine.
 pub(crate) fn predefined() -> impl Iterator<Item = Network> {
     PREDEFINED.into_iter().map(|name| Network {
         id: id::random(),

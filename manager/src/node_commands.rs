@@ -1,16 +1,16 @@
-//! Commands for nodes, and the checkpoints of tasks that are made with them.
+//! Commands that make nodes checkpoint, restore and move tasks.
 //!
-//! A client asks for a checkpoint, a restore or a move. The leader sends commands to the nodes, which listen on a stream,
-//! and forwards their reports. For a move it also relays the checkpoint from one node to the other. The modules `commands`
-//! and `requests` do no I/O.
+//! A client asks for a checkpoint, a restore or a move. The leader sends commands to the nodes, which
+//! listen on a stream, and forwards their reports. For a move it also relays the checkpoint from one
+//! node to the other. The modules `commands` and `requests` do no I/O.
 //!
 //! # Rules
 //! - A command belongs to the call of a client. When the call ends early, the node receives a cancellation and the task
 //!   continues as before.
 //! - A node can only report on its own commands, and only use the transfers in which it takes part.
 //! - A node that does not report for some time has failed. A relay holds a few chunks at a time.
-//! - A moved task changes its node in one transaction. Before it, every failure leaves the old task running. After it, the
-//!   restart policy of the service applies to the new task.
+//! - A moved task changes its node in one transaction. Before it, every failure leaves the old task
+//!   running. After it, the restart policy of the service applies to the new task.
 //!
 //! There are no background tasks, with one exception: the transaction of a move is not cancelled halfway.
 

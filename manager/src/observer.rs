@@ -182,7 +182,7 @@ fn task_states() -> impl Iterator<Item = &'static str> {
     numbers.filter_map(|state| Some(TaskState::try_from(state).ok()?.as_str_name()))
 }
 
-/// Says of each service that should always run how much of it does. Jobs end, so they are left out.
+/// Adds the numbers of desired and running tasks of each replicated or global service. Jobs end, so they are left out.
 fn services(sample: &mut Sample, snapshot: &Snapshot) {
     let lasting = |service: &&Arc<Service>| {
         let mode = &service.spec().mode;

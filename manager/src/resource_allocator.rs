@@ -24,8 +24,8 @@ use crate::{
 /// The maximum size of a request in bytes. A real one has less than a hundred.
 const MAX_REQUEST_BYTES: usize = 4 * 1024;
 
-/// The maximum number of attachments of a node to one network. On the node each network is a bridge, and a bridge of the
-/// Linux kernel has at most 1024 ports.
+/// The maximum number of attachments of a node to one network. On the node each network is a bridge,
+/// and a bridge of the Linux kernel has at most 1024 ports.
 const MAX_ATTACHMENTS: usize = 1024;
 
 /// The server of `ResourceAllocator`.

@@ -141,7 +141,7 @@ mod faults {
     }
 
     impl Faults {
-        /// Returns the task, extended by a panic when its name is the target.
+        /// Wraps a task, so that it panics when `target` is set to its name.
         pub(super) fn inject<F: Future<Output = ()>>(
             &mut self,
             name: &'static str,

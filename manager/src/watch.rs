@@ -31,8 +31,8 @@ use matcher::Matcher;
 /// The number of watches that a manager serves at the same time. A Docker engine opens one, at its own manager.
 const MAX_WATCHES: usize = 256;
 
-/// The time that a follower has to reach the version from which a client resumes. The client may have received
-/// this version from another manager that was ahead.
+/// The time limit for a follower to reach the version from which a client resumes. The client may have
+/// received this version from another manager that was ahead.
 const CATCH_UP: Duration = Duration::from_secs(5);
 
 /// The time between two checks of the version in this wait. Entries without changes wake no subscriber.
@@ -76,7 +76,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// A server on `store`, which `history` has led to. All watches end with `cancel`.
+    /// Creates a server for `store`. `history` is the log of that store. All watches end when `cancel` is cancelled.
     pub fn new(store: Store, history: impl History + 'static, cancel: CancellationToken) -> Self {
         Self {
             store,
@@ -87,12 +87,12 @@ impl Watch {
         }
     }
 
-    /// Makes sure that a watch can begin after this version: the store has reached it, and the log still
-    /// has what follows. The leader knows at once whether the version exists. A follower may lag, so it
-    /// waits for [`CATCH_UP`] first.
+    /// Checks that a watch can resume after this version. The store must have reached it, and the log
+    /// must still have the later entries. The leader knows at once whether the version exists. A
+    /// follower may lag, so it waits for up to [`CATCH_UP`].
     async fn check(&self, version: u64) -> Result<(), Status> {
         if self.store.snapshot().index() < version {
-            // On the leader the store then has everything that is committed.
+            // After the barrier, the store of a leader contains all committed entries.
             if let Ok(end) = self.history.barrier().await
                 && end < version
             {
@@ -101,7 +101,7 @@ impl Watch {
             let (_, mut news) = self.store.watch([Route::All]);
             let reached = async {
                 while self.store.snapshot().index() < version {
-                    // Either outcome means: look.
+                    // The loop checks the index again after a commit, and also after the timeout.
                     let _ = timeout(LOOK, news.next()).await;
                 }
             };
@@ -124,7 +124,7 @@ fn in_the_future(version: u64, end: u64) -> Status {
     ))
 }
 
-/// The log cannot be read; SwarmKit's clients see such errors without a code.
+/// Converts an error from reading the log. SwarmKit's clients expect the code `Unknown` for such errors.
 fn unreadable(error: &skep_raft::Error) -> Status {
     match error {
         skep_raft::Error::Stopped => stopping(),

@@ -21,8 +21,7 @@ use super::{
 /// pause.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// The number of concurrent requests, and the number of unanswered ones after which the others are
-/// postponed.
+/// The number of concurrent requests. After this many unanswered requests, the remaining ones are postponed.
 const CONCURRENCY: usize = 8;
 
 /// Runs until this manager stops leading.
@@ -69,7 +68,7 @@ pub(crate) async fn run(store: Store, tls: Tls, cluster_id: String) {
     }
 }
 
-/// Requests all waiting certificates. Returns whether none must be tried again.
+/// Requests all waiting certificates. Returns `false` if a request must be retried.
 async fn sign_all(
     store: &Store,
     snapshot: &Snapshot,

@@ -1,7 +1,7 @@
 //! Limits how fast new nodes join.
 //!
-//! A join takes two writes and a signature. Without a limit, anybody with a join token could keep
-//! the cluster busy with nothing else.
+//! A join takes two writes and a signature. Without a limit, anybody with a join token could overload
+//! the cluster with joins.
 
 use std::{
     collections::HashMap,
@@ -19,18 +19,18 @@ use tokio::{
 /// The time between two joins in a long burst: 250 joins a second.
 const INTERVAL: Duration = Duration::from_millis(4);
 
-/// Joins do not wait until they are this far ahead of [`INTERVAL`], which is after 1,000 joins.
+/// The size of a burst that is not delayed. Each join uses one [`INTERVAL`] of it, so it allows 1,000 joins.
 const BURST: Duration = Duration::from_secs(4);
 
-/// The number of joins from one source address in the common queue. All others of that address wait
-/// outside, so a node with another address is delayed by [`INTERVAL`] times this number at most.
+/// The maximum number of joins from one source address in the shared queue. Further joins from that
+/// address wait before they enter it. So one address delays the others by at most this number times
+/// [`INTERVAL`].
 const QUEUED_PER_SOURCE: usize = 8;
 
 /// Delays joins.
 #[derive(Debug)]
 pub(super) struct Pacing {
-    /// The time up to which joins have used their intervals. The lock is fair, so it is also the
-    /// queue.
+    /// The end of the interval that the latest join has reserved. The lock is fair, so it is also the queue.
     used: Mutex<Instant>,
     /// The sources with waiting joins.
     sources: parking_lot::Mutex<HashMap<Source, Weak<Semaphore>>>,
@@ -83,7 +83,7 @@ mod tests {
         let start = Instant::now();
         let burst = join_all((0..5000).map(|_| pacing.wait("192.0.2.1:4000")));
         let honest = async {
-            // By then the burst has used all joins that need not wait.
+            // After one second, the burst has reached the rate limit.
             sleep(Duration::from_secs(1)).await;
             let asked = Instant::now();
             pacing.wait("192.0.2.2:4000").await;

@@ -93,8 +93,8 @@ impl Ca {
                 availability: availability.into(),
                 ..Default::default()
             }),
-            // The address itself stays empty until the node has a session. Otherwise a node that never comes would not be
-            // removed.
+            // The field `addr` stays empty until the node has a session. Otherwise a node that never
+            // connects would not be removed.
             status: ip(addr).map(|addr| NodeStatus {
                 message: joining_message(&addr),
                 ..Default::default()

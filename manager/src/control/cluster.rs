@@ -44,10 +44,11 @@ pub(super) async fn list(
     Ok(ListClustersResponse { clusters })
 }
 
-/// Returns everything for which the control API would refuse the settings of a stored cluster.
+/// Returns all errors with which the control API would refuse the settings of a stored cluster.
 pub(super) fn problems(cluster: &Cluster) -> Vec<ApiError> {
     let spec = cluster.spec();
-    // The settings count as changes of a new cluster. The tokens of every cluster must be replaceable.
+    // The settings are checked like an update of a new cluster. That update also rotates a join token,
+    // because every cluster must support this.
     let new = Cluster {
         fips: cluster.fips,
         ..Cluster::default()

@@ -30,7 +30,7 @@ pub(super) async fn list(
     Ok(ListConfigsResponse { configs })
 }
 
-/// Returns everything for which the control API would refuse the spec of a stored config.
+/// Returns all errors with which the control API would refuse the spec of a stored config.
 pub(super) fn problems(spec: &ConfigSpec) -> Vec<ApiError> {
     validate::payload::config(spec).err().into_iter().collect()
 }

@@ -62,7 +62,7 @@ pub(super) async fn create(
     })
 }
 
-/// Returns everything for which the control API would refuse the spec of a stored network.
+/// Returns all errors with which the control API would refuse the spec of a stored network.
 pub(super) fn problems(tx: &Tx, network: &Network) -> Vec<ApiError> {
     if is_predefined(network) {
         return Vec::new();
@@ -102,7 +102,8 @@ fn create_in(tx: &mut Tx, network: Network) -> Result<Network, ApiError> {
         )));
     }
     let network = tx.create(network)?;
-    // A name in use is reported first. Then the user has probably created this network before.
+    // These checks come after `create`, so that a name conflict is reported first. It usually means
+    // that the user has created this network before.
     let others = || tx.find::<Network>(By::All).filter(|it| it.id != network.id);
     check_ipam(network.spec(), others()).map_err(|error| ApiError::invalid(error.to_string()))?;
     check_vnis(network.spec(), others()).map_err(ApiError::invalid)?;
@@ -126,7 +127,7 @@ pub(super) async fn remove(
     Ok(RemoveNetworkResponse {})
 }
 
-/// Fails if the cluster needs the network. The error names the user.
+/// Fails if the cluster needs the network. The error names the service or task that uses it.
 fn check_unused(tx: &Tx, network: &Network) -> Result<(), ApiError> {
     let (id, name) = (&network.id, &network.spec().annotations().name);
     let refusal = |text| Err(ApiError::FailedPrecondition(text));
@@ -168,8 +169,9 @@ fn needs_ingress(service: &Service) -> bool {
     ports.any(|port| port.publish_mode() == PublishMode::Ingress)
 }
 
-/// Whether the task is meant to go on. The tasks of a removed service are not, even before the orchestrator has seen the
-/// removal. Without this, `docker stack rm` could not remove networks directly after their services.
+/// Whether the task should keep running. This is false for the tasks of a removed service, even before
+/// the orchestrator has seen the removal. Without this, `docker stack rm` could not remove networks
+/// directly after their services.
 fn is_live(tx: &Tx, task: &Task) -> bool {
     let goes_on = |state| state <= TaskState::Running;
     goes_on(task.status().state())

@@ -74,7 +74,7 @@ pub(super) async fn check_driver(control: &Control, spec: &SecretSpec) -> Result
     })
 }
 
-/// Returns everything for which the control API would refuse the spec of a stored secret.
+/// Returns all errors with which the control API would refuse the spec of a stored secret.
 pub(super) fn problems(spec: &SecretSpec) -> Vec<ApiError> {
     validate::payload::secret(spec).err().into_iter().collect()
 }

@@ -82,7 +82,7 @@ pub(super) fn accept(spec: Option<ServiceSpec>) -> Result<ServiceSpec, ApiError>
     Ok(spec)
 }
 
-/// Returns everything for which the control API would refuse the spec of a stored service.
+/// Returns all errors with which the control API would refuse the spec of a stored service.
 pub(super) fn problems(tx: &Tx, service: &Service) -> Vec<ApiError> {
     let spec = service.spec();
     let of_state = [

@@ -1,4 +1,4 @@
-//! Lists what Skep would not honour when it takes over a cluster from Docker engines.
+//! Lists the settings that Skep would not support when it takes over a cluster from Docker engines.
 //!
 //! The rules are those with which the control API refuses requests: each stored object is checked as if a client had
 //! just sent it.

@@ -41,7 +41,7 @@ impl Swarm {
         self.store
             .update(|tx| tx.create(object))
             .await
-            .expect("the store takes it")
+            .expect("the store accepts the object")
     }
 
     /// Returns the committed object with this ID.

@@ -112,8 +112,8 @@ impl Assigning {
 /// Returns all assignments for the first message of a session.
 ///
 /// An agent removes every task that this message does not list, and forgets all secrets. So the message
-/// must list tasks that the agent may be starting right now, together with their secrets. It waits for
-/// the drivers of these tasks, but not for those of running tasks.
+/// must list tasks that the agent may be starting right now, together with their secrets. This function
+/// waits for the secret drivers of these tasks, but not for those of running tasks.
 async fn complete(
     assignments: &mut Assignments,
     secret_values: &mut SecretValues,

@@ -35,7 +35,7 @@ pub(super) enum Refusal {
     #[error("session invalid")]
     InvalidSession,
     /// Another machine with the node's identity has a session and may be gone.
-    #[error("another machine has the session of node {0}, and was heard of a moment ago")]
+    #[error("another machine has the session of node {0}, and was active a moment ago")]
     Held(String),
     /// Another machine with the node's identity has a session and is alive.
     #[error("another machine uses the identity of node {0}")]

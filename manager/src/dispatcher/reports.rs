@@ -25,8 +25,8 @@ const QUEUE: usize = 10_000;
 /// A batch with this many task statuses accepts no further report. SwarmKit uses the same value.
 const BATCH: usize = 10_000;
 
-/// The maximum size of a status in bytes. A larger one could make the transaction too large, which
-/// contains reports of other nodes, too. Those of stock agents are much smaller.
+/// The maximum size of a status in bytes. A larger status could make the transaction too large, so the
+/// reports of other nodes would fail too. The statuses of Docker's agents are much smaller.
 const MAX_STATUS_BYTES: usize = 256 * 1024;
 
 /// The report of one call.

@@ -8,7 +8,7 @@ use skep_proto::{
     v1::{Node, node_status::State},
 };
 
-/// The time that a new node has until its first session. Until then it may be an engine.
+/// The time limit for a new node to open its first session. Until then, the relay assumes that the node is an engine.
 const JOINING: Duration = Duration::from_secs(60);
 
 /// The beginning of the message of a node that has no session yet.
@@ -21,7 +21,7 @@ pub fn joining_message(address: &str) -> String {
     format!("{JOINING_FROM}{address}")
 }
 
-/// What a manager does with the port.
+/// The way in which a manager uses the gossip port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RelayMode {
     /// It relays to these engines. The first one is the oldest.
@@ -62,17 +62,18 @@ pub fn plan<'a>(
 
 /// Returns the engines to which a connection of `caller` can be relayed, the best one first.
 ///
-/// All callers get the same engine, and this engine gets the second one. So engines that start at the same time cannot
-/// form two groups that do not know each other. The caller itself is the last resort: several engines may have the same
-/// address behind a router.
+/// All callers are relayed to the oldest engine. The oldest engine itself is relayed to the second
+/// oldest. So engines that start at the same time cannot form two groups that do not know each other.
+/// The caller itself is the last resort: several engines may have the same address behind a router.
 pub fn order(engines: &[IpAddr], caller: IpAddr) -> Vec<IpAddr> {
     let mut engines = engines.to_vec();
     engines.sort_by_key(|engine| *engine == caller);
     engines
 }
 
-/// Whether the node is a Docker engine that is itself a member of the cluster. Such engines have the driver for overlay
-/// networks. Workers of ours name their executor, and do not gossip, even if they use an engine.
+/// Whether the node is a Docker engine that is itself a member of the cluster. Such engines have the
+/// driver for overlay networks. Skep workers name their executor, and do not gossip, even if they use
+/// an engine.
 pub fn is_engine(node: &Node) -> bool {
     let engine = node.description.iter().flat_map(|it| &it.engine);
     let plugins = engine.flat_map(|engine| &engine.plugins);
@@ -138,7 +139,7 @@ pub mod tests {
             node("a", "10.0.0.3", 2, "overlay"),
         );
         check(&[], none.clone());
-        // Workers of ours, here and elsewhere, do not gossip.
+        // Skep workers do not gossip, on this host or any other.
         let (mut ours, process) = (
             node("o", "10.0.0.1", 1, "overlay"),
             node("p", "10.0.0.4", 1, "bridge"),
@@ -156,7 +157,7 @@ pub mod tests {
         down.status_mut().set_state(State::Down);
         check(&[&down], none);
         check(&[&down, &second], RelayMode::Listen(ips(&["10.0.0.3"])));
-        // An engine here that is down comes back and needs its port.
+        // An engine on this host is down. It needs the port when it restarts.
         down.status_mut().addr = "10.0.0.1".to_owned();
         check(&[&down, &second], here);
     }
@@ -170,7 +171,7 @@ pub mod tests {
         new.status_mut().message = joining_message("10.0.0.1");
         let plan = |now| plan([&engine, &new].into_iter(), &own, at(now));
         assert!(matches!(plan(110), RelayMode::Free(_)));
-        // It has never come.
+        // The new node has not opened a session in time.
         assert!(matches!(plan(170), RelayMode::Listen(_)));
     }
 

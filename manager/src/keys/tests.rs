@@ -107,7 +107,7 @@ async fn the_key_file_follows_the_cluster() {
         assert!(found.unwrap().is_some());
         keys.push(wanted);
     }
-    // The lock makes the log get another key, which waits for a snapshot here.
+    // Locking starts a rotation of the log's key. The new key stays pending, because this test takes no snapshot.
     let begun = async {
         while key.data_keys().unwrap().pending.is_none() {
             tokio::time::sleep(Duration::from_millis(5)).await;

@@ -148,7 +148,7 @@ mod tests {
         let huge = sender
             .send(vec![message(BYTES as usize * 2)])
             .now_or_never();
-        assert_eq!(huge, Some(Ok(())), "alone it goes through");
+        assert_eq!(huge, Some(Ok(())), "an empty queue accepts it");
     }
 
     #[tokio::test]

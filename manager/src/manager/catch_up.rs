@@ -15,8 +15,8 @@ use crate::server::RaftStatusService;
 /// The pause before the leader is asked again after an error.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Asks each new leader for its commit index, and puts it into `target`. That is `None` until the leader has
-/// answered. Returns when Raft ends.
+/// Asks each new leader for its commit index, and puts it into `target`. The value is `None` until the
+/// leader has answered. Returns when Raft ends.
 pub(super) async fn follow(
     mut status: watch::Receiver<RaftStatus>,
     raft_status: RaftStatusService,

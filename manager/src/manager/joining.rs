@@ -89,7 +89,7 @@ mod tests {
 
     use super::*;
 
-    /// A manager that accepts every other one.
+    /// A fake manager that accepts all join requests.
     struct Accepting;
 
     #[tonic::async_trait]

@@ -10,8 +10,8 @@ use tracing::info;
 use super::{Config, Error, joining, remains};
 use crate::leader::Founding;
 
-/// How a manager becomes a member of its cluster. If the log says that it is a member already, `Found` and
-/// `Join` have no effect.
+/// How a manager becomes a member of its cluster. If the log says that it is a member already, it does
+/// not found or join a cluster again.
 #[derive(Clone, Debug)]
 pub enum Startup {
     /// It founds a new cluster.
@@ -25,7 +25,7 @@ pub enum Startup {
     ForceNewCluster,
 }
 
-/// An open log, and what Raft needs besides it.
+/// An open log, and the other data that Raft needs to start.
 pub(super) struct Opened {
     pub(super) log: SealedLog<Box<dyn LogStore>>,
     /// The first objects of a new cluster.

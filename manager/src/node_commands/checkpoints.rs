@@ -146,7 +146,8 @@ async fn list_of(
     Ok(operation.finish(None).await?.checkpoints)
 }
 
-/// Returns the checkpoints that can be on a node. Without this, a node could claim the tasks of others.
+/// Keeps only the checkpoints of tasks that are assigned to this node. Without this, a node could
+/// report checkpoints for the tasks of other nodes.
 fn own(checkpoints: Vec<Checkpoint>, snapshot: &Snapshot, node_id: &str) -> Vec<Checkpoint> {
     let checkpoints = checkpoints.into_iter().filter_map(|checkpoint| {
         let task = snapshot.get::<Task>(&checkpoint.task_id)?;

@@ -49,7 +49,7 @@ struct Node {
     commands: HashMap<String, watch::Sender<Reported>>,
 }
 
-/// What a node has reported on a command so far.
+/// The reports of a node on one command so far.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reported {
     pub progress: CheckpointProgress,

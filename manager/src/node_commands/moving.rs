@@ -28,10 +28,11 @@ use crate::{control::task_name, time};
 /// The time in which the new task must run after it has received the checkpoint.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The longest time without any data. The old node needs some of it to write the memory of the task to its disk.
+/// The timeout of a transfer without any data. It includes the time in which the old node writes the
+/// memory of the task to disk.
 const STALLED: Duration = Duration::from_secs(10 * 60);
 
-/// The number of attempts to write the move. Reports of the old task can change it at the same time.
+/// The number of attempts to write the move. A status report for the old task can cause a write conflict.
 const ATTEMPTS: usize = 5;
 
 /// A move that was checked.
@@ -147,7 +148,8 @@ async fn copy(
     while !(is_sent && is_received) {
         tokio::select! {
             biased;
-            // After the result, this only fails if the node disconnects. Then it continues the task itself.
+            // After the old node has sent its result, this fails only if that node disconnects. The
+            // node then resumes the task itself.
             report = send.next() => {
                 // The first report comes right before the container is stopped.
                 stopped_at.get_or_insert_with(Instant::now);

@@ -39,7 +39,7 @@ pub(super) struct Operation {
     is_revocable: bool,
 }
 
-/// What a node has reported.
+/// A report of a node on a command.
 #[derive(Debug)]
 pub(super) enum Report {
     Progress(Box<CheckpointProgress>),

@@ -1,7 +1,7 @@
 //! Relays a checkpoint from one node to another.
 //!
-//! The nodes cannot always reach each other, and have no listener for this. The queue between the two streams holds a few
-//! chunks. If it is full, the flow control of HTTP/2 slows down the sender.
+//! The nodes cannot always reach each other, and have no listener for this. The queue between the two
+//! streams holds a few chunks. If it is full, the flow control of HTTP/2 slows down the sender.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub(super) struct State {
     pub is_receiving: bool,
     /// The bytes that were forwarded.
     pub done: u64,
-    /// The size of the checkpoint in bytes. 0 until the sender has told it.
+    /// The size of the checkpoint in bytes. 0 until the sender has announced it.
     pub total: u64,
     /// Whether the receiver has got all chunks.
     is_delivered: bool,

@@ -144,7 +144,7 @@ pub(super) fn check_options(options: Option<&CheckpointOptions>) -> Result<(), S
     }
 }
 
-/// Limits the size of a report. The sizes of its numbers are not checked, because nothing depends on them.
+/// Limits the size of a report. Its numbers are not checked, because nothing depends on them.
 pub(super) fn bounded_progress(progress: CheckpointProgress) -> CheckpointProgress {
     let result = progress.result.map(|mut result| {
         // Only the pause is used.
@@ -170,12 +170,12 @@ pub(super) fn bounded_result(result: NodeCommandResult) -> NodeCommandResult {
             && check_options(checkpoint.options.as_ref()).is_ok()
     });
     let checkpoints = checkpoints.take(MAX_LISTED).map(|checkpoint| Checkpoint {
-        // The manager knows the node better.
+        // The manager fills in the node ID itself, and does not trust the reported one.
         node_id: String::new(),
         error: shorten(checkpoint.error),
         creator: shorten(checkpoint.creator),
         options: checkpoint.options.map(|options| CheckpointOptions {
-            // The only name that is allowed can be there many times.
+            // Only one namespace is valid, but a node could repeat it many times.
             empty_namespaces: options.empty_namespaces.into_iter().take(1).collect(),
             ..options
         }),
@@ -192,7 +192,7 @@ fn is_id(text: &str) -> bool {
     id::is_valid(text)
 }
 
-/// Shortens a text, and removes the memory of the remainder.
+/// Truncates a text, and frees the memory of the removed part.
 pub(super) fn shorten(text: String) -> String {
     match text.char_indices().nth(MAX_TEXT) {
         Some((end, _)) => text[..end].to_owned(),

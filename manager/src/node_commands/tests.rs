@@ -242,7 +242,7 @@ async fn a_list_names_the_nodes_that_do_not_answer() {
         n1.succeed(&command, vec![checkpoint("b", "t1"), checkpoint("a", "t1")])
             .unwrap();
         let (command, _) = n2.next().await;
-        // `t1` is on another node. `gone` was removed, and its checkpoints will be.
+        // `t1` is on another node. `gone` was removed, and its checkpoints will be removed later.
         n2.succeed(
             &command,
             vec![checkpoint("c", "t1"), checkpoint("d", "gone")],

@@ -21,7 +21,8 @@ fn node(id: &str, role: NodeRole, desired: NodeRole) -> Node {
     }
 }
 
-/// Members 1 to n of nodes m1 to mn; member 1 leads, and those of `away` cannot be reached.
+/// Returns a group with the members `1..=size` on the nodes `m1`, `m2`, and so on. Member 1 leads. The
+/// members in `away` are unreachable.
 fn group(size: u64, away: &[u64]) -> RaftStatus {
     let member = |raft_id: u64| {
         let mut member = RaftMember {
@@ -87,7 +88,7 @@ async fn a_demoted_manager_leaves_and_is_a_worker_then() {
 
 #[tokio::test]
 async fn r29_whatever_was_stored_first_the_rest_is_done() {
-    // It is called a worker already, and is a member still.
+    // `m2` already has the role of a worker, but is still a Raft member.
     let nodes = [("m1", M, M), ("m2", W, W), ("m3", M, M)];
     let (roles, plan) = plan(&nodes, &group(3, &[])).await;
     assert_eq!((roles.len(), plan.remove), (0, Some(2)));
@@ -103,11 +104,11 @@ async fn nobody_leaves_at_the_price_of_the_quorum() {
         (refused.reachable, refused.voters, refused.needed),
         (1, 2, 2)
     );
-    // Another one may go all the same.
+    // The unreachable member can still be removed.
     let nodes = [("m1", M, M), ("m2", M, W), ("m3", M, W)];
     let (_, other) = plan(&nodes, &group(3, &[3])).await;
     assert_eq!(other.remove, Some(3));
-    // The last one stays.
+    // The last member is never removed.
     let (_, last) = plan(&[("m1", M, W)], &group(1, &[])).await;
     assert_eq!((last.remove, last.refused.is_some()), (None, true));
 }
@@ -136,7 +137,7 @@ async fn who_is_to_be_a_manager_is_called_one() {
     assert_eq!(roles, ["w1 MANAGER"]);
 }
 
-/// Fails as often as it is told to, then removes.
+/// A Raft group in which the first `failures` removals fail. Later ones succeed.
 struct Fake {
     status: watch::Sender<RaftStatus>,
     failures: Mutex<usize>,

@@ -63,7 +63,7 @@ where
         if rpc.is_none_or(|rpc| rpc.call != CallType::Read) {
             return Either::Left(self.inner.call(request));
         }
-        // The service that was polled as ready handles this call, and the clone the next one.
+        // The service that was polled as ready handles this call. The clone handles the next call.
         let clone = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, clone);
         let reader = self.barrier.reader.clone();

@@ -133,7 +133,7 @@ impl LeaderProxy {
         }
     }
 
-    /// Has the leader answer the call. If that is this manager, `local` answers.
+    /// Forwards the call to the leader. If this manager leads, `local` answers.
     async fn answer<S>(
         &self,
         rpc: &Rpc,

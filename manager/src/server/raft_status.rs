@@ -21,7 +21,7 @@ use tracing::debug;
 /// The time limit for the leader to answer a follower.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The server of this service, and the client for the leader's.
+/// The server of this service. On a follower, it also calls the same service on the leader.
 #[derive(Clone, Debug)]
 pub struct RaftStatusService {
     status: watch::Receiver<RaftStatus>,
@@ -34,7 +34,7 @@ impl RaftStatusService {
         Self { status, tls }
     }
 
-    /// Returns the state of this manager. The reachability of other members is that which the leader sees.
+    /// Returns the state of this manager. The reachability of other members comes from the leader.
     pub(crate) async fn view(&self) -> GetRaftStatusResponse {
         let status = self.status.borrow().clone();
         let mut view = own_view(&status);
@@ -56,7 +56,7 @@ impl RaftStatusService {
                 member.reachable = seen.reachable;
                 member.matched_index = seen.matched_index;
             } else if member.raft_id != status.raft_id && !member.leader {
-                // A follower knows only which members answered in the last election. That is outdated.
+                // A follower knows only which members answered in the last election. This information is outdated.
                 member.reachable = None;
             }
         }

@@ -19,8 +19,8 @@ use tonic::Status;
 
 use super::{History, matcher::Matcher, unreadable};
 
-/// The largest size in bytes of the messages that wait for a client. A larger message can only wait
-/// alone.
+/// The largest size in bytes of the messages that wait for a client. A larger message is accepted only
+/// if the queue is empty.
 const MAX_WAITING_BYTES: u32 = 4 * 1024 * 1024;
 
 /// A waiting message, and its share of the limit.
@@ -98,8 +98,9 @@ impl Feed {
     /// Sends the changes in the log after index `after`, as fast as the client reads. Returns a
     /// subscription to the commits that follow.
     ///
-    /// If entries are compacted before they were sent, this returns an error. It never skips
-    /// changes. If the client wants that, an empty message with the version of the last entry marks the end.
+    /// If entries are compacted before they were sent, this returns an error. It never skips changes.
+    /// The client can request a marker for the end of the replay: an empty message with the version of
+    /// the last entry.
     async fn replay(&self, mut after: u64, queue: &Queue) -> Result<Subscription, Status> {
         loop {
             // The log is read up to this snapshot, and the subscription begins directly after it.

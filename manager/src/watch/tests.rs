@@ -1,4 +1,4 @@
-//! Watches on a store whose log is kept by hand.
+//! Tests of watches, on a store whose entries each test commits itself.
 
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
@@ -11,7 +11,7 @@ use tonic::Code;
 
 use super::*;
 
-/// The log: entries in order, the first of index 1 unless some were dropped.
+/// A fake log. Its first entry has index 1, unless the test has compacted it.
 #[derive(Default)]
 struct Log {
     entries: Vec<Entry>,
@@ -32,7 +32,7 @@ impl History for Arc<Mutex<Log>> {
             Err(skep_raft::Error::Compacted { first })
         } else {
             let wanted = |entry: &&Entry| entry.index > after && entry.index <= through;
-            // Two at a time.
+            // Each call returns at most two entries, so a replay needs several calls.
             Ok(log.entries.iter().filter(wanted).take(2).cloned().collect())
         };
         Box::pin(async { answer })
@@ -77,7 +77,7 @@ impl Swarm {
         }
     }
 
-    /// One transaction that is not committed yet.
+    /// Proposes a transaction that creates a node, without committing it.
     fn propose(&self, id: &str) {
         let mut node = Node {
             id: id.to_owned(),
@@ -92,7 +92,7 @@ impl Swarm {
         assert_eq!(self.proposals.len(), waiting + 1);
     }
 
-    /// Commits everything at once.
+    /// Commits all proposals together.
     fn commit(&self) {
         let entries = self
             .proposals
@@ -116,7 +116,7 @@ impl Swarm {
         Ok(opened.into_inner())
     }
 
-    /// A watch that is in place.
+    /// Opens a watch and reads the empty message that confirms it.
     async fn watching(&self, resume_from: Option<u64>) -> Messages {
         let mut messages = self.open(resume_from).await.unwrap();
         let first = messages.next().await.unwrap().unwrap();
@@ -138,7 +138,7 @@ fn nodes(resume_from: Option<u64>) -> WatchRequest {
     }
 }
 
-/// The versions of the next messages.
+/// Reads `count` messages and returns their versions.
 async fn versions(messages: &mut Messages, count: usize) -> Vec<u64> {
     let mut versions = Vec::new();
     while versions.len() < count {
@@ -149,7 +149,7 @@ async fn versions(messages: &mut Messages, count: usize) -> Vec<u64> {
     versions
 }
 
-/// Nothing is on its way.
+/// Checks that no message arrives within 50 ms.
 async fn assert_silent(messages: &mut Messages) {
     let silent = timeout(Duration::from_millis(50), messages.next()).await;
     assert!(silent.is_err(), "{silent:?}");
@@ -187,7 +187,7 @@ async fn a_resumed_watch_misses_nothing_and_repeats_nothing() {
             swarm.write(id);
         }
         let mut messages = swarm.watching(Some(resume_from)).await;
-        // Some of these may be replayed and others not.
+        // The watch may receive each of these writes from the log or as a new commit.
         swarm.write("6");
         swarm.propose("7");
         swarm.propose("8");
@@ -263,7 +263,7 @@ async fn what_is_compacted_is_an_error_and_never_left_out() {
         versions(&mut swarm.watching(Some(3)).await, 17).await,
         (4..=20).collect::<Vec<_>>()
     );
-    // Also in the midst of it.
+    // A compaction during the replay causes an error too.
     let mut messages = swarm.open(Some(3)).await.unwrap();
     compact(15);
     let mut last = 3;
@@ -323,7 +323,7 @@ async fn r41_a_watch_that_nobody_reads_ends_and_can_be_resumed() {
     let written = 6000;
     for id in 0..written {
         swarm.write(&id.to_string());
-        // Lets the feed run: it must not be the store that holds all this.
+        // This lets the feed run. The messages must wait in the feed, and not in the store subscription.
         tokio::task::yield_now().await;
     }
     assert_eq!(
@@ -344,7 +344,7 @@ async fn r41_a_watch_that_nobody_reads_ends_and_can_be_resumed() {
     assert_eq!(end.code(), Code::ResourceExhausted, "{end}");
     assert!(unread.next().await.is_none());
     assert!(last < written && bytes <= 4 * 1024 * 1024, "{last} {bytes}");
-    // The rest comes when it is asked for, at the pace of the reader.
+    // A resumed watch sends the remaining changes as fast as the client reads them.
     let mut messages = swarm.watching(Some(last)).await;
     let rest = usize::try_from(written - last).unwrap();
     let expected: Vec<u64> = (last + 1..=written).collect();
@@ -358,7 +358,7 @@ async fn r42_watches_end_when_the_manager_stops() {
         swarm.write(&id.to_string());
     }
     let mut read = swarm.watching(None).await;
-    // One that waits for its reader in the midst of what it missed, and one that is given up.
+    // The next watch stalls during its replay, because nobody reads it. The one after it is dropped at once.
     let mut unread = swarm.open(Some(0)).await.unwrap();
     tokio::task::yield_now().await;
     drop(swarm.open(Some(0)).await.unwrap());

@@ -280,7 +280,7 @@ async fn r39_a_mark_between_signing_and_download_loses_nothing() {
     assert_eq!(
         state(&world),
         State::Renew,
-        "who waits for a certificate is left alone"
+        "a node that waits for a certificate is skipped"
     );
     world.sign().await;
     assert_eq!(state(&world), State::Issued);

@@ -211,7 +211,7 @@ async fn the_lock_makes_a_key_and_rotation_another() {
         };
         let updated = reply(swarm.control.update_cluster(ask(request)).await);
         let cluster = updated.cluster.unwrap();
-        assert!(cluster.unlock_keys.is_empty(), "it does not leave this way");
+        assert!(cluster.unlock_keys.is_empty(), "the reply omits the key");
         managers_key()
     };
     assert_eq!(ask_for(false, true).await, None);

@@ -1,7 +1,8 @@
 //! The usage of a network's subnets, for clients that ask for it.
 //!
-//! Newer Docker engines put a question into `appdata` of their request, and read the answer from `Network.extra`. Both
-//! messages are theirs, so `docker network inspect` and `swarmctl network inspect` show the same numbers.
+//! Newer Docker engines put options into `appdata` of their request, and read the usage from
+//! `Network.extra`. Skep uses the same two messages, so `docker network inspect` and
+//! `swarmctl network inspect` show the same numbers.
 
 use std::net::IpAddr;
 
@@ -10,14 +11,14 @@ use skep_orchestrator::networks::{SubnetUsage, usage};
 use skep_proto::{Any, v1::Network};
 use skep_store::Snapshot;
 
-/// The question.
+/// The options in `appdata` of a request.
 #[derive(Clone, PartialEq, Message)]
 struct GetNetworkExtraOptions {
     #[prost(bool, tag = "1")]
     with_ipam_status: bool,
 }
 
-/// The answer.
+/// The content of `Network.extra` in a response.
 #[derive(Clone, PartialEq, Message)]
 struct Extra {
     #[prost(message, repeated, tag = "1")]
@@ -50,7 +51,7 @@ macro_rules! named {
 
 named!(GetNetworkExtraOptions, Extra);
 
-/// Whether a client asks for the usage. Unknown questions are ignored.
+/// Whether a client asks for the usage. Unknown options are ignored.
 pub fn is_wanted(question: Option<&Any>) -> bool {
     let options = question.and_then(|question| {
         let is_known = question.type_url == GetNetworkExtraOptions::type_url();
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
     use crate::control::testing::{Swarm, ask, named, reply};
 
-    /// The question of an engine, as it arrives.
+    /// Returns the options in the encoding that an engine sends.
     fn question(value: &[u8]) -> Option<Any> {
         Some(Any {
             type_url: "type.googleapis.com/docker.engine.netextra.GetNetworkExtraOptions"

@@ -19,8 +19,8 @@ use crate::control::{ApiError, Control, cluster, require, stored};
 /// remainder is for the cluster object with its blacklist.
 const MAX_ORPHAN_BYTES: usize = MAX_PROPOSAL_BYTES / 2;
 
-/// Removes a node, adds its certificate to the blacklist, and marks its unfinished tasks as
-/// orphaned. If there are too many tasks for one transaction, additional ones come first.
+/// Removes a node, adds its certificate to the blacklist, and marks its unfinished tasks as orphaned.
+/// If there are too many tasks for one transaction, some of them are marked in earlier transactions.
 pub async fn remove(
     control: &Control,
     request: RemoveNodeRequest,
@@ -63,8 +63,8 @@ fn check(node: &Node, force: bool, raft: &RaftStatus) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Marks unfinished tasks of the node as orphaned, as many as fit. Returns whether these were all,
-/// and there is room for the remaining changes.
+/// Marks unfinished tasks of the node as orphaned until the transaction is full. Returns `true` if no
+/// task is left and the transaction still has room for the removal of the node.
 fn orphan_tasks(tx: &mut Tx, node_id: &str) -> Result<bool, ApiError> {
     let unfinished: Vec<_> = tx
         .find::<Task>(By::node(node_id))

@@ -1,4 +1,4 @@
-//! The calls about nodes, against a store that commits at once.
+//! Tests of the calls for nodes, on a store that commits immediately.
 
 use skep_proto::v1::{control_server::Control as _, node_spec::*, *};
 use tonic::Code;
@@ -273,17 +273,17 @@ async fn r29_a_demotion_is_refused_the_same_each_time_until_the_quorum_survives_
             (Code::FailedPrecondition, refused.to_owned())
         );
     }
-    // The one that is away may go: the others are a quorum.
+    // The unreachable manager can be demoted, because the other members form a quorum.
     let demoted = reply(control.update_node(demote(&second)).await);
     let demoted = demoted.node.unwrap();
     assert_eq!(demoted.spec().desired_role(), NodeRole::Worker);
     assert_eq!(demoted.role(), NodeRole::Manager, "until it has left");
-    // Then this is the last that stays.
+    // Now only one node has the desired role of a manager.
     assert_eq!(
         refusal(control.update_node(demote(&manager)).await).1,
         "attempting to demote the last manager of the swarm"
     );
-    // As long as it has not left it can stay after all.
+    // A demotion can be reverted while the node is still a Raft member.
     let stay = update(&demoted, |spec| spec.set_desired_role(NodeRole::Manager));
     reply(control.update_node(ask(stay)).await);
 }
@@ -439,7 +439,7 @@ async fn r21_a_node_with_more_tasks_than_fit_in_one_transaction_is_removed() {
     let swarm = Swarm::new();
     swarm.put(cluster()).await;
     swarm.put(worker("w1")).await;
-    // 4 MB of unfinished tasks, and as much of finished ones that nobody touches.
+    // The node has 4 MB of unfinished tasks. It also has 4 MB of finished tasks, which must not change.
     for n in 0..400 {
         swarm
             .put(task(format!("t{n}"), TaskState::Running, 10_000))

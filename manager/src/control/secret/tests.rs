@@ -1,4 +1,4 @@
-//! The calls about secrets, against a store that commits at once.
+//! Tests of the calls for secrets, on a store that commits immediately.
 
 use skep_proto::v1::{control_server::Control as _, *};
 use tonic::Code;

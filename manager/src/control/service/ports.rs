@@ -11,8 +11,7 @@ use crate::control::ApiError;
 /// A port number and a protocol.
 type Port = (u32, i32);
 
-/// Fails if another service than `own` uses a published port of `spec`, or if there is no ingress
-/// network for it.
+/// Fails if a service other than `own` uses a published port of `spec`, or if there is no ingress network for it.
 ///
 /// Several services may publish the same port in host mode. The scheduler places them on different
 /// nodes.

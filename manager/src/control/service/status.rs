@@ -1,4 +1,4 @@
-//! Counts the tasks of services: how many should run, run, and are complete.
+//! Counts the desired, running and completed tasks of services.
 
 use skep_proto::v1::{
     ListServiceStatusesRequest, ListServiceStatusesResponse, Node, Service, Task, TaskState,

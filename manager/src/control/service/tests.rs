@@ -1,4 +1,4 @@
-//! The calls about services, against a store that commits at once.
+//! Tests of the calls for services, on a store that commits immediately.
 
 use skep_proto::{
     v1::{control_server::Control as _, *},

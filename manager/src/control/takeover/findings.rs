@@ -17,8 +17,8 @@ use crate::{
     gossip_relay::is_engine,
 };
 
-/// The time in which a node should find a new manager, even if the machine is busy. Engines pause for up to eight seconds
-/// between two attempts.
+/// The time in which a node should find a new manager, even if the machine is busy. Engines pause for
+/// up to eight seconds between two attempts.
 const ENOUGH_TIME: Duration = Duration::from_secs(60);
 
 /// The findings so far.
@@ -64,7 +64,7 @@ impl Findings {
         }
     }
 
-    /// Finds what a service loses when the engines are workers.
+    /// Reports the constraints and mounts of a service that stop working when the Docker engines become workers.
     fn check_placement(&mut self, service: &Service, engines: &[&Arc<Node>]) {
         for constraint in only_for_managers(service, engines) {
             let problem = format!(

@@ -16,7 +16,7 @@ pub fn is_reference(text: &str) -> bool {
         return false;
     }
     let (domain, rest) = split_domain(text);
-    // Names are in lower case. A first part that looks like the start of a name is treated as one.
+    // Only the domain and the tag may contain upper-case letters.
     let start = rest.split(':').next().unwrap_or_default();
     if start.chars().any(char::is_uppercase) {
         return false;

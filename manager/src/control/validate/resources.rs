@@ -56,8 +56,8 @@ fn amounts(resources: Option<&Resources>) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Formats a number as `%g` in Go does: with as few digits as possible, and with an exponent for numbers below 0.0001 or
-/// from 1,000,000.
+/// Formats a number as `%g` in Go does: with as few digits as possible, and with an exponent for
+/// numbers below 0.0001 or from 1,000,000.
 fn shortest(number: f64) -> String {
     let scientific = format!("{number:e}");
     let exponent = scientific

@@ -1,7 +1,7 @@
 //! Validation of container settings that an engine or the kernel would refuse each time a task starts.
 //!
-//! Only settings that are wrong on every node are refused here. A user, a device or a kernel parameter can exist on one node
-//! and not on another, so only the node can check it.
+//! Only settings that are wrong on every node are refused here. A user, a device or a kernel parameter
+//! can exist on one node and not on another, so only the node can check it.
 
 use std::net::IpAddr;
 
@@ -129,8 +129,8 @@ fn wrong(spec: &ContainerSpec) -> Option<String> {
         .next()
 }
 
-/// Whether engines accept this signal: a name in upper or lower case, with or without `SIG`, a number, or an empty text for the
-/// default.
+/// Whether engines accept this signal: a name in upper or lower case, with or without `SIG`, a number,
+/// or an empty text for the default.
 fn is_signal(text: &str) -> bool {
     if let Ok(number) = text.parse::<i32>() {
         return (1..=64).contains(&number);

@@ -1,4 +1,4 @@
-//! Compares the tasks of an agent that applies every message with the store.
+//! Simulates an agent that applies every message, and compares its tasks with the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -326,8 +326,7 @@ async fn run(ops: Vec<Op>) {
         }
     })
     .await;
-    // The first one receives a list of changed tasks, and the second one does not. Both must return
-    // the same changes.
+    // `precise` receives a list of changed tasks, and `thorough` does not. Both must return the same changes.
     let (mut precise, mut thorough) = (Assignments::new(NODE), Assignments::new(NODE));
     let mut agent = Agent::default();
     let mut touched = (BTreeSet::new(), BTreeSet::new());
@@ -393,7 +392,7 @@ async fn tells(state: TaskState, change: impl FnOnce(&mut Task)) -> bool {
     assert_eq!(
         first.len(),
         1,
-        "what the task needs is not there and left out"
+        "missing dependencies of the task are left out"
     );
     assert_eq!(
         assignments.changes(&store.snapshot(), None),

@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use super::{Moment, Refusal, Registry, Rival, State, Wanted};
 
-/// The time after the last attempt of a second machine after which it counts as gone. Agents try
-/// again after half a minute.
+/// A second machine counts as gone if it has not asked for the session for this long. Agents try again
+/// after half a minute.
 const FORGET: Duration = Duration::from_secs(120);
 
 impl<S> Registry<S> {
     /// Refuses a session to a machine while another one has it and is alive.
     ///
-    /// `is_open` returns whether the connection of a session still exists. If it does not, the
-    /// machine or its agent has stopped. This does not count if the registry already knows that
+    /// `is_open` returns whether the connection of a session still exists. If it does not, the machine
+    /// or its agent has stopped. A closed connection is ignored if the registry already knows that
     /// there are two machines.
     pub fn contest(
         &mut self,

@@ -38,7 +38,7 @@ pub(super) struct Reservation {
     _own: NodeReservation,
 }
 
-/// The part of a report in the limit of its node.
+/// The bytes of one report that count against the limit of its node.
 struct NodeReservation {
     taken: Arc<Mutex<HashMap<String, u32>>>,
     node_id: String,
@@ -160,7 +160,7 @@ mod tests {
         assert!(gone.is_none(), "full again");
         assert!(
             !memory.taken.lock().contains_key("gone"),
-            "who gives up waiting has nothing there"
+            "a cancelled wait leaves no reservation"
         );
     }
 

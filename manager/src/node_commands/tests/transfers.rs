@@ -103,7 +103,7 @@ async fn only_the_two_nodes_take_part_and_only_once() {
     assert_eq!(again.code(), Code::FailedPrecondition);
     let sender = n1.send();
     sender.send(first_chunk(&transfer.id, 10, b"x")).await;
-    // The stream of the first sender was accepted when this one is.
+    // When this second chunk has been sent, the relay has accepted the stream of the first sender.
     sender.send(chunk(b"x")).await;
     assert_eq!(refused(&n1, &transfer.id).await, Code::FailedPrecondition);
     drop(transfer);

@@ -41,8 +41,8 @@ pub struct World {
 }
 
 impl World {
-    /// Creates a world in which the task `t1` of the service `s1` runs on the node `n1`. The node `n2` is empty. Both can
-    /// have checkpoints.
+    /// Creates a world in which the task `t1` of the service `s1` runs on the node `n1`. The node `n2`
+    /// is empty. Both can have checkpoints.
     pub async fn new() -> Self {
         let store = leading(|| time::now().into());
         let broker = CommandBroker::new(store.clone());

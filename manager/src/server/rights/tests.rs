@@ -143,7 +143,7 @@ async fn a_demotion_ends_what_only_managers_may_have() {
     let through_it = world.open(SESSION, "w1", Some("m2")).await;
     world.demote("m2").await;
     assert_eq!(end(watch).await, Code::PermissionDenied);
-    // Its agent connects to another manager.
+    // `m2` forwards this stream. The code makes the calling agent connect to another manager.
     assert_eq!(end(through_it).await, Code::Unavailable);
     assert!(goes_on(&mut session) && goes_on(&mut others));
     drop((session, others));

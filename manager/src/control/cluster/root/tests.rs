@@ -141,7 +141,7 @@ async fn another_number_makes_a_new_root() {
     let next = root.root_rotation.clone().unwrap();
     assert_ne!(next.ca_cert, root.ca_cert);
     world.rotates_to(std::str::from_utf8(&next.ca_cert).unwrap());
-    // The view of clients.
+    // Clients see the new certificate, but no keys.
     let shown = reply.cluster.unwrap().root_ca.unwrap();
     assert!(shown.ca_key.is_empty());
     let shown = shown.root_rotation.unwrap();
