@@ -34,7 +34,7 @@ pub enum Standing {
     Is(Role),
 }
 
-/// The caller of an RPC, as its certificate or the manager that forwards the call names it.
+/// The caller of an RPC. Its identity comes from its certificate, or from the manager that forwards the call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
     /// The identity of the caller, if it is a member of this cluster. It is `None` only for RPCs

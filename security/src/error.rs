@@ -12,7 +12,7 @@ pub enum Error {
     )]
     InvalidToken(&'static str),
 
-    /// The token asks for FIPS mode, which does not exist here.
+    /// The token asks for FIPS mode, which Skep does not support.
     #[error("the join token is for a cluster that mandates FIPS mode, which is not supported")]
     FipsToken,
 
@@ -80,7 +80,7 @@ pub enum Error {
     /// A certificate, key or request cannot be used.
     #[error("unusable {what}: {reason}")]
     Unusable {
-        /// The thing, for example "root certificate".
+        /// The unusable object, for example "root certificate".
         what: &'static str,
         /// The reason.
         reason: String,

@@ -58,8 +58,7 @@ use crate::Tls;
 /// the backlog of the kernel.
 const MAX_PENDING: usize = 2048;
 
-/// Pending connections may use this part (one in `PENDING_SHARE`) of the file descriptors of the
-/// process.
+/// Pending connections may use at most `1 / PENDING_SHARE` of the file descriptors of the process.
 const PENDING_SHARE: usize = 4;
 
 /// The time limit for a handshake.
@@ -103,8 +102,8 @@ impl Stages {
                 lifetime: HANDSHAKE_TIMEOUT,
             }),
             anonymous: Slots::new(Limits {
-                // Attackers may open a new connection as soon as an old one is closed. With many
-                // slots the closed ones are rare, and so are new handshakes.
+                // Attackers may open a new connection as soon as an old one is closed. With many slots,
+                // few connections are closed, so attackers cause few new handshakes.
                 slots: pending / 2,
                 protected: Duration::ZERO,
                 // A node that waits for a slow external CA polls every few seconds, if necessary
@@ -145,7 +144,7 @@ pub fn tls_incoming(
     tls_incoming_of(pending, listener, tls)
 }
 
-/// Does the same with at most `pending` connections that are not ready.
+/// Like `tls_incoming`, with at most `pending` connections that are not ready.
 fn tls_incoming_of(
     pending: usize,
     listener: TcpListener,

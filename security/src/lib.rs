@@ -3,7 +3,7 @@
 //! The certificate of a node is its identity. The common name is the node ID, the organisational
 //! unit is the role, and the organisation is the cluster ID.
 //!
-//! - [`RootCa`] signs certificates, and [`Credentials`] are those of a node.
+//! - [`RootCa`] signs certificates, and [`Credentials`] holds the certificate and key of a node.
 //! - [`join`] gets the first certificate from a running cluster, [`renew()`] gets the next ones.
 //! - [`Tls`] opens mutually authenticated connections, [`tls_incoming`] and [`control_incoming`]
 //!   accept them.
@@ -14,8 +14,8 @@
 //! - Only the public key of a certificate request is used. The CA decides everything else in the
 //!   certificate.
 //! - A manager trusts its own root, and those that the cluster object names during a rotation.
-//! - The private key of a worker is never locked. That of a manager is locked from its promotion
-//!   on, if the cluster has autolock.
+//! - The private key of a worker is never locked. If the cluster has autolock, the key of a manager is
+//!   locked as soon as the node is promoted.
 //! - A cross-signed root certificate has exactly the same subject, key and validity as the new
 //!   root, because nodes report these bytes and managers compare them.
 //!

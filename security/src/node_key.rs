@@ -1,8 +1,8 @@
 //! The file `swarm-node.key` of a running node. It has the private key and the keys of the
 //! manager's log, all encrypted with the unlock key if there is one.
 //!
-//! [`NodeKey`] owns the file, and all components that change it share one. Every change replaces
-//! the whole file atomically and durably, so its parts always belong together.
+//! [`NodeKey`] owns the file, and all components that change the file share one `NodeKey`. Every change
+//! replaces the whole file atomically and durably, so its parts always belong together.
 
 mod format;
 mod pkcs8;
@@ -68,8 +68,8 @@ pub struct DataKeys {
 
 /// The owner of a node's key file. Clones share it.
 ///
-/// Methods that change something write and sync files, so do not call them on an async thread. If
-/// one fails, nothing has changed.
+/// Every change writes and syncs files, so do not make changes on an async thread. If a method fails,
+/// nothing has changed.
 #[derive(Clone)]
 pub struct NodeKey {
     inner: Arc<Inner>,

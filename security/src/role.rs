@@ -22,7 +22,7 @@ impl Role {
         }
     }
 
-    /// Returns the role of an organisational unit, if it is one.
+    /// Returns the role that an organisational unit names, or `None` if it names no role.
     pub fn from_ou(ou: &str) -> Option<Self> {
         [Self::Worker, Self::Manager]
             .into_iter()

@@ -43,14 +43,13 @@ pub const DEFAULT_NODE_CERT_EXPIRY: Duration = Duration::from_secs(2160 * 3600);
 /// [`DEFAULT_NODE_CERT_EXPIRY`], as in SwarmKit.
 const MIN_NODE_CERT_EXPIRY: Duration = Duration::from_secs(3600);
 
-/// A node certificate is valid from this long before its creation, so that nodes with slow clocks
-/// accept it.
+/// The time by which node certificates are backdated, so that nodes with slow clocks accept them.
 const NODE_BACKDATE: Duration = Duration::from_secs(3600);
 
 /// The lifetime of a root certificate: 20 years of 365 days.
 const ROOT_EXPIRY: Duration = Duration::from_secs(630_720_000);
 
-/// A root certificate is valid from this long before its creation.
+/// The time by which root certificates are backdated.
 const ROOT_BACKDATE: Duration = Duration::from_secs(5 * 60);
 
 /// The maximum size of a certificate request in bytes of PEM. A request with a P-256 key has about

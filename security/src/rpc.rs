@@ -32,8 +32,8 @@ pub enum Callers {
     /// Managers, by their certificate alone. The store of the manager that answers may be too old to know
     /// that the caller was promoted.
     CertifiedManagers,
-    /// Managers, by their certificate alone, that exchange Raft messages. The Raft service compares them
-    /// with the members of the group.
+    /// Managers that exchange Raft messages. Only their certificate is checked here. The Raft service
+    /// compares them with the members of the group.
     RaftMembers,
     /// Users who may open a socket of the node. The remote API does not have the RPC.
     LocalUsers,
@@ -87,7 +87,7 @@ impl Rpc {
 }
 
 impl Callers {
-    /// Returns the roles of which a certificate must have one, or `None` if no certificate is needed.
+    /// Returns the roles that a certificate may have, or `None` if no certificate is needed.
     pub(crate) fn roles(self) -> Option<&'static [Role]> {
         match self {
             Self::Anyone => None,

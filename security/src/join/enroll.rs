@@ -131,8 +131,8 @@ pub(crate) fn issued(reply: NodeCertificateStatusResponse, csr: &Bytes) -> Resul
     }
 }
 
-/// Returns the pause before the next poll: a random part of 1 s + 1 s * 2^(failures - 1), which is
-/// at most 30 s. `random` is between 0 and 1.
+/// Returns the pause before the next poll. Its upper limit is 1 s + 1 s * 2^(failures - 1), but at most
+/// 30 s. The limit is multiplied by `random`, which is between 0 and 1.
 pub(crate) fn poll_pause(failures: u32, random: f64) -> Duration {
     let doubled = 2_u32.saturating_pow(failures.saturating_sub(1));
     let limit = POLL_BASE

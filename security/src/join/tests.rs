@@ -473,7 +473,7 @@ async fn a_new_manager_learns_the_unlock_key() {
     assert_eq!(
         ask().await.unwrap(),
         Kek::default(),
-        "locks are unknown there"
+        "no support for autolock"
     );
     *ca.unlock_keys.lock().unwrap() = VecDeque::from([
         answer(0, 4),

@@ -54,7 +54,7 @@ pub(super) fn decrypt(der: &[u8], key: &UnlockKey) -> Result<Zeroizing<Vec<u8>>,
         _ => false,
     };
     if !modest {
-        return Err(failed("its encryption is not one that is used here"));
+        return Err(failed("its encryption scheme is not supported"));
     }
     // A wrong key usually results in invalid padding. In rare cases the padding looks valid, but
     // the key does not.

@@ -74,7 +74,7 @@ fn swarmkits_files_are_read() {
     assert_eq!(keys.current.as_bytes(), [0x11; 32]);
     assert!(keys.pending.is_none() && !keys.needs_rotation);
     assert_eq!(open.key_pem(), locked.key_pem());
-    assert_eq!(*open.to_bytes().unwrap(), OPEN, "and written alike");
+    assert_eq!(*open.to_bytes().unwrap(), OPEN, "same encoding");
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn locking_follows_the_newest_key() {
     assert!(again.needs_rotation());
     assert_eq!(again.data_keys().unwrap().current, keys.current);
 
-    // This sets the same key, an older one, and two of the same version.
+    // The same key and an older key change nothing. A different key with the current version is an error.
     assert_eq!(key.set_kek(kek(1, 9)).unwrap(), KekChange::None);
     assert_eq!(key.set_kek(kek(2, 5)).unwrap(), KekChange::None);
     let error = key.set_kek(kek(2, 6)).unwrap_err();

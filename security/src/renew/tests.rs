@@ -32,7 +32,7 @@ struct Script {
     signer: RootCa,
     /// The root certificate that it serves.
     root: Bytes,
-    /// The node ID that it returns, and that in the certificate.
+    /// The node ID in the response, and the node ID in the certificate.
     asked: String,
     who: Identity,
     not_before: SystemTime,

@@ -78,8 +78,7 @@ fn signature_algorithm(key: &KeyPair) -> Result<&'static [u8], Error> {
         .ok_or_else(|| Error::unusable("root key", "unsupported kind of key"))
 }
 
-/// Returns the extensions, with the key identifier of the issuer instead of that of the root
-/// itself.
+/// Returns the extensions, with the authority key identifier replaced by the key identifier of `issuer`.
 fn with_authority(extensions: &[u8], issuer: &X509Certificate<'_>) -> Result<Vec<u8>, Error> {
     let unusable = |error| Error::unusable(WHAT, error);
     let list = Any::from_der(extensions).map_err(unusable)?;

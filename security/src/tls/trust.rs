@@ -48,7 +48,7 @@ impl Trust {
             return configs.clone();
         }
         let configs = credentials.trusting(&self.roots).unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot use additional root certificates; trusting only the own one");
+            tracing::error!(%error, "cannot use additional root certificates; trusting only this node's root");
             own()
         });
         self.made = Some((credentials.clone(), configs.clone()));
