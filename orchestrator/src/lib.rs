@@ -24,6 +24,7 @@ mod enforcer;
 mod facts;
 pub mod forecast;
 pub mod heartbeat;
+pub mod ids;
 pub mod labels;
 pub mod live_move;
 pub mod network_keys;

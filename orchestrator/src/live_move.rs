@@ -13,6 +13,7 @@ use skep_store::{By, Snapshot};
 
 use crate::{
     facts::{self, desire, is_live, state},
+    ids::{NodeId, TaskId},
     networks::is_node_local,
     reconciler::Plan,
     scheduler::{self, Choice, Image},
@@ -79,16 +80,16 @@ pub fn check(snapshot: &Snapshot, task: &Task) -> Result<(), Refusal> {
 pub fn find_node(
     snapshot: &Snapshot,
     task: &Task,
-    only: Option<&str>,
+    only: Option<&NodeId>,
     now: Time,
     obstacle: impl Fn(&Node) -> Option<&'static str>,
 ) -> Result<Arc<Node>, Refusal> {
-    if only == Some(&task.node_id) {
+    if only == Some(NodeId::of_task(task)) {
         return Err(Refusal::new("it is on this node already"));
     }
     let present = snapshot.get::<Node>(&task.node_id);
     let choice = Choice {
-        only: only.map(str::to_owned),
+        only: only.cloned(),
         obstacle: |node: &Node| match present {
             Some(present) if has_platform_of(present, node) => {
                 if task.networks.is_empty() && has_bridge(present) != has_bridge(node) {
@@ -115,24 +116,24 @@ pub fn find_node(
 /// [`Refusal`] if the task ended meanwhile, or if the node cannot take it any more.
 pub fn hand_over(
     snapshot: &Snapshot,
-    task_id: &str,
-    node_id: &str,
-    id: &str,
+    task_id: &TaskId,
+    node_id: &NodeId,
+    id: &TaskId,
     now: Time,
 ) -> Result<Plan, Refusal> {
-    let task = snapshot.get::<Task>(task_id);
+    let task = task_id.find(snapshot);
     let task = task.ok_or_else(|| Refusal::new("it was removed"))?;
     check(snapshot, task)?;
-    let node = snapshot.get::<Node>(node_id);
+    let node = node_id.find(snapshot);
     let node = node.ok_or_else(|| Refusal::new("the new node was removed"))?;
     let resources = scheduler::assign(snapshot, task, node, now)
         .map_err(|reason| Refusal(format!("no suitable node ({reason})")))?;
     let message = format!("continues from a checkpoint of task {task_id}");
     let mut plan = Plan::default();
     plan.create(Task {
-        id: id.to_owned(),
+        id: id.to_string(),
         meta: None,
-        node_id: node_id.to_owned(),
+        node_id: node_id.to_string(),
         status: Some(facts::status(TaskState::Assigned, &message, now)),
         assigned_generic_resources: resources,
         ..Task::clone(task)

@@ -11,6 +11,7 @@ use skep_store::{By, Index, Kind, Snapshot};
 
 use super::facts::{self, changed, created_at, is_live, is_on_node, is_over, state};
 use crate::{
+    ids::ServiceId,
     reconciler::{Plan, Reconciler, View},
     slot_id::SlotId,
     time::Time,
@@ -24,10 +25,10 @@ const DEFAULT_HISTORY: i64 = 5;
 pub(super) struct Reaper;
 
 /// Identifies a task history by service ID and slot.
-type Place = (String, SlotId);
+type Place = (ServiceId, SlotId);
 
 fn place(snapshot: &Snapshot, task: &Task) -> Place {
-    (task.service_id.clone(), SlotId::of(snapshot, task))
+    (ServiceId::of_task(task).clone(), SlotId::of(snapshot, task))
 }
 
 impl Reconciler for Reaper {
@@ -91,8 +92,8 @@ fn tasks_of<'a>(snapshot: &'a Snapshot, place: &Place) -> Vec<&'a Arc<Task>> {
     let by = match place {
         // A task without a node is deleted only if its desired state is REMOVE.
         (_, SlotId::Node(node)) if node.is_empty() => By::desired_state(TaskState::Remove),
-        (_, SlotId::Node(node)) => By::Is(Index::Node, node.clone().into()),
-        (service, SlotId::Number(number)) => By::slot(service, *number),
+        (_, SlotId::Node(node)) => By::Is(Index::Node, node.to_string().into()),
+        (service, SlotId::Number(number)) => By::slot(service.as_str(), *number),
     };
     let all = snapshot.find::<Task>(by);
     all.filter(|task| self::place(snapshot, task) == *place)
@@ -116,7 +117,7 @@ fn reap(
         }
         true
     });
-    if let Some(service) = snapshot.get::<Service>(&place.0)
+    if let Some(service) = place.0.find(snapshot)
         && let Some(limit) = history_limit(snapshot, service)
     {
         prune(service, tasks, limit, plan);

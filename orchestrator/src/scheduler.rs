@@ -43,6 +43,7 @@ pub(super) use self::{
 };
 use super::facts;
 use crate::{
+    ids::{NodeId, ServiceId},
     placement::Strategy,
     reconciler::{Plan, Reconciler, Trigger, View},
     time::Time,
@@ -62,7 +63,7 @@ pub(super) struct Scheduler {
     kinds: Kinds,
     queue: Queue,
     /// The assignments of the last plan: each task in its pending state, and the ID of the chosen node.
-    assigned: Vec<(Arc<Task>, String)>,
+    assigned: Vec<(Arc<Task>, NodeId)>,
     /// Whether the last plan has ended early.
     is_unfinished: bool,
 }
@@ -115,7 +116,7 @@ impl Scheduler {
         let mut has_new = false;
         for change in changes {
             if let Some(node) = change.object().get::<Node>() {
-                self.nodes.touch(&node.id);
+                self.nodes.touch(NodeId::of(node));
             }
             has_new |= change.object().kind() == Kind::Service;
             let Some(task) = change.object().get::<Task>() else {
@@ -144,7 +145,7 @@ impl Scheduler {
             }
             if !uses_the_same(old, new) {
                 for task in [old, new].into_iter().flatten() {
-                    self.nodes.touch(&task.node_id);
+                    self.nodes.touch(NodeId::of_task(task));
                 }
             }
         }
@@ -180,7 +181,7 @@ impl Scheduler {
         let now = view.now;
         let mut waiting = BTreeSet::new();
         for ById(task) in std::mem::take(&mut self.queue.preassigned) {
-            let place = self.nodes.place(&task.node_id);
+            let place = self.nodes.place(NodeId::of_task(&task));
             let Some(place) = place.filter(|_| plan.writes.len() < MAX_WRITES) else {
                 waiting.insert(ById(task));
                 continue;
@@ -228,7 +229,13 @@ impl Scheduler {
         };
         let present = match needs.spread.is_empty() {
             true => Vec::new(),
-            false => branches_of(&first.service_id, &needs, view, &self.nodes, &self.assigned),
+            false => branches_of(
+                ServiceId::of_task(&first),
+                &needs,
+                view,
+                &self.nodes,
+                &self.assigned,
+            ),
         };
         let mut tree = Tree::new(&candidates.branches(), &present);
         let mut placed = Vec::new();
@@ -268,9 +275,9 @@ impl Scheduler {
         now: Time,
         plan: &mut Plan,
     ) {
-        let node_id = &self.nodes.infos()[place].node.id;
+        let node_id = self.nodes.infos()[place].id();
         let mut assigned = Task::clone(&task);
-        assigned.node_id.clone_from(node_id);
+        node_id.as_str().clone_into(&mut assigned.node_id);
         assigned.status = Some(facts::status(TaskState::Assigned, message, now));
         assigned.assigned_generic_resources = resources;
         self.assigned.push((task, node_id.clone()));
@@ -334,20 +341,20 @@ impl Scheduler {
 
 /// Returns the branches in which the service has active tasks, one entry for each task.
 fn branches_of(
-    service_id: &str,
+    service_id: &ServiceId,
     needs: &Needs,
     view: &View<'_>,
     nodes: &Nodes,
-    assigned: &[(Arc<Task>, String)],
+    assigned: &[(Arc<Task>, NodeId)],
 ) -> Vec<Path> {
-    let stored = view.snapshot.find::<Task>(By::service(service_id));
+    let stored = view.snapshot.find::<Task>(By::service(service_id.as_str()));
     let stored = stored
         .filter(|task| is_active(task))
-        .map(|task| &task.node_id);
+        .map(|task| NodeId::of_task(task));
     // Groups are placed in the order of their services, so the assignments of this service are at the end.
     let assigned = assigned.iter().rev();
     let assigned = assigned
-        .take_while(|(task, _)| task.service_id == service_id)
+        .take_while(|(task, _)| ServiceId::of_task(task) == service_id)
         .map(|(_, node_id)| node_id);
     let places = stored.chain(assigned).filter_map(|id| nodes.place(id));
     places

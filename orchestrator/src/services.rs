@@ -34,6 +34,7 @@ use self::{
 };
 use crate::{
     facts::{self, changed, desire, is_live, state},
+    ids::{NodeId, ServiceId},
     labels::Settings,
     reconciler::{Plan, Reconciler, Trigger, View},
     slot_id::{SlotId, has_slot_per_node},
@@ -41,7 +42,7 @@ use crate::{
 };
 
 /// The subject of a plan: a whole service (by ID), or one slot of it.
-type Place = (String, Option<SlotId>);
+type Place = (ServiceId, Option<SlotId>);
 
 /// The orchestrator of services.
 #[derive(Debug, Default)]
@@ -51,11 +52,11 @@ pub(super) struct Services {
     /// The services that are at rest (converged), with their version at that time. In such a service a change in one
     /// slot does not affect the others. Only this reconciler creates tasks of services, so no slots can have been added
     /// since.
-    at_rest: BTreeMap<String, u64>,
+    at_rest: BTreeMap<ServiceId, u64>,
     /// The global services and jobs. A change of a node can add or remove a slot of theirs.
-    per_node: BTreeSet<String>,
+    per_node: BTreeSet<ServiceId>,
     /// The services whose tasks move to nodes that have joined or returned.
-    rebalancing: BTreeSet<String>,
+    rebalancing: BTreeSet<ServiceId>,
 }
 
 impl Reconciler for Services {
@@ -84,7 +85,7 @@ impl Reconciler for Services {
             let Some((id, first)) = places.first() else {
                 continue;
             };
-            let service = view.snapshot.get::<Service>(id);
+            let service = id.find(view.snapshot);
             let context = service.map(|service| Context {
                 snapshot: view.snapshot,
                 cluster,
@@ -118,20 +119,21 @@ impl Services {
             return Some(places);
         }
         let mut add = |task: &Task| {
-            if task.service_id.is_empty() {
+            let service = ServiceId::of_task(task);
+            if service.is_empty() {
                 return;
             }
-            let per_node = self.per_node.contains(&task.service_id);
+            let per_node = self.per_node.contains(service);
             let slot = SlotId::in_service(task, per_node);
             // A task with the desired state REMOVE has left its slot. But a new task in that slot may be waiting for it
             // to stop.
             let is_awaited = || {
-                let tasks = slots::tasks_in(view.snapshot, &task.service_id, &slot);
+                let tasks = slots::tasks_in(view.snapshot, service, &slot);
                 let mut tasks = tasks.into_iter();
                 tasks.any(|task| task.desired_state() == TaskState::Ready)
             };
             if task.desired_state() < TaskState::Remove || is_awaited() {
-                places.insert((task.service_id.clone(), Some(slot)));
+                places.insert((service.clone(), Some(slot)));
             }
         };
         changed::<Task>(view)?.for_each(|task| add(task));
@@ -140,11 +142,13 @@ impl Services {
             tasks.for_each(|task| add(task));
         }
         for node in changed::<Node>(view)? {
-            let slot = Some(SlotId::Node(node.id.clone()));
+            let slot = Some(SlotId::Node(NodeId::of(node).clone()));
             places.extend(self.per_node.iter().map(|id| (id.clone(), slot.clone())));
             places.extend(self.rebalancing.iter().map(|id| (id.clone(), None)));
         }
-        places.extend(changed::<Service>(view)?.map(|service| (service.id.clone(), None)));
+        places.extend(
+            changed::<Service>(view)?.map(|service| (ServiceId::of(service).clone(), None)),
+        );
         Some(places)
     }
 
@@ -153,36 +157,36 @@ impl Services {
         &mut self,
         view: &View<'_>,
         context: Option<Context<'_>>,
-        id: &str,
+        id: &ServiceId,
     ) -> (Place, Plan) {
         self.forget(id);
         let mut plan = Plan::default();
         match context {
             None => {
                 // The reaper deletes them when they have stopped.
-                for task in view.snapshot.find::<Task>(By::service(id)) {
+                for task in view.snapshot.find::<Task>(By::service(id.as_str())) {
                     remove(task, &mut plan);
                 }
             }
             Some(context) => {
                 if has_slot_per_node(context.service) {
-                    self.per_node.insert(id.to_owned());
+                    self.per_node.insert(id.clone());
                 }
                 if context.settings.rebalance {
-                    self.rebalancing.insert(id.to_owned());
+                    self.rebalancing.insert(id.clone());
                 }
                 if plan_service(&context, &mut plan) {
                     let version = context.service.version();
-                    self.at_rest.insert(id.to_owned(), version);
+                    self.at_rest.insert(id.clone(), version);
                 }
             }
         }
-        ((id.to_owned(), None), plan)
+        ((id.clone(), None), plan)
     }
 
     /// Plans only these slots of a service. `None` if the whole service must be planned.
     fn plan_slots(&self, context: &Context<'_>, places: &[Place]) -> Option<Vec<(Place, Plan)>> {
-        if self.at_rest.get(&context.service.id) != Some(&context.service.version()) {
+        if self.at_rest.get(ServiceId::of(context.service)) != Some(&context.service.version()) {
             return None;
         }
         let plans = places.iter().map(|place| {
@@ -208,14 +212,14 @@ impl Services {
         plans.collect()
     }
 
-    fn forget(&mut self, id: &str) {
+    fn forget(&mut self, id: &ServiceId) {
         self.at_rest.remove(id);
         self.per_node.remove(id);
         self.rebalancing.remove(id);
-        let places = self.wakes.range((id.to_owned(), None)..);
+        let places = self.wakes.range((id.clone(), None)..);
         let places: Vec<_> = places
             .map(|(place, _)| place)
-            .take_while(|place| place.0 == id)
+            .take_while(|place| place.0 == *id)
             .cloned()
             .collect();
         for place in places {
@@ -225,10 +229,12 @@ impl Services {
 }
 
 /// Returns the IDs of all services, including deleted ones that still have tasks.
-fn every(snapshot: &Snapshot) -> BTreeSet<String> {
-    let services = snapshot.all::<Service>().map(|service| &service.id);
-    let owners = snapshot.all::<Task>().map(|task| &task.service_id);
-    let all: BTreeSet<&String> = services.chain(owners).collect();
+fn every(snapshot: &Snapshot) -> BTreeSet<ServiceId> {
+    let services = snapshot
+        .all::<Service>()
+        .map(|service| ServiceId::of(service));
+    let owners = snapshot.all::<Task>().map(|task| ServiceId::of_task(task));
+    let all: BTreeSet<&ServiceId> = services.chain(owners).collect();
     all.into_iter()
         .filter(|id| !id.is_empty())
         .cloned()
@@ -237,7 +243,7 @@ fn every(snapshot: &Snapshot) -> BTreeSet<String> {
 
 /// Returns the tasks of the service in one slot. The result has one element at most.
 fn tasks_in<'a>(context: &Context<'a>, id: &'a SlotId) -> Vec<Slot<'a>> {
-    let tasks = slots::tasks_in(context.snapshot, &context.service.id, id);
+    let tasks = slots::tasks_in(context.snapshot, ServiceId::of(context.service), id);
     slots::group(tasks.into_iter(), matches!(id, SlotId::Node(_)))
 }
 
@@ -311,8 +317,7 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
 /// Ends the tasks of a slot that the service does not need any more.
 fn end(context: &Context<'_>, slot: &Slot<'_>, plan: &mut Plan) {
     // A node may come back, so its tasks are kept as history. An unused numbered slot needs no history.
-    let has_history =
-        matches!(&slot.id, SlotId::Node(id) if context.snapshot.get::<Node>(id).is_some());
+    let has_history = matches!(&slot.id, SlotId::Node(id) if id.find(context.snapshot).is_some());
     for task in &slot.tasks {
         if !has_history {
             remove(task, plan);

@@ -3,13 +3,15 @@
 use skep_proto::v1::{Service, Task, service_spec::Mode};
 use skep_store::Snapshot;
 
+use crate::ids::NodeId;
+
 /// The place of a task within its service. The tasks in a slot replace one another.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum SlotId {
     /// A numbered slot of a replicated service or job. The scheduler chooses the node.
     Number(u64),
     /// The ID of a node, for global services and jobs, and for tasks without a service.
-    Node(String),
+    Node(NodeId),
 }
 
 impl SlotId {
@@ -25,7 +27,7 @@ impl SlotId {
     /// Returns the slot of a task. `per_node` tells whether its service has one slot per node.
     pub fn in_service(task: &Task, per_node: bool) -> Self {
         if per_node {
-            Self::Node(task.node_id.clone())
+            Self::Node(NodeId::of_task(task).clone())
         } else {
             Self::Number(task.slot)
         }

@@ -2,14 +2,17 @@
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
-use skep_orchestrator::live_move;
+use skep_orchestrator::{
+    ids::{NodeId, TaskId},
+    live_move,
+};
 use skep_proto::{
     executor, id,
     skep::{
         CheckpointProgress, CheckpointResult, MoveTaskRequest, ReceiveTaskCommand, SendTaskCommand,
         node_command::Command,
     },
-    v1::{Node, Task, TaskState},
+    v1::{Task, TaskState},
 };
 use skep_store::{Error, Event, Kind, Route, Snapshot};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -59,9 +62,10 @@ pub(super) fn start(term: Arc<Term>, request: MoveTaskRequest) -> Result<Answers
         return Err(refused(&executor::NO_MOVES));
     }
     live_move::check(&snapshot, task).map_err(|refusal| refused(&refusal))?;
-    let only = Some(request.node_id.as_str()).filter(|id| !id.is_empty());
-    if let Some(id) = only.filter(|id| snapshot.get::<Node>(id).is_none()) {
-        return Err(not_found(Kind::Node, id));
+    let requested = NodeId::new(&request.node_id);
+    let only = Some(&requested).filter(|id| !id.is_empty());
+    if let Some(id) = only.filter(|id| id.find(&snapshot).is_none()) {
+        return Err(not_found(Kind::Node, id.as_str()));
     }
     let listening = term.commands.lock().listening();
     let to = live_move::find_node(&snapshot, task, only, time::now(), |node| {
@@ -194,9 +198,10 @@ impl Move {
     /// Lets the new task take the place of the old one. If this fails, the old task continues on its node.
     async fn commit(self, mut send: Operation, mut receive: Operation) -> Result<Self, Status> {
         for _ in 0..ATTEMPTS {
-            let (old, new) = (&self.task.id, &self.new_id);
+            let (old, new) = (TaskId::of(&self.task), &TaskId::new(&self.new_id));
+            let node = NodeId::new(&self.to.node_id);
             let snapshot = self.term.store.snapshot();
-            let plan = live_move::hand_over(&snapshot, old, &self.to.node_id, new, time::now());
+            let plan = live_move::hand_over(&snapshot, old, &node, new, time::now());
             let plan = plan.map_err(|refusal| {
                 let name = task_name(&self.task);
                 Status::aborted(format!("task {name} cannot move any more: {refusal}"))

@@ -13,6 +13,7 @@ use skep_store::Error;
 use super::{SECOND, by_node, images, world};
 use crate::{
     facts::state,
+    ids::{NodeId, TaskId},
     live_move::{Refusal, check, find_node, hand_over},
     world::{SERVICE, World, network, node, service, service_of},
 };
@@ -20,7 +21,9 @@ use crate::{
 /// Moves a task to a node, as the managers do after its checkpoint was copied.
 fn hand(world: &mut World, task_id: &str, node_id: &str) -> Result<(), Refusal> {
     let new_id = format!("moved-{task_id}");
-    let plan = hand_over(&world.snapshot(), task_id, node_id, &new_id, world.now())?;
+    let (old, new) = (TaskId::new(task_id), TaskId::new(&new_id));
+    let node = NodeId::new(node_id);
+    let plan = hand_over(&world.snapshot(), &old, &node, &new, world.now())?;
     let written = world.update(|tx| {
         let mut writes = plan.writes.into_iter();
         writes.try_for_each(|write| write.apply(tx))
@@ -29,9 +32,14 @@ fn hand(world: &mut World, task_id: &str, node_id: &str) -> Result<(), Refusal> 
 }
 
 fn target(world: &World, task: &Task, only: Option<&str>) -> Result<String, String> {
-    let found = find_node(&world.snapshot(), task, only, world.now(), |node| {
-        (node.id == "n9").then_some("no support for checkpoints")
-    });
+    let only = only.map(NodeId::new);
+    let found = find_node(
+        &world.snapshot(),
+        task,
+        only.as_ref(),
+        world.now(),
+        |node| (node.id == "n9").then_some("no support for checkpoints"),
+    );
     match found {
         Ok(node) => Ok(node.id.clone()),
         Err(refusal) => Err(refusal.to_string()),

@@ -15,7 +15,10 @@ use super::{
     spread,
     wishes::Wishes,
 };
-use crate::constraint::{self, Constraint, Subject, go_architecture};
+use crate::{
+    constraint::{self, Constraint, Subject, go_architecture},
+    ids::ServiceId,
+};
 
 /// The reasons why a node cannot run a task, in the order in which they are checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +109,7 @@ pub(super) struct Needs {
     pub platforms: Vec<Platform>,
     host_ports: Vec<HostPort>,
     /// The ID of the task's service, and the largest number of its tasks on a node.
-    max_replicas: Option<(String, u64)>,
+    max_replicas: Option<(ServiceId, u64)>,
     pub wishes: Wishes,
 }
 
@@ -145,7 +148,7 @@ impl Needs {
                 .unwrap_or_default(),
             platforms: placement.map_or_else(Vec::new, |placement| placement.platforms.clone()),
             host_ports: host_ports(task).collect(),
-            max_replicas: (most > 0).then(|| (task.service_id.clone(), most)),
+            max_replicas: (most > 0).then(|| (ServiceId::of_task(task).clone(), most)),
             wishes: Wishes::default(),
         }
     }

@@ -15,6 +15,7 @@ use skep_store::{By, Snapshot};
 use super::resources::Free;
 use crate::{
     facts::{is_on_node, state, status_at},
+    ids::{NodeId, ServiceId},
     time::Time,
 };
 
@@ -23,12 +24,12 @@ const FAILURE_WINDOW: Duration = Duration::from_secs(5 * 60);
 
 /// The ID of a service and the version of its spec. Tasks with both in common are equal for the
 /// scheduler.
-pub(super) type Group<'a> = (&'a str, Option<u64>);
+pub(super) type Group<'a> = (&'a ServiceId, Option<u64>);
 
 /// Returns the group of a task.
 pub(super) fn group(task: &Task) -> Group<'_> {
     (
-        &task.service_id,
+        ServiceId::of_task(task),
         task.spec_version.map(|version| version.index),
     )
 }
@@ -44,10 +45,10 @@ pub(super) struct NodeInfo {
     pub free: Free,
     /// The number of tasks that are supposed to run.
     pub active: usize,
-    active_by_service: HashMap<String, usize>,
+    active_by_service: HashMap<ServiceId, usize>,
     host_ports: HashSet<HostPort>,
     /// The service and spec version of each recent failure. There are only a few.
-    failures: Vec<(String, Option<u64>)>,
+    failures: Vec<(ServiceId, Option<u64>)>,
     /// The time at which the oldest failure stops counting.
     pub changes_at: Option<Time>,
 }
@@ -83,11 +84,15 @@ impl NodeInfo {
                 let until = status_at(task) + FAILURE_WINDOW;
                 if until > now {
                     let (service, version) = group(task);
-                    self.failures.push((service.to_owned(), version));
+                    self.failures.push((service.clone(), version));
                     self.changes_at = Some(self.changes_at.map_or(until, |first| first.min(until)));
                 }
             }
         }
+    }
+
+    pub fn id(&self) -> &NodeId {
+        NodeId::of(&self.node)
     }
 
     /// Returns the name of the node for users.
@@ -124,21 +129,22 @@ impl NodeInfo {
         self.host_ports.extend(host_ports(task));
         if task.desired_state() <= TaskState::Complete {
             self.active += 1;
-            if let Some(active) = self.active_by_service.get_mut(&task.service_id) {
+            if let Some(active) = self.active_by_service.get_mut(ServiceId::of_task(task)) {
                 *active += 1;
             } else {
-                self.active_by_service.insert(task.service_id.clone(), 1);
+                self.active_by_service
+                    .insert(ServiceId::of_task(task).clone(), 1);
             }
         }
     }
 
     /// Returns the number of active tasks of a service.
-    pub fn active_of(&self, service_id: &str) -> usize {
+    pub fn active_of(&self, service_id: &ServiceId) -> usize {
         self.active_by_service.get(service_id).copied().unwrap_or(0)
     }
 
     /// Whether the node has active tasks of one of these services.
-    pub fn runs_any_of(&self, services: &HashSet<String>) -> bool {
+    pub fn runs_any_of(&self, services: &HashSet<ServiceId>) -> bool {
         let present = &self.active_by_service;
         if services.len() < present.len() {
             services.iter().any(|id| present.contains_key(id))
@@ -165,7 +171,7 @@ impl NodeInfo {
 
     /// Returns the number of recent failures of a group on this node.
     pub fn failures_of(&self, group: Group<'_>) -> usize {
-        let of_group = |failure: &&(String, Option<u64>)| (&*failure.0, failure.1) == group;
+        let of_group = |failure: &&(ServiceId, Option<u64>)| (&failure.0, failure.1) == group;
         self.failures.iter().filter(of_group).count()
     }
 

@@ -9,7 +9,7 @@ use skep_proto::v1::{GenericResource, Node, Task};
 use skep_store::Snapshot;
 
 use super::node_info::NodeInfo;
-use crate::time::Time;
+use crate::{ids::NodeId, time::Time};
 
 /// The number of changed nodes that take a noticeable time to read.
 const FAR_BEHIND: usize = 1000;
@@ -20,11 +20,11 @@ pub(super) struct Nodes {
     /// The nodes, in any order.
     infos: Vec<NodeInfo>,
     /// The index of each node in `infos`, by ID.
-    places: HashMap<String, usize>,
+    places: HashMap<NodeId, usize>,
     /// The IDs of nodes that have changed. `None` means that any node may have.
-    changed: Option<BTreeSet<String>>,
+    changed: Option<BTreeSet<NodeId>>,
     /// The nodes whose view changes with time alone, and when.
-    expiring: BTreeSet<(Time, String)>,
+    expiring: BTreeSet<(Time, NodeId)>,
     /// The indexes of changed nodes, in the order of the changes. The candidate lists use it for incremental updates.
     journal: Vec<usize>,
     /// The number of entries that were removed from the start of the journal.
@@ -33,12 +33,12 @@ pub(super) struct Nodes {
 
 impl Nodes {
     /// Marks a node as outdated after a change of the node or one of its tasks.
-    pub fn touch(&mut self, id: &str) {
+    pub fn touch(&mut self, id: &NodeId) {
         if let Some(changed) = &mut self.changed
             && !id.is_empty()
             && !changed.contains(id)
         {
-            changed.insert(id.to_owned());
+            changed.insert(id.clone());
             // Reading many single nodes costs more than reading all of them.
             if changed.len() > self.infos.len() / 4 {
                 self.changed = None;
@@ -86,7 +86,7 @@ impl Nodes {
     }
 
     /// Returns the index of a node.
-    pub fn place(&self, id: &str) -> Option<usize> {
+    pub fn place(&self, id: &NodeId) -> Option<usize> {
         self.places.get(id).copied()
     }
 
@@ -109,9 +109,9 @@ impl Nodes {
     }
 
     /// Reads one node again. It may be new, and it may be gone.
-    fn read(&mut self, id: &str, snapshot: &Snapshot, now: Time) {
+    fn read(&mut self, id: &NodeId, snapshot: &Snapshot, now: Time) {
         let place = self.place(id);
-        let Some(node) = snapshot.get::<Node>(id) else {
+        let Some(node) = id.find(snapshot) else {
             if let Some(place) = place {
                 self.remove(place);
             }
@@ -119,13 +119,13 @@ impl Nodes {
         };
         let info = NodeInfo::read(snapshot, node, now);
         if let Some(at) = info.changes_at {
-            self.expiring.insert((at, id.to_owned()));
+            self.expiring.insert((at, id.clone()));
         }
         let place = place.unwrap_or(self.infos.len());
         match self.infos.get_mut(place) {
             Some(old) => *old = info,
             None => {
-                self.places.insert(id.to_owned(), place);
+                self.places.insert(id.clone(), place);
                 self.infos.push(info);
             }
         }
@@ -135,9 +135,9 @@ impl Nodes {
     /// Removes a node. The last one takes its place.
     fn remove(&mut self, place: usize) {
         let gone = self.infos.swap_remove(place);
-        self.places.remove(&gone.node.id);
+        self.places.remove(gone.id());
         if let Some(moved) = self.infos.get(place) {
-            self.places.insert(moved.node.id.clone(), place);
+            self.places.insert(moved.id().clone(), place);
             self.journal.push(place);
         }
         self.journal.push(self.infos.len());
@@ -149,16 +149,16 @@ impl Nodes {
         self.infos = nodes.map(|node| NodeInfo::new(node.clone())).collect();
         let infos = self.infos.iter().enumerate();
         self.places = infos
-            .map(|(place, info)| (info.node.id.clone(), place))
+            .map(|(place, info)| (info.id().clone(), place))
             .collect();
         for task in snapshot.all::<Task>() {
-            if let Some(&place) = self.places.get(&task.node_id) {
+            if let Some(&place) = self.places.get(NodeId::of_task(task)) {
                 self.infos[place].count(task, now);
             }
         }
         let infos = self.infos.iter();
         self.expiring = infos
-            .filter_map(|info| Some((info.changes_at?, info.node.id.clone())))
+            .filter_map(|info| Some((info.changes_at?, info.id().clone())))
             .collect();
         self.removed += self.journal.len() as u64 + 1;
         self.journal.clear();
@@ -173,11 +173,12 @@ mod tests {
 
     use super::*;
     use crate::{
+        ids::ServiceId,
         scheduler::node_info::group,
         world::{SERVICE, World, node, service},
     };
 
-    type Facts = (String, bool, (usize, usize), usize);
+    type Facts = (NodeId, bool, (usize, usize), usize);
 
     #[test]
     fn what_was_kept_is_what_is_found_anew() {
@@ -188,10 +189,10 @@ mod tests {
         let failing = world.tasks().iter().find(stays).unwrap().clone();
         let facts = |nodes: &Nodes| -> Vec<Facts> {
             let facts = nodes.infos().iter().enumerate().map(|(place, info)| {
-                assert_eq!(nodes.place(&info.node.id), Some(place));
-                let active = (info.active, info.active_of(SERVICE));
+                assert_eq!(nodes.place(info.id()), Some(place));
+                let active = (info.active, info.active_of(&ServiceId::new(SERVICE)));
                 let failures = info.failures_of(group(&failing));
-                (info.node.id.clone(), info.is_ready(), active, failures)
+                (info.id().clone(), info.is_ready(), active, failures)
             });
             let mut facts: Vec<_> = facts.collect();
             facts.sort();
@@ -199,7 +200,7 @@ mod tests {
         };
         let mut nodes = Nodes::default();
         let mut look = |world: &World, touched: &[&str], later: u64| {
-            touched.iter().for_each(|id| nodes.touch(id));
+            touched.iter().for_each(|id| nodes.touch(&NodeId::new(*id)));
             let (snapshot, now) = (world.snapshot(), world.now() + Duration::from_secs(later));
             nodes.refresh(&snapshot, now);
             let mut fresh = Nodes::default();

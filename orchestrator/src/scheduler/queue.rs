@@ -8,8 +8,11 @@ use std::{
 
 use skep_proto::v1::{Task, TaskState};
 
-use super::{filters::Refusals, node_info::group};
-use crate::{facts::state, time::Time};
+use super::{
+    filters::Refusals,
+    node_info::{Group, group},
+};
+use crate::{facts::state, ids::TaskId, time::Time};
 
 /// The pending tasks. They are the same as in the store.
 #[derive(Debug, Default)]
@@ -91,18 +94,15 @@ pub(super) fn is_pending(task: &Task) -> bool {
 }
 
 impl ById {
-    fn id(&self) -> &str {
-        &self.0.id
+    fn id(&self) -> &TaskId {
+        TaskId::of(&self.0)
     }
 }
 
 impl GroupKey {
-    fn parts(&self) -> ((&str, Option<u64>), &str) {
+    fn parts(&self) -> (Group<'_>, Option<&TaskId>) {
         let group = group(&self.0);
-        let alone = match group.1 {
-            Some(_) => "",
-            None => self.0.id.as_str(),
-        };
+        let alone = group.1.is_none().then(|| TaskId::of(&self.0));
         (group, alone)
     }
 }

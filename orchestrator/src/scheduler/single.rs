@@ -15,12 +15,12 @@ use super::{
     rank::{Rank, hash},
     spread::{self, Tree},
 };
-use crate::{placement::Strategy, time::Time};
+use crate::{ids::NodeId, placement::Strategy, time::Time};
 
 /// The nodes to which a task can move.
 pub(crate) struct Choice<F> {
     /// The ID of the only node that is considered. `None` for all.
-    pub only: Option<String>,
+    pub only: Option<NodeId>,
     /// An additional filter. It returns the reason why a node cannot take the task, such as "no room".
     pub obstacle: F,
 }
@@ -44,12 +44,12 @@ where
     let infos = nodes.infos();
     let is_considered = |node: &Node| {
         let only = choice.only.as_ref();
-        node.id != task.node_id && only.is_none_or(|only| node.id == *only)
+        node.id != task.node_id && only.is_none_or(|only| NodeId::of(node) == only)
     };
     let own_tasks = snapshot.find::<Task>(By::service(&task.service_id));
     let present = own_tasks
         .filter(|other| other.id != task.id && is_active(other))
-        .filter_map(|other| nodes.place(&other.node_id))
+        .filter_map(|other| nodes.place(NodeId::of_task(other)))
         .map(|place| spread::path(&needs.spread, &infos[place].node));
     let present: Vec<_> = present.collect();
     let is_random = needs.wishes.strategy == Strategy::Random;

@@ -9,6 +9,7 @@ use super::node_info::NodeInfo;
 use crate::{
     constraint::Subject,
     facts,
+    ids::ServiceId,
     placement::{Rule, Rules, Strategy, Target},
 };
 
@@ -25,7 +26,7 @@ pub(super) struct Wishes {
 struct Affinity {
     rule: Rule<Target>,
     /// The IDs of the services that the rule is about.
-    services: HashSet<String>,
+    services: HashSet<ServiceId>,
 }
 
 impl Wishes {
@@ -41,7 +42,9 @@ impl Wishes {
             let concerned = snapshot.all::<Service>().filter(|service| {
                 rule.concerns(service) && !(rule.is_equal && service.id == task.service_id)
             });
-            let services = concerned.map(|service| service.id.clone()).collect();
+            let services = concerned
+                .map(|service| ServiceId::of(service).clone())
+                .collect();
             Affinity { rule, services }
         });
         Self {

@@ -6,6 +6,7 @@ use super::{context::Context, demand::Demand, slots::Slot};
 use crate::{
     constraint::{self, Constraint},
     facts::{is_invalid, state},
+    ids::NodeId,
     networks::{self, OVERLAY, is_node_local},
     scheduler::{Image, has_network_driver},
     slot_id::SlotId,
@@ -24,7 +25,7 @@ pub(super) fn demand<'a, 'b>(context: &Context<'_>, held: Vec<&'b Slot<'a>>) -> 
         .snapshot
         .all::<Node>()
         .filter(|node| is_suitable(node) && !is_paused(node))
-        .map(|node| SlotId::Node(node.id.clone()));
+        .map(|node| SlotId::Node(NodeId::of(node).clone()));
     Demand::new(staying, leaving, new, u64::MAX)
 }
 
@@ -93,7 +94,7 @@ fn needs_overlay(context: &Context<'_>) -> bool {
 /// Returns the node of a slot, if it exists. `None` for numbered slots.
 fn node<'a>(context: &Context<'a>, id: &SlotId) -> Option<&'a Node> {
     match id {
-        SlotId::Node(id) => context.snapshot.get::<Node>(id).map(|node| &**node),
+        SlotId::Node(id) => id.find(context.snapshot).map(|node| &**node),
         SlotId::Number(_) => None,
     }
 }

@@ -3,7 +3,7 @@
 use skep_proto::v1::{Node, ReplicatedJob, node_spec::Availability, node_status};
 
 use super::{context::Context, demand::Demand, global::Requirements, slots::Slot};
-use crate::{facts::is_invalid, slot_id::SlotId, time::Time};
+use crate::{facts::is_invalid, ids::NodeId, slot_id::SlotId, time::Time};
 
 /// Returns the slots of a replicated job: one for each completion, numbered from 0. At most
 /// `max_concurrent` of them are live at the same time.
@@ -34,7 +34,7 @@ pub(super) fn global<'a, 'b>(context: &Context<'_>, held: Vec<&'b Slot<'a>>) -> 
     Demand::new(
         staying,
         leaving,
-        suitable.map(|node| SlotId::Node(node.id.clone())),
+        suitable.map(|node| SlotId::Node(NodeId::of(node).clone())),
         u64::MAX,
     )
 }

@@ -27,7 +27,7 @@ pub(super) fn new_task_like(
     };
     let (slot, node_id) = match slot {
         SlotId::Number(number) => (*number, String::new()),
-        SlotId::Node(id) => (0, id.clone()),
+        SlotId::Node(id) => (0, id.to_string()),
     };
     let mut task = Task {
         id: id::random(),
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_task_of_a_global_service_has_its_node_from_the_start() {
-        let slot = SlotId::Node("n1".to_owned());
+        let slot = SlotId::Node(crate::ids::NodeId::new("n1"));
         let task = create(None, &Service::default(), &slot, Time::default());
         assert_eq!((task.slot, task.node_id.as_str()), (0, "n1"));
     }

@@ -23,6 +23,7 @@ use crate::{
         created_at, desire, is_down, is_drained, is_live, is_on_node, is_over, node_of, state,
         status_at,
     },
+    ids::ServiceId,
     reconciler::Plan,
     slot_id::SlotId,
     time::{Time, duration_or},
@@ -170,7 +171,7 @@ fn grace_end(context: &Context<'_>, node: Option<&Node>) -> Option<Time> {
 /// Whether an old task of the slot may still be running, so that a new task must wait. This includes tasks that a
 /// scale-down removed, and tasks of earlier job runs.
 pub(super) fn is_occupied(context: &Context<'_>, slot: &SlotId) -> bool {
-    let tasks = tasks_in(context.snapshot, &context.service.id, slot);
+    let tasks = tasks_in(context.snapshot, ServiceId::of(context.service), slot);
     tasks.into_iter().any(|task| may_run(context, task))
 }
 
@@ -233,7 +234,7 @@ fn is_blocked(context: &Context<'_>, slot: &Slot<'_>, older: &[&Arc<Task>]) -> b
         return true;
     }
     // Removed tasks and tasks of earlier job runs have left the slot, but may still be running.
-    let tasks = tasks_in(context.snapshot, &context.service.id, &slot.id);
+    let tasks = tasks_in(context.snapshot, ServiceId::of(context.service), &slot.id);
     let mut removed = tasks.into_iter().filter(|task| {
         task.desired_state() == TaskState::Remove || task.job_iteration != context.job_iteration()
     });

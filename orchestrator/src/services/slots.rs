@@ -8,6 +8,7 @@ use skep_store::{By, Snapshot};
 use super::restart;
 use crate::{
     facts::{created_at, is_live, state},
+    ids::ServiceId,
     slot_id::SlotId,
 };
 
@@ -44,14 +45,18 @@ impl<'a> Slot<'a> {
 /// Returns all tasks that a service has in one slot, including removed ones that have not stopped yet.
 pub(super) fn tasks_in<'a>(
     snapshot: &'a Snapshot,
-    service: &'a str,
+    service: &'a ServiceId,
     id: &'a SlotId,
 ) -> Vec<&'a Arc<Task>> {
     match id {
-        SlotId::Number(number) => snapshot.find::<Task>(By::slot(service, *number)).collect(),
+        SlotId::Number(number) => snapshot
+            .find::<Task>(By::slot(service.as_str(), *number))
+            .collect(),
         SlotId::Node(node) => {
-            let tasks = snapshot.find::<Task>(By::node(node));
-            tasks.filter(|task| task.service_id == service).collect()
+            let tasks = snapshot.find::<Task>(By::node(node.as_str()));
+            tasks
+                .filter(|task| ServiceId::of_task(task) == service)
+                .collect()
         }
     }
 }
