@@ -11,7 +11,7 @@ use parking_lot::RwLock;
 use skep_proto::v1;
 
 use self::view::View;
-use crate::executor::Failure;
+use crate::failure::Failure;
 
 /// Secrets and configs by ID. Clones share the same data.
 ///

@@ -7,7 +7,6 @@
 //! time. After a restart, [`Controller::adopt`] finds it again.
 
 use std::{
-    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -19,11 +18,14 @@ use futures_util::{
 };
 use skep_proto::{Timestamp, v1};
 
-pub use crate::task_store::{RecordWriter, TaskRecord};
 use crate::{
     checkpoint::{CheckpointError, Description, Draft, Held, Saved},
     dependencies::Dependencies,
     disk,
+};
+pub use crate::{
+    failure::Failure,
+    task_store::{RecordWriter, TaskRecord},
 };
 
 mod container;
@@ -36,15 +38,6 @@ pub mod process;
 
 const NO_CHECKPOINTS: &str =
     "the executor of this task has no checkpoints; only containers have them";
-
-/// Kills all processes and containers of the daemon with this state directory, and removes their secrets.
-///
-/// The daemon must not run. This is only for a daemon that will not be started again, because a restarted one takes
-/// over its tasks. Blocks.
-pub fn end_leftovers(state_dir: &Path) -> io::Result<()> {
-    process::end_leftovers(state_dir)?;
-    oci::end_leftovers(state_dir)
-}
 
 /// A task, and the parts of the agent that its controller can use.
 #[derive(Clone, Debug)]
@@ -219,17 +212,6 @@ impl Exit {
     pub fn is_success(&self) -> bool {
         self.code == Some(0)
     }
-}
-
-/// The reason why a step of a task has failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
-    /// The agent retries the step.
-    #[error("{0}")]
-    Temporary(String),
-    /// The task ends.
-    #[error("{0}")]
-    Fatal(String),
 }
 
 impl From<Failure> for CheckpointError {

@@ -26,7 +26,7 @@ fn message(kind: MessageType, term: u64, index: u64) -> Message {
 }
 
 /// Returns a message of each type.
-pub(crate) fn messages() -> Vec<Message> {
+fn messages() -> Vec<Message> {
     let mut append = message(MsgAppend, 2, 5);
     append.commit = 6;
     append.entries = vec![seeds::entry(6, 2), seeds::entry(7, 2)].into();
@@ -131,4 +131,9 @@ pub(crate) fn run(input: &[u8]) {
             return;
         }
     }
+}
+
+/// Returns an encoded message of each type.
+pub(crate) fn encoded_messages() -> Vec<Vec<u8>> {
+    messages().iter().map(seeds::encode).collect()
 }

@@ -145,10 +145,6 @@ pub(crate) fn entries() -> Vec<Vec<u8>> {
     entries
 }
 
-pub(crate) fn messages() -> Vec<Vec<u8>> {
-    crate::replica::messages().iter().map(encode).collect()
-}
-
 pub(crate) fn records() -> Vec<Vec<u8>> {
     records_after(&[1; 28])
 }

@@ -17,7 +17,7 @@ use crate::{Target, control, dispatcher, engine, gateway, images, logs, replica,
 
 /// All targets.
 pub const TARGETS: &[Target] = &[
-    target("raft_message", raft_message, seeds::messages),
+    target("raft_message", raft_message, replica::encoded_messages),
     target("raft_entry", raft_entry, seeds::entries),
     target("replica", replica::run, replica::seeds),
     target("log_record", log_record, seeds::records),

@@ -124,7 +124,7 @@ impl Dispatcher {
                 tokio::join!(
                     liveness::mark_unknown(&term, &expected),
                     liveness::mark_down(&term),
-                    reports::commit(&term, queue),
+                    reports::commit(&term.store, &term.own_node_id, queue),
                 )
             } => {}
         }
@@ -235,7 +235,9 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let (node_id, _) = caller(&request)?;
         let term = self.term()?;
         let period = term.heartbeat(&node_id, &request.get_ref().session_id)?;
-        duplicates::settle(&term, &node_id).await;
+        if term.contest_ended(&node_id) {
+            duplicates::settle(&term.store, &node_id).await;
+        }
         let period = period
             .try_into()
             .map_err(|_| Status::internal("heartbeat period overflow"))?;
@@ -255,7 +257,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             updates,
         } = request.into_inner();
         term.check(&node_id, &session_id)?;
-        reports::report(&term, node_id, updates).await?;
+        reports::report(&term.store, &term.reports, node_id, updates).await?;
         Ok(Response::new(UpdateTaskStatusResponse {}))
     }
 

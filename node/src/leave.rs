@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context as _, bail};
 use hyper_util::rt::TokioIo;
-use skep_agent::executor::end_leftovers;
+use skep_agent::end_leftovers;
 use skep_proto::skep::{LeaveRequest, local_client::LocalClient};
 use tokio::{net::UnixStream, runtime::Handle};
 use tonic::transport::Endpoint;

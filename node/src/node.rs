@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io};
 
-use skep_agent::{Agent, executor::end_leftovers};
+use skep_agent::{Agent, end_leftovers};
 use skep_manager::{leader::NetworkSettings, manager::Manager};
 use skep_proto::v1::Peer;
 use skep_security::{Identity, Tls};

@@ -34,7 +34,7 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-use skep_agent::executor::end_leftovers;
+use skep_agent::end_leftovers;
 use skep_client::Client;
 use skep_proto::v1::{Cluster, ListClustersRequest, ListNodesRequest, Node, NodeRole};
 use skep_security::ReservedPort;

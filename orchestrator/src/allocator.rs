@@ -160,7 +160,7 @@ impl Allocator {
         let stored = |id: &str| context.snapshot.get::<Network>(id);
         let rank = |id: &str| networks::rank(stored(id).map(|network| &**network));
         self.networks.run(rank, |id| {
-            let network = stored(id).filter(|network| !networks::is_allocated(network));
+            let network = stored(id).filter(|network| !holdings::is_allocated(network));
             if let Some(network) = network {
                 let network = networks::allocate(network, &mut self.ledger, context)?;
                 let network = Arc::new(network);

@@ -9,6 +9,7 @@ mod demand;
 pub mod explain;
 mod global;
 mod jobs;
+mod modes;
 mod moves;
 mod new_task;
 mod progress;
@@ -16,6 +17,7 @@ mod replicated;
 mod restart;
 mod slots;
 mod update;
+mod wait;
 mod warnings;
 
 use std::{
@@ -28,10 +30,7 @@ use skep_store::{By, Kind, Object as _, Snapshot};
 
 pub use warnings::warnings;
 
-use self::{
-    context::Context, demand::Demand, new_task::new_task, progress::Progress, slots::Slot,
-    update::Update,
-};
+use self::{context::Context, new_task::new_task, progress::Progress, slots::Slot, update::Update};
 use crate::{
     facts::{self, changed, desire, is_live, state},
     ids::{NodeId, ServiceId},
@@ -202,7 +201,7 @@ impl Services {
                 Some(slot) if is_needed => {
                     plan_slot(context, slot, false, &mut plan);
                     let is_outdated = matches!(Progress::of(context, slot), Progress::Outdated);
-                    let is_leaving = slot.live().any(|task| moves::is_leaving(context, task));
+                    let is_leaving = slot.live().any(|task| restart::is_leaving(context, task));
                     (!is_outdated && !is_leaving).then(|| (place.clone(), plan))
                 }
                 None if slots.is_empty() && !is_needed => Some((place.clone(), plan)),
@@ -276,7 +275,7 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
     let slots = slots::group(tasks.into_iter(), has_slot_per_node(context.service));
     let (held, dead): (Vec<&Slot<'_>>, Vec<_>) =
         slots.iter().partition(|slot| !slot.holders().is_empty());
-    let demand = Demand::of(context, held);
+    let demand = modes::demand(context, held);
     let dead = dead.iter().filter(|slot| !demand.new.contains(&slot.id));
     for slot in demand.leaving.iter().chain(dead) {
         end(context, slot, plan);

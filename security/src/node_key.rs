@@ -4,9 +4,6 @@
 //! [`NodeKey`] owns the file, and all components that change the file share one `NodeKey`. Every change
 //! replaces the whole file atomically and durably, so its parts always belong together.
 
-mod format;
-mod pkcs8;
-
 use std::{
     fmt,
     path::{Path, PathBuf},
@@ -16,9 +13,11 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-pub(crate) use format::KeyFile;
-
-use crate::{Credentials, DataKey, Error, Role, UnlockKey, credentials::files};
+use crate::{
+    Credentials, DataKey, Error, Role, UnlockKey,
+    credentials::files,
+    key_file::{DataKeys, Kek, KeyFile},
+};
 
 /// Decodes a file, and encodes and decodes it again. This is for fuzzing.
 ///
@@ -33,15 +32,6 @@ pub(crate) fn decode(file: &[u8], unlock: Option<&UnlockKey>) {
     }
 }
 
-/// The unlock key of a cluster, and the version of the cluster object that it comes from.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Kek {
-    /// The key. `None` if managers are not locked.
-    pub key: Option<UnlockKey>,
-    /// The version index. Of two keys, the one with the higher version is valid.
-    pub version: u64,
-}
-
 /// The effect of setting an unlock key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KekChange {
@@ -52,18 +42,6 @@ pub enum KekChange {
     /// The file is now encrypted, and was not before. Somebody may have read the keys of the log,
     /// so they must be replaced.
     Locked,
-}
-
-/// The keys that encrypt the log of a manager.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DataKeys {
-    /// The current key.
-    pub current: DataKey,
-    /// The next key, during a key change. New data is encrypted with it, older data still with the
-    /// current one.
-    pub pending: Option<DataKey>,
-    /// Whether a key change was requested and has not begun.
-    pub needs_rotation: bool,
 }
 
 /// The owner of a node's key file. Clones share it.
@@ -280,16 +258,6 @@ impl NodeKey {
             state.file = file;
         }
         Ok(result)
-    }
-}
-
-impl DataKeys {
-    fn generate() -> Self {
-        Self {
-            current: DataKey::generate(),
-            pending: None,
-            needs_rotation: false,
-        }
     }
 }
 

@@ -18,6 +18,7 @@ mod quorum;
 pub(crate) mod secret;
 pub(crate) mod service;
 mod session;
+mod show;
 pub(crate) mod takeover;
 pub(crate) mod task;
 pub(crate) mod top;

@@ -15,8 +15,8 @@ use std::{
 };
 
 use skep_agent::{
-    OnStop,
-    executor::{Executor, end_leftovers, null::NullExecutor, process::ProcessExecutor},
+    OnStop, end_leftovers,
+    executor::{Executor, null::NullExecutor, process::ProcessExecutor},
 };
 use skep_node::{Config, Join, Node};
 use skep_proto::{

@@ -6,7 +6,7 @@ use skep_proto::v1::{self, Driver, config_reference, secret_reference, task_spec
 use skep_template::{GOLANG, Payload, expand_payload};
 
 use super::Dependencies;
-use crate::executor::Failure;
+use crate::failure::Failure;
 
 /// The values that templates can use: a task, whose own templates are expanded already, and its node.
 #[derive(Clone)]

@@ -18,6 +18,7 @@ mod monitor;
 mod mounts;
 mod network;
 mod plan;
+mod run_dir;
 mod runtime;
 mod scratch;
 mod sealed_program;
@@ -39,7 +40,7 @@ use skep_proto::{
     v1::{self, task_spec},
 };
 
-pub(super) use self::leftovers::end_leftovers;
+pub(crate) use self::leftovers::end_leftovers;
 pub use self::monitor::monitor;
 use self::{
     backend::OciBackend, host::Host, network::BridgeDriver, plan::ContainerSetup,

@@ -17,7 +17,7 @@ mod spawn;
 mod spec;
 
 pub use self::launch::launch;
-pub(super) use self::leftovers::end_leftovers;
+pub(crate) use self::leftovers::end_leftovers;
 pub use super::local::launcher::Launcher;
 
 use std::path::Path;

@@ -10,8 +10,9 @@ use std::{
 };
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-use skep_agent::executor::{
-    Adopted, Controller, Executor as _, Failure, TaskContext, end_leftovers,
+use skep_agent::{
+    end_leftovers,
+    executor::{Adopted, Controller, Executor as _, Failure, TaskContext},
 };
 use skep_proto::v1::{
     self, TaskState,

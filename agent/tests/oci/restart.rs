@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use skep_agent::executor::{Adopted, Executor as _, end_leftovers};
+use skep_agent::{
+    end_leftovers,
+    executor::{Adopted, Executor as _},
+};
 use skep_proto::v1::TaskState;
 use tokio::time::timeout;
 

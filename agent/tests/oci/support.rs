@@ -10,9 +10,9 @@ use std::{
 
 use futures_util::StreamExt as _;
 use skep_agent::{
-    Dependencies,
+    Dependencies, end_leftovers,
     executor::{
-        Controller, Executor, TaskContext, TaskRecord, end_leftovers,
+        Controller, Executor, TaskContext, TaskRecord,
         oci::{self, OciExecutor, Settings},
         process::{Launcher, ProcessExecutor},
     },

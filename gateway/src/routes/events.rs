@@ -5,6 +5,7 @@
 mod engine;
 mod message;
 mod past;
+mod properties;
 
 use std::{io, pin::pin, sync::Arc, time::Duration};
 

@@ -11,13 +11,13 @@ use std::{
 };
 
 use skep_proto::v1::{
-    Assignment, AssignmentChange, AssignmentsMessage, Task, TaskState, Volume, assignment::Item,
+    AssignmentChange, AssignmentsMessage, Task, TaskState, Volume, assignment::Item,
     assignment_change::AssignmentAction, assignments_message::Type,
 };
 use skep_store::{By, Object, Snapshot};
 
 use self::volumes::Volumes;
-use super::dependencies::{self, Dependencies};
+use super::dependencies::{self, Dependencies, change};
 
 /// The assignments that an agent has.
 #[derive(Debug)]
@@ -172,13 +172,6 @@ impl Assignments {
             AssignmentAction::Remove => self.dependencies.release(volume_id),
         }
         Some(change(Item::Volume(volume), action))
-    }
-}
-
-pub(super) fn change(item: Item, action: AssignmentAction) -> AssignmentChange {
-    AssignmentChange {
-        assignment: Some(Assignment { item: Some(item) }),
-        action: action.into(),
     }
 }
 

@@ -3,12 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::v1::{
-    AssignmentChange, Config, ResourceType, Secret, Task, VolumeAssignment, assignment::Item,
-    assignment_change::AssignmentAction, task_spec::Runtime,
+    Assignment, AssignmentChange, Config, ResourceType, Secret, Task, VolumeAssignment,
+    assignment::Item, assignment_change::AssignmentAction, task_spec::Runtime,
 };
 use skep_store::Snapshot;
-
-use super::assignments::change;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Dependency {
@@ -174,4 +172,11 @@ pub(super) fn of_volume(volume: &VolumeAssignment) -> Vec<Dependency> {
     secrets
         .map(|secret| Dependency::Secret(secret.secret.clone()))
         .collect()
+}
+
+pub(super) fn change(item: Item, action: AssignmentAction) -> AssignmentChange {
+    AssignmentChange {
+        assignment: Some(Assignment { item: Some(item) }),
+        action: action.into(),
+    }
 }

@@ -4,11 +4,9 @@
 //! status of the node, where `node ls` shows it. The refused machine gets the same text.
 
 use skep_proto::v1::{Node, NodeDescription};
-use skep_store::Error;
+use skep_store::{Error, Store};
 use tonic::Status;
 use tracing::{info, warn};
-
-use super::term::Term;
 
 /// The beginning of the text. A message with this beginning is removed when the second machine has
 /// disappeared.
@@ -50,7 +48,7 @@ impl Claim {
 }
 
 /// Records that a second machine asks for the session of a node. Returns the error for it.
-pub(super) async fn refuse(term: &Term, node_id: &str, claim: &Claim) -> Status {
+pub(super) async fn refuse(store: &Store, node_id: &str, claim: &Claim) -> Status {
     let text = |node: &Node| {
         let hostname = node.description.as_ref().map_or("", |it| &it.hostname);
         format!(
@@ -60,7 +58,7 @@ pub(super) async fn refuse(term: &Term, node_id: &str, claim: &Claim) -> Status 
             name(claim.hostname(), claim.addr.as_deref().unwrap_or_default()),
         )
     };
-    let noted = term.store.update(|tx| {
+    let noted = store.update(|tx| {
         let node = tx.get::<Node>(node_id).ok_or(Error::NotFound)?;
         let text = text(node);
         let is_new = node.status().message != text;
@@ -83,15 +81,12 @@ pub(super) async fn refuse(term: &Term, node_id: &str, claim: &Claim) -> Status 
 }
 
 /// Removes the record after the second machine has stopped asking.
-pub(super) async fn settle(term: &Term, node_id: &str) {
-    if !term.contest_ended(node_id) {
-        return;
-    }
+pub(super) async fn settle(store: &Store, node_id: &str) {
     info!(
         node = node_id,
         "second machine with the identity of this node has disappeared"
     );
-    let removed = term.store.update(|tx| {
+    let removed = store.update(|tx| {
         let node = tx.get::<Node>(node_id).ok_or(Error::NotFound)?;
         if node.status().message.starts_with(PROBLEM) {
             let mut node = Node::clone(node);

@@ -10,12 +10,12 @@ use std::collections::{HashMap, hash_map};
 use prost::Message as _;
 use skep_orchestrator::time::Time;
 use skep_proto::v1::{Task, TaskState, TaskStatus, update_task_status_request::TaskStatusUpdate};
-use skep_store::{Error, Snapshot, Tx};
+use skep_store::{Error, Snapshot, Store, Tx};
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use self::memory::{ReportMemory, Reservation, memory_bytes};
-use super::{status, term::Term};
+use super::status;
 use crate::{batch::write_all, metrics::COUNTERS};
 
 /// The number of reports that can wait for a batch, which is the size of one batch. Further reports
@@ -54,17 +54,17 @@ impl Reports {
 
 /// Accepts the report of a node with a valid session, and waits until it is stored.
 pub(super) async fn report(
-    term: &Term,
+    store: &Store,
+    reports: &Reports,
     node_id: String,
     updates: Vec<TaskStatusUpdate>,
 ) -> Result<(), Status> {
-    let updates = admit(&term.store.snapshot(), &node_id, updates)?;
+    let updates = admit(&store.snapshot(), &node_id, updates)?;
     if updates.is_empty() {
         return Ok(());
     }
     COUNTERS.reported_statuses.inc_by(updates.len() as u64);
-    let reservation = term
-        .reports
+    let reservation = reports
         .memory
         .reserve(&node_id, memory_bytes(&updates))
         .await?;
@@ -75,7 +75,7 @@ pub(super) async fn report(
         reservation,
         done,
     };
-    term.reports
+    reports
         .queue
         .send(report)
         .await
@@ -123,7 +123,7 @@ fn admit(
 }
 
 /// Commits the reports in batches. The next batch fills up while one is being replicated.
-pub(super) async fn commit(term: &Term, mut queue: mpsc::Receiver<Report>) {
+pub(super) async fn commit(store: &Store, own_node_id: &str, mut queue: mpsc::Receiver<Report>) {
     while let Some(first) = queue.recv().await {
         let mut waiting = Vec::new();
         let mut latest = Latest::default();
@@ -137,7 +137,7 @@ pub(super) async fn commit(term: &Term, mut queue: mpsc::Receiver<Report>) {
                 None
             };
         }
-        let stored = store(term, latest.by_task.into_iter().collect()).await;
+        let stored = write(store, own_node_id, latest.by_task.into_iter().collect()).await;
         for (done, _place) in waiting {
             // The agent may have disconnected.
             let _ = done.send(stored.clone());
@@ -172,8 +172,8 @@ impl Latest {
 
 type Item = (String, (String, TaskStatus));
 
-async fn store(term: &Term, items: Vec<Item>) -> Result<(), Error> {
-    let snapshot = term.store.snapshot();
+async fn write(store: &Store, own_node_id: &str, items: Vec<Item>) -> Result<(), Error> {
+    let snapshot = store.snapshot();
     let size = |(task_id, (_, status)): &Item| {
         let task = snapshot
             .get::<Task>(task_id)
@@ -181,9 +181,9 @@ async fn store(term: &Term, items: Vec<Item>) -> Result<(), Error> {
         task.saturating_add(status.encoded_len())
     };
     let write = |tx: &mut Tx, (task_id, (node_id, status)): &Item| {
-        apply(tx, task_id, node_id, status, &term.own_node_id)
+        apply(tx, task_id, node_id, status, own_node_id)
     };
-    write_all(&term.store, &items, size, write).await
+    write_all(store, &items, size, write).await
 }
 
 fn apply(

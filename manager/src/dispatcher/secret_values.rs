@@ -17,7 +17,7 @@ use tokio::{
 };
 use tracing::warn;
 
-use super::assignments::change;
+use super::dependencies::change;
 use crate::secret_drivers::SecretDrivers;
 
 /// The time limit for all values that one task needs.

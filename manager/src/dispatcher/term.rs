@@ -134,7 +134,7 @@ impl Term {
         let session_id = match opened {
             Ok(session_id) => session_id,
             Err(Refusal::Duplicate(_)) => {
-                return Err(duplicates::refuse(self, &node_id, &claim).await);
+                return Err(duplicates::refuse(&self.store, &node_id, &claim).await);
             }
             Err(refusal) => return Err(refusal.into()),
         };

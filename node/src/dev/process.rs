@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::Context as _;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
-use skep_agent::executor::end_leftovers;
+use skep_agent::end_leftovers;
 use tokio::{
     process::{Child, Command},
     time::{Instant, sleep, timeout},

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use skep_agent::executor::end_leftovers;
+use skep_agent::end_leftovers;
 use tempfile::TempDir;
 use tracing::warn;
 

@@ -6,7 +6,7 @@ use skep_proto::v1::Network;
 use skep_store::Snapshot;
 
 use super::{
-    networks::is_allocated,
+    holdings::is_allocated,
     obstacle::{Obstacle, Wait},
     queue::Queue,
 };

@@ -7,7 +7,11 @@ use skep_proto::v1::{
     port_config::PublishMode,
 };
 
-use crate::facts::{is_on_node, is_over};
+use crate::{
+    facts::{is_on_node, is_over},
+    networks::OVERLAY,
+    scheduler::has_network_driver,
+};
 
 /// The protocol and number of a published port.
 pub(crate) type Port = (i32, u32);
@@ -87,4 +91,16 @@ pub(crate) fn parse(address: &str) -> Option<IpAddr> {
         .split_once('/')
         .map_or(address, |(address, _)| address);
     address.parse().ok()
+}
+
+/// Whether the network has everything that it needs.
+pub(super) fn is_allocated(network: &Network) -> bool {
+    network.driver_state.is_some() && network.ipam.is_some()
+}
+
+/// Whether the node can join overlay networks. Docker engines can. Nodes that run processes of their host cannot.
+///
+/// A node without a description has never been connected.
+pub(super) fn can_join(node: &Node) -> bool {
+    node.description.is_some() && has_network_driver(node, OVERLAY)
 }

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     net::IpAddr,
+    ops::RangeInclusive,
     sync::Arc,
 };
 
@@ -12,10 +13,8 @@ use skep_store::Snapshot;
 
 use super::{
     holdings::{self, Port},
-    networks, nodes,
     obstacle::Obstacle,
     pool::Pool,
-    ports,
 };
 use crate::{
     facts::{created_at, is_on_node},
@@ -79,7 +78,7 @@ pub(super) enum User {
 impl Ledger {
     /// Records a network, or its removal.
     pub fn set_network(&mut self, id: &str, network: Option<&Arc<Network>>) {
-        let Some(network) = network.filter(|network| networks::is_allocated(network)) else {
+        let Some(network) = network.filter(|network| holdings::is_allocated(network)) else {
             if let Some(entry) = self.networks.get_mut(id) {
                 entry.exists = false;
                 self.forget_unused(id);
@@ -127,7 +126,7 @@ impl Ledger {
 
     /// Records a node, or its removal.
     pub fn set_node(&mut self, id: &str, node: Option<&Node>) {
-        if node.is_some_and(nodes::can_join) {
+        if node.is_some_and(holdings::can_join) {
             self.nodes.insert(id.to_owned());
         } else {
             self.nodes.remove(id);
@@ -212,8 +211,8 @@ impl Ledger {
         let protocol_number = protocol.into();
         let last = self.last_ports.entry(protocol_number).or_default();
         let is_free = |port| !self.ports.contains_key(&(protocol_number, port));
-        let port = ports::next(*last, is_free);
-        let port = port.ok_or_else(|| Obstacle::NoPort(ports::name(protocol)))?;
+        let port = next_port(*last, is_free);
+        let port = port.ok_or_else(|| Obstacle::NoPort(protocol.as_str_name().to_lowercase()))?;
         *last = port;
         self.take_requested_port(id, (protocol_number, port));
         Ok(port)
@@ -387,4 +386,14 @@ pub(super) fn name(network: &Network) -> &str {
         "" => &network.id,
         name => name,
     }
+}
+
+/// The ports that are given to services which do not choose one. SwarmKit has the same range.
+const AUTOMATIC_PORTS: RangeInclusive<u32> = 30000..=32767;
+
+/// Returns the first free port after `last`, or from the start if there is none.
+fn next_port(last: u32, is_free: impl Fn(u32) -> bool) -> Option<u32> {
+    let (first, end) = AUTOMATIC_PORTS.into_inner();
+    let start = last.saturating_add(1).max(first);
+    (start..=end).chain(first..=end).find(|&port| is_free(port))
 }

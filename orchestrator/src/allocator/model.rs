@@ -11,7 +11,10 @@ use skep_proto::v1::{
 };
 use skep_store::{AnyObject, By, Object as _, Snapshot};
 
-use super::{Allocator, holdings, networks::is_allocated};
+use super::{
+    Allocator,
+    holdings::{self, is_allocated},
+};
 use crate::{
     facts::is_on_node,
     networks::vni,

@@ -21,11 +21,6 @@ use crate::{
 /// The only IPAM driver. The managers themselves choose the addresses.
 const IPAM_DRIVER: &str = "default";
 
-/// Whether the network has everything that it needs.
-pub(super) fn is_allocated(network: &Network) -> bool {
-    network.driver_state.is_some() && network.ipam.is_some()
-}
-
 /// Returns the place of a network in the order of allocation. The ingress network is the first, so that it has the
 /// first subnet in every cluster. Then come the networks whose users have chosen a subnet.
 pub(super) fn rank(network: Option<&Network>) -> (bool, bool) {

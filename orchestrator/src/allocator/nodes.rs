@@ -7,22 +7,11 @@ use skep_store::By;
 
 use super::{
     context::Context,
-    holdings::{id, is_using, load_balancers},
+    holdings::{can_join, id, is_allocated, is_using, load_balancers},
     ledger::{Ledger, User},
-    networks::is_allocated,
     obstacle::Obstacle,
 };
-use crate::{
-    networks::{OVERLAY, is_node_local},
-    scheduler::has_network_driver,
-};
-
-/// Whether the node can join overlay networks. Docker engines can. Nodes that run processes of their host cannot.
-///
-/// A node without a description has never been connected.
-pub(super) fn can_join(node: &Node) -> bool {
-    node.description.is_some() && has_network_driver(node, OVERLAY)
-}
+use crate::networks::is_node_local;
 
 /// Returns the load balancers that the node needs, and the obstacle if one has no address.
 ///

@@ -1,29 +1,11 @@
 //! Published ports. The routing mesh forwards each port to one service, on every node.
 
-use std::{collections::BTreeSet, ops::RangeInclusive};
+use std::collections::BTreeSet;
 
-use skep_proto::v1::{
-    PortConfig, Service,
-    port_config::{Protocol, PublishMode},
-};
+use skep_proto::v1::{PortConfig, Service, port_config::PublishMode};
 use skep_store::Snapshot;
 
 use super::{holdings::number, ledger::Ledger, obstacle::Obstacle};
-
-/// The ports that are given to services which do not choose one. SwarmKit has the same range.
-const AUTOMATIC: RangeInclusive<u32> = 30000..=32767;
-
-/// Returns the first free port after `last`, or from the start if there is none.
-pub(super) fn next(last: u32, is_free: impl Fn(u32) -> bool) -> Option<u32> {
-    let (first, end) = AUTOMATIC.into_inner();
-    let start = last.saturating_add(1).max(first);
-    (start..=end).chain(first..=end).find(|&port| is_free(port))
-}
-
-/// Returns the name of a protocol for users.
-pub(super) fn name(protocol: Protocol) -> String {
-    protocol.as_str_name().to_lowercase()
-}
 
 /// Returns the ports of a service with their published numbers.
 ///

@@ -1,10 +1,8 @@
-//! The slots that a service needs, by its mode.
+//! The slots that a service needs.
 
 use std::collections::{BTreeSet, HashSet};
 
-use skep_proto::v1::service_spec::Mode;
-
-use super::{context::Context, global, jobs, replicated, slots::Slot};
+use super::slots::Slot;
 use crate::slot_id::SlotId;
 
 /// The largest number of slots that one plan creates for a service. Their commit triggers the next
@@ -23,18 +21,6 @@ pub(super) struct Demand<'a, 'b> {
 }
 
 impl<'a, 'b> Demand<'a, 'b> {
-    /// Determines what a service needs. `held` are its present slots, without dead ones.
-    pub fn of(context: &Context<'_>, held: Vec<&'b Slot<'a>>) -> Self {
-        match &context.service.spec().mode {
-            Some(Mode::Replicated(service)) => replicated::demand(held, service.replicas),
-            Some(Mode::Global(_)) => global::demand(context, held),
-            Some(Mode::ReplicatedJob(job)) => jobs::replicated(job, held),
-            Some(Mode::GlobalJob(_)) => jobs::global(context, held),
-            // The API refuses services without a mode.
-            None => Self::new(held, Vec::new(), std::iter::empty(), 0),
-        }
-    }
-
     /// Creates the value. New slots are the first `missing` of `wanted` that are not present.
     pub fn new(
         staying: Vec<&'b Slot<'a>>,

@@ -7,22 +7,19 @@ use std::{collections::BTreeSet, sync::Arc};
 use skep_proto::v1::{Node, Service, Task};
 use skep_store::{By, Snapshot};
 
-use super::{context::Context, demand::Demand, moves, restart, slots, slots::Slot, update::Update};
+pub use super::wait::Wait;
+use super::{
+    context::Context,
+    modes, moves, restart, slots,
+    update::Update,
+    wait::{name, name_of},
+};
 use crate::{
     facts::{self, is_live, is_on_node},
     labels::Settings,
     slot_id::{SlotId, has_slot_per_node},
     time::Time,
 };
-
-/// Something that an update or a task waits for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wait {
-    /// Completes the sentence "It waits for …": `web.2 to start`.
-    pub reason: String,
-    /// When the wait ends if nothing else happens. `None` if that is not known.
-    pub until: Option<Time>,
-}
 
 /// Something that a task waits for.
 #[derive(Clone, Debug, PartialEq)]
@@ -44,15 +41,6 @@ pub struct Waits {
     pub tasks: Vec<TaskWait>,
 }
 
-impl Wait {
-    pub(super) fn new(reason: impl Into<String>, until: Option<Time>) -> Self {
-        Self {
-            reason: reason.into(),
-            until,
-        }
-    }
-}
-
 /// Returns what a service waits for.
 pub fn service(snapshot: &Snapshot, service: &Service, now: Time) -> Waits {
     let context = Context {
@@ -67,7 +55,7 @@ pub fn service(snapshot: &Snapshot, service: &Service, now: Time) -> Waits {
     let tasks = tasks.filter(|task| task.job_iteration == iteration);
     let slots = slots::group(tasks, has_slot_per_node(service));
     let held = slots.iter().filter(|slot| !slot.holders().is_empty());
-    let staying = Demand::of(&context, held.collect()).staying;
+    let staying = modes::demand(&context, held.collect()).staying;
     let update = Update::of(&context, &staying);
     let mut tasks = moves::waits(&context, &staying, update.busy());
     for slot in &staying {
@@ -105,26 +93,4 @@ pub fn node(snapshot: &Snapshot, node: &Node, now: Time) -> Vec<TaskWait> {
         wait: Wait::new("its command to stop", None),
     }));
     waits
-}
-
-/// Describes the wait for the newest task of a slot to start. Includes the reason why that task is blocked, if any.
-pub(super) fn start_of(context: &Context<'_>, slot: &Slot<'_>) -> String {
-    let name = name(context, slot);
-    let newest = slot.tasks.last();
-    match newest.map_or("", |task| task.status().err.as_str()) {
-        "" => format!("the new task of {name} to start"),
-        reason => format!("the new task of {name} to start ({reason})"),
-    }
-}
-
-/// Returns the name of a slot for users.
-pub(super) fn name(context: &Context<'_>, slot: &Slot<'_>) -> String {
-    name_of(&context.service.spec().annotations().name, &slot.id)
-}
-
-fn name_of(service: &str, slot: &SlotId) -> String {
-    match slot {
-        SlotId::Number(number) => format!("{service}.{number}"),
-        SlotId::Node(node) => format!("{service}.{node}"),
-    }
 }

@@ -11,11 +11,11 @@ use skep_proto::v1::{Node, Task, TaskState};
 
 use super::{
     context::Context,
-    explain::{self, Wait},
     global::Requirements,
-    restart,
+    restart::{self, is_leaving},
     slots::Slot,
     update,
+    wait::{self, Wait},
 };
 use crate::{
     facts::{is_drained, node_of, state},
@@ -23,13 +23,6 @@ use crate::{
     scheduler,
     slot_id::SlotId,
 };
-
-/// Whether the task runs on a drained node and must be moved.
-pub(super) fn is_leaving(context: &Context<'_>, task: &Task) -> bool {
-    state(task) == TaskState::Running
-        && context.job_iteration().is_none()
-        && is_drained(node_of(context.snapshot, task))
-}
 
 /// The slots of a service whose tasks must leave drained nodes.
 struct Moves<'a, 'b> {
@@ -98,14 +91,14 @@ pub(super) fn waits<'a, 'b>(
     let moves = Moves::of(context, slots);
     let next = moves.next(context, busy);
     let turn = match moves.moving.first() {
-        Some(slot) => explain::start_of(context, slot),
+        Some(slot) => wait::start_of(context, slot),
         None => "the update of its service".to_owned(),
     };
     let waiting = moves.waiting.iter().skip(next);
     let waiting = waiting.map(|&(slot, task)| (slot, task, Wait::new(turn.clone(), None)));
     let moving = moves.moving.iter().filter_map(|slot| {
         let task = slot.live().find(|task| is_leaving(context, task))?;
-        let reason = explain::start_of(context, slot);
+        let reason = wait::start_of(context, slot);
         Some((*slot, task, Wait::new(reason, None)))
     });
     waiting.chain(moving).collect()

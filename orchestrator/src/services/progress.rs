@@ -6,7 +6,7 @@
 
 use skep_proto::v1::{Task, TaskState, restart_policy::RestartCondition};
 
-use super::{context::Context, restart, slots::Slot};
+use super::{context::Context, slots::Slot};
 use crate::{
     facts::{created_at, is_live, is_over, state, status_at},
     time::Time,
@@ -97,7 +97,7 @@ fn up_since(tasks: &[&Task]) -> Option<Time> {
 /// not wait for it, because it would wait for ever.
 fn ended_for_good(tasks: &[&Task], slot: &Slot<'_>) -> Option<Time> {
     let last = tasks.last()?;
-    (is_over(last) && !restart::is_allowed(last, slot)).then(|| status_at(last))
+    (is_over(last) && !slot.may_restart(last)).then(|| status_at(last))
 }
 
 /// Whether the task is meant to end, so that its end is a success.

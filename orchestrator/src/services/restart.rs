@@ -7,16 +7,14 @@
 use std::{sync::Arc, time::Duration};
 
 use skep_proto::v1::{
-    Node, RestartPolicy, Task, TaskState, restart_policy::RestartCondition,
-    update_config::UpdateOrder, update_status::UpdateState,
+    Node, Task, TaskState, update_config::UpdateOrder, update_status::UpdateState,
 };
 
 use super::{
     context::Context,
-    explain::Wait,
-    moves::is_leaving,
     new_task::new_task_like,
     slots::{Slot, tasks_in},
+    wait::Wait,
 };
 use crate::{
     facts::{
@@ -72,13 +70,13 @@ pub(super) fn plan(context: &Context<'_>, slot: &Slot<'_>, plan: &mut Plan) -> b
                 // If an update has reached this slot, only the task with the new spec gets a successor. Otherwise the
                 // slot would return to the old spec.
                 let is_newer = context.is_dirty(task) && !context.is_dirty(other);
-                return is_newer && !context.is_paused() && is_allowed(other, slot);
+                return is_newer && !context.is_paused() && slot.may_restart(other);
             }
             // While an update is paused, a failed new task is not replaced if the old task is still live.
             let stays = !context.is_dirty(other) && !is_leaving(context, other);
             stays || context.is_paused()
         });
-        if !done && !is_replaced && is_allowed(task, slot) {
+        if !done && !is_replaced && slot.may_restart(task) {
             plan.create(successor(context, slot, task));
         }
         desire(plan, task, TaskState::Shutdown);
@@ -179,35 +177,6 @@ fn may_run(context: &Context<'_>, task: &Task) -> bool {
     is_on_node(task) && !is_down(node_of(context.snapshot, task))
 }
 
-/// Whether the task's restart policy allows a successor.
-pub(super) fn is_allowed(task: &Task, slot: &Slot<'_>) -> bool {
-    let policy = task.spec().restart.unwrap_or(RestartPolicy {
-        condition: RestartCondition::Any.into(),
-        ..RestartPolicy::default()
-    });
-    // A job task that succeeded is never restarted.
-    let may_repeat = state(task) != TaskState::Complete || task.job_iteration.is_none();
-    let wanted = match policy.condition() {
-        RestartCondition::None => false,
-        RestartCondition::OnFailure => state(task) != TaskState::Complete,
-        RestartCondition::Any => may_repeat,
-    };
-    if !wanted || policy.max_attempts == 0 {
-        return wanted;
-    }
-    let window = duration_or(policy.window, Duration::ZERO);
-    let ended = status_at(task);
-    // The first task of a spec version is not a restart. All later ones are.
-    let restarts = slot
-        .tasks
-        .iter()
-        .filter(|other| other.spec_version == task.spec_version)
-        .skip(1)
-        .filter(|other| window.is_zero() || created_at(other) + window > ended)
-        .count();
-    (restarts as u64) < policy.max_attempts
-}
-
 /// Returns the time until which a task with the desired state READY must wait. `None` if it may
 /// start now.
 fn held_until(context: &Context<'_>, slot: &Slot<'_>, task: &Task) -> Option<Time> {
@@ -288,9 +257,19 @@ fn restart_delay(task: &Task) -> Duration {
     duration_or(policy.and_then(|policy| policy.delay), DEFAULT_DELAY)
 }
 
+/// Whether the task runs on a drained node and must be moved.
+pub(super) fn is_leaving(context: &Context<'_>, task: &Task) -> bool {
+    state(task) == TaskState::Running
+        && context.job_iteration().is_none()
+        && is_drained(node_of(context.snapshot, task))
+}
+
 #[cfg(test)]
 mod tests {
-    use skep_proto::{Timestamp, v1::Version};
+    use skep_proto::{
+        Timestamp,
+        v1::{RestartPolicy, Version, restart_policy::RestartCondition},
+    };
 
     use super::*;
     use crate::services::slots;
@@ -329,7 +308,7 @@ mod tests {
 
     fn allowed(tasks: &[Arc<Task>]) -> bool {
         let slots = slots::group(tasks.iter(), false);
-        is_allowed(tasks.last().unwrap(), &slots[0])
+        slots[0].may_restart(tasks.last().unwrap())
     }
 
     #[test]

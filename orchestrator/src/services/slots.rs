@@ -1,15 +1,15 @@
 //! The slots of a service. The tasks of a slot follow one another.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use skep_proto::v1::{Task, TaskState};
+use skep_proto::v1::{RestartPolicy, Task, TaskState, restart_policy::RestartCondition};
 use skep_store::{By, Snapshot};
 
-use super::restart;
 use crate::{
-    facts::{created_at, is_live, state},
+    facts::{created_at, is_live, state, status_at},
     ids::ServiceId,
     slot_id::SlotId,
+    time::duration_or,
 };
 
 /// The tasks of one slot.
@@ -31,9 +31,38 @@ impl<'a> Slot<'a> {
     pub fn holders(&self) -> Vec<&'a Arc<Task>> {
         let live: Vec<_> = self.live().collect();
         match self.tasks.last() {
-            Some(newest) if live.is_empty() && !restart::is_allowed(newest, self) => vec![newest],
+            Some(newest) if live.is_empty() && !self.may_restart(newest) => vec![newest],
             _ => live,
         }
+    }
+
+    /// Whether the task's restart policy allows a successor.
+    pub fn may_restart(&self, task: &Task) -> bool {
+        let policy = task.spec().restart.unwrap_or(RestartPolicy {
+            condition: RestartCondition::Any.into(),
+            ..RestartPolicy::default()
+        });
+        // A job task that succeeded is never restarted.
+        let may_repeat = state(task) != TaskState::Complete || task.job_iteration.is_none();
+        let wanted = match policy.condition() {
+            RestartCondition::None => false,
+            RestartCondition::OnFailure => state(task) != TaskState::Complete,
+            RestartCondition::Any => may_repeat,
+        };
+        if !wanted || policy.max_attempts == 0 {
+            return wanted;
+        }
+        let window = duration_or(policy.window, Duration::ZERO);
+        let ended = status_at(task);
+        // The first task of a spec version is not a restart. All later ones are.
+        let restarts = self
+            .tasks
+            .iter()
+            .filter(|other| other.spec_version == task.spec_version)
+            .skip(1)
+            .filter(|other| window.is_zero() || created_at(other) + window > ended)
+            .count();
+        (restarts as u64) < policy.max_attempts
     }
 
     /// Whether one of its live tasks is running.

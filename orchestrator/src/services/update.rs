@@ -21,13 +21,12 @@ use tracing::warn;
 
 use super::{
     context::Context,
-    explain::{self, Wait},
     global,
-    moves::is_leaving,
     new_task::new_task,
     progress::{self, Progress},
-    restart::{is_lost, is_occupied},
+    restart::{is_leaving, is_lost, is_occupied},
     slots::Slot,
+    wait::{self, Wait},
 };
 use crate::{
     facts::{desire, state, status_at},
@@ -195,10 +194,10 @@ impl<'a, 'b> Update<'a, 'b> {
         }
         let is_on_trial = self.is_on_trial(context);
         let mut waits = self.progress.iter().filter_map(|(slot, progress)| {
-            let name = explain::name(context, slot);
+            let name = wait::name(context, slot);
             match *progress {
                 Progress::Unconcerned | Progress::Outdated => None,
-                Progress::InFlight => Some(Wait::new(explain::start_of(context, slot), None)),
+                Progress::InFlight => Some(Wait::new(wait::start_of(context, slot), None)),
                 Progress::Settled { up_since: None, .. } => {
                     Some(Wait::new(format!("{name} to run again"), None))
                 }

@@ -13,7 +13,7 @@ use std::{
 };
 
 use super::{Credentials, Expired};
-use crate::{Error, UnlockKey, crypto::MAX_PEM_BYTES, node_key::KeyFile};
+use crate::{Error, UnlockKey, crypto::MAX_PEM_BYTES, key_file::KeyFile};
 
 const ROOT: &str = "swarm-root-ca.crt";
 const CERT: &str = "swarm-node.crt";

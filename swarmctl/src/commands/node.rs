@@ -10,6 +10,7 @@ mod ps;
 mod rm;
 mod update;
 mod usage;
+mod write;
 
 use clap::Subcommand;
 use skep_proto::v1::node_spec::Availability;

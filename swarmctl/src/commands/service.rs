@@ -8,7 +8,6 @@ mod ps;
 mod rm;
 mod rollback;
 mod scale;
-mod show;
 mod update;
 mod wait;
 
@@ -16,7 +15,6 @@ use clap::Subcommand;
 
 use super::{Session, logs::Logs};
 use crate::Error;
-pub(crate) use show::{bytes, resources as resource_fields, span, task as task_fields};
 pub(crate) use update::update;
 pub(crate) use wait::WaitFlags;
 

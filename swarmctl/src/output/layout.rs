@@ -2,9 +2,14 @@
 //!
 //! Output for other programs is never changed: it has every column and every character.
 
+use std::io::{self, Write};
+
 use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 
-use super::table::{GAP, Table};
+use super::table::Table;
+
+/// The space between columns. Docker uses the same.
+const GAP: usize = 3;
 
 /// The escape sequence that resets the colour.
 pub(crate) const RESET: &str = "\u{1b}[0m";
@@ -63,14 +68,14 @@ fn short(heading: &str) -> &str {
 }
 
 /// A table that fits, and the lines below each of its rows.
-pub(super) struct Fitted {
+struct Fitted {
     pub table: Table,
     pub below: Vec<Vec<String>>,
 }
 
 /// Shrinks `table` until it fits into `columns`. First it shortens headings and drops empty columns. Then it moves long
 /// texts below their rows and drops unimportant columns. As a last resort, it cuts cells.
-pub(super) fn fit(table: &Table, columns: Option<usize>) -> Fitted {
+fn fit(table: &Table, columns: Option<usize>) -> Fitted {
     let mut fitted = Fitted {
         table: table.clone(),
         below: vec![Vec::new(); table.rows.len()],
@@ -184,7 +189,7 @@ fn wrap(text: &str, columns: usize) -> Vec<String> {
 }
 
 /// Returns the function that chooses the colour of the cells below `heading`. Only problems have colours.
-pub(super) fn colour_of(heading: &str) -> fn(&str) -> Option<&'static str> {
+fn colour_of(heading: &str) -> fn(&str) -> Option<&'static str> {
     match heading {
         "STATUS" | "MANAGER STATUS" | "MANAGER" | "CURRENT STATE" | "STATE" | "AVAILABILITY" => {
             |cell| match cell.split(' ').next()? {
@@ -206,6 +211,50 @@ pub(super) fn colour_of(heading: &str) -> fn(&str) -> Option<&'static str> {
         },
         _ => |_| None,
     }
+}
+
+impl Table {
+    /// Writes the table. It is made to fit `layout`.
+    pub(crate) fn write(&self, out: &mut dyn Write, layout: Layout) -> io::Result<()> {
+        let shown = fit(self, layout.columns);
+        let widths = shown.table.widths();
+        let colours = shown.table.heading.iter();
+        let colours: Vec<_> = colours
+            .map(|heading| layout.colours.then(|| colour_of(heading)))
+            .collect();
+        writeln!(out, "{}", line(&shown.table.heading, &widths, |_, _| None))?;
+        for (cells, below) in shown.table.rows.iter().zip(&shown.below) {
+            let colour = |column: usize, cell: &str| colours[column].and_then(|of| of(cell));
+            writeln!(out, "{}", line(cells, &widths, colour))?;
+            for text in below {
+                writeln!(out, "{text}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the cells as one line, without spaces at its end. `colour` returns the escape sequence for a cell.
+fn line(
+    cells: &[String],
+    widths: &[usize],
+    colour: impl Fn(usize, &str) -> Option<&'static str>,
+) -> String {
+    let mut line = String::new();
+    let mut missing = 0;
+    for (column, (cell, width)) in cells.iter().zip(widths).enumerate() {
+        if !cell.is_empty() {
+            line.push_str(&" ".repeat(missing));
+            missing = 0;
+            match colour(column, cell) {
+                Some(colour) => line.push_str(&format!("{colour}{cell}{}", RESET)),
+                None => line.push_str(cell),
+            }
+        }
+        missing += width - cell.width() + GAP;
+    }
+    line.truncate(line.trim_end().len());
+    line
 }
 
 #[cfg(test)]

@@ -1,16 +1,8 @@
-//! Writes tables without borders.
-
-use std::io::{self, Write};
+//! The cells of a table. The module `layout` writes them.
 
 use unicode_width::UnicodeWidthStr as _;
 
-use super::{
-    layout::{self, Layout},
-    text::one_line,
-};
-
-/// The space between columns. Docker uses the same.
-pub(super) const GAP: usize = 3;
+use super::text::one_line;
 
 /// A heading and rows.
 #[derive(Debug, Clone)]
@@ -43,25 +35,6 @@ impl Table {
         self.rows.push(cells);
     }
 
-    /// Writes the table. It is made to fit `layout`.
-    pub(crate) fn write(&self, out: &mut dyn Write, layout: Layout) -> io::Result<()> {
-        let shown = layout::fit(self, layout.columns);
-        let widths = shown.table.widths();
-        let colours = shown.table.heading.iter();
-        let colours: Vec<_> = colours
-            .map(|heading| layout.colours.then(|| layout::colour_of(heading)))
-            .collect();
-        writeln!(out, "{}", line(&shown.table.heading, &widths, |_, _| None))?;
-        for (cells, below) in shown.table.rows.iter().zip(&shown.below) {
-            let colour = |column: usize, cell: &str| colours[column].and_then(|of| of(cell));
-            writeln!(out, "{}", line(cells, &widths, colour))?;
-            for text in below {
-                writeln!(out, "{text}")?;
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the width of each column, without the space after it.
     pub(super) fn widths(&self) -> Vec<usize> {
         let mut widths: Vec<_> = self.heading.iter().map(|cell| cell.width()).collect();
@@ -74,32 +47,10 @@ impl Table {
     }
 }
 
-/// Returns the cells as one line, without spaces at its end. `colour` returns the escape sequence for a cell.
-fn line(
-    cells: &[String],
-    widths: &[usize],
-    colour: impl Fn(usize, &str) -> Option<&'static str>,
-) -> String {
-    let mut line = String::new();
-    let mut missing = 0;
-    for (column, (cell, width)) in cells.iter().zip(widths).enumerate() {
-        if !cell.is_empty() {
-            line.push_str(&" ".repeat(missing));
-            missing = 0;
-            match colour(column, cell) {
-                Some(colour) => line.push_str(&format!("{colour}{cell}{}", layout::RESET)),
-                None => line.push_str(cell),
-            }
-        }
-        missing += width - cell.width() + GAP;
-    }
-    line.truncate(line.trim_end().len());
-    line
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::output::Layout;
 
     fn text(table: &Table) -> String {
         let mut out = Vec::new();

@@ -14,16 +14,14 @@ use oci_spec::runtime::{Capabilities, Capability};
 use skep_images::Store;
 
 use super::{
-    monitor::Request, network::BridgeDriver, runtime::Container, sealed_program::SealedProgram,
+    monitor::Request, network::BridgeDriver, run_dir::run_dir, runtime::Container,
+    sealed_program::SealedProgram,
 };
 use crate::{
     checkpoint::CheckpointError,
-    disk,
     executor::local::{cgroup::Cgroups, launcher},
 };
 
-/// The directory for containers that run. It is empty after a restart of the machine.
-pub(super) const RUN_DIR: &str = "/run/skep";
 /// All capabilities in the order of their numbers.
 const CAPABILITIES: [Capability; 41] = [
     Capability::Chown,
@@ -165,13 +163,6 @@ impl Host {
         removed.map_err(|error| format!("cannot remove the control groups: {error}"))?;
         deleted
     }
-}
-
-/// Returns the directory for the containers of the daemon with this state directory.
-pub(super) fn run_dir(state_dir: &Path) -> PathBuf {
-    // The state directory exists while the daemon runs.
-    let identity = disk::identity(state_dir).unwrap_or_default();
-    Path::new(RUN_DIR).join(identity)
 }
 
 /// Returns the capabilities that this process has, and so can give to containers.

@@ -11,11 +11,7 @@ use std::{
 use rustix::mount::{UnmountFlags, unmount};
 
 use super::{
-    backend::remove_dir,
-    host::{Host, run_dir},
-    network,
-    runtime::Container,
-    scratch,
+    backend::remove_dir, host::Host, network, run_dir::run_dir, runtime::Container, scratch,
 };
 use crate::{
     executor::{local::cgroup::Cgroups, memory_dir},

@@ -24,7 +24,7 @@ use skep_proto::v1::{self, port_config};
 
 pub(super) use self::connection::{Connection, Namespace, Request, path};
 use self::netlink::Netlink;
-use super::host::{RUN_DIR, run_dir};
+use super::run_dir::{RUN_DIR, run_dir};
 use crate::disk;
 
 const FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";

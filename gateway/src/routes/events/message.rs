@@ -3,12 +3,11 @@
 use jiff::Timestamp;
 use serde::Serialize;
 use skep_proto::v1::{
-    Annotations, Meta, Node, Object, Service, TaskState, WatchActionKind, object::Object as Kind,
-    service_spec::Mode, task_spec::Runtime, watch_message::Event,
+    Annotations, Meta, Object, WatchActionKind, object::Object as Kind, watch_message::Event,
 };
 
-use super::past::{Past, Properties};
-use crate::{api::Map, convert, request::Filters};
+use super::{past::Past, properties::properties};
+use crate::{api::Map, request::Filters};
 
 /// The supported event filters. A filter such as `service` matches the IDs and names of objects of that type.
 pub const FILTERS: [&str; 14] = [
@@ -190,50 +189,9 @@ fn name(object: &Kind, annotations: &Annotations) -> String {
     }
 }
 
-/// Returns the properties whose changes are part of an event.
-pub(super) fn properties(object: &Kind) -> Properties {
-    match object {
-        Kind::Service(service) => of_service(service),
-        Kind::Node(node) => of_node(node),
-        Kind::Task(task) => {
-            let word = |state: TaskState| state.as_str_name().to_ascii_lowercase();
-            let (state, desired) = (task.status().state(), task.desired_state());
-            vec![("state", word(state)), ("desired-state", word(desired))]
-        }
-        _ => Vec::new(),
-    }
-}
-
-fn of_service(service: &Service) -> Properties {
-    let replicas = match &service.spec().mode {
-        Some(Mode::Replicated(mode)) => mode.replicas.to_string(),
-        _ => String::new(),
-    };
-    let image = match &service.spec().task().runtime {
-        Some(Runtime::Container(container)) => container.image.clone(),
-        _ => String::new(),
-    };
-    let update = convert::service::to_json(service, None).update_status;
-    let update = update.unwrap_or_default().state;
-    vec![
-        ("replicas", replicas),
-        ("image", image),
-        ("updatestate", update),
-    ]
-}
-
-fn of_node(node: &Node) -> Properties {
-    let node = convert::node::to_json(node);
-    vec![
-        ("availability", node.spec.availability),
-        ("role", node.spec.role),
-        ("state", node.status.state),
-    ]
-}
-
 #[cfg(test)]
 mod tests {
-    use skep_proto::v1::ReplicatedService;
+    use skep_proto::v1::{ReplicatedService, Service, service_spec::Mode};
 
     use super::*;
 

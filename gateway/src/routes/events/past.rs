@@ -8,10 +8,7 @@ use std::{collections::HashMap, mem};
 use jiff::Timestamp;
 use skep_proto::v1::object::Object as Kind;
 
-use super::message::properties;
-
-/// The names and values of an object's properties, always in the same order.
-pub type Properties = Vec<(&'static str, String)>;
+use super::properties::{Properties, properties};
 
 /// The history of one event stream.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use skep_proto::{skep::GetRaftStatusResponse, v1::Cluster};
 use super::members::standing;
 use crate::{
     Error,
-    commands::{Session, service::span},
+    commands::{Session, show::span},
     output::{Fields, moment},
 };
 

@@ -4,7 +4,7 @@ use super::{
     facts::Facts,
     finding::{Finding, Severity},
 };
-use crate::commands::service::bytes;
+use crate::commands::show::bytes;
 
 /// The threshold for low free disk space, in percent.
 const FREE_DISK: u64 = 10;

@@ -4,7 +4,7 @@ use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
 use skep_proto::v1::node_spec::Availability;
 
-use super::update::write;
+use super::write::write;
 use crate::{
     Error,
     commands::{Session, many::Many},

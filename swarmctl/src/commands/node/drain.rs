@@ -6,7 +6,7 @@ use skep_proto::v1::{
     ListTasksRequest, Node, TaskState, list_tasks_request::Filters, node_spec::Availability,
 };
 
-use super::{availability::Nodes, update::write};
+use super::{availability::Nodes, write::write};
 use crate::{
     Error,
     commands::{

@@ -17,8 +17,7 @@ use crate::{
     commands::{
         Session,
         inspect::{InspectFlags, separate},
-        service::resource_fields,
-        waits,
+        show, waits,
     },
     output::{Fields, enum_name, moment},
 };
@@ -126,7 +125,7 @@ fn fields(node: &Node, raft: Option<&GetRaftStatusResponse>) -> Fields {
         });
     }
     if let Some(resources) = &description.resources {
-        fields.section("Resources", |section| resource_fields(section, resources));
+        fields.section("Resources", |section| show::resources(section, resources));
     }
     if let Some(engine) = &description.engine {
         fields.section("Engine", |section| {

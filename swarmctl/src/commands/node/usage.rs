@@ -8,7 +8,7 @@ use skep_proto::v1::{ListNodesRequest, ListTasksRequest, Node, Resources, Task, 
 use super::ls::{FILTERS, properties, status};
 use crate::{
     Error,
-    commands::{Session, list::ListFlags, service::bytes},
+    commands::{Session, list::ListFlags, show::bytes},
     output::{Table, natural, node_name},
 };
 

@@ -4,12 +4,12 @@ use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::{Client, lookup};
 use skep_proto::v1::GetServiceRequest;
 
-use super::show::fields;
 use crate::{
     Error,
     commands::{
         Session,
         inspect::{InspectFlags, separate},
+        show::fields,
         waits,
     },
 };

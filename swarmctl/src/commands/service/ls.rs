@@ -9,12 +9,12 @@ use skep_proto::v1::{
     task_spec::Runtime,
 };
 
-use super::show::mode;
 use crate::{
     Error,
     commands::{
         Session,
         list::{ListFlags, Properties, labels},
+        show::mode,
     },
     output::{Table, image_name, natural, published_port},
 };

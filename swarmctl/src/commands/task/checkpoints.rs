@@ -15,7 +15,7 @@ use crate::{
     commands::{
         Session,
         list::{ListFlags, Properties},
-        service::bytes,
+        show::bytes,
     },
     output::{NodeNames, Table, ago, task_name},
 };

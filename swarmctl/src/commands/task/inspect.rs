@@ -9,7 +9,7 @@ use crate::{
     commands::{
         Session,
         inspect::{InspectFlags, separate},
-        service::task_fields,
+        show,
     },
     output::{Fields, enum_name, moment, published_ports, task_name},
 };
@@ -81,6 +81,6 @@ fn fields(task: &Task) -> Fields {
                 section.add(name, attachment.addresses.join(", "));
             }
         });
-    task_fields(&mut fields, task.spec());
+    show::task(&mut fields, task.spec());
     fields
 }

@@ -15,7 +15,7 @@ use super::model::{Model, is_waiting, is_wanted};
 use crate::{
     commands::{
         node::{Room, availability, cpus, manager_status, rooms, status},
-        service::bytes,
+        show::bytes,
     },
     output::{enum_name, image_name, natural, node_name, one_line, task_name},
 };

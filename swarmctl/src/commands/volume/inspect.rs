@@ -14,7 +14,7 @@ use crate::{
     commands::{
         Session,
         inspect::{InspectFlags, separate},
-        service::bytes,
+        show::bytes,
     },
     output::{Fields, enum_name, moment},
 };

@@ -4,12 +4,13 @@
 //! Without an unlock key nothing is encrypted. With one, the private key is an encrypted PKCS#8
 //! key, and each header with a key is an encrypted record.
 
+mod pkcs8;
+
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use pem::{EncodeConfig, LineEnding, Pem};
 use zeroize::Zeroizing;
 
-use super::{DataKeys, Kek, pkcs8};
 use crate::{
     DataKey, Error, UnlockKey,
     crypto::MAX_PEM_BYTES,
@@ -25,6 +26,37 @@ const ENCRYPTED: &str = "ENCRYPTED PRIVATE KEY";
 const PLAIN: &str = "PRIVATE KEY";
 const WHAT: &str = "node key";
 
+/// The unlock key of a cluster, and the version of the cluster object that it comes from.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Kek {
+    /// The key. `None` if managers are not locked.
+    pub key: Option<UnlockKey>,
+    /// The version index. Of two keys, the one with the higher version is valid.
+    pub version: u64,
+}
+
+/// The keys that encrypt the log of a manager.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DataKeys {
+    /// The current key.
+    pub current: DataKey,
+    /// The next key, during a key change. New data is encrypted with it, older data still with the
+    /// current one.
+    pub pending: Option<DataKey>,
+    /// Whether a key change was requested and has not begun.
+    pub needs_rotation: bool,
+}
+
+impl DataKeys {
+    pub(crate) fn generate() -> Self {
+        Self {
+            current: DataKey::generate(),
+            pending: None,
+            needs_rotation: false,
+        }
+    }
+}
+
 /// The decrypted content of a key file.
 #[derive(Clone)]
 pub(crate) struct KeyFile {
@@ -32,13 +64,13 @@ pub(crate) struct KeyFile {
     label: String,
     /// The private key in DER.
     der: Zeroizing<Vec<u8>>,
-    pub(super) kek: Kek,
-    pub(super) data_keys: Option<DataKeys>,
+    pub(crate) kek: Kek,
+    pub(crate) data_keys: Option<DataKeys>,
 }
 
 impl KeyFile {
     /// Creates the content for a private key, without keys of a log.
-    pub(super) fn new(key_pem: &[u8], kek: Kek) -> Result<Self, Error> {
+    pub(crate) fn new(key_pem: &[u8], kek: Kek) -> Result<Self, Error> {
         let pem = parse_pem(key_pem)?;
         Ok(Self {
             label: pem.tag().to_owned(),
@@ -103,7 +135,7 @@ impl KeyFile {
     }
 
     /// Encodes the file.
-    pub(super) fn to_bytes(&self) -> Result<Zeroizing<Vec<u8>>, Error> {
+    pub(crate) fn to_bytes(&self) -> Result<Zeroizing<Vec<u8>>, Error> {
         let key = self.kek.key.as_ref();
         let mut pem = match key {
             None => Pem::new(&self.label, self.der.as_slice()),
@@ -140,7 +172,7 @@ impl KeyFile {
     }
 
     /// Replaces the private key and keeps everything else.
-    pub(super) fn set_key(&mut self, key_pem: &[u8]) -> Result<(), Error> {
+    pub(crate) fn set_key(&mut self, key_pem: &[u8]) -> Result<(), Error> {
         let new = Self::new(key_pem, Kek::default())?;
         (self.label, self.der) = (new.label, new.der);
         Ok(())

@@ -1,0 +1,14 @@
+//! Cleans up after a daemon that is gone for good.
+
+use std::{io, path::Path};
+
+use crate::executor::{oci, process};
+
+/// Kills all processes and containers of the daemon with this state directory, and removes their secrets.
+///
+/// The daemon must not run. This is only for a daemon that will not be started again, because a restarted one takes
+/// over its tasks. Blocks.
+pub fn end_leftovers(state_dir: &Path) -> io::Result<()> {
+    process::end_leftovers(state_dir)?;
+    oci::end_leftovers(state_dir)
+}
