@@ -18,7 +18,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 /// The time limit for each step of a test.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A gateway of a worker, with an engine that answers all requests.
 struct Fixture {
@@ -56,7 +56,7 @@ impl Fixture {
         let mut answer = Vec::new();
         // The server may close the connection before it has read everything.
         let _ = stream.write_all(request.as_bytes()).await;
-        let _ = timeout(PATIENCE, stream.read_to_end(&mut answer))
+        let _ = timeout(TIMEOUT, stream.read_to_end(&mut answer))
             .await
             .unwrap();
         String::from_utf8_lossy(&answer).into_owned()
@@ -177,7 +177,7 @@ async fn a_terminal_is_connected_both_ways_until_both_sides_end() {
     let mut stream = BufReader::new(stream);
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
-        timeout(PATIENCE, stream.read_line(&mut head))
+        timeout(TIMEOUT, stream.read_line(&mut head))
             .await
             .unwrap()
             .unwrap();
@@ -186,7 +186,7 @@ async fn a_terminal_is_connected_both_ways_until_both_sides_end() {
     assert!(head.to_lowercase().contains("upgrade: tcp"), "{head}");
     stream.write_all(b"\x00hello\xff").await.unwrap();
     let mut echo = [0; 7];
-    timeout(PATIENCE, stream.read_exact(&mut echo))
+    timeout(TIMEOUT, stream.read_exact(&mut echo))
         .await
         .unwrap()
         .unwrap();
@@ -194,7 +194,7 @@ async fn a_terminal_is_connected_both_ways_until_both_sides_end() {
     // Output continues after the client closes its standard input.
     stream.shutdown().await.unwrap();
     let mut rest = Vec::new();
-    timeout(PATIENCE, stream.read_to_end(&mut rest))
+    timeout(TIMEOUT, stream.read_to_end(&mut rest))
         .await
         .unwrap()
         .unwrap();

@@ -10,7 +10,7 @@
 //! An engine on this host needs the port itself. So the relay listens only while no node with an engine has an address
 //! of this host.
 
-mod plan;
+mod mode;
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -29,9 +29,9 @@ use tokio::{
 use tracing::{debug, info, warn};
 
 #[cfg(test)]
-pub(crate) use self::plan::tests::node;
-use self::plan::{RelayMode, order, plan};
-pub(crate) use self::plan::{is_engine, joining_message};
+pub(crate) use self::mode::tests::node;
+use self::mode::{RelayMode, mode, order};
+pub(crate) use self::mode::{is_engine, joining_message};
 use crate::time;
 
 /// The port on which engines exchange their state.
@@ -72,7 +72,7 @@ impl GossipRelay {
         loop {
             let own_addresses = (self.own_addresses)();
             let nodes = snapshot.all::<Node>().map(AsRef::as_ref);
-            match plan(nodes, &own_addresses, time::now()) {
+            match mode(nodes, &own_addresses, time::now()) {
                 RelayMode::Listen(ready) => {
                     engines.send_replace(ready);
                     if relaying.is_none() {

@@ -36,7 +36,7 @@ const MAX_WATCHES: usize = 256;
 const CATCH_UP: Duration = Duration::from_secs(5);
 
 /// The time between two checks of the version in this wait. Entries without changes wake no subscriber.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Access to the committed entries of the log.
 pub trait History: Send + Sync {
@@ -102,7 +102,7 @@ impl Watch {
             let reached = async {
                 while self.store.snapshot().index() < version {
                     // The loop checks the index again after a commit, and also after the timeout.
-                    let _ = timeout(LOOK, news.next()).await;
+                    let _ = timeout(POLL_INTERVAL, news.next()).await;
                 }
             };
             let reached = tokio::select! {

@@ -21,7 +21,7 @@ const OWN_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_PORTS: [u16; 2] = [4242, 2377];
 
 /// The time limit for a connection to one of these ports.
-const LOOK: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the `host:port` of the manager to join. If `given` has no port, tries the default ports and uses one that
 /// answers.
@@ -32,8 +32,11 @@ pub(crate) async fn to_join(given: &str) -> String {
         return given.to_owned();
     };
     if first != second
-        && let Ok(Ok(_)) = timeout(LOOK, TcpStream::connect(&second)).await
-        && !matches!(timeout(LOOK, TcpStream::connect(&first)).await, Ok(Ok(_)))
+        && let Ok(Ok(_)) = timeout(PROBE_TIMEOUT, TcpStream::connect(&second)).await
+        && !matches!(
+            timeout(PROBE_TIMEOUT, TcpStream::connect(&first)).await,
+            Ok(Ok(_))
+        )
     {
         return second;
     }
@@ -46,7 +49,7 @@ pub(crate) async fn first_reachable(given: &[String]) -> String {
     let mut first = None;
     for given in given {
         let addr = to_join(given).await;
-        if let Ok(Ok(_)) = timeout(LOOK, TcpStream::connect(&addr)).await {
+        if let Ok(Ok(_)) = timeout(PROBE_TIMEOUT, TcpStream::connect(&addr)).await {
             return addr;
         }
         first.get_or_insert(addr);

@@ -20,7 +20,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::wait::{PATIENCE, eventually};
+use crate::wait::{TIMEOUT, eventually};
 
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \
                       \"swarmctl cluster unlock\" to unlock it.";
@@ -136,7 +136,7 @@ impl Manager {
     async fn stop(mut self) {
         let pid = Pid::from_raw(self.child.id().unwrap().try_into().unwrap()).unwrap();
         kill_process(pid, Signal::TERM).unwrap();
-        let status = timeout(PATIENCE, self.child.wait()).await.unwrap().unwrap();
+        let status = timeout(TIMEOUT, self.child.wait()).await.unwrap().unwrap();
         assert_eq!(status.code(), Some(0));
         assert!(!self.dir.with_extension("sock").exists());
     }

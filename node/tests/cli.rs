@@ -44,7 +44,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::wait::{PATIENCE, eventually};
+use crate::wait::{TIMEOUT, eventually};
 
 /// Returns a command for `swarmd` with few logs. The environment of the test run does not affect
 /// it.
@@ -108,7 +108,7 @@ impl Drop for Dir {
 }
 
 async fn output(mut command: Command) -> Output {
-    let done = timeout(PATIENCE, command.output()).await;
+    let done = timeout(TIMEOUT, command.output()).await;
     done.expect("it ends by itself").unwrap()
 }
 
@@ -225,7 +225,7 @@ impl Manager {
     async fn stop(mut self) {
         kill_process(self.pid(), Signal::TERM).unwrap();
         let start = Instant::now();
-        let status = timeout(PATIENCE, self.child.wait()).await.unwrap().unwrap();
+        let status = timeout(TIMEOUT, self.child.wait()).await.unwrap().unwrap();
         assert_eq!(status.code(), Some(0));
         // Users and service managers wait ten seconds before they kill a process.
         assert!(

@@ -23,7 +23,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::wait::{PATIENCE, eventually};
+use crate::wait::{TIMEOUT, eventually};
 
 /// A running `swarmd` whose Docker API is on a socket in its directory.
 struct Daemon {
@@ -61,7 +61,7 @@ impl Daemon {
 
     /// Waits until the daemon has ended by itself.
     async fn ends(mut self) {
-        let status = timeout(PATIENCE, self.child.wait()).await.unwrap().unwrap();
+        let status = timeout(TIMEOUT, self.child.wait()).await.unwrap().unwrap();
         assert_eq!(status.code(), Some(0));
     }
 }
@@ -154,7 +154,7 @@ impl Docker {
             .unwrap()
             .write_all(input.as_bytes())
             .await;
-        let output = timeout(PATIENCE, child.wait_with_output()).await;
+        let output = timeout(TIMEOUT, child.wait_with_output()).await;
         let output = output
             .unwrap_or_else(|_| panic!("`docker {args}` does not end"))
             .unwrap();

@@ -16,13 +16,13 @@ use crate::{
 };
 
 /// The time in which a new node must open its first session.
-const PATIENCE: Duration = Duration::from_secs(60 * 60);
+const FIRST_SESSION_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// The largest number of abandoned nodes that get the full timeout. Above it, the oldest ones are removed early.
 const MAX_ABANDONED: usize = 2000;
 
 /// The minimum age of a removed node. Docker engines wait this long for their first session.
-const LEAST_PATIENCE: Duration = Duration::from_secs(20);
+const MIN_AGE: Duration = Duration::from_secs(20);
 
 /// The minimum time between two removals, so that one transaction removes many nodes.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -43,9 +43,9 @@ impl Reconciler for Abandoned {
     fn plan(&mut self, view: &View<'_>) -> Plan {
         let mut plan = Plan::default();
         if let Some(mut nodes) = changed::<Node>(view) {
-            // A new node is kept for at least `LEAST_PATIENCE`, so the scan of all nodes is postponed by that time.
+            // A new node is kept for at least `MIN_AGE`, so the scan of all nodes is postponed by that time.
             if nodes.any(|node| is_abandoned(node)) {
-                plan.wake_at(view.now + LEAST_PATIENCE);
+                plan.wake_at(view.now + MIN_AGE);
             }
             return plan;
         }
@@ -55,9 +55,9 @@ impl Reconciler for Abandoned {
         let excess = abandoned.len().saturating_sub(MAX_ABANDONED);
         for (number, node) in abandoned.into_iter().enumerate() {
             let patience = if number < excess {
-                LEAST_PATIENCE
+                MIN_AGE
             } else {
-                PATIENCE
+                FIRST_SESSION_TIMEOUT
             };
             let due = created_at(node) + patience;
             if view.now < due {

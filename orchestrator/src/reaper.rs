@@ -25,9 +25,9 @@ const DEFAULT_HISTORY: i64 = 5;
 pub(super) struct Reaper;
 
 /// Identifies a task history by service ID and slot.
-type Place = (ServiceId, SlotId);
+type ServiceSlot = (ServiceId, SlotId);
 
-fn place(snapshot: &Snapshot, task: &Task) -> Place {
+fn place(snapshot: &Snapshot, task: &Task) -> ServiceSlot {
     (ServiceId::of_task(task).clone(), SlotId::of(snapshot, task))
 }
 
@@ -42,7 +42,7 @@ impl Reconciler for Reaper {
 
     fn plan(&mut self, view: &View<'_>) -> Plan {
         let mut plan = Plan::default();
-        let mut places = BTreeMap::<Place, Vec<&Arc<Task>>>::new();
+        let mut places = BTreeMap::<ServiceSlot, Vec<&Arc<Task>>>::new();
         match concerned(view) {
             None => {
                 for task in view.snapshot.all::<Task>() {
@@ -67,12 +67,12 @@ impl Reconciler for Reaper {
 }
 
 /// Returns the histories that the trigger affects. `None` means all.
-fn concerned(view: &View<'_>) -> Option<BTreeSet<Place>> {
+fn concerned(view: &View<'_>) -> Option<BTreeSet<ServiceSlot>> {
     // The cluster object contains the history limit, which applies to all slots.
     if changed::<Cluster>(view)?.next().is_some() {
         return None;
     }
-    let mut places: BTreeSet<Place> = changed::<Task>(view)?
+    let mut places: BTreeSet<ServiceSlot> = changed::<Task>(view)?
         .map(|task| place(view.snapshot, task))
         .collect();
     for service in changed::<Service>(view)? {
@@ -88,7 +88,7 @@ fn concerned(view: &View<'_>) -> Option<BTreeSet<Place>> {
     Some(places)
 }
 
-fn tasks_of<'a>(snapshot: &'a Snapshot, place: &Place) -> Vec<&'a Arc<Task>> {
+fn tasks_of<'a>(snapshot: &'a Snapshot, place: &ServiceSlot) -> Vec<&'a Arc<Task>> {
     let by = match place {
         // A task without a node is deleted only if its desired state is REMOVE.
         (_, SlotId::Node(node)) if node.is_empty() => By::desired_state(TaskState::Remove),
@@ -102,7 +102,7 @@ fn tasks_of<'a>(snapshot: &'a Snapshot, place: &Place) -> Vec<&'a Arc<Task>> {
 
 fn reap(
     snapshot: &Snapshot,
-    place: &Place,
+    place: &ServiceSlot,
     mut tasks: Vec<&Arc<Task>>,
     now: Time,
     plan: &mut Plan,
@@ -176,7 +176,7 @@ fn prune(service: &Service, mut tasks: Vec<&Arc<Task>>, limit: usize, plan: &mut
         return;
     }
     tasks.sort_by_key(|task| (created_at(task), &task.id));
-    let kept = evidence(service, &tasks);
+    let kept = indexes_to_keep(service, &tasks);
     let never_runs = |task: &Task| state(task) < TaskState::Assigned;
     tasks
         .iter()
@@ -189,7 +189,7 @@ fn prune(service: &Service, mut tasks: Vec<&Arc<Task>>, limit: usize, plan: &mut
 }
 
 /// Returns the positions in the history (oldest first) of tasks that other reconcilers still need.
-fn evidence(service: &Service, tasks: &[&Arc<Task>]) -> Vec<usize> {
+fn indexes_to_keep(service: &Service, tasks: &[&Arc<Task>]) -> Vec<usize> {
     // The last task proves that the slot has already run, even if it is not restarted.
     let mut kept = vec![tasks.len() - 1];
     // The delay before a restarted task may start depends on its predecessor. So does the number of tasks

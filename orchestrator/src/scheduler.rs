@@ -7,6 +7,7 @@ mod advice;
 mod candidates;
 mod capacity;
 mod filters;
+mod label_rules;
 mod node_info;
 mod nodes;
 mod plugins;
@@ -15,7 +16,6 @@ mod rank;
 mod resources;
 mod single;
 mod spread;
-mod wishes;
 
 #[cfg(test)]
 mod model;
@@ -30,7 +30,7 @@ use self::{
     filters::Needs,
     node_info::{group, is_active, uses_the_same},
     nodes::Nodes,
-    queue::{ById, Queue, Told, Waiting, is_pending},
+    queue::{ById, Explanation, Queue, Waiting, is_pending},
     rank::Rank,
     spread::{Path, Tree},
 };
@@ -221,7 +221,7 @@ impl Scheduler {
             .kinds
             .find(Needs::find(&first, view.snapshot), &self.nodes);
         let needs = candidates.needs.clone();
-        let is_random = needs.wishes.strategy == Strategy::Random;
+        let is_random = needs.label_rules.strategy == Strategy::Random;
         let count = if is_random {
             1
         } else {
@@ -241,7 +241,7 @@ impl Scheduler {
         let mut placed = Vec::new();
         while placed.len() < count {
             let infos = self.nodes.infos();
-            let rank = |place: usize| Rank::of(&infos[place], group, &needs.wishes);
+            let rank = |place: usize| Rank::of(&infos[place], group, &needs.label_rules);
             let next = tree.next(
                 &|branch| match is_random {
                     true => Vec::from_iter(candidates.draw(branch, &first, &self.nodes)),
@@ -308,16 +308,16 @@ impl Scheduler {
                 continue;
             }
             let reasons = &candidates.refusals;
-            if let Some(told) = waiting
-                .told
+            if let Some(explanation) = waiting
+                .explanation
                 .as_mut()
-                .filter(|told| told.reasons == *reasons)
+                .filter(|explanation| explanation.reasons == *reasons)
             {
-                let due = told.at + RENEWAL;
-                if told.seen != seen && now < due {
+                let due = explanation.at + RENEWAL;
+                if explanation.seen != seen && now < due {
                     plan.wake_at(due);
                 }
-                if told.seen == seen || now < due {
+                if explanation.seen == seen || now < due {
                     continue;
                 }
             }
@@ -329,7 +329,7 @@ impl Scheduler {
             for ById(task) in &waiting.tasks {
                 refuse(task, &text, now, plan);
             }
-            waiting.told = Some(Told {
+            waiting.explanation = Some(Explanation {
                 reasons: reasons.clone(),
                 text,
                 at: now,

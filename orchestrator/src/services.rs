@@ -41,13 +41,13 @@ use crate::{
 };
 
 /// The subject of a plan: a whole service (by ID), or one slot of it.
-type Place = (ServiceId, Option<SlotId>);
+type Scope = (ServiceId, Option<SlotId>);
 
 /// The orchestrator of services.
 #[derive(Debug, Default)]
 pub(super) struct Services {
     /// The times at which services and slots must be planned again. A partial plan does not change the other entries.
-    wakes: BTreeMap<Place, Time>,
+    wakes: BTreeMap<Scope, Time>,
     /// The services that are at rest (converged), with their version at that time. In such a service a change in one
     /// slot does not affect the others. Only this reconciler creates tasks of services, so no slots can have been added
     /// since.
@@ -68,20 +68,20 @@ impl Reconciler for Services {
     }
 
     fn plan(&mut self, view: &View<'_>) -> Plan {
-        let mut places = self.concerned(view).unwrap_or_else(|| {
+        let mut scopes = self.concerned(view).unwrap_or_else(|| {
             *self = Self::default();
             let services = every(view.snapshot).into_iter();
             services.map(|service| (service, None)).collect()
         });
         let due = self.wakes.iter().filter(|(_, at)| **at <= view.now);
-        places.extend(due.map(|(place, _)| place.clone()));
+        scopes.extend(due.map(|(scope, _)| scope.clone()));
 
         let cluster = facts::cluster(view.snapshot);
-        let places: Vec<_> = places.into_iter().collect();
+        let scopes: Vec<_> = scopes.into_iter().collect();
         let mut whole = Plan::default();
         // The entry for a whole service sorts before the entries for its slots.
-        for places in places.chunk_by(|a, b| a.0 == b.0) {
-            let Some((id, first)) = places.first() else {
+        for scopes in scopes.chunk_by(|a, b| a.0 == b.0) {
+            let Some((id, first)) = scopes.first() else {
                 continue;
             };
             let service = id.find(view.snapshot);
@@ -95,12 +95,12 @@ impl Reconciler for Services {
             let plans = first
                 .as_ref()
                 .and(context.as_ref())
-                .and_then(|context| self.plan_slots(context, places));
+                .and_then(|context| self.plan_slots(context, scopes));
             let plans = plans.unwrap_or_else(|| vec![self.plan_whole(view, context, id)]);
-            for (place, mut plan) in plans {
+            for (scope, mut plan) in plans {
                 match plan.wake_at {
-                    Some(at) => self.wakes.insert(place, at),
-                    None => self.wakes.remove(&place),
+                    Some(at) => self.wakes.insert(scope, at),
+                    None => self.wakes.remove(&scope),
                 };
                 whole.writes.append(&mut plan.writes);
             }
@@ -112,10 +112,10 @@ impl Reconciler for Services {
 
 impl Services {
     /// Returns the services and slots that the trigger concerns. `None` for all.
-    fn concerned(&self, view: &View<'_>) -> Option<BTreeSet<Place>> {
-        let mut places = BTreeSet::new();
+    fn concerned(&self, view: &View<'_>) -> Option<BTreeSet<Scope>> {
+        let mut scopes = BTreeSet::new();
         if matches!(view.trigger, Trigger::Timer) {
-            return Some(places);
+            return Some(scopes);
         }
         let mut add = |task: &Task| {
             let service = ServiceId::of_task(task);
@@ -132,7 +132,7 @@ impl Services {
                 tasks.any(|task| task.desired_state() == TaskState::Ready)
             };
             if task.desired_state() < TaskState::Remove || is_awaited() {
-                places.insert((service.clone(), Some(slot)));
+                scopes.insert((service.clone(), Some(slot)));
             }
         };
         changed::<Task>(view)?.for_each(|task| add(task));
@@ -142,13 +142,13 @@ impl Services {
         }
         for node in changed::<Node>(view)? {
             let slot = Some(SlotId::Node(NodeId::of(node).clone()));
-            places.extend(self.per_node.iter().map(|id| (id.clone(), slot.clone())));
-            places.extend(self.rebalancing.iter().map(|id| (id.clone(), None)));
+            scopes.extend(self.per_node.iter().map(|id| (id.clone(), slot.clone())));
+            scopes.extend(self.rebalancing.iter().map(|id| (id.clone(), None)));
         }
-        places.extend(
+        scopes.extend(
             changed::<Service>(view)?.map(|service| (ServiceId::of(service).clone(), None)),
         );
-        Some(places)
+        Some(scopes)
     }
 
     /// Plans a whole service, or removes the tasks of a deleted one.
@@ -157,7 +157,7 @@ impl Services {
         view: &View<'_>,
         context: Option<Context<'_>>,
         id: &ServiceId,
-    ) -> (Place, Plan) {
+    ) -> (Scope, Plan) {
         self.forget(id);
         let mut plan = Plan::default();
         match context {
@@ -184,12 +184,12 @@ impl Services {
     }
 
     /// Plans only these slots of a service. `None` if the whole service must be planned.
-    fn plan_slots(&self, context: &Context<'_>, places: &[Place]) -> Option<Vec<(Place, Plan)>> {
+    fn plan_slots(&self, context: &Context<'_>, scopes: &[Scope]) -> Option<Vec<(Scope, Plan)>> {
         if self.at_rest.get(ServiceId::of(context.service)) != Some(&context.service.version()) {
             return None;
         }
-        let plans = places.iter().map(|place| {
-            let id = place.1.as_ref()?;
+        let plans = scopes.iter().map(|scope| {
+            let id = scope.1.as_ref()?;
             let mut plan = Plan::default();
             let slots = tasks_in(context, id);
             let held = slots.first().filter(|slot| !slot.holders().is_empty());
@@ -202,9 +202,9 @@ impl Services {
                     plan_slot(context, slot, false, &mut plan);
                     let is_outdated = matches!(Progress::of(context, slot), Progress::Outdated);
                     let is_leaving = slot.live().any(|task| restart::is_leaving(context, task));
-                    (!is_outdated && !is_leaving).then(|| (place.clone(), plan))
+                    (!is_outdated && !is_leaving).then(|| (scope.clone(), plan))
                 }
-                None if slots.is_empty() && !is_needed => Some((place.clone(), plan)),
+                None if slots.is_empty() && !is_needed => Some((scope.clone(), plan)),
                 _ => None,
             }
         });
@@ -215,14 +215,14 @@ impl Services {
         self.at_rest.remove(id);
         self.per_node.remove(id);
         self.rebalancing.remove(id);
-        let places = self.wakes.range((id.clone(), None)..);
-        let places: Vec<_> = places
-            .map(|(place, _)| place)
-            .take_while(|place| place.0 == *id)
+        let scopes = self.wakes.range((id.clone(), None)..);
+        let scopes: Vec<_> = scopes
+            .map(|(scope, _)| scope)
+            .take_while(|scope| scope.0 == *id)
             .cloned()
             .collect();
-        for place in places {
-            self.wakes.remove(&place);
+        for scope in scopes {
+            self.wakes.remove(&scope);
         }
     }
 }

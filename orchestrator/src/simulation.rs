@@ -32,7 +32,7 @@ use crate::{
 const BATCH: usize = 200;
 
 /// A reconciler with its driver and its events.
-struct Seat {
+struct ReconcilerLoop {
     driver: Driver<Box<dyn Reconciler>>,
     subscription: Subscription,
 }
@@ -54,7 +54,7 @@ pub(crate) struct Simulation {
     log: Log,
     index: u64,
     clock: Arc<AtomicU64>,
-    seats: Vec<Seat>,
+    loops: Vec<ReconcilerLoop>,
     commits: Subscription,
     /// The IDs of the tasks that an agent may have to act on.
     active: BTreeSet<String>,
@@ -79,7 +79,7 @@ impl Simulation {
             log,
             index: snapshot.index(),
             clock,
-            seats: Vec::new(),
+            loops: Vec::new(),
             commits,
             active: on_nodes.map(|task| task.id.clone()).collect(),
             agents: Agents::default(),
@@ -91,11 +91,11 @@ impl Simulation {
 
     /// Replaces all reconcilers by new ones, as a change of leader does.
     pub fn change_leader(&mut self) {
-        self.seats.clear();
+        self.loops.clear();
         for reconciler in super::all() {
             let kinds = reconciler.watches().iter();
             let (_, subscription) = self.store.watch(kinds.map(|&kind| Route::Kind(kind)));
-            self.seats.push(Seat {
+            self.loops.push(ReconcilerLoop {
                 driver: Driver::new(reconciler),
                 subscription,
             });
@@ -105,7 +105,7 @@ impl Simulation {
     /// Removes all reconcilers, so that a test can run its own.
     #[cfg(test)]
     pub fn remove_reconcilers(&mut self) {
-        self.seats.clear();
+        self.loops.clear();
     }
 
     /// Returns the simulated time.
@@ -170,22 +170,22 @@ impl Simulation {
     /// Runs each reconciler once, if it has a reason to run. Returns whether anything changed.
     pub fn decide(&mut self) -> bool {
         let mut any = false;
-        for n in 0..self.seats.len() {
+        for n in 0..self.loops.len() {
             let now = self.now();
-            let seat = &mut self.seats[n];
-            let is_due = seat.driver.wake_at().is_some_and(|at| at <= now);
-            let event = seat.subscription.try_next();
+            let entry = &mut self.loops[n];
+            let is_due = entry.driver.wake_at().is_some_and(|at| at <= now);
+            let event = entry.subscription.try_next();
             if event.is_none() && !is_due {
                 continue;
             }
-            let writes = seat.driver.run(&self.store.snapshot(), event, now);
+            let writes = entry.driver.run(&self.store.snapshot(), event, now);
             any |= !writes.is_empty();
             if self.is_hurried {
                 any |= self.act();
             }
             let result = self.commit(writes);
             let now = self.now();
-            self.seats[n]
+            self.loops[n]
                 .driver
                 .committed(result.as_ref().copied(), now);
         }
@@ -246,9 +246,9 @@ impl Simulation {
         let crashes = active
             .filter(|task| state(task) == TaskState::Running)
             .filter_map(|task| self.agents.crashes_at(task));
-        self.seats
+        self.loops
             .iter()
-            .filter_map(|seat| seat.driver.wake_at())
+            .filter_map(|entry| entry.driver.wake_at())
             .chain(crashes)
             .min()
     }

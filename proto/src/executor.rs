@@ -95,7 +95,7 @@ pub const ULIMITS: [&str; 16] = [
 ///
 /// Managers refuse a service with [`PROCESS_IMAGE`] that has such settings. The process executor checks them
 /// again, because a manager of Docker Swarm does not know this image.
-pub fn beyond_processes(spec: &ContainerSpec) -> Vec<&'static str> {
+pub fn container_only_settings(spec: &ContainerSpec) -> Vec<&'static str> {
     let dns = spec.dns_config.as_ref().is_some_and(|dns| {
         !(dns.nameservers.is_empty() && dns.search.is_empty() && dns.options.is_empty())
     });
@@ -158,9 +158,9 @@ mod tests {
             ..Default::default()
         };
         for empty in [None, Some(Source::File(String::new()))] {
-            assert!(beyond_processes(&of(empty)).is_empty());
+            assert!(container_only_settings(&of(empty)).is_empty());
         }
         let spec = of(Some(Source::File("spec.json".to_owned())));
-        assert_eq!(beyond_processes(&spec), ["privileges"]);
+        assert_eq!(container_only_settings(&spec), ["privileges"]);
     }
 }

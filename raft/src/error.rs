@@ -189,7 +189,7 @@ impl Error {
     }
 
     /// Whether the same request may succeed soon. The other manager cannot be reached or knows no leader.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         use tonic::Code::{DeadlineExceeded, FailedPrecondition, Unavailable};
         match self {
             Self::NotLeader | Self::Timeout(_) => true,

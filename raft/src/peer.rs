@@ -62,7 +62,7 @@ pub(crate) async fn run(
     queue: mpsc::Receiver<Outgoing>,
     events: mpsc::Sender<PeerEvent>,
 ) {
-    let mut courier = Courier {
+    let mut peer_sender = PeerSender {
         id,
         channel,
         queue,
@@ -73,17 +73,17 @@ pub(crate) async fn run(
         snapshot: None,
         pause: MIN_PAUSE,
     };
-    while courier.wait_for_work().await {
-        let end = match courier.over_streams().await {
+    while peer_sender.wait_for_work().await {
+        let end = match peer_sender.over_streams().await {
             SendEnd::Failed(status) if status.code() == Code::Unimplemented => {
-                courier.report(PeerEvent::Engine(id)).await;
-                courier.over_calls().await
+                peer_sender.report(PeerEvent::Engine(id)).await;
+                peer_sender.over_calls().await
             }
             end => end,
         };
         match end {
             SendEnd::Closed => return,
-            SendEnd::Failed(status) => courier.lost(&status).await,
+            SendEnd::Failed(status) => peer_sender.lost(&status).await,
         }
     }
 }
@@ -97,7 +97,7 @@ enum SendEnd {
 }
 
 /// The state of the task for one peer.
-struct Courier {
+struct PeerSender {
     id: u64,
     channel: Channel,
     queue: mpsc::Receiver<Outgoing>,
@@ -114,7 +114,7 @@ struct Courier {
     pause: Duration,
 }
 
-impl Courier {
+impl PeerSender {
     /// Waits for a message. Returns `false` if the queue is closed.
     async fn wait_for_work(&mut self) -> bool {
         match self.queue.recv().await {

@@ -63,7 +63,7 @@ any_object!(
 impl AnyObject {
     /// The object, if it is a `T`.
     pub fn get<T: Object>(&self) -> Option<&Arc<T>> {
-        T::peel(self)
+        T::downcast(self)
     }
 }
 

@@ -74,7 +74,7 @@ pub trait Object: Message + Clone + Default + PartialEq + Send + Sync + 'static 
     /// Converts the object into an [`AnyObject`].
     fn wrap(self: Arc<Self>) -> AnyObject;
     /// Returns the object inside an [`AnyObject`] if it is of this type.
-    fn peel(any: &AnyObject) -> Option<&Arc<Self>>;
+    fn downcast(any: &AnyObject) -> Option<&Arc<Self>>;
     #[doc(hidden)]
     fn table(tables: &Tables) -> &Table<Self>;
     #[doc(hidden)]
@@ -132,7 +132,7 @@ macro_rules! object {
             fn wrap(self: Arc<Self>) -> AnyObject {
                 AnyObject::$kind(self)
             }
-            fn peel(any: &AnyObject) -> Option<&Arc<Self>> {
+            fn downcast(any: &AnyObject) -> Option<&Arc<Self>> {
                 match any {
                     AnyObject::$kind(object) => Some(object),
                     _ => None,

@@ -107,7 +107,7 @@ impl Cli {
         let mut command = Self::command();
         let mut cli =
             Self::from_arg_matches(matches).map_err(|error| error.format(&mut command))?;
-        let weighed = cli.manager.weigh(matches);
+        let weighed = cli.manager.resolve_precedence(matches);
         weighed.map_err(|text| command.error(ErrorKind::ArgumentConflict, text))?;
         Ok(cli)
     }

@@ -31,7 +31,7 @@ use crate::{
 pub(crate) const VARIABLE: &str = "COMPLETE";
 
 /// The timeout for the cluster's answer. It is short because the shell blocks until then.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Prints completions if a shell asks for them. Returns `true` in that case. Call this outside of an async runtime.
 pub(crate) fn answer(args: &[OsString]) -> bool {
@@ -164,7 +164,7 @@ fn ask(kind: Kind, manager: &Manager) -> Option<Vec<String>> {
         .enable_all()
         .build();
     // A timeout must be created inside of the runtime.
-    let answer = async { timeout(PATIENCE, names(kind, manager)).await };
+    let answer = async { timeout(TIMEOUT, names(kind, manager)).await };
     runtime.ok()?.block_on(answer).ok()?.ok()
 }
 

@@ -41,7 +41,7 @@ use crate::{control, links::Links};
 pub use services::spec;
 
 /// The timeout of a test's steps. It is long because the machine can be busy.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster of nodes in this process. Dropping it stops all of them.
 pub struct Cluster {
@@ -500,7 +500,7 @@ impl Cluster {
         loop {
             match call(self.control().await).await {
                 Ok(response) => return response.into_inner(),
-                Err(status) if start.elapsed() > PATIENCE => panic!("{what}: {status}"),
+                Err(status) if start.elapsed() > TIMEOUT => panic!("{what}: {status}"),
                 Err(_) => sleep(Duration::from_millis(50)).await,
             }
         }
@@ -545,17 +545,17 @@ impl Drop for Cluster {
 /// certificates. If it went on, a restarted node would have a second writer in its state directory.
 async fn end_threads(runtime: Runtime) {
     let start = Instant::now();
-    let end = move || runtime.shutdown_timeout(PATIENCE);
+    let end = move || runtime.shutdown_timeout(TIMEOUT);
     tokio::task::spawn_blocking(end).await.unwrap();
     assert!(
-        start.elapsed() < PATIENCE,
+        start.elapsed() < TIMEOUT,
         "a thread of the node does not end"
     );
 }
 
 /// Calls `look` until it returns a value. Panics after a timeout, even if `look` does not return.
 pub async fn eventually<T>(what: &str, look: impl AsyncFn() -> Option<T>) -> T {
-    let found = timeout(PATIENCE, async {
+    let found = timeout(TIMEOUT, async {
         loop {
             if let Some(found) = look().await {
                 return found;
@@ -565,5 +565,5 @@ pub async fn eventually<T>(what: &str, look: impl AsyncFn() -> Option<T>) -> T {
     });
     found
         .await
-        .unwrap_or_else(|_| panic!("no {what} within {PATIENCE:?}"))
+        .unwrap_or_else(|_| panic!("no {what} within {TIMEOUT:?}"))
 }

@@ -17,12 +17,12 @@ mod leftovers;
 mod monitor;
 mod mounts;
 mod network;
-mod plan;
 mod run_dir;
 mod runtime;
 mod scratch;
 mod sealed_program;
 mod seccomp;
+mod setup;
 mod volumes;
 
 use std::{
@@ -43,8 +43,8 @@ use skep_proto::{
 pub(crate) use self::leftovers::end_leftovers;
 pub use self::monitor::monitor;
 use self::{
-    backend::OciBackend, host::Host, network::BridgeDriver, plan::ContainerSetup,
-    sealed_program::SealedProgram,
+    backend::OciBackend, host::Host, network::BridgeDriver, sealed_program::SealedProgram,
+    setup::ContainerSetup,
 };
 use super::{
     Controller, Executor, Failure, LogLine, TaskContext,
@@ -221,11 +221,11 @@ impl Executor for OciExecutor {
             return self.processes.controller(context);
         }
         context.create_dir()?;
-        let plan = ContainerSetup::new(&context.task, self.host.bridge.is_some());
-        let has_init = plan.as_ref().is_ok_and(|it| it.spec().init == Some(true));
+        let setup = ContainerSetup::new(&context.task, self.host.bridge.is_some());
+        let has_init = setup.as_ref().is_ok_and(|it| it.spec().init == Some(true));
         let backend = OciBackend::new(Arc::clone(&self.host), &context, has_init);
         let (id, dir) = (context.task.id.clone(), context.dir);
-        Ok(Box::new(LocalController::new(backend, id, dir, plan)))
+        Ok(Box::new(LocalController::new(backend, id, dir, setup)))
     }
 
     fn logs(

@@ -28,7 +28,7 @@ pub(super) struct Count {
 
 /// The slot number of a task, or its node if the service is global.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Place<'a> {
+enum SlotKey<'a> {
     Slot(u64),
     Node(&'a str),
 }
@@ -53,15 +53,15 @@ impl Count {
             is_global: matches!(mode, Some(Mode::Global(_) | Mode::GlobalJob(_))),
             ..Default::default()
         };
-        let mut places: BTreeMap<Place<'_>, Vec<&Task>> = BTreeMap::new();
+        let mut places: BTreeMap<SlotKey<'_>, Vec<&Task>> = BTreeMap::new();
         // The managers choose the nodes of a global service. A node counts if it has a task that should run, even one
         // with an old spec.
         let mut nodes = BTreeSet::new();
         for task in &seen.tasks {
             if is_current(task, seen) && task.desired_state() < TaskState::Remove {
                 let place = match count.is_global {
-                    true => Place::Node(&task.node_id),
-                    false => Place::Slot(task.slot),
+                    true => SlotKey::Node(&task.node_id),
+                    false => SlotKey::Slot(task.slot),
                 };
                 places.entry(place).or_default().push(task);
             } else if !is_left_alone(task, seen, mode) {
@@ -75,11 +75,11 @@ impl Count {
         for (index, (place, mut tasks)) in places.into_iter().enumerate() {
             tasks.sort_by_key(|task| created(task));
             let name = match place {
-                Place::Node(id) => seen.nodes.get(id).map_or(id, |node| &node.name).to_owned(),
-                Place::Slot(_) => format!("{}/{}", index + 1, count.wanted),
+                SlotKey::Node(id) => seen.nodes.get(id).map_or(id, |node| &node.name).to_owned(),
+                SlotKey::Slot(_) => format!("{}/{}", index + 1, count.wanted),
             };
             let is_counted = count.add(name, &tasks, seen);
-            if let (Place::Node(id), true) = (place, is_counted) {
+            if let (SlotKey::Node(id), true) = (place, is_counted) {
                 nodes.insert(id);
             }
         }

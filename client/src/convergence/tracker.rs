@@ -25,7 +25,7 @@ pub(super) struct Tracker {
 }
 
 /// The final result, or `None` while the service is still converging.
-type End = Option<Result<(), NotConverged>>;
+type Verdict = Option<Result<(), NotConverged>>;
 
 impl Tracker {
     pub(super) fn expect_rollback(&mut self) {
@@ -33,7 +33,7 @@ impl Tracker {
     }
 
     /// Evaluates `seen`, which was observed at `now`.
-    pub(super) fn step(&mut self, seen: Observation, now: Instant) -> (Progress, End) {
+    pub(super) fn step(&mut self, seen: Observation, now: Instant) -> (Progress, Verdict) {
         let count = Count::new(&seen);
         let service = seen.service;
         let status = service.update_status.as_ref();
@@ -75,7 +75,7 @@ impl Tracker {
         state: UpdateState,
         count: &Count,
         now: Instant,
-    ) -> (Stage, End) {
+    ) -> (Stage, Verdict) {
         let monitor = monitor(service);
         if !count.is_complete() {
             self.stable_since = None;
@@ -115,7 +115,7 @@ impl Tracker {
 
     /// Fails if the service has been stuck for `period`. The delay is needed because a service also looks stuck between
     /// the failure of a task and the creation of its replacement.
-    fn judge_stuck(&mut self, count: &Count, period: Duration, now: Instant) -> End {
+    fn judge_stuck(&mut self, count: &Count, period: Duration, now: Instant) -> Verdict {
         let Some(first) = count.failed.first().filter(|_| count.is_stuck()) else {
             self.stuck_since = None;
             return None;

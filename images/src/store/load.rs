@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     fs::File,
     io::{self, Read, Seek as _, SeekFrom, Write as _},
+    ops::Range,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::{Arc, atomic::AtomicBool},
@@ -157,8 +158,8 @@ pub(crate) fn read_images(file: File, limits: &Limits) -> Result<usize, Error> {
 /// An archive or a directory that contains images.
 enum Source {
     Directory(PathBuf),
-    /// An archive, with the position and size of its files.
-    Archive(File, HashMap<String, (u64, u64)>),
+    /// An archive, with the byte range of each file.
+    Archive(File, HashMap<String, Range<u64>>),
 }
 
 impl Source {
@@ -181,7 +182,7 @@ impl Source {
                 EntryType::Regular => {
                     let position = entries.reader().stream_position();
                     let position = position.map_err(|error| Error::io("cannot be read", error))?;
-                    files.insert(name, (position, entry.size));
+                    files.insert(name, position..position.saturating_add(entry.size));
                 }
                 // Old versions of Docker store a layer once, and links to it for the other images.
                 EntryType::Symlink => {
@@ -193,7 +194,7 @@ impl Source {
         }
         for (name, target) in links {
             let target = target.strip_prefix("../").and_then(plain);
-            if let Some(found) = target.and_then(|target| files.get(&target).copied()) {
+            if let Some(found) = target.and_then(|target| files.get(&target).cloned()) {
                 files.insert(name, found);
             }
         }
@@ -211,12 +212,11 @@ impl Source {
                 Err(error) => Err(Error::io(format!("cannot read {name}"), error)),
             },
             Self::Archive(file, files) => {
-                let (position, size) = *files.get(&name).ok_or_else(missing)?;
-                let end = position.saturating_add(size);
+                let range = files.get(&name).ok_or_else(missing)?;
                 Ok(Box::new(Section {
                     file,
-                    position,
-                    end,
+                    position: range.start,
+                    end: range.end,
                 }))
             }
         }

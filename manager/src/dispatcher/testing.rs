@@ -20,7 +20,7 @@ use super::Dispatcher;
 use crate::{secret_drivers::SecretDrivers, time};
 
 /// The time limit for all waits in tests.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) type SessionStream = BoxStream<'static, Result<SessionMessage, Status>>;
 pub(super) type AssignmentsStream = BoxStream<'static, Result<AssignmentsMessage, Status>>;
@@ -76,7 +76,7 @@ impl World {
     /// Ends the term and waits for its end.
     pub async fn end_term(&mut self) {
         self.cancel.cancel();
-        timeout(PATIENCE, &mut self.running).await.unwrap().unwrap();
+        timeout(TIMEOUT, &mut self.running).await.unwrap().unwrap();
     }
 
     pub async fn begin_term(&mut self) {
@@ -113,7 +113,7 @@ impl World {
                 snapshot = self.store.snapshot();
             }
         };
-        timeout(PATIENCE, wait)
+        timeout(TIMEOUT, wait)
             .await
             .expect("the status did not come")
     }
@@ -221,7 +221,7 @@ async fn write<R>(store: &Store, transaction: impl FnOnce(&mut Tx) -> R) -> R {
 pub(super) async fn next<T>(
     stream: &mut BoxStream<'static, Result<T, Status>>,
 ) -> Result<T, Status> {
-    timeout(PATIENCE, stream.next())
+    timeout(TIMEOUT, stream.next())
         .await
         .expect("nothing came")
         .expect("the stream ended")

@@ -442,7 +442,7 @@ async fn r47_subscriptions_and_nodes_that_come_and_go_at_random_leave_nothing_be
         drop(clients);
         for publisher in publishers {
             drop(publisher.sender);
-            let _ = timeout(PATIENCE, publisher.call).await.expect("it hangs");
+            let _ = timeout(TIMEOUT, publisher.call).await.expect("it hangs");
         }
         assert!(world.is_empty(), "seed {seed}");
     }

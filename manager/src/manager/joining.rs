@@ -63,7 +63,7 @@ async fn request(
     for remote_addr in remote_addrs.iter().cycle() {
         let asked = skep_raft::request_join(tls, remote_addr, advertise_addr);
         match Box::pin(asked).await {
-            Err(err) if err.may_pass() && Instant::now() + RETRY_PAUSE < deadline => {
+            Err(err) if err.is_transient() && Instant::now() + RETRY_PAUSE < deadline => {
                 info!(%err, manager = remote_addr, "cannot join the cluster yet; trying again");
                 tokio::time::sleep(RETRY_PAUSE).await;
             }

@@ -20,12 +20,13 @@ use super::{
     operation::{Outcome, SILENCE},
     progress,
     requests::{
-        Place, can_have_checkpoints, check_name, check_options, not_found, running_task, shorten,
+        NamedNode, can_have_checkpoints, check_name, check_options, not_found, running_task,
+        shorten,
     },
 };
 
 /// The time in which a node must list its checkpoints.
-const LIST_PATIENCE: Duration = Duration::from_secs(5);
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of nodes that are asked at the same time. It bounds the memory for their answers.
 const MAX_ASKED: usize = 64;
@@ -59,7 +60,7 @@ fn run(term: &Arc<Term>, task_id: String, command: Command) -> Result<Answers, S
     let snapshot = term.store.snapshot();
     let (task, node) = running_task(&snapshot, &task_id)?;
     let reservation = term.reserve(task)?;
-    let place = Place::of(node);
+    let place = NamedNode::of(node);
     let operation = term.command(&place, command, SILENCE)?;
     Ok(progress::stream(|steps| async move {
         let _reservation = reservation;
@@ -122,7 +123,7 @@ pub(super) async fn remove(
     check_name(&request.name)?;
     let snapshot = term.store.snapshot();
     let (_, node) = running_task(&snapshot, &request.task_id)?;
-    let operation = term.command(&Place::of(node), Command::Remove(request), SILENCE)?;
+    let operation = term.command(&NamedNode::of(node), Command::Remove(request), SILENCE)?;
     operation.finish(None).await.map(drop)
 }
 
@@ -142,7 +143,7 @@ async fn list_of(
     request: ListCheckpointsRequest,
 ) -> Result<Vec<Checkpoint>, Status> {
     let command = Command::List(request);
-    let operation = term.command(&Place::of(node), command, LIST_PATIENCE)?;
+    let operation = term.command(&NamedNode::of(node), command, LIST_TIMEOUT)?;
     Ok(operation.finish(None).await?.checkpoints)
 }
 

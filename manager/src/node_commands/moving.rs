@@ -23,7 +23,9 @@ use super::{
     operation::{Operation, Report, Reservation, SILENCE},
     progress::{self, Steps},
     relay::Transfer,
-    requests::{Place, can_have_checkpoints, check_options, has_moves, not_found, running_task},
+    requests::{
+        NamedNode, can_have_checkpoints, check_options, has_moves, not_found, running_task,
+    },
     stopped,
 };
 use crate::{control::task_name, time};
@@ -42,8 +44,8 @@ const ATTEMPTS: usize = 5;
 struct Move {
     term: Arc<Term>,
     task: Task,
-    from: Place,
-    to: Place,
+    from: NamedNode,
+    to: NamedNode,
     /// The ID of the task on the new node.
     new_id: String,
     _reservation: Reservation,
@@ -82,8 +84,8 @@ pub(super) fn start(term: Arc<Term>, request: MoveTaskRequest) -> Result<Answers
     let to = to.map_err(|refusal| refused(&refusal))?;
     let moving = Move {
         task: task.clone(),
-        from: Place::of(from),
-        to: Place::of(&to),
+        from: NamedNode::of(from),
+        to: NamedNode::of(&to),
         new_id: id::random(),
         term,
         _reservation: reservation,

@@ -16,7 +16,7 @@ use super::{
     Term,
     commands::{Refusal, Reported},
     progress::Steps,
-    requests::Place,
+    requests::NamedNode,
     stopped,
 };
 use crate::control::task_name;
@@ -27,7 +27,7 @@ pub(super) const SILENCE: Duration = Duration::from_secs(30);
 /// A running command. Dropping it before its result arrives cancels it.
 pub(super) struct Operation {
     term: Arc<Term>,
-    place: Place,
+    place: NamedNode,
     id: String,
     reports: watch::Receiver<Reported>,
     /// The time of the last report.
@@ -84,7 +84,7 @@ impl Term {
     /// Sends a command to a node. `patience` is the longest time between two reports.
     pub fn command(
         self: &Arc<Self>,
-        place: &Place,
+        place: &NamedNode,
         command: Command,
         patience: Duration,
     ) -> Result<Operation, Status> {

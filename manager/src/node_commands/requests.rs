@@ -23,12 +23,12 @@ const MAX_LISTED: usize = 1000;
 
 /// A node, with its name for errors.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct NamedNode {
     pub node_id: String,
     hostname: String,
 }
 
-impl Place {
+impl NamedNode {
     pub fn of(node: &Node) -> Self {
         let description = node.description.as_ref();
         Self {
@@ -50,7 +50,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for NamedNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.hostname.as_str() {
             "" => write!(f, "node {}", self.node_id),
@@ -86,7 +86,7 @@ pub(super) fn running_task<'a>(
 
 /// Checks that a node can have checkpoints, and that it is up.
 fn check_node(node: &Node) -> Result<(), Status> {
-    let place = Place::of(node);
+    let place = NamedNode::of(node);
     let description = node.description.clone().unwrap_or_default();
     if let Err(reason) = executor::checkpoints(&description) {
         return Err(Status::failed_precondition(format!(

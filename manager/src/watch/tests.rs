@@ -297,7 +297,7 @@ async fn a_leader_refuses_a_version_of_the_future_at_once() {
 async fn a_follower_waits_for_a_version_that_it_has_not_reached() {
     let mut swarm = Swarm::new();
     swarm.write("1");
-    swarm.watch.catch_up = LOOK;
+    swarm.watch.catch_up = POLL_INTERVAL;
     let refused = swarm.open(Some(3)).await.unwrap_err();
     assert_eq!(refused.code(), Code::OutOfRange);
     let text = "version 3 is in the future: the log of this manager ends at 1";

@@ -144,7 +144,7 @@ impl Cluster {
         let socket = socket(&self.manager.dir).display().to_string();
         let words = ["swarmctl", "--socket", &socket].into_iter();
         let words = words.chain(line.split(' ')).map(Into::into);
-        let exit = timeout(PATIENCE, Box::pin(run_with(words, &mut io))).await;
+        let exit = timeout(TIMEOUT, Box::pin(run_with(words, &mut io))).await;
         let text = out.text() + &err.text();
         eprintln!("$ swarmctl {line}\n{text}");
         match exit {
@@ -191,7 +191,7 @@ impl Cluster {
         for worker in &mut self.workers {
             let pid = Pid::from_raw(worker.id().unwrap().try_into().unwrap()).unwrap();
             kill_process(pid, Signal::TERM).unwrap();
-            timeout(PATIENCE, worker.wait()).await.unwrap().unwrap();
+            timeout(TIMEOUT, worker.wait()).await.unwrap().unwrap();
         }
         self.manager.stop().await;
     }

@@ -34,10 +34,10 @@ async fn said_by_founder(on_terminal: bool) -> String {
         }
     };
     if on_terminal {
-        timeout(PATIENCE, read).await.unwrap();
+        timeout(TIMEOUT, read).await.unwrap();
     } else {
         manager.stop().await;
-        timeout(PATIENCE, read).await.unwrap();
+        timeout(TIMEOUT, read).await.unwrap();
     }
     let said = String::from_utf8(said).unwrap();
     assert_eq!(said.contains(&token), on_terminal, "{said}");

@@ -5,7 +5,7 @@ use std::{path::Path, process::Output};
 use skep_proto::v1::NodeRole;
 use tokio::{process::Command, time::timeout};
 
-use super::{Manager, PATIENCE, assert_fresh, eventually, joining, node, output, refused, swarmd};
+use super::{Manager, TIMEOUT, assert_fresh, eventually, joining, node, output, refused, swarmd};
 
 fn leave(dir: &Path, more: &[&str]) -> Command {
     let mut command = swarmd();
@@ -35,14 +35,14 @@ async fn a_node_that_runs_leaves_and_ends() {
     })
     .await;
     left(&output(leave(&worker_dir, &[])).await);
-    let ended = timeout(PATIENCE, worker.wait()).await.unwrap().unwrap();
+    let ended = timeout(TIMEOUT, worker.wait()).await.unwrap().unwrap();
     assert_eq!(ended.code(), Some(0), "a service manager leaves it alone");
     assert_fresh(&worker_dir);
 
     refused(leave(&state, &[]), &["last manager", "--force"]).await;
     assert_eq!(manager.nodes().await.len(), 2, "it runs on");
     left(&output(leave(&state, &["--force"])).await);
-    let ended = timeout(PATIENCE, manager.child.wait()).await;
+    let ended = timeout(TIMEOUT, manager.child.wait()).await;
     assert_eq!(ended.unwrap().unwrap().code(), Some(0));
     assert_fresh(&state);
 }

@@ -6,7 +6,7 @@ use rustix::process::{Signal, kill_process};
 use skep_proto::v1::NodeRole;
 use tokio::{net::TcpListener, time::timeout};
 
-use super::{Manager, PATIENCE, assert_fresh, contents, eventually, joining, node, refused};
+use super::{Manager, TIMEOUT, assert_fresh, contents, eventually, joining, node, refused};
 
 fn forced(dir: &Path) -> tokio::process::Command {
     let mut command = node(dir);
@@ -91,7 +91,7 @@ async fn r34_a_start_that_hangs_can_be_stopped() {
     let state = dir.path().join("state");
     let child = joining(&state, &addr, &token).spawn().unwrap();
     let hanging = Manager { dir: state, child };
-    let accepted = timeout(PATIENCE, silent.accept()).await;
+    let accepted = timeout(TIMEOUT, silent.accept()).await;
     let _connection = accepted.unwrap().unwrap();
     hanging.stop().await;
     // The same applies to a manager that waits for its quorum.
@@ -107,6 +107,6 @@ async fn r34_a_start_that_hangs_can_be_stopped() {
     partner.child.kill().await.unwrap();
     kill_process(manager.pid(), Signal::TERM).unwrap();
     let mut manager = manager;
-    let ended = timeout(PATIENCE, manager.child.wait()).await;
+    let ended = timeout(TIMEOUT, manager.child.wait()).await;
     assert_eq!(ended.unwrap().unwrap().code(), Some(0));
 }

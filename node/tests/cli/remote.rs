@@ -112,7 +112,7 @@ async fn only_clients_with_a_certificate_of_their_ca_reach_the_control_api() {
     // A client that says nothing is disconnected.
     let silent = tokio::task::spawn_blocking(move || -> io::Result<usize> {
         let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         stream.read(&mut [0])
     });
     assert_eq!(silent.await.unwrap().unwrap(), 0);

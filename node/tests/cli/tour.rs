@@ -137,7 +137,7 @@ impl Reader {
                 () = eventually("a line", async || (!out.text().is_empty()).then_some(())) => {}
             }
         } else {
-            let exit = timeout(PATIENCE, run).await;
+            let exit = timeout(TIMEOUT, run).await;
             assert_eq!(exit, Ok(Exit::Ok), "{args:?}: {}", err.text());
         }
         out.text()
@@ -175,7 +175,7 @@ impl Reader {
                 let done = output(self.swarmd("node", args)).await;
                 assert!(done.status.success(), "{done:?}");
                 let node = self.node.as_mut().unwrap().wait();
-                let status = timeout(PATIENCE, node).await.unwrap().unwrap();
+                let status = timeout(TIMEOUT, node).await.unwrap().unwrap();
                 assert!(status.success() && status.signal().is_none(), "{status}");
             }
             ("swarmd", _) if is_joining => {

@@ -9,7 +9,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::wait::PATIENCE;
+use crate::wait::TIMEOUT;
 
 /// The names of the program. The first one is Debian's.
 const PROGRAMS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
@@ -91,7 +91,7 @@ impl Browser {
         let mut command = command.to_string().into_bytes();
         command.push(0);
         self.commands.write_all(&command).await.unwrap();
-        let answer = timeout(PATIENCE, self.answer(self.next)).await;
+        let answer = timeout(TIMEOUT, self.answer(self.next)).await;
         answer.unwrap_or_else(|_| panic!("the browser does not answer to {method}"))
     }
 
@@ -139,7 +139,7 @@ impl Browser {
 
     /// Waits until the text of the page contains `text`.
     pub async fn shows(&mut self, text: &str) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let page = self.evaluate("document.body.innerText").await;
             let page = page.as_str().unwrap_or_default();
@@ -163,7 +163,7 @@ impl Browser {
                 const found = [...place.querySelectorAll('button:enabled, a')].find((it) => text(it) === {text:?});
                 found?.click(); return Boolean(found); }})()"
         );
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.evaluate(&find).await != true {
             assert!(Instant::now() < deadline, "no button {text:?}");
             sleep(Duration::from_millis(50)).await;

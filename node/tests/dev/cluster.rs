@@ -20,7 +20,7 @@ use tokio::{
     sync::watch,
 };
 
-use crate::wait::{PATIENCE, eventually};
+use crate::wait::{TIMEOUT, eventually};
 
 /// An environment variable that is set to the test's directory in each daemon.
 const MARK: &str = "SKEP_DEV_TEST";
@@ -75,7 +75,7 @@ impl Dev {
     pub async fn says(&self, text: &str) -> String {
         let mut output = self.output.clone();
         let said = output.wait_for(|output| output.contains(text));
-        match tokio::time::timeout(PATIENCE, said).await {
+        match tokio::time::timeout(TIMEOUT, said).await {
             Ok(Ok(output)) => output.clone(),
             _ => panic!("the output lacks {text:?}: {}", *self.output.borrow()),
         }
@@ -85,7 +85,7 @@ impl Dev {
     pub async fn interrupt(&mut self) {
         let pid = Pid::from_raw(self.child.id().unwrap().try_into().unwrap()).unwrap();
         kill_process(pid, Signal::INT).unwrap();
-        let status = tokio::time::timeout(PATIENCE, self.child.wait())
+        let status = tokio::time::timeout(TIMEOUT, self.child.wait())
             .await
             .unwrap()
             .unwrap();
@@ -116,7 +116,7 @@ impl Dev {
         };
         let mut output = self.output.clone();
         let said = output.wait_for(|output| line(output).is_some());
-        match tokio::time::timeout(PATIENCE, said).await {
+        match tokio::time::timeout(TIMEOUT, said).await {
             Ok(Ok(output)) => line(&output).unwrap(),
             _ => panic!("no restart line for {node} in {}", *self.output.borrow()),
         }

@@ -10,7 +10,7 @@ use tokio::{
 
 use crate::{
     cluster::Dev,
-    wait::{PATIENCE, eventually},
+    wait::{TIMEOUT, eventually},
 };
 
 /// A stack with commonly used features. The nodes here run only processes, so the tasks of `web` keep waiting for a
@@ -87,7 +87,7 @@ impl Docker {
 
     /// Runs a command. Returns whether it succeeded, and everything that it printed.
     async fn run(&self, args: &str) -> (bool, String) {
-        let output = timeout(PATIENCE, self.command(args).output()).await;
+        let output = timeout(TIMEOUT, self.command(args).output()).await;
         let output = output
             .unwrap_or_else(|_| panic!("`docker {args}` does not end"))
             .unwrap();
@@ -132,7 +132,7 @@ impl Docker {
             panic!("`docker {args}` has ended");
         };
         let both = async { tokio::join!(read, meanwhile) };
-        let found = timeout(PATIENCE, both).await.is_ok();
+        let found = timeout(TIMEOUT, both).await.is_ok();
         assert!(found, "`docker {args}` without {expected:?}: {seen}");
     }
 }

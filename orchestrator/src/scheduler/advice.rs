@@ -115,7 +115,7 @@ fn missing_constraints(needs: &Needs, nodes: &[NodeInfo]) -> Option<String> {
     let unmet = constraints.find(|it| !nodes.iter().any(|info| it.matches(&info.node)));
     let unmet = unmet.map(|it| (it.to_string(), it.subject()));
     let unmet = unmet.or_else(|| {
-        let mut rules = needs.wishes.constraints();
+        let mut rules = needs.label_rules.constraints();
         let rule = rules.find(|rule| !nodes.iter().any(|info| rule.holds(&info.node)))?;
         Some((rule.to_string(), &rule.subject))
     });
@@ -146,7 +146,7 @@ fn missing_constraints(needs: &Needs, nodes: &[NodeInfo]) -> Option<String> {
 /// Names a rule about other services that no node satisfies.
 fn missing_affinity(needs: &Needs, nodes: &[NodeInfo]) -> Option<String> {
     let mut nodes = almost(Filter::Affinity, needs, nodes);
-    let rule = nodes.find_map(|info| needs.wishes.missing_affinity(info))?;
+    let rule = nodes.find_map(|info| needs.label_rules.missing_affinity(info))?;
     Some(format!("the other services on a node must satisfy {rule}"))
 }
 

@@ -156,8 +156,12 @@ impl Candidates {
         let path = spread::path(&self.needs.spread, &info.node);
         let next = u32::try_from(self.branches.len()).unwrap_or(u32::MAX);
         let branch = *self.branches.entry(path).or_insert(next);
-        let wishes = &self.needs.wishes;
-        let mut key = Key::first(branch, wishes.unmet(info), load(info, wishes.strategy));
+        let label_rules = &self.needs.label_rules;
+        let mut key = Key::first(
+            branch,
+            label_rules.unmet(info),
+            load(info, label_rules.strategy),
+        );
         for (to, from) in key.id.iter_mut().zip(info.node.id.bytes()) {
             *to = from;
         }
@@ -211,7 +215,7 @@ impl Candidates {
             if certain >= count {
                 break;
             }
-            let rank = Rank::of(&nodes.infos()[key.place()], group, &self.needs.wishes);
+            let rank = Rank::of(&nodes.infos()[key.place()], group, &self.needs.label_rules);
             if rank.failures == 0 && rank.own_tasks == 0 {
                 certain += 1;
             }
@@ -238,7 +242,7 @@ impl Candidates {
         };
         let rank = |place: &usize| {
             let info = &nodes.infos()[*place];
-            let rank = Rank::of(info, group(task), &self.needs.wishes);
+            let rank = Rank::of(info, group(task), &self.needs.label_rules);
             (rank.failures, info.active)
         };
         (0..RANDOM_POINTS).map(draw).min_by_key(rank)

@@ -9,11 +9,11 @@ use skep_proto::{
 use skep_store::Snapshot;
 
 use super::{
+    label_rules::LabelRules,
     node_info::{HostPort, NodeInfo, host_ports},
     plugins::Needed,
     resources::reservations,
     spread,
-    wishes::Wishes,
 };
 use crate::{
     constraint::{self, Constraint, Subject, go_architecture},
@@ -110,7 +110,7 @@ pub(super) struct Needs {
     host_ports: Vec<HostPort>,
     /// The ID of the task's service, and the largest number of its tasks on a node.
     max_replicas: Option<(ServiceId, u64)>,
-    pub wishes: Wishes,
+    pub label_rules: LabelRules,
 }
 
 /// The meaning of a task's image.
@@ -128,7 +128,7 @@ impl Needs {
     /// Returns all requirements of the task, including those that depend on other objects in the snapshot.
     pub fn find(task: &Task, snapshot: &Snapshot) -> Self {
         Self {
-            wishes: Wishes::of(task, snapshot),
+            label_rules: LabelRules::of(task, snapshot),
             ..Self::of(task)
         }
     }
@@ -149,7 +149,7 @@ impl Needs {
             platforms: placement.map_or_else(Vec::new, |placement| placement.platforms.clone()),
             host_ports: host_ports(task).collect(),
             max_replicas: (most > 0).then(|| (ServiceId::of_task(task).clone(), most)),
-            wishes: Wishes::default(),
+            label_rules: LabelRules::default(),
         }
     }
 
@@ -190,7 +190,7 @@ impl Needs {
             Filter::Plugin => self.plugins.are_on(info),
             Filter::Executor => self.runtime.runs_on(&info.node),
             Filter::Constraint => {
-                let mut rules = self.wishes.constraints();
+                let mut rules = self.label_rules.constraints();
                 self.constraints.iter().all(|c| c.matches(&info.node))
                     && rules.all(|rule| rule.holds(&info.node))
             }
@@ -200,7 +200,7 @@ impl Needs {
                 let most = self.max_replicas.as_ref();
                 most.is_none_or(|(service, most)| (info.active_of(service) as u64) < *most)
             }
-            Filter::Affinity => self.wishes.missing_affinity(info).is_none(),
+            Filter::Affinity => self.label_rules.missing_affinity(info).is_none(),
         }
     }
 

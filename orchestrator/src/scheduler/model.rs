@@ -55,13 +55,13 @@ fn decide(snapshot: &Snapshot, now: Time) -> Decisions {
             }
         }
         for places in branches.values_mut() {
-            places.sort_by_key(|&place| Rank::of(&nodes[place], group, &needs.wishes));
+            places.sort_by_key(|&place| Rank::of(&nodes[place], group, &needs.label_rules));
         }
         let branches: Vec<_> = branches.into_iter().collect();
         let numbered: Vec<_> = branches.iter().map(|(path, _)| path).zip(0..).collect();
         let mut tree = Tree::new(&numbered, &present);
         for task in tasks {
-            let rank = |place: usize| Rank::of(&nodes[place], group, &needs.wishes);
+            let rank = |place: usize| Rank::of(&nodes[place], group, &needs.label_rules);
             let next = tree.next(
                 &|branch| branches[branch as usize].1.clone(),
                 &|place| needs.obstacle(&nodes[place]).is_none(),

@@ -28,12 +28,12 @@ pub(super) struct Queue {
 pub(super) struct Waiting {
     pub tasks: BTreeSet<ById>,
     /// The explanation that all of these tasks have in their status. `None` if some may have another one.
-    pub told: Option<Told>,
+    pub explanation: Option<Explanation>,
 }
 
 /// An explanation of why tasks must wait.
 #[derive(Debug)]
-pub(super) struct Told {
+pub(super) struct Explanation {
     /// The number of nodes that failed each filter. The text begins with these numbers.
     pub reasons: Refusals,
     pub text: String,
@@ -60,8 +60,9 @@ impl Queue {
         if task.node_id.is_empty() {
             let group = self.groups.entry(GroupKey(task.clone())).or_default();
             group.tasks.replace(entry);
-            let told = group.told.take();
-            group.told = told.filter(|told| told.text == task.status().err);
+            let explanation = group.explanation.take();
+            group.explanation =
+                explanation.filter(|explanation| explanation.text == task.status().err);
         } else {
             self.preassigned.replace(entry);
         }

@@ -3,8 +3,8 @@
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use super::{
+    label_rules::LabelRules,
     node_info::{Group, NodeInfo},
-    wishes::Wishes,
 };
 use crate::placement::Strategy;
 
@@ -24,16 +24,16 @@ pub(super) struct Rank {
 }
 
 impl Rank {
-    pub fn of(info: &NodeInfo, group: Group<'_>, wishes: &Wishes) -> Self {
+    pub fn of(info: &NodeInfo, group: Group<'_>, label_rules: &LabelRules) -> Self {
         let failures = info.failures_of(group);
         Self {
             failures: if failures < MAX_FAILURES { 0 } else { failures },
-            unmet: wishes.unmet(info),
-            own_tasks: match wishes.strategy {
+            unmet: label_rules.unmet(info),
+            own_tasks: match label_rules.strategy {
                 Strategy::Spread => info.active_of(group.0),
                 Strategy::Binpack | Strategy::Random => 0,
             },
-            load: load(info, wishes.strategy),
+            load: load(info, label_rules.strategy),
         }
     }
 }

@@ -52,8 +52,8 @@ where
         .filter_map(|other| nodes.place(NodeId::of_task(other)))
         .map(|place| spread::path(&needs.spread, &infos[place].node));
     let present: Vec<_> = present.collect();
-    let is_random = needs.wishes.strategy == Strategy::Random;
-    let rank = |place: usize| Rank::of(&infos[place], group(task), &needs.wishes);
+    let is_random = needs.label_rules.strategy == Strategy::Random;
+    let rank = |place: usize| Rank::of(&infos[place], group(task), &needs.label_rules);
     let place = Tree::new(&candidates.branches(), &present).next(
         &|branch| {
             let mut places = candidates.best(branch, group(task), infos.len(), &nodes);
@@ -93,7 +93,7 @@ pub(crate) fn assign(
 /// Whether the scheduler gives each suitable node the same number of such tasks.
 pub(crate) fn spreads_evenly(snapshot: &Snapshot, task: &Task) -> bool {
     let needs = Needs::find(task, snapshot);
-    needs.wishes.strategy == Strategy::Spread && needs.spread.is_empty()
+    needs.label_rules.strategy == Strategy::Spread && needs.spread.is_empty()
 }
 
 /// Whether `node` can run the task, and the scheduler ranks it before the present node of the task.
@@ -107,7 +107,7 @@ pub(crate) fn would_leave_for(
         return false;
     };
     let needs = Needs::find(task, snapshot);
-    let rank = |info: &NodeInfo| Rank::of(info, group(task), &needs.wishes);
+    let rank = |info: &NodeInfo| Rank::of(info, group(task), &needs.label_rules);
     let other = NodeInfo::read(snapshot, node, now);
     needs.obstacle(&other).is_none() && rank(&other) < rank(&NodeInfo::read(snapshot, present, now))
 }

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, transport::Channel};
 
 use super::{
-    Courier, SendEnd, WATCHDOG, at, is_snapshot,
+    PeerSender, SendEnd, WATCHDOG, at, is_snapshot,
     lanes::{self, Next},
 };
 use crate::{
@@ -33,7 +33,7 @@ const MAX_CALLS: usize = 16;
 /// the connection detect an unreachable peer earlier.
 const SNAPSHOT_WATCHDOG: Duration = Duration::from_secs(60);
 
-impl Courier {
+impl PeerSender {
     /// Sends messages as calls until one fails.
     pub(super) async fn over_calls(&mut self) -> SendEnd {
         let mut calls = FuturesUnordered::new();

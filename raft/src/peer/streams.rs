@@ -12,7 +12,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming, transport::Channel};
 
-use super::{Courier, SendEnd, WATCHDOG, at, calls, is_snapshot, lanes::Next};
+use super::{PeerSender, SendEnd, WATCHDOG, at, calls, is_snapshot, lanes::Next};
 use crate::codec::{self, Message};
 
 /// The number of messages that can wait in a stream. It is small, because appends are merged only before
@@ -21,7 +21,7 @@ const MAX_QUEUED: usize = 4;
 /// The time limit for appends, which can be large. The other stream detects an unreachable peer earlier.
 const APPEND_WATCHDOG: Duration = Duration::from_secs(10);
 
-impl Courier {
+impl PeerSender {
     /// Sends messages over two streams until one fails.
     pub(super) async fn over_streams(&mut self) -> SendEnd {
         let opened = tokio::try_join!(

@@ -46,7 +46,7 @@ pub(crate) struct ManagerFlags {
     context: Option<String>,
     #[command(flatten)]
     files: CertificateFiles,
-    /// The flag that takes precedence. [`Self::weigh`] sets it.
+    /// The flag that takes precedence. [`Self::resolve_precedence`] sets it.
     #[arg(skip)]
     decisive: Decisive,
 }
@@ -68,7 +68,7 @@ impl ManagerFlags {
     ///
     /// # Errors
     /// If the command line names a manager and a context.
-    pub(crate) fn weigh(&mut self, matches: &ArgMatches) -> Result<(), String> {
+    pub(crate) fn resolve_precedence(&mut self, matches: &ArgMatches) -> Result<(), String> {
         let flags = [
             ("host", Decisive::Host),
             ("sockets", Decisive::Socket),

@@ -36,7 +36,7 @@ pub(crate) struct Layout {
 
 /// The way a column shrinks if the table is too wide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Yields {
+enum ShrinkPolicy {
     /// The column never shrinks, so that users can copy its values.
     Never,
     /// It is left out.
@@ -47,12 +47,12 @@ enum Yields {
     Cut,
 }
 
-fn yields(heading: &str) -> Yields {
+fn shrink_policy(heading: &str) -> ShrinkPolicy {
     match heading {
-        "ID" | "NETWORK ID" | "RAFT ID" => Yields::Never,
-        "DESIRED STATE" | "DESIRED" | "UPDATED" | "PAUSE" => Yields::Out,
-        "ERROR" | "MESSAGE" | "WAITS BECAUSE" => Yields::Below,
-        _ => Yields::Cut,
+        "ID" | "NETWORK ID" | "RAFT ID" => ShrinkPolicy::Never,
+        "DESIRED STATE" | "DESIRED" | "UPDATED" | "PAUSE" => ShrinkPolicy::Out,
+        "ERROR" | "MESSAGE" | "WAITS BECAUSE" => ShrinkPolicy::Below,
+        _ => ShrinkPolicy::Cut,
     }
 }
 
@@ -96,13 +96,13 @@ fn fit(table: &Table, columns: Option<usize>) -> Fitted {
             remove(&mut fitted.table, at);
         }
     }
-    for step in [Yields::Below, Yields::Out] {
+    for step in [ShrinkPolicy::Below, ShrinkPolicy::Out] {
         for at in (0..fitted.table.heading.len()).rev() {
-            if is_fitting(&fitted.table) || yields(&fitted.table.heading[at]) != step {
+            if is_fitting(&fitted.table) || shrink_policy(&fitted.table.heading[at]) != step {
                 continue;
             }
             let texts = remove(&mut fitted.table, at);
-            if step == Yields::Below {
+            if step == ShrinkPolicy::Below {
                 for (below, text) in fitted.below.iter_mut().zip(texts) {
                     below.extend(wrap(&text, columns));
                 }
@@ -137,7 +137,7 @@ fn cut(table: &mut Table, columns: usize) {
                 let heading = &table.heading[at];
                 let least = heading.width().max(MIN_CUT);
                 let is_its_turn = is_last || heading == IMAGE;
-                is_its_turn && yields(heading) == Yields::Cut && widths[at] > least
+                is_its_turn && shrink_policy(heading) == ShrinkPolicy::Cut && widths[at] > least
             };
             let widest = (0..widths.len()).filter(can_be_cut);
             let Some(at) = widest.max_by_key(|&at| widths[at]) else {

@@ -9,7 +9,7 @@ use tokio::{
 };
 
 /// The timeout for expected output. It is long because the machine can be busy.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A terminal. Dropping it ends its programs.
 pub struct Terminal {
@@ -49,7 +49,7 @@ impl Terminal {
                 return std::mem::replace(&mut self.seen, rest);
             }
             let mut bytes = [0; 4096];
-            let read = timeout(PATIENCE, self.output.read(&mut bytes)).await;
+            let read = timeout(TIMEOUT, self.output.read(&mut bytes)).await;
             let length = read.unwrap_or_else(|_| panic!("no {text:?} after {:?}", self.seen));
             let length = length.unwrap();
             assert!(

@@ -3,7 +3,7 @@
 use skep_proto::v1::{NodeRole, RemoveNodeRequest, UpdateNodeRequest, UpdateNodeResponse};
 use tonic::Status;
 
-use super::{Cluster, PATIENCE, eventually};
+use super::{Cluster, TIMEOUT, eventually};
 
 impl Cluster {
     /// Runs a demoted node until it has stopped its manager and become a worker.
@@ -26,7 +26,7 @@ impl Cluster {
     pub async fn becomes_manager(&mut self, name: &str) {
         let host = self.host(name);
         let (_, node) = host.running.as_mut().unwrap();
-        let manages = tokio::time::timeout(PATIENCE, node.manages());
+        let manages = tokio::time::timeout(TIMEOUT, node.manages());
         tokio::select! {
             end = Box::pin(node.run()) => panic!("{name}: {end:?}"),
             started = manages => started.unwrap(),

@@ -18,7 +18,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::{EngineVersion, lab};
 
 /// How long a daemon may take to start or to stop.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running engine. Dropping it removes its containers and its network, and stops it.
 pub struct Engine {
@@ -87,7 +87,7 @@ impl Engine {
         {
             let exited = self.daemon.as_mut().unwrap().try_wait().unwrap();
             assert!(
-                exited.is_none() && start.elapsed() < PATIENCE,
+                exited.is_none() && start.elapsed() < TIMEOUT,
                 "no engine: {}",
                 self.log()
             );
@@ -211,7 +211,7 @@ impl Engine {
         let _ = kill_process(pid, Signal::TERM);
         let start = Instant::now();
         while daemon.try_wait().unwrap().is_none() {
-            if start.elapsed() > PATIENCE {
+            if start.elapsed() > TIMEOUT {
                 daemon.kill().unwrap();
             }
             thread::sleep(Duration::from_millis(50));

@@ -48,7 +48,7 @@ const PORT: u16 = 8080;
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// The time limit of a request.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The stack. `web` serves the content of a secret and a config. `client` uses it by its name.
 ///
@@ -162,7 +162,7 @@ async fn get(address: &str) -> Result<(), String> {
         stream.read_to_string(&mut answer).await?;
         Ok::<_, std::io::Error>(answer)
     };
-    let answer = timeout(PATIENCE, request).await;
+    let answer = timeout(TIMEOUT, request).await;
     let answer = answer.map_err(|_| "no answer".to_owned())?;
     let answer = answer.map_err(|error| error.to_string())?;
     match answer.ends_with("open sesame\nwelcome\n") {

@@ -32,7 +32,7 @@ const SERVICES: &str = include_str!("../../../proto/tests/wire/services.tsv");
 const EMPTY: &str = "\0\0\0\0\0";
 
 /// The timeout for an answer. An open stream counts as an answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 const DENIED: &str = "Permission denied: ";
 const DIRECT: &str = "unauthorized peer role: rpc error: code = PermissionDenied desc = ";
@@ -226,7 +226,7 @@ impl Connection {
     /// Returns the error if the call is refused before the service handles it.
     async fn refusal(&self, path: &str, headers: &[(&str, &str)]) -> Option<(Code, String)> {
         // Refusals come at once. If there is no answer, the service has accepted the call and waits for something.
-        let response = timeout(PATIENCE, self.send(path, headers))
+        let response = timeout(TIMEOUT, self.send(path, headers))
             .await
             .ok()?
             .unwrap();
@@ -401,7 +401,7 @@ async fn invalid_certificates_are_refused_in_the_handshake() {
             let Ok(connection) = opened else {
                 continue;
             };
-            let answer = timeout(PATIENCE, connection.send_last(&path, &[])).await;
+            let answer = timeout(TIMEOUT, connection.send_last(&path, &[])).await;
             let answer = answer.unwrap_or_else(|_| panic!("{what}, {path}: the call timed out"));
             assert!(answer.is_err(), "{what}, {path}: {answer:?}");
         }
@@ -445,7 +445,7 @@ async fn connections_with_invalid_data_are_closed() {
         let _ = stream.write_all(&bytes).await;
         let _ = stream.shutdown().await;
         let mut answer = Vec::new();
-        let ended = timeout(PATIENCE, stream.read_to_end(&mut answer)).await;
+        let ended = timeout(TIMEOUT, stream.read_to_end(&mut answer)).await;
         assert!(ended.is_ok(), "the manager kept the connection open");
         assert!(answer.len() < 100, "{answer:?}");
     }
@@ -456,7 +456,7 @@ async fn connections_with_invalid_data_are_closed() {
     let nobody = swarm.connect(None).await;
     let open = "/docker.swarmkit.v1.CA/GetRootCACertificate";
     let headers = [("remote_addr", giant.as_str())];
-    let answer = timeout(PATIENCE, nobody.send_last(open, &headers))
+    let answer = timeout(TIMEOUT, nobody.send_last(open, &headers))
         .await
         .unwrap();
     assert!(

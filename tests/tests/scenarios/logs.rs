@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Status, Streaming};
 
 /// The timeout of a test's steps. It is long because the machine can be busy.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn subscribe(
     cluster: &Cluster,
@@ -56,7 +56,7 @@ async fn read(mut logs: Streaming<SubscribeLogsMessage>) -> (Vec<LogMessage>, Op
             }
         }
     };
-    let end = timeout(PATIENCE, read).await.expect("the logs hang");
+    let end = timeout(TIMEOUT, read).await.expect("the logs hang");
     (messages, end)
 }
 
@@ -124,7 +124,7 @@ async fn a_follower_gets_the_logs_of_later_tasks() {
     cluster.running(&web.id, 1).await;
     let manager = cluster.follower().await;
     let mut logs = subscribe(&cluster, &manager, &web.id, true).await;
-    let first = timeout(PATIENCE, logs.message()).await.unwrap().unwrap();
+    let first = timeout(TIMEOUT, logs.message()).await.unwrap().unwrap();
     assert_eq!(first.unwrap().messages.len(), 1);
     cluster.scale(&web.id, 6).await;
     let mut seen = BTreeSet::new();
@@ -134,7 +134,7 @@ async fn a_follower_gets_the_logs_of_later_tasks() {
             seen.extend(origins(&message.messages));
         }
     };
-    timeout(PATIENCE, others).await.expect("lines of new tasks");
+    timeout(TIMEOUT, others).await.expect("lines of new tasks");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -152,7 +152,7 @@ async fn a_follower_gets_the_logs_of_processes_that_start_later() {
             seen.extend(origins(&message.messages));
         }
     };
-    timeout(PATIENCE, all).await.expect("a line of each task");
+    timeout(TIMEOUT, all).await.expect("a line of each task");
 }
 
 /// An executor whose tasks have an endless log.
@@ -226,7 +226,7 @@ async fn unread_logs_do_not_block_other_calls_on_their_connection() {
     // The client can continue to read where it has stopped.
     let mut last = unread.pop().unwrap();
     for _ in 0..100 {
-        let message = timeout(PATIENCE, last.message()).await.unwrap().unwrap();
+        let message = timeout(TIMEOUT, last.message()).await.unwrap().unwrap();
         assert!(message.is_some_and(|message| !message.messages.is_empty()));
     }
 }

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming, transport::Channel};
 
 /// The timeout for the end of a stream.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A stolen copy of a node's certificate and key.
 struct Stolen(Tls);
@@ -54,7 +54,7 @@ async fn end<T>(mut stream: Streaming<T>) -> Status {
             }
         }
     };
-    timeout(PATIENCE, end).await.expect("it goes on")
+    timeout(TIMEOUT, end).await.expect("it goes on")
 }
 
 async fn watch_secrets(channel: Channel) -> Streaming<skep_proto::v1::WatchMessage> {
@@ -135,7 +135,7 @@ async fn the_certificate_of_a_demoted_manager_gives_the_rights_of_a_worker() {
         }
         panic!("the stream has ended");
     };
-    timeout(PATIENCE, told).await.expect("no message arrived");
+    timeout(TIMEOUT, told).await.expect("no message arrived");
     eventually("a worker's certificate", async || {
         (cluster.node(&victim).identity().role == Role::Worker).then_some(())
     })
@@ -314,7 +314,7 @@ async fn a_node_cannot_publish_logs_for_tasks_of_other_nodes() {
     let mut node = LogBrokerClient::new(stolen.to(&cluster, "manager-1"));
     let listening = node.listen_subscriptions(ListenSubscriptionsRequest {});
     let mut listening = listening.await.unwrap().into_inner();
-    let asked = timeout(PATIENCE, listening.message()).await.unwrap();
+    let asked = timeout(TIMEOUT, listening.message()).await.unwrap();
     let subscription_id = asked.unwrap().unwrap().id;
     let line = |node_id: &str, text: &'static str| PublishLogsMessage {
         subscription_id: subscription_id.clone(),
@@ -347,5 +347,5 @@ async fn a_node_cannot_publish_logs_for_tasks_of_other_nodes() {
             }
         }
     };
-    timeout(PATIENCE, heard).await.expect("no message arrived");
+    timeout(TIMEOUT, heard).await.expect("no message arrived");
 }

@@ -12,7 +12,7 @@ use skep_tests::cluster::{Cluster, eventually};
 use tokio::time::timeout;
 use tonic::{Code, Status, Streaming};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a request for all changes of configs, from now on or after a version.
 fn configs(resume_from: Option<u64>) -> WatchRequest {
@@ -28,7 +28,7 @@ fn configs(resume_from: Option<u64>) -> WatchRequest {
 }
 
 async fn next(stream: &mut Streaming<WatchMessage>) -> Result<WatchMessage, Status> {
-    let message = timeout(PATIENCE, stream.message()).await;
+    let message = timeout(TIMEOUT, stream.message()).await;
     let message = message.expect("the watch timed out")?;
     Ok(message.expect("a watch ends with an error"))
 }
@@ -232,7 +232,7 @@ async fn r42_open_watches_do_not_prevent_a_manager_from_stopping() {
     }
     let given_up = watch(&cluster, &manager, Some(1)).await;
     tokio::spawn(async move { drop(given_up) });
-    timeout(PATIENCE, cluster.stop(&manager))
+    timeout(TIMEOUT, cluster.stop(&manager))
         .await
         .expect("it stops");
     drop(unread);

@@ -27,9 +27,9 @@ use super::{
     host::Host,
     monitor::{self, ContainerExit, Creation, Request},
     network::{self, Connection, Port},
-    plan::{ContainerSetup, Network},
     runtime::{Container, Images},
     scratch,
+    setup::{ContainerSetup, Network},
 };
 use crate::{
     checkpoint::{CheckpointError, Checkpoints, Description, Draft, Held, Saved},
@@ -99,10 +99,10 @@ impl OciBackend {
     }
 
     /// Returns the published ports. Those of a container on the bridge are known when it runs.
-    fn ports(&self, plan: &ContainerSetup) -> Vec<v1::PortConfig> {
+    fn ports(&self, setup: &ContainerSetup) -> Vec<v1::PortConfig> {
         let connection = Connection::load(&self.container.bundle);
         let forwarded = connection.map(|it| it.ports).unwrap_or_default();
-        let mut ports = plan.ports.clone();
+        let mut ports = setup.ports.clone();
         for (number, port) in ports.iter_mut().enumerate() {
             match forwarded.get(number) {
                 Some(forwarded) => port.published_port = forwarded.published(),
@@ -115,19 +115,19 @@ impl OciBackend {
     }
 
     /// Returns what the monitor needs to connect the container to the bridge. Blocks.
-    fn network(&self, plan: &ContainerSetup) -> Result<network::Request, String> {
-        let ports = plan.ports.iter().map(Port::of);
+    fn network(&self, setup: &ContainerSetup) -> Result<network::Request, String> {
+        let ports = setup.ports.iter().map(Port::of);
         let bridge = self.host.bridge.as_ref();
         bridge
             .ok_or("this node does not have the network \"bridge\" any more")?
-            .request(ports.collect::<Result<_, _>>()?, config::hostname(plan))
+            .request(ports.collect::<Result<_, _>>()?, config::hostname(setup))
     }
 
     /// Starts a monitor, which creates the container. If CRIU images are given, it restores the container from them.
     /// Blocks.
     pub(super) fn run(
         &self,
-        plan: &ContainerSetup,
+        setup: &ContainerSetup,
         prepared: &Prepared,
         images: Option<Images>,
     ) -> Result<(ProcessHandle, Option<Pipes>), String> {
@@ -141,16 +141,16 @@ impl OciBackend {
             }
         }
         // A restored container can have a different address, and its node can have different name servers.
-        etc::write(plan, Path::new("/etc"), &self.container.bundle.join("etc"))
+        etc::write(setup, Path::new("/etc"), &self.container.bundle.join("etc"))
             .map_err(|error| format!("cannot write the files for /etc: {error}"))?;
         let network = match prepared.network {
-            Network::Bridge => Some(self.network(plan)?),
+            Network::Bridge => Some(self.network(setup)?),
             Network::None => Some(network::Request::Loopback),
             Network::Host => None,
         };
         let (mut command, socket) = self.host.monitor()?;
         let mut pipes = None;
-        if plan.logs.is_some() {
+        if setup.logs.is_some() {
             let owner = (prepared.owner != (0, 0)).then_some(prepared.owner);
             let (ours, theirs) = Pipes::unnamed(&self.dir, owner)
                 .map_err(|error| format!("cannot create pipes: {error}"))?;
@@ -234,26 +234,26 @@ impl OciBackend {
 impl Backend for OciBackend {
     type Spec = ContainerSetup;
 
-    fn settings(&self, plan: &ContainerSetup) -> Settings {
+    fn settings(&self, setup: &ContainerSetup) -> Settings {
         let prepared = self.prepared.lock();
         let signal = prepared.as_ref().map(|it| it.stop_signal);
         Settings {
             stop_signal: signal
                 .and_then(Signal::from_named_raw)
                 .unwrap_or(Signal::TERM),
-            grace: grace(plan.spec()),
-            logs: plan.logs,
+            grace: grace(setup.spec()),
+            logs: setup.logs,
             health_check: prepared.as_ref().and_then(|it| it.health_check.clone()),
-            ports: self.ports(plan),
+            ports: self.ports(setup),
         }
     }
 
-    fn prepare(&self, plan: ContainerSetup) -> BoxFuture<'static, Result<(), Failure>> {
-        self.clone().prepare(plan).boxed()
+    fn prepare(&self, setup: ContainerSetup) -> BoxFuture<'static, Result<(), Failure>> {
+        self.clone().prepare(setup).boxed()
     }
 
-    fn start(&self, plan: &ContainerSetup) -> Result<(ProcessHandle, Option<Pipes>), String> {
-        let prepared = self.ensure_prepared(plan)?;
+    fn start(&self, setup: &ContainerSetup) -> Result<(ProcessHandle, Option<Pipes>), String> {
+        let prepared = self.ensure_prepared(setup)?;
         let held = self.checkpoints.held().map_err(|error| error.to_string())?;
         match held {
             // Another node has sent this checkpoint.
@@ -262,13 +262,13 @@ impl Backend for OciBackend {
                 let saved = self.checkpoints.open(name).map_err(|error| {
                     format!("cannot continue from checkpoint {name:?}: {error}")
                 })?;
-                let started = self.run_checkpoint(plan, &prepared, &saved)?;
+                let started = self.run_checkpoint(setup, &prepared, &saved)?;
                 if let Err(error) = self.checkpoints.remove(name) {
                     tracing::warn!(task_id = self.container.id, %error, "cannot remove a used checkpoint");
                 }
                 Ok(started)
             }
-            None => self.run(plan, &prepared, None),
+            None => self.run(setup, &prepared, None),
         }
     }
 
@@ -282,11 +282,11 @@ impl Backend for OciBackend {
 
     fn restore(
         &self,
-        plan: &ContainerSetup,
+        setup: &ContainerSetup,
         saved: &Saved,
     ) -> Result<(ProcessHandle, Option<Pipes>), String> {
-        let prepared = self.ensure_prepared(plan)?;
-        self.run_checkpoint(plan, &prepared, saved)
+        let prepared = self.ensure_prepared(setup)?;
+        self.run_checkpoint(setup, &prepared, saved)
     }
 
     fn find(&self, last: TaskState) -> io::Result<SearchResult> {

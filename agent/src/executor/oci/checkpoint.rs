@@ -17,9 +17,9 @@ use super::{
     backend::{OciBackend, prepare::Prepared},
     host::Host,
     monitor::{self, Request},
-    plan::{ContainerSetup, Network},
     runtime::{Container, Images},
     scratch::{self, Scratch},
+    setup::{ContainerSetup, Network},
 };
 use crate::{
     checkpoint::{CheckpointError, Description, Draft, Held, Saved},
@@ -165,7 +165,7 @@ impl OciBackend {
     /// Creates the container from a checkpoint. Its old processes must have ended.
     pub(super) fn run_checkpoint(
         &self,
-        plan: &ContainerSetup,
+        setup: &ContainerSetup,
         prepared: &Prepared,
         saved: &Saved,
     ) -> Result<(ProcessHandle, Option<Pipes>), String> {
@@ -190,7 +190,7 @@ impl OciBackend {
         let images = saved.read(0).and_then(|mut part| scratch.unpack(&mut part));
         images.map_err(|error| failed(error.to_string()))?;
         let images = Images::new(&scratch, &saved.description.options);
-        let started = self.run(plan, prepared, Some(images)).map_err(failed)?;
+        let started = self.run(setup, prepared, Some(images)).map_err(failed)?;
         if let Err(error) = self.checkpoints.hold(None) {
             // The next daemon finds the running container, and does not continue from the checkpoint again.
             tracing::warn!(task_id = id, %error, "cannot remove the mark of a held task");

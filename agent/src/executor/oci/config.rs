@@ -14,9 +14,8 @@ use skep_images::{ImageConfig, User};
 use skep_proto::v1;
 
 use super::{
-    capabilities, mounts, network,
-    plan::{ContainerSetup, Network},
-    runtime, seccomp,
+    capabilities, mounts, network, runtime, seccomp,
+    setup::{ContainerSetup, Network},
 };
 use crate::executor::{
     container::{self, files::FileMount},
@@ -52,7 +51,7 @@ const READ_ONLY: [&str; 5] = [
 
 /// The properties of the image and the node that the configuration of a container depends on.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Surroundings<'a> {
+pub(super) struct ConfigInputs<'a> {
     pub(super) image: &'a ImageConfig,
     /// The user of the container, found in its files.
     pub(super) user: &'a User,
@@ -69,9 +68,9 @@ pub(super) struct Surroundings<'a> {
 }
 
 /// Returns the host name of a container.
-pub(super) fn hostname(plan: &ContainerSetup) -> &str {
-    match plan.spec().hostname.as_str() {
-        "" => &plan.task.id,
+pub(super) fn hostname(setup: &ContainerSetup) -> &str {
+    match setup.spec().hostname.as_str() {
+        "" => &setup.task.id,
         name => name,
     }
 }
@@ -80,8 +79,8 @@ pub(super) fn hostname(plan: &ContainerSetup) -> &str {
 ///
 /// # Errors
 /// The reason why the task and its image cannot run together.
-pub(super) fn build(plan: &ContainerSetup, around: &Surroundings<'_>) -> Result<Spec, String> {
-    let spec = plan.spec();
+pub(super) fn build(setup: &ContainerSetup, around: &ConfigInputs<'_>) -> Result<Spec, String> {
+    let spec = setup.spec();
     let invalid = |error: OciSpecError| error.to_string();
     let granted = capabilities::of(spec, around.capabilities)?;
     let mut mounts = mounts::system()?;
@@ -100,28 +99,28 @@ pub(super) fn build(plan: &ContainerSetup, around: &Surroundings<'_>) -> Result<
         .readonly(spec.read_only)
         .build()
         .map_err(invalid)?;
-    let mut labels = container::labels(&plan.task, spec, &container::name(&plan.task));
+    let mut labels = container::labels(&setup.task, spec, &container::name(&setup.task));
     // Runtimes pass the name of this file on to CRIU. Users must not be able to override it with a label.
     let criu = runtime::criu_config(around.bundle);
     labels.insert("org.criu.config".to_owned(), criu.display().to_string());
     SpecBuilder::default()
         .version(VERSION)
-        .hostname(hostname(plan))
+        .hostname(hostname(setup))
         .root(root)
         .mounts(mounts)
-        .process(process(plan, around, &granted)?)
-        .linux(linux(plan, around.bundle, &granted)?)
+        .process(process(setup, around, &granted)?)
+        .linux(linux(setup, around.bundle, &granted)?)
         .annotations(labels)
         .build()
         .map_err(invalid)
 }
 
 fn process(
-    plan: &ContainerSetup,
-    around: &Surroundings<'_>,
+    setup: &ContainerSetup,
+    around: &ConfigInputs<'_>,
     granted: &Capabilities,
 ) -> Result<Process, String> {
-    let (spec, image) = (plan.spec(), around.image);
+    let (spec, image) = (setup.spec(), around.image);
     let invalid = |error: OciSpecError| error.to_string();
     let entrypoint = (!spec.command.is_empty()).then_some(spec.command.as_slice());
     let args = image.command_line(entrypoint, &spec.args);
@@ -152,7 +151,7 @@ fn process(
         .umask(0o022_u32)
         .build()
         .map_err(invalid)?;
-    let limits = plan.limits.ulimits.iter().map(|(name, soft, hard)| {
+    let limits = setup.limits.ulimits.iter().map(|(name, soft, hard)| {
         let name = format!("RLIMIT_{}", name.to_ascii_uppercase());
         let kind: PosixRlimitType = serde_json::from_value(name.clone().into())
             .map_err(|_| format!("ulimit {name} is not known by the runtime"))?;
@@ -164,12 +163,12 @@ fn process(
     });
     let limits: Vec<_> = limits.collect::<Result<_, String>>()?;
     let privileges = spec.privileges.as_ref();
-    let score = plan.limits.oom_score_adj.unwrap_or_default();
+    let score = setup.limits.oom_score_adj.unwrap_or_default();
     ProcessBuilder::default()
         .terminal(false)
         .user(user)
         .args(args)
-        .env(environment(plan, around))
+        .env(environment(setup, around))
         .cwd(dir)
         .capabilities(sets)
         .rlimits(limits)
@@ -181,13 +180,13 @@ fn process(
 
 /// Returns the environment: first the defaults, then the variables of the image, then those of the task. Later ones
 /// replace earlier ones. An entry without `=` removes a variable.
-fn environment(plan: &ContainerSetup, around: &Surroundings<'_>) -> Vec<String> {
+fn environment(setup: &ContainerSetup, around: &ConfigInputs<'_>) -> Vec<String> {
     let defaults = [
         DEFAULT_PATH.to_owned(),
-        format!("HOSTNAME={}", hostname(plan)),
+        format!("HOSTNAME={}", hostname(setup)),
         format!("HOME={}", around.user.home),
     ];
-    let own = container::environment(&plan.task, plan.spec());
+    let own = container::environment(&setup.task, setup.spec());
     let mut variables: Vec<String> = Vec::new();
     for entry in defaults.iter().chain(&around.image.env).chain(&own) {
         let (name, has_value) = match entry.split_once('=') {
@@ -207,7 +206,7 @@ fn environment(plan: &ContainerSetup, around: &Surroundings<'_>) -> Vec<String> 
     variables
 }
 
-fn linux(plan: &ContainerSetup, bundle: &Path, granted: &Capabilities) -> Result<Linux, String> {
+fn linux(setup: &ContainerSetup, bundle: &Path, granted: &Capabilities) -> Result<Linux, String> {
     let invalid = |error: OciSpecError| error.to_string();
     let namespace = |kind| LinuxNamespaceBuilder::default().typ(kind);
     let mut namespaces = vec![
@@ -216,7 +215,7 @@ fn linux(plan: &ContainerSetup, bundle: &Path, granted: &Capabilities) -> Result
         namespace(LinuxNamespaceType::Uts),
         namespace(LinuxNamespaceType::Mount),
     ];
-    if plan.network != Network::Host {
+    if setup.network != Network::Host {
         // The monitor creates this one.
         namespaces.push(namespace(LinuxNamespaceType::Network).path(network::path(bundle)));
     }
@@ -230,33 +229,34 @@ fn linux(plan: &ContainerSetup, bundle: &Path, granted: &Capabilities) -> Result
     };
     let mut linux = LinuxBuilder::default()
         .namespaces(namespaces)
-        .cgroups_path(PathBuf::from("/skep").join(&plan.task.id))
-        .resources(resources(plan)?)
+        .cgroups_path(PathBuf::from("/skep").join(&setup.task.id))
+        .resources(resources(setup)?)
         .masked_paths(texts(&MASKED))
         .readonly_paths(texts(&READ_ONLY))
         .sysctl(
-            plan.spec()
+            setup
+                .spec()
                 .sysctls
                 .clone()
                 .into_iter()
                 .collect::<std::collections::HashMap<_, _>>(),
         );
-    if plan.seccomp {
+    if setup.seccomp {
         linux = linux.seccomp(seccomp::for_runtimes(granted).map_err(invalid)?);
     }
     linux.build().map_err(invalid)
 }
 
-fn resources(plan: &ContainerSetup) -> Result<LinuxResources, String> {
+fn resources(setup: &ContainerSetup) -> Result<LinuxResources, String> {
     let invalid = |error: OciSpecError| error.to_string();
-    let group = plan.limits.group;
+    let group = setup.limits.group;
     let no_device = LinuxDeviceCgroupBuilder::default()
         .allow(false)
         .access("rwm")
         .build()
         .map_err(invalid)?;
     let mut resources = LinuxResourcesBuilder::default().devices(vec![no_device]);
-    if let Some(memory) = memory(plan)? {
+    if let Some(memory) = memory(setup)? {
         resources = resources.memory(memory);
     }
     if let Some(nano_cpus) = group.nano_cpus {
@@ -273,10 +273,10 @@ fn resources(plan: &ContainerSetup) -> Result<LinuxResources, String> {
     resources.build().map_err(invalid)
 }
 
-fn memory(plan: &ContainerSetup) -> Result<Option<oci_spec::runtime::LinuxMemory>, String> {
+fn memory(setup: &ContainerSetup) -> Result<Option<oci_spec::runtime::LinuxMemory>, String> {
     let empty = v1::ResourceRequirements::default();
-    let asked = plan.task.spec().resources.as_ref().unwrap_or(&empty);
-    let limit = plan.limits.group.memory;
+    let asked = setup.task.spec().resources.as_ref().unwrap_or(&empty);
+    let limit = setup.limits.group.memory;
     let reserved = asked.reservations.as_ref().map_or(0, |it| it.memory_bytes);
     let swap = match (asked.swap_bytes, limit) {
         (None, _) => None,
@@ -313,8 +313,8 @@ fn memory(plan: &ContainerSetup) -> Result<Option<oci_spec::runtime::LinuxMemory
 }
 
 /// Returns the signal that stops the container: that of the task, of its image, or SIGTERM.
-pub(super) fn stop_signal(plan: &ContainerSetup, image: &ImageConfig) -> rustix::process::Signal {
-    let own = Some(plan.spec().stop_signal.as_str()).filter(|text| !text.is_empty());
+pub(super) fn stop_signal(setup: &ContainerSetup, image: &ImageConfig) -> rustix::process::Signal {
+    let own = Some(setup.spec().stop_signal.as_str()).filter(|text| !text.is_empty());
     let text = own.or(image.stop_signal.as_deref());
     text.and_then(signal::parse)
         .unwrap_or(rustix::process::Signal::TERM)
@@ -322,10 +322,10 @@ pub(super) fn stop_signal(plan: &ContainerSetup, image: &ImageConfig) -> rustix:
 
 /// Returns the health check of the container. Values that the task does not set come from the image.
 pub(super) fn health_check(
-    plan: &ContainerSetup,
+    setup: &ContainerSetup,
     image: &ImageConfig,
 ) -> Result<Option<HealthCheck>, String> {
-    let own = plan.spec().healthcheck.as_ref();
+    let own = setup.spec().healthcheck.as_ref();
     let Some(images) = &image.health_check else {
         return HealthCheck::of(own);
     };

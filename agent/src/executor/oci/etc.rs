@@ -10,7 +10,7 @@ use std::{
 
 use super::{
     config::hostname,
-    plan::{ContainerSetup, Network},
+    setup::{ContainerSetup, Network},
 };
 use crate::disk;
 
@@ -28,13 +28,13 @@ const RESOLVERS: [&str; 3] = [
 ];
 
 /// Writes the files of a container. `host` is the directory with the files of the host.
-pub(super) fn write(plan: &ContainerSetup, host: &Path, dir: &Path) -> io::Result<()> {
+pub(super) fn write(setup: &ContainerSetup, host: &Path, dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     let read = |name: &str| -> io::Result<String> {
         let bytes = disk::read(&host.join(name), MAX_FILE)?;
         Ok(String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned())
     };
-    let (hosts, resolv) = match plan.network {
+    let (hosts, resolv) = match setup.network {
         Network::Host => (read("hosts")?, read("resolv.conf")?),
         Network::Bridge => {
             let files = RESOLVERS.map(|name| read(name).map(|text| reachable(&text)));
@@ -45,9 +45,9 @@ pub(super) fn write(plan: &ContainerSetup, host: &Path, dir: &Path) -> io::Resul
         Network::None => (LOCAL.to_owned(), String::new()),
     };
     let files = [
-        ("hosts", with_hosts(plan, hosts)),
-        ("resolv.conf", with_dns(plan, resolv)),
-        ("hostname", format!("{}\n", hostname(plan))),
+        ("hosts", with_hosts(setup, hosts)),
+        ("resolv.conf", with_dns(setup, resolv)),
+        ("hostname", format!("{}\n", hostname(setup))),
     ];
     for (name, content) in files {
         let path = dir.join(name);
@@ -78,13 +78,13 @@ fn has_server(resolv: &str) -> bool {
     lines.any(|line| line.split_whitespace().next() == Some("nameserver"))
 }
 
-fn with_hosts(plan: &ContainerSetup, mut hosts: String) -> String {
+fn with_hosts(setup: &ContainerSetup, mut hosts: String) -> String {
     if !hosts.is_empty() && !hosts.ends_with('\n') {
         hosts.push('\n');
     }
     // On the bridge, the monitor chooses the address and adds this entry.
-    let own = (plan.network != Network::Bridge).then(|| format!("127.0.1.1\t{}", hostname(plan)));
-    for line in own.iter().chain(&plan.spec().hosts) {
+    let own = (setup.network != Network::Bridge).then(|| format!("127.0.1.1\t{}", hostname(setup)));
+    for line in own.iter().chain(&setup.spec().hosts) {
         hosts.push_str(line);
         hosts.push('\n');
     }
@@ -92,8 +92,8 @@ fn with_hosts(plan: &ContainerSetup, mut hosts: String) -> String {
 }
 
 /// Overrides the host's resolver settings with the DNS settings of the service.
-fn with_dns(plan: &ContainerSetup, host: String) -> String {
-    let Some(dns) = &plan.spec().dns_config else {
+fn with_dns(setup: &ContainerSetup, host: String) -> String {
+    let Some(dns) = &setup.spec().dns_config else {
         return host;
     };
     let settings = [
@@ -115,7 +115,7 @@ fn with_dns(plan: &ContainerSetup, host: String) -> String {
 mod tests {
     use skep_proto::v1;
 
-    use super::{super::plan::tests::task, *};
+    use super::{super::setup::tests::task, *};
 
     #[test]
     fn settings_of_the_service_replace_those_of_the_host() {
@@ -128,8 +128,8 @@ mod tests {
         .unwrap();
         let own = tempfile::tempdir().unwrap();
         let files = |change: fn(&mut v1::ContainerSpec)| {
-            let plan = ContainerSetup::new(&task(|_, spec| change(spec)), false).unwrap();
-            write(&plan, host.path(), own.path()).unwrap();
+            let setup = ContainerSetup::new(&task(|_, spec| change(spec)), false).unwrap();
+            write(&setup, host.path(), own.path()).unwrap();
             let read = |name: &str| fs::read_to_string(own.path().join(name)).unwrap();
             (read("hosts"), read("resolv.conf"), read("hostname"))
         };
@@ -156,10 +156,10 @@ mod tests {
         for dir in [&host, &resolved] {
             fs::create_dir_all(dir).unwrap();
         }
-        let plan = ContainerSetup::new(&task(|_, _| ()), true).unwrap();
+        let setup = ContainerSetup::new(&task(|_, _| ()), true).unwrap();
         let dns = |text: &str| {
             fs::write(host.join("resolv.conf"), text).unwrap();
-            write(&plan, &host, &own).unwrap();
+            write(&setup, &host, &own).unwrap();
             fs::read_to_string(own.join("resolv.conf")).unwrap()
         };
         let upstream = "nameserver 192.0.2.1\n";

@@ -224,7 +224,7 @@ fn unsupported(task: &v1::Task, spec: &v1::ContainerSpec) -> Vec<&'static str> {
         ("swap settings", swap),
     ];
     let of_task = of_task.into_iter().filter(|(_, asked)| *asked);
-    let mut all = executor::beyond_processes(spec);
+    let mut all = executor::container_only_settings(spec);
     all.extend(of_task.map(|(name, _)| name));
     all
 }

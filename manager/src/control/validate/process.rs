@@ -20,7 +20,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), ApiError> {
              command or args"
         )));
     }
-    let mut beyond = executor::beyond_processes(container);
+    let mut beyond = executor::container_only_settings(container);
     let mut ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     // A process listens on the ports of the host directly, so nothing can translate port numbers.
     if ports.any(|port| {

@@ -11,10 +11,10 @@ use skep_proto::v1::{
 
 /// The last message about each volume that the agent still needs.
 #[derive(Debug, Default)]
-pub(super) struct Volumes(BTreeMap<String, Told>);
+pub(super) struct Volumes(BTreeMap<String, Instruction>);
 
 /// The instruction for an agent.
-type Told = (AssignmentAction, VolumeAssignment);
+type Instruction = (AssignmentAction, VolumeAssignment);
 
 impl Volumes {
     /// Returns the volumes about which the agent has received a message.
@@ -25,7 +25,12 @@ impl Volumes {
     /// Compares a volume with the last message, and returns the next one if there must be one.
     /// `now` is `None` if the volume was deleted. A removal contains the whole volume, because the
     /// agent needs it to release the volume.
-    pub fn next(&mut self, node_id: &str, volume_id: &str, now: Option<&Volume>) -> Option<Told> {
+    pub fn next(
+        &mut self,
+        node_id: &str,
+        volume_id: &str,
+        now: Option<&Volume>,
+    ) -> Option<Instruction> {
         let now = now.and_then(|volume| wanted(volume, node_id));
         match now {
             Some(now) if self.0.get(volume_id) == Some(&now) => None,
@@ -43,7 +48,7 @@ impl Volumes {
 }
 
 /// Returns the instruction for the node, if it has one.
-fn wanted(volume: &Volume, node_id: &str) -> Option<Told> {
+fn wanted(volume: &Volume, node_id: &str) -> Option<Instruction> {
     let mut published = volume.publish_status.iter();
     let published = published.find(|status| status.node_id == node_id)?;
     let action = match published.state() {

@@ -17,9 +17,9 @@ use crate::{
 };
 
 /// The time limit for all waits in tests.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const TIMEOUT: Duration = Duration::from_secs(10);
 
-pub type Told<T> = BoxStream<'static, Result<T, Status>>;
+pub type Messages<T> = BoxStream<'static, Result<T, Status>>;
 
 pub struct World {
     pub store: Store,
@@ -66,7 +66,7 @@ impl World {
         self.write(|tx| drop(tx.create(task).unwrap())).await;
     }
 
-    pub fn subscribe(&self, selector: LogSelector, follow: bool) -> Told<SubscribeLogsMessage> {
+    pub fn subscribe(&self, selector: LogSelector, follow: bool) -> Messages<SubscribeLogsMessage> {
         let options = follow.then(|| LogSubscriptionOptions {
             follow: true,
             ..Default::default()
@@ -78,7 +78,7 @@ impl World {
         subscribing::stream(self.broker.term().unwrap(), request).unwrap()
     }
 
-    pub fn listen(&self, node: &str) -> Told<SubscriptionMessage> {
+    pub fn listen(&self, node: &str) -> Messages<SubscriptionMessage> {
         listening::stream(self.broker.term().unwrap(), node.to_owned())
     }
 
@@ -132,7 +132,7 @@ pub struct Publisher {
 
 impl Publisher {
     pub async fn send(&self, message: PublishLogsMessage) {
-        timeout(PATIENCE, self.sender.send(Ok(message)))
+        timeout(TIMEOUT, self.sender.send(Ok(message)))
             .await
             .expect("it is not taken")
             .unwrap();
@@ -145,7 +145,7 @@ impl Publisher {
     }
 
     pub async fn ended(self) -> Result<(), Status> {
-        timeout(PATIENCE, self.call).await.unwrap().unwrap()
+        timeout(TIMEOUT, self.call).await.unwrap().unwrap()
     }
 }
 
@@ -164,8 +164,8 @@ pub fn close(id: &str) -> PublishLogsMessage {
     }
 }
 
-pub async fn next<T>(stream: &mut Told<T>) -> T {
-    let next = timeout(PATIENCE, stream.next()).await;
+pub async fn next<T>(stream: &mut Messages<T>) -> T {
+    let next = timeout(TIMEOUT, stream.next()).await;
     next.expect("nothing came").expect("it ended").unwrap()
 }
 
@@ -174,10 +174,12 @@ pub fn told(error: Status) -> (Code, String) {
 }
 
 /// Returns all lines until the end of a stream, and its final error.
-pub async fn rest(mut stream: Told<SubscribeLogsMessage>) -> (Vec<String>, Option<(Code, String)>) {
+pub async fn rest(
+    mut stream: Messages<SubscribeLogsMessage>,
+) -> (Vec<String>, Option<(Code, String)>) {
     let mut lines = Vec::new();
     loop {
-        match timeout(PATIENCE, stream.next()).await.expect("it hangs") {
+        match timeout(TIMEOUT, stream.next()).await.expect("it hangs") {
             Some(Ok(message)) => {
                 lines.extend(texts(&message));
             }

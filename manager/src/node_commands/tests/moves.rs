@@ -11,7 +11,7 @@ struct Moving {
     receive: String,
     new_id: String,
     transfer_id: String,
-    receiver: Told<skep_proto::skep::CheckpointChunk>,
+    receiver: Messages<skep_proto::skep::CheckpointChunk>,
 }
 
 impl Moving {
@@ -56,7 +56,7 @@ impl Moving {
     }
 
     async fn end(self) -> Result<CheckpointResult, (Code, String)> {
-        tokio::time::timeout(4 * PATIENCE, self.client)
+        tokio::time::timeout(4 * TIMEOUT, self.client)
             .await
             .unwrap()
             .unwrap()
@@ -76,7 +76,7 @@ async fn until(is_so: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait)
+    tokio::time::timeout(TIMEOUT, wait)
         .await
         .expect("it never comes to that");
 }

@@ -25,9 +25,9 @@ use crate::{
 };
 
 /// The time limit for all waits in tests.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const TIMEOUT: Duration = Duration::from_secs(10);
 
-pub type Told<T> = BoxStream<'static, Result<T, Status>>;
+pub type Messages<T> = BoxStream<'static, Result<T, Status>>;
 
 /// Returns a valid ID that begins with `name`.
 pub fn id(name: &str) -> String {
@@ -203,7 +203,7 @@ pub fn node(name: &str) -> Node {
 pub struct FakeNode {
     pub id: String,
     broker: CommandBroker,
-    pub commands: Told<NodeCommand>,
+    pub commands: Messages<NodeCommand>,
 }
 
 impl FakeNode {
@@ -269,7 +269,7 @@ impl FakeNode {
         Sender { chunks, call }
     }
 
-    pub fn receive(&self, transfer_id: &str) -> Result<Told<CheckpointChunk>, Status> {
+    pub fn receive(&self, transfer_id: &str) -> Result<Messages<CheckpointChunk>, Status> {
         relay::receive(self.broker.term()?, &self.id, transfer_id)
     }
 }
@@ -281,12 +281,12 @@ pub struct Sender {
 
 impl Sender {
     pub async fn send(&self, chunk: CheckpointChunk) {
-        let sent = timeout(PATIENCE, self.chunks.send(Ok(chunk))).await;
+        let sent = timeout(TIMEOUT, self.chunks.send(Ok(chunk))).await;
         sent.expect("it is not taken").unwrap();
     }
 
     pub async fn ended(self) -> Result<(), Status> {
-        timeout(PATIENCE, self.call).await.unwrap().unwrap()
+        timeout(TIMEOUT, self.call).await.unwrap().unwrap()
     }
 }
 
@@ -302,8 +302,8 @@ pub fn chunk(data: &'static [u8]) -> CheckpointChunk {
     first_chunk("", 0, data)
 }
 
-pub async fn next<T>(stream: &mut Told<T>) -> T {
-    let next = timeout(PATIENCE, stream.next()).await;
+pub async fn next<T>(stream: &mut Messages<T>) -> T {
+    let next = timeout(TIMEOUT, stream.next()).await;
     next.expect("nothing came").expect("it ended").unwrap()
 }
 
@@ -314,7 +314,7 @@ pub type Rest = (Vec<String>, Result<CheckpointResult, (Code, String)>);
 pub async fn rest(mut answers: Answers) -> Rest {
     let mut steps = Vec::new();
     loop {
-        let answer = timeout(4 * PATIENCE, answers.next()).await;
+        let answer = timeout(4 * TIMEOUT, answers.next()).await;
         match answer.expect("it hangs").expect("it ends with a result") {
             Ok(CheckpointProgress {
                 result: Some(result),

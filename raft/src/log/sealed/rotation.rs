@@ -87,11 +87,11 @@ struct State {
     key: DataKey,
     /// The index of the last entry in the log, or of its snapshot.
     last: u64,
-    turn: Option<Turn>,
+    turn: Option<KeyChange>,
 }
 
 /// A key change in progress.
-struct Turn {
+struct KeyChange {
     old: DataKey,
     /// No entry after this index is under the old key.
     until: u64,
@@ -101,7 +101,7 @@ struct Turn {
     saved: Option<u64>,
 }
 
-impl Turn {
+impl KeyChange {
     /// Whether a snapshot covers all entries under the old key.
     fn covers(&self, snapshot: Option<u64>) -> bool {
         snapshot.is_some_and(|snapshot| snapshot >= self.until)
@@ -114,7 +114,7 @@ impl Sealer {
         let (key, turn) = match keys.pending {
             None => (keys.current, None),
             Some(pending) => {
-                let turn = Turn {
+                let turn = KeyChange {
                     old: keys.current,
                     until: 0,
                     written: None,
@@ -239,7 +239,7 @@ impl Sealer {
         };
         let mut state = self.state.lock();
         let old = std::mem::replace(&mut state.key, pending);
-        state.turn = Some(Turn {
+        state.turn = Some(KeyChange {
             old,
             until: state.last,
             written: None,

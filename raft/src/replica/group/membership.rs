@@ -4,7 +4,7 @@ use super::{Group, Member, STEPS_PER_TICK, local};
 use crate::{
     Error,
     codec::{Incoming, Message, MessageType},
-    log::LogStore as _,
+    log::{LogId, LogStore as _},
     member::MembershipChange,
 };
 
@@ -33,14 +33,14 @@ impl Group {
     }
 }
 
-fn request_vote(from: u64, to: u64, term: u64, log: (u64, u64)) -> Message {
+fn request_vote(from: u64, to: u64, term: u64, last: LogId) -> Message {
     Message {
         msg_type: MessageType::MsgRequestVote,
         from,
         to,
         term,
-        log_term: log.0,
-        index: log.1,
+        log_term: last.term,
+        index: last.index,
         ..Message::default()
     }
 }
@@ -231,11 +231,11 @@ fn strangers_get_no_vote_and_disturb_nobody() {
         group.replica(follower).tick();
     }
     for vote in [
-        request_vote(99, follower, term + 5, (1, 1)),
-        request_vote(99, follower, term + 5, (term, last)),
+        request_vote(99, follower, term + 5, LogId { index: 1, term: 1 }),
+        request_vote(99, follower, term + 5, LogId { index: last, term }),
         Message {
             msg_type: MessageType::MsgRequestPreVote,
-            ..request_vote(99, follower, term + 5, (term, last))
+            ..request_vote(99, follower, term + 5, LogId { index: last, term })
         },
     ] {
         group.deliver(follower, vote).unwrap();

@@ -18,7 +18,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         return;
     };
     let directory = process.state_dir.display();
-    let (free, total) = process.disk;
+    let (free, total) = (process.free_bytes, process.total_bytes);
     let share = free.saturating_mul(100) / total.max(1);
     if share < FREE_DISK {
         findings.push(Finding {
@@ -35,7 +35,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
             remedy: format!("find what uses the space: du -xh --max-depth=2 $(findmnt -nT {directory} -o TARGET)"),
         });
     }
-    let (open, limit) = process.descriptors;
+    let (open, limit) = (process.open_descriptors, process.max_descriptors);
     if open.saturating_mul(100) / limit.max(1) >= USED_DESCRIPTORS {
         findings.push(Finding {
             severity: Severity::Warning,

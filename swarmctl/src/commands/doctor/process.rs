@@ -14,10 +14,12 @@ const LOCK: &str = "swarmd.lock";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Process {
     pub state_dir: PathBuf,
-    /// The free and the total space of the file system with the state directory, in bytes.
-    pub disk: (u64, u64),
-    /// The open file descriptors, and the limit.
-    pub descriptors: (u64, u64),
+    /// The free space of the file system with the state directory.
+    pub free_bytes: u64,
+    /// The size of that file system.
+    pub total_bytes: u64,
+    pub open_descriptors: u64,
+    pub max_descriptors: u64,
 }
 
 /// Reads the resources of the process that listens on one of `sockets`.
@@ -56,8 +58,10 @@ fn of(process: &Path) -> io::Result<Process> {
     let state_dir = state_dir.ok_or_else(|| missing("the state directory"))?;
     let disk = rustix::fs::statvfs(&state_dir)?;
     Ok(Process {
-        disk: (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize),
-        descriptors: (open, limit),
+        free_bytes: disk.f_bavail * disk.f_frsize,
+        total_bytes: disk.f_blocks * disk.f_frsize,
+        open_descriptors: open,
+        max_descriptors: limit,
         state_dir,
     })
 }
@@ -97,7 +101,7 @@ mod tests {
         let missing = dir.path().join("none.sock");
         let process = read(&[missing.clone(), socket]).await.unwrap();
         assert_eq!(process.state_dir, dir.path().canonicalize().unwrap());
-        assert!(process.disk.1 >= process.disk.0 && process.descriptors.0 > 2);
+        assert!(process.total_bytes >= process.free_bytes && process.open_descriptors > 2);
         assert!(read(&[missing]).await.is_err());
     }
 }

@@ -8,7 +8,7 @@ use super::{
 };
 
 /// A task is reported if it is still not running this many seconds after its creation.
-const PATIENCE: i64 = 60;
+const MAX_START_SECONDS: i64 = 60;
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     for service in &facts.services {
@@ -28,7 +28,7 @@ fn missing_tasks(facts: &Facts, service: &Service) -> Option<Finding> {
         task.service_id == service.id
             && task.desired_state <= TaskState::Running as i32
             && task.status().state() < TaskState::Running
-            && facts.now.as_second() - created > PATIENCE
+            && facts.now.as_second() - created > MAX_START_SECONDS
     });
     let waiting: Vec<_> = waiting.collect();
     if running >= desired || waiting.is_empty() {

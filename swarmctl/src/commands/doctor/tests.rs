@@ -98,8 +98,10 @@ fn healthy() -> Facts {
     facts.networks = vec![network(100, 154)];
     facts.process = Ok(Process {
         state_dir: "/var/lib/swarmd".into(),
-        disk: (50 << 30, 100 << 30),
-        descriptors: (100, 1024),
+        free_bytes: 50 << 30,
+        total_bytes: 100 << 30,
+        open_descriptors: 100,
+        max_descriptors: 1024,
     });
     facts
 }
@@ -360,7 +362,8 @@ fn wrong_clocks_are_found_in_both_directions() {
 fn full_disks_and_few_descriptors_are_found() {
     let process = |facts: &mut Facts, disk, descriptors| {
         let process = facts.process.as_mut().unwrap();
-        (process.disk, process.descriptors) = (disk, descriptors);
+        (process.free_bytes, process.total_bytes) = disk;
+        (process.open_descriptors, process.max_descriptors) = descriptors;
     };
     let gib = 1 << 30;
     check(

@@ -28,7 +28,7 @@ const INCOMPLETE: &str = "warning: incomplete log stream";
 const BACKLOG_TIME: Duration = Duration::from_secs(5);
 
 /// The time between two checks whether the followed task has ended.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long `--follow` retries when no manager answers. A leader change takes seconds.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
@@ -205,7 +205,7 @@ impl Reader<'_> {
     /// ended, and the existing lines must be read again.
     async fn follow(&mut self, session: &mut Session<'_>) -> Result<bool, Error> {
         let mut stream = self.subscribe(true).await?;
-        let mut look = Instant::now() + LOOK;
+        let mut look = Instant::now() + POLL_INTERVAL;
         loop {
             let message = tokio::select! {
                 message = stream.message() => message,
@@ -214,7 +214,7 @@ impl Reader<'_> {
                     if self.is_over().await.unwrap_or(false) {
                         return Ok(false);
                     }
-                    look = Instant::now() + LOOK;
+                    look = Instant::now() + POLL_INTERVAL;
                     continue;
                 }
             };

@@ -27,7 +27,7 @@ pub(super) struct Term {
     pub(super) store: Store,
     /// How much the clock of the member is ahead of virtual time.
     skew: Micros,
-    seats: Vec<Seat>,
+    loops: Vec<ReconcilerLoop>,
     /// The nodes that must send heartbeats, by ID.
     sessions: BTreeMap<String, Session>,
     /// Whether the member has new proposals.
@@ -37,7 +37,7 @@ pub(super) struct Term {
 }
 
 /// A reconciler with its driver, as in `manager/src/reconcile.rs`.
-struct Seat {
+struct ReconcilerLoop {
     driver: Driver<Box<dyn Reconciler>>,
     subscription: Subscription,
     commit: Option<Transaction>,
@@ -54,10 +54,10 @@ struct Session {
 
 impl Term {
     pub(super) fn new(member: &Member, number: u64, store: Store, scene: &Scene) -> Self {
-        let seats = skep_orchestrator::all().into_iter().map(|reconciler| {
+        let loops = skep_orchestrator::all().into_iter().map(|reconciler| {
             let kinds = reconciler.watches().iter();
             let (_, subscription) = store.watch(kinds.map(|&kind| Route::Kind(kind)));
-            Seat {
+            ReconcilerLoop {
                 driver: Driver::new(reconciler),
                 subscription,
                 commit: None,
@@ -68,7 +68,7 @@ impl Term {
             life: member.life,
             number,
             skew: scene.skew(member.id),
-            seats: seats.collect(),
+            loops: loops.collect(),
             sessions: BTreeMap::new(),
             has_proposals: true,
             is_new: true,
@@ -110,9 +110,9 @@ impl Term {
         self.expire(scene.now);
         let now = self.now(scene);
         let mut plans = 0;
-        for seat in &mut self.seats {
+        for entry in &mut self.loops {
             // The reconcilers of the product are separate tasks, so their order varies.
-            if scene.chance(0.8) && seat.run(&self.store, now, &mut self.is_new, scene)? {
+            if scene.chance(0.8) && entry.run(&self.store, now, &mut self.is_new, scene)? {
                 plans += 1;
                 self.has_proposals = true;
             }
@@ -190,7 +190,7 @@ fn set(tx: &mut Tx, id: &str, state: State) -> Result<(), Error> {
     tx.update(node).map(drop)
 }
 
-impl Seat {
+impl ReconcilerLoop {
     /// Runs the reconciler once, unless its last writes are not committed yet. Returns whether it has written.
     fn run(
         &mut self,

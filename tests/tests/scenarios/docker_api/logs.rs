@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::Docker;
 
 /// The time limit for the next lines.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reads lines with numbers from a stream of frames.
 struct Numbers {
@@ -31,7 +31,7 @@ impl Numbers {
                     return line.trim().parse().unwrap_or_else(|_| panic!("{line}"));
                 }
             }
-            let frame = timeout(PATIENCE, self.body.next()).await;
+            let frame = timeout(TIMEOUT, self.body.next()).await;
             let frame = frame.expect("lines come in time").expect("no end");
             self.received.extend_from_slice(&frame.unwrap());
         }

@@ -19,9 +19,9 @@ use crate::{
         container::files,
         local::{Backend as _, blocking, health_check::HealthCheck, procfs},
         oci::{
-            config::{self, Surroundings},
+            config::{self, ConfigInputs},
             mounts,
-            plan::{ContainerSetup, Network},
+            setup::{ContainerSetup, Network},
             volumes,
         },
     },
@@ -60,8 +60,8 @@ impl OciBackend {
         Some(prepared)
     }
 
-    pub(super) async fn prepare(self, plan: ContainerSetup) -> Result<(), Failure> {
-        let spec = plan.spec();
+    pub(super) async fn prepare(self, setup: ContainerSetup) -> Result<(), Failure> {
+        let spec = setup.spec();
         let login = spec.pull_options.as_ref();
         let login = login.map_or("", |options| options.registry_auth.as_str());
         let login = Credentials::from_registry_auth(login)
@@ -71,7 +71,7 @@ impl OciBackend {
         let backend = self.clone();
         let created = tokio::spawn(async move {
             let _busy = busy;
-            backend.create(plan, image).await
+            backend.create(setup, image).await
         });
         let created = created.await.unwrap_or_else(|error| {
             Err(Failure::Fatal(format!(
@@ -108,7 +108,7 @@ impl OciBackend {
     }
 
     /// Creates everything that the container needs. This must not be cancelled, because its threads would continue.
-    async fn create(self, plan: ContainerSetup, image: Image) -> Result<(), Failure> {
+    async fn create(self, setup: ContainerSetup, image: Image) -> Result<(), Failure> {
         // Create the bundle directory first. The cleanup of leftovers removes any root directory without a bundle.
         disk::create_dir(&self.container.bundle).map_err(|error| {
             let dir = self.container.bundle.display();
@@ -118,14 +118,14 @@ impl OciBackend {
         let root = root
             .await
             .map_err(|error| Failure::Fatal(error.to_string()))?;
-        let written = blocking(move || Ok(self.write(&plan, &image, root.path())));
+        let written = blocking(move || Ok(self.write(&setup, &image, root.path())));
         written.await?.map_err(Failure::Fatal)
     }
 
     /// Writes everything that the monitor needs. Blocks.
-    fn write(&self, plan: &ContainerSetup, image: &Image, root: &Path) -> Result<(), String> {
+    fn write(&self, setup: &ContainerSetup, image: &Image, root: &Path) -> Result<(), String> {
         let image = image.config();
-        let spec = plan.spec();
+        let spec = setup.spec();
         let user = if spec.user.is_empty() {
             &image.user
         } else {
@@ -136,7 +136,7 @@ impl OciBackend {
         let written = files::write(
             &self.container.id,
             &self.dir,
-            &plan.files,
+            &setup.files,
             &self.dependencies,
         );
         let written = written.map_err(|error| match error {
@@ -144,7 +144,7 @@ impl OciBackend {
         })?;
         let asked = mounts::of_service(&spec.mounts, &self.volumes, &self.dir.join("volumes"))?;
         volumes::create(&asked.sources, root)?;
-        let around = Surroundings {
+        let around = ConfigInputs {
             image,
             user: &user,
             root,
@@ -153,13 +153,13 @@ impl OciBackend {
             mounts: &asked.mounts,
             capabilities: &self.host.capabilities,
         };
-        let config = config::build(plan, &around)?;
+        let config = config::build(setup, &around)?;
         let prepared = Prepared {
             boot_id: procfs::boot_id().map_err(|error| error.to_string())?,
-            stop_signal: config::stop_signal(plan, image).as_raw(),
-            health_check: config::health_check(plan, image)?,
+            stop_signal: config::stop_signal(setup, image).as_raw(),
+            health_check: config::health_check(setup, image)?,
             owner: (user.uid, user.gid),
-            network: plan.network,
+            network: setup.network,
         };
         let store = |path: &Path, json: serde_json::Result<Vec<u8>>| {
             let stored = json
@@ -177,11 +177,11 @@ impl OciBackend {
     }
 
     /// Returns the settings of the prepared container. Prepares it again after a restart of the machine. Blocks.
-    pub(super) fn ensure_prepared(&self, plan: &ContainerSetup) -> Result<Prepared, String> {
+    pub(super) fn ensure_prepared(&self, setup: &ContainerSetup) -> Result<Prepared, String> {
         let boot_id = procfs::boot_id().map_err(|error| error.to_string())?;
         let mut prepared = self.load_prepared().filter(|it| it.boot_id == boot_id);
         if prepared.is_none() {
-            let again = Handle::current().block_on(self.clone().prepare(plan.clone()));
+            let again = Handle::current().block_on(self.clone().prepare(setup.clone()));
             again.map_err(|failure| failure.to_string())?;
             prepared = self.load_prepared();
         }

@@ -3,7 +3,7 @@
 use oci_spec::runtime::Capability;
 use skep_proto::v1;
 
-use super::{super::plan::tests::task, *};
+use super::{super::setup::tests::task, *};
 
 fn image() -> ImageConfig {
     ImageConfig {
@@ -20,7 +20,7 @@ fn built(
     image: &ImageConfig,
     change: impl FnOnce(&mut v1::Task, &mut v1::ContainerSpec),
 ) -> Result<Spec, String> {
-    let plan = ContainerSetup::new(&task(change), false)?;
+    let setup = ContainerSetup::new(&task(change), false)?;
     let user = User {
         uid: 5,
         gid: 6,
@@ -28,7 +28,7 @@ fn built(
         home: "/home/web".to_owned(),
     };
     let all = [Capability::Chown, Capability::SysAdmin].into();
-    let around = Surroundings {
+    let around = ConfigInputs {
         image,
         user: &user,
         root: Path::new("/roots/tid"),
@@ -40,7 +40,7 @@ fn built(
         mounts: &[],
         capabilities: &all,
     };
-    build(&plan, &around)
+    build(&setup, &around)
 }
 
 fn words(words: &[&str]) -> Vec<String> {
@@ -168,38 +168,38 @@ fn limits_and_reservations_are_for_the_kernel() {
 
 #[test]
 fn the_stop_signal_and_the_health_check_come_from_the_image() {
-    let plan = |change: fn(&mut v1::ContainerSpec)| {
+    let setup = |change: fn(&mut v1::ContainerSpec)| {
         ContainerSetup::new(&task(|_, spec| change(spec)), false).unwrap()
     };
     let mut image = image();
     assert_eq!(
-        stop_signal(&plan(|_| ()), &image),
+        stop_signal(&setup(|_| ()), &image),
         rustix::process::Signal::QUIT
     );
-    let own = plan(|spec| spec.stop_signal = "INT".to_owned());
+    let own = setup(|spec| spec.stop_signal = "INT".to_owned());
     assert_eq!(stop_signal(&own, &image), rustix::process::Signal::INT);
 
-    assert_eq!(health_check(&plan(|_| ()), &image), Ok(None));
+    assert_eq!(health_check(&setup(|_| ()), &image), Ok(None));
     image.health_check = Some(skep_images::HealthCheck {
         test: words(&["CMD", "check"]),
         interval: Some(std::time::Duration::from_secs(7)),
         retries: Some(4),
         ..Default::default()
     });
-    let check = health_check(&plan(|_| ()), &image).unwrap().unwrap();
+    let check = health_check(&setup(|_| ()), &image).unwrap().unwrap();
     assert_eq!(
         (check.command.as_slice(), check.retries),
         (&words(&["check"])[..], 4)
     );
     assert_eq!(check.interval.as_secs(), 7);
-    let own = plan(|spec| {
+    let own = setup(|spec| {
         spec.healthcheck = Some(v1::HealthConfig {
             retries: 2,
             ..Default::default()
         });
     });
     assert_eq!(health_check(&own, &image).unwrap().unwrap().retries, 2);
-    let off = plan(|spec| {
+    let off = setup(|spec| {
         spec.healthcheck = Some(v1::HealthConfig {
             test: vec!["NONE".to_owned()],
             ..Default::default()

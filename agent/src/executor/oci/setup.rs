@@ -86,7 +86,7 @@ impl ContainerSetup {
         capabilities::check(spec)?;
         let network = network(task, has_bridge)?;
         let ports = ports(task, network)?;
-        let plan = Self {
+        let setup = Self {
             task: Arc::clone(task),
             network,
             limits: Limits::of(task, spec)?,
@@ -99,7 +99,7 @@ impl ContainerSetup {
         if words.chain([&spec.dir]).any(|text| text.contains('\0')) {
             return Err("the command, environment or directory has a zero byte in it".to_owned());
         }
-        Ok(plan)
+        Ok(setup)
     }
 
     /// Returns the spec of the container.
@@ -361,8 +361,8 @@ pub(super) mod tests {
     #[test]
     fn only_a_bridge_forwards_ports() {
         let published = |task, has_bridge| {
-            let plan = ContainerSetup::new(&task, has_bridge);
-            plan.map(|plan| plan.ports[0].published_port)
+            let setup = ContainerSetup::new(&task, has_bridge);
+            setup.map(|setup| setup.ports[0].published_port)
         };
         let any = || with_port(80, 0, Protocol::Tcp);
         assert_eq!(published(any(), false).unwrap(), 80);
@@ -382,7 +382,7 @@ pub(super) mod tests {
     fn networks_are_found_by_driver_or_name() {
         let of = |attachments: Vec<v1::NetworkAttachment>, has_bridge| {
             let task = task(|task, _| task.networks = attachments);
-            ContainerSetup::new(&task, has_bridge).map(|plan| plan.network)
+            ContainerSetup::new(&task, has_bridge).map(|setup| setup.network)
         };
         for has_bridge in [false, true] {
             let of = |name, driver| of(vec![network_of(name, driver)], has_bridge).unwrap();

@@ -31,7 +31,7 @@ pub enum RelayMode {
 }
 
 /// Decides what a manager on a host with `own_addresses` does.
-pub fn plan<'a>(
+pub fn mode<'a>(
     nodes: impl Iterator<Item = &'a Node>,
     own_addresses: &[IpAddr],
     now: Time,
@@ -130,7 +130,7 @@ pub mod tests {
     fn the_port_is_free_unless_engines_elsewhere_need_the_relay() {
         let own = ips(&["10.0.0.1", "127.0.0.1"]);
         let check = |nodes: &[&Node], expected: RelayMode| {
-            assert_eq!(plan(nodes.iter().copied(), &own, at(1000)), expected);
+            assert_eq!(mode(nodes.iter().copied(), &own, at(1000)), expected);
         };
         let none = RelayMode::Free("no engine is ready");
         let here = RelayMode::Free("an engine on this host needs the port");
@@ -169,10 +169,10 @@ pub mod tests {
         let mut new = node("n", "", 100, "");
         new.description = None;
         new.status_mut().message = joining_message("10.0.0.1");
-        let plan = |now| plan([&engine, &new].into_iter(), &own, at(now));
-        assert!(matches!(plan(110), RelayMode::Free(_)));
+        let mode = |now| mode([&engine, &new].into_iter(), &own, at(now));
+        assert!(matches!(mode(110), RelayMode::Free(_)));
         // The new node has not opened a session in time.
-        assert!(matches!(plan(170), RelayMode::Listen(_)));
+        assert!(matches!(mode(170), RelayMode::Listen(_)));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::{
 
 /// The placement rules for a task.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Wishes {
+pub(super) struct LabelRules {
     pub strategy: Strategy,
     constraints: Vec<Rule<Subject>>,
     affinities: Vec<Affinity>,
@@ -29,7 +29,7 @@ struct Affinity {
     services: HashSet<ServiceId>,
 }
 
-impl Wishes {
+impl LabelRules {
     /// Returns the rules of the task's service. The strategy defaults to that of the cluster.
     pub fn of(task: &Task, snapshot: &Snapshot) -> Self {
         let rules = Rules::of(task.service_annotations());
