@@ -236,7 +236,7 @@ impl Layer<'_> {
         let name = CString::new(hidden)
             .ok()
             .filter(|_| !matches!(hidden, b"" | b"." | b".."));
-        let name = name.ok_or_else(|| invalid!("it deletes no valid name"))?;
+        let name = name.ok_or_else(|| invalid!("it is a whiteout with an invalid name"))?;
         let failed = |error| Error::io("cannot be deleted", error);
         let hidden = match tree::look(&parent.handle, &name).map_err(failed)? {
             None => {
@@ -355,7 +355,7 @@ impl Layer<'_> {
                     let parts = self::names(&target)?;
                     waiting.extend(parts.into_iter().rev().map(|name| (name, true)));
                 }
-                _ => return Err(invalid!("it lies in something that is no directory")),
+                _ => return Err(invalid!("its parent is not a directory")),
             }
         }
         Ok(path)

@@ -84,8 +84,8 @@ pub struct Run {
         requires = "join_addr"
     )]
     pub join_token: Option<String>,
-    /// Wait for `docker swarm init` or `docker swarm join` on the Docker API, as a new Docker engine does, and not
-    /// found a cluster. After `docker swarm leave`, the node waits again.
+    /// Wait for `docker swarm init` or `docker swarm join` on the Docker API, as a new Docker engine does. Do not
+    /// create a cluster at the start. After `docker swarm leave`, the node waits again.
     #[arg(long, env = "SWARM_IDLE", value_parser = FalseyValueParser::new())]
     pub idle: bool,
     /// Address on which a manager listens for workers and other managers. The name of a network interface stands for
@@ -97,8 +97,8 @@ pub struct Run {
         default_value = "0.0.0.0:4242"
     )]
     pub listen_remote_api: String,
-    /// Address at which others reach this manager [default: that of --listen-remote-api, with the
-    /// IP of the interface in use if it listens on all].
+    /// Address at which others reach this manager [default: the address of --listen-remote-api; 0.0.0.0 is
+    /// replaced by the IP address of the outgoing interface].
     #[arg(
         long,
         visible_alias = "advertise-remote-api",
@@ -136,9 +136,9 @@ pub struct Run {
         default_value = "/var/run/swarmd.sock"
     )]
     pub listen_control_api: PathBuf,
-    /// Address on which a manager listens for swarmctl on other machines. Clients need a certificate that the CA of
-    /// --tlscacert has signed, and then have the rights of the control socket. --tlscert and --tlskey are those of this
-    /// manager [default: none].
+    /// Address on which a manager listens for swarmctl on other machines. A client needs a certificate from the CA in
+    /// --tlscacert, and then has full access. The manager identifies itself with --tlscert and --tlskey
+    /// [default: none].
     #[arg(long, value_name = "IP:PORT", env = "SWARM_LISTEN_CONTROL_TLS")]
     pub listen_control_tls: Option<String>,
     /// Address for the metrics (/metrics) and health checks (/healthz, /readyz) of this node. A
@@ -204,8 +204,8 @@ pub struct Run {
         hide_env_values = true
     )]
     pub unlock_key: Option<String>,
-    /// What happens to the tasks of this node when swarmd stops. If they are kept, they continue to run, and
-    /// the next start takes them over.
+    /// Whether the tasks of this node keep running when swarmd stops. The next start takes over the tasks that
+    /// still run.
     #[arg(long, value_enum, default_value_t = OnStop::Keep)]
     pub on_stop: OnStop,
     /// Stop when the process that started this one ends.

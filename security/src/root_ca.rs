@@ -471,7 +471,7 @@ fn out_of_range() -> Error {
     )
 }
 
-/// Returns a serial number with 159 random bits. It is unique without a record of earlier ones, and
+/// Returns a serial number with 158 random bits. It is unique without a record of earlier ones, and
 /// has at most the 20 bytes that RFC 5280 allows.
 fn random_serial() -> SerialNumber {
     let mut bytes: [u8; 20] = rand::random();

@@ -59,9 +59,9 @@ fn paths_cannot_lead_out() {
             .file("harmless", "x"),
         "`..`",
     );
-    is_refused(Layer::new().file(".wh...", ""), "no valid name");
-    is_refused(Layer::new().file(".wh..", ""), "no valid name");
-    is_refused(Layer::new().file(".wh.", ""), "no valid name");
+    is_refused(Layer::new().file(".wh...", ""), "invalid name");
+    is_refused(Layer::new().file(".wh..", ""), "invalid name");
+    is_refused(Layer::new().file(".wh.", ""), "invalid name");
     is_refused(Layer::new().file(".wh.a/b", ""), "deleted directory");
 }
 
@@ -99,7 +99,10 @@ fn links_cannot_lead_out() {
         Layer::new().directory("a").hard_link("b", "a"),
         "no file of the image",
     );
-    is_refused(Layer::new().file("a", "").file("a/b", ""), "no directory");
+    is_refused(
+        Layer::new().file("a", "").file("a/b", ""),
+        "not a directory",
+    );
 }
 
 #[test]

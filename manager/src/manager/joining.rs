@@ -40,8 +40,8 @@ pub(super) async fn join(
     let response = tokio::select! {
         response = request(tls, remote_addrs, advertise_addr) => response?,
         ended = &mut serving => {
-            let reason = ended.err().map_or_else(String::new, |err| err.to_string());
-            return Err(std::io::Error::other(format!("it closed while joining {reason}")).into());
+            let reason = ended.err().map_or_else(String::new, |err| format!(": {err}"));
+            return Err(std::io::Error::other(format!("the listener closed during the join{reason}")).into());
         }
     };
     // This closes the leader's connection, on which the Raft service would be missing.

@@ -22,9 +22,6 @@ use tokio::{
 
 use crate::wait::{TIMEOUT, eventually};
 
-/// An environment variable that is set to the test's directory in each daemon.
-const MARK: &str = "SKEP_DEV_TEST";
-
 /// A running `swarmd dev`. Dropping this value kills the process. Its nodes then exit by themselves.
 pub struct Dev {
     dir: PathBuf,
@@ -38,7 +35,7 @@ impl Dev {
     /// Returns the command that runs `swarmd dev` with the state directory `dir`.
     pub fn command(dir: &Path) -> std::process::Command {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_swarmd"));
-        command.args(["dev", "--state-dir"]).arg(dir).env(MARK, dir);
+        command.args(["dev", "--state-dir"]).arg(dir);
         command
     }
 
@@ -136,7 +133,6 @@ impl Dev {
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log)
-            .env(MARK, &self.dir)
             .kill_on_drop(true)
             .spawn()
             .unwrap();

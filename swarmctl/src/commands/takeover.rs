@@ -148,14 +148,14 @@ fn next_step(managers: &[TakeoverManager]) -> String {
     let wanted = engines.len().min(ENOUGH);
     if let Some(missing @ 1..) = wanted.checked_sub(ours.len()) {
         return format!(
-            "Next: add {missing} more of Skep. This prints the command: swarmctl cluster join-token manager"
+            "Next: add Skep managers ({missing} more). This prints the command: swarmctl cluster join-token manager"
         );
     }
     // Demote the leader last, so that it transfers leadership to a Skep manager.
     let next = engines.iter().find(|manager| !manager.leader);
     let next = next.or(engines.first()).map_or("", |manager| name(manager));
     format!(
-        "Next: make an engine a worker. Its containers run on: swarmctl node demote {next}\n\
+        "Next: make an engine a worker. Its containers keep running: swarmctl node demote {next}\n\
          Before the first one: swarmctl takeover --check"
     )
 }
@@ -186,7 +186,7 @@ mod tests {
         };
         let engines = [("engine-1", ""), ("engine-2", "leader"), ("engine-3", "")];
         let with = |ours: &[(&'static str, &'static str)]| [&engines, ours].concat();
-        check(&with(&[("a", "")]), "add 2 more of Skep");
+        check(&with(&[("a", "")]), "add Skep managers (2 more)");
         check(
             &with(&[("a", ""), ("b", "learner")]),
             "wait until b has caught up",

@@ -186,7 +186,10 @@ async fn a_rotation_survives_its_leader_and_waits_for_an_absent_engine() {
     })
     .await;
     let object = fixture.cluster.object().await;
-    assert!(object.root_ca().root_rotation.is_some(), "one is missing");
+    assert!(
+        object.root_ca().root_rotation.is_some(),
+        "the rotation must wait for the missing node"
+    );
     assert_eq!(object.root_ca().ca_cert_hash, before);
 
     let leader = fixture.cluster.leader().await;

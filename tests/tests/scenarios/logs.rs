@@ -130,7 +130,7 @@ async fn a_follower_gets_the_logs_of_later_tasks() {
     let mut seen = BTreeSet::new();
     let others = async {
         while seen.len() < 5 {
-            let message = logs.message().await.unwrap().expect("it goes on");
+            let message = logs.message().await.unwrap().expect("the stream has ended");
             seen.extend(origins(&message.messages));
         }
     };
@@ -148,7 +148,7 @@ async fn a_follower_gets_the_logs_of_processes_that_start_later() {
     let mut seen = BTreeSet::new();
     let all = async {
         while seen.len() < 8 {
-            let message = logs.message().await.unwrap().expect("it goes on");
+            let message = logs.message().await.unwrap().expect("the stream has ended");
             seen.extend(origins(&message.messages));
         }
     };

@@ -54,7 +54,7 @@ async fn end<T>(mut stream: Streaming<T>) -> Status {
             }
         }
     };
-    timeout(TIMEOUT, end).await.expect("it goes on")
+    timeout(TIMEOUT, end).await.expect("the stream did not end")
 }
 
 async fn watch_secrets(channel: Channel) -> Streaming<skep_proto::v1::WatchMessage> {

@@ -128,7 +128,7 @@ async fn the_root_ca_of_a_running_cluster_can_be_rotated() {
     })
     .await;
     let rotation = started.root_ca().root_rotation.clone().unwrap();
-    assert!(rotation.ca_key.is_empty(), "it does not leave");
+    assert!(rotation.ca_key.is_empty(), "the API must hide the key");
     assert_eq!(started.root_ca().ca_cert, before.ca_cert);
     // During the rotation, the old token is still valid.
     let mut newcomer = ManualWorker::join(&addr, &old_token).await.unwrap();

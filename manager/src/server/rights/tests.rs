@@ -124,7 +124,7 @@ async fn endless(_: Request<Body>) -> Result<Response<Body>, Infallible> {
 /// Waits for the end of a stream, and returns its code.
 async fn end(mut body: Body) -> Code {
     let frame = timeout(Duration::from_secs(10), body.frame()).await;
-    let last = frame.expect("it goes on").unwrap().unwrap();
+    let last = frame.expect("the stream did not end").unwrap().unwrap();
     assert!(body.frame().await.is_none(), "nothing comes after it");
     let trailers = last.into_trailers().unwrap();
     Status::from_header_map(&trailers).unwrap().code()
