@@ -70,7 +70,11 @@ fn mounted(kind: &str, text: &str) -> Result<Mount, String> {
     let mut mount = mount(&format!("type={kind},target=/"))?;
     source.clone_into(&mut mount.source);
     target.clone_into(&mut mount.target);
-    mount.readonly = parts.next() == Some("ro");
+    mount.readonly = match parts.next() {
+        Some("ro") => true,
+        Some("rw") | None => false,
+        Some(other) => return Err(format!("unknown option {other:?}; use ro, rw or --mount")),
+    };
     Ok(mount)
 }
 
@@ -84,6 +88,11 @@ fn volume(text: &str) -> Result<Mount, String> {
 
 /// Reads `TARGET`. Mount options after a colon are not supported.
 fn tmpfs(text: &str) -> Result<Mount, String> {
+    if text.contains(':') {
+        return Err(
+            "expected a path without options; set options with --mount type=tmpfs".to_owned(),
+        );
+    }
     mount(&format!("type=tmpfs,target={text}"))
 }
 
@@ -139,5 +148,11 @@ mod tests {
         assert_eq!(volume("data:/data").unwrap().r#type(), Type::Volume);
         assert_eq!(tmpfs("/tmp").unwrap().target, "/tmp");
         assert!(volume("/data").is_err());
+    }
+
+    #[test]
+    fn unsupported_mount_options_are_refused() {
+        assert!(tmpfs("/run:size=1m").is_err());
+        assert!(bind("/srv:/data:ro,z").is_err());
     }
 }
