@@ -12,7 +12,7 @@ use std::{
 pub struct StateDir {
     path: PathBuf,
     /// The lock file. It contains the ID of the process that has locked it.
-    _lock: File,
+    lock: File,
 }
 
 /// The reason why a state directory cannot be used. The text says what to do.
@@ -51,6 +51,14 @@ pub enum Error {
     },
 }
 
+impl Drop for StateDir {
+    /// Releases the lock explicitly. Closing the file is not enough while a child process has a copy of the descriptor,
+    /// which it has from `fork` until `exec`.
+    fn drop(&mut self) {
+        let _ = self.lock.unlock();
+    }
+}
+
 impl StateDir {
     /// Opens and locks the directory. Creates it if it does not exist. Only its owner can read it.
     pub fn open(path: &Path) -> Result<Self, Error> {
@@ -82,7 +90,7 @@ impl StateDir {
         }
         lock.set_len(0).map_err(unusable)?;
         write!(lock, "{}", std::process::id()).map_err(unusable)?;
-        Ok(Self { path, _lock: lock })
+        Ok(Self { path, lock })
     }
 
     /// Returns the absolute path of the directory.
@@ -230,5 +238,13 @@ mod tests {
             err.contains("file/state") && err.contains("--state-dir"),
             "{err}"
         );
+    }
+
+    #[test]
+    fn an_inherited_descriptor_does_not_keep_the_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || StateDir::open(dir.path());
+        let _inherited = open().unwrap().lock.try_clone().unwrap();
+        open().unwrap();
     }
 }

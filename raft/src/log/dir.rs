@@ -16,7 +16,19 @@ pub(super) struct LogDir {
     pub(super) path: PathBuf,
     pub(super) format: Format,
     /// The exclusive lock. It is released when the last user of the log has closed its files.
-    pub(super) lock: Arc<File>,
+    pub(super) lock: Arc<DirLock>,
+}
+
+/// The locked lock file of a log.
+#[derive(Debug)]
+pub(super) struct DirLock(File);
+
+impl Drop for DirLock {
+    /// Releases the lock explicitly. Closing the file is not enough while a child process has a copy of the descriptor,
+    /// which it has from `fork` until `exec`.
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
 }
 
 impl LogDir {
@@ -43,7 +55,7 @@ impl LogDir {
         Ok(Self {
             format: Format::open(path, new)?,
             path: path.to_owned(),
-            lock: Arc::new(lock),
+            lock: Arc::new(DirLock(lock)),
         })
     }
 
@@ -68,5 +80,18 @@ impl LogDir {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_inherited_descriptor_does_not_keep_the_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || LogDir::open(dir.path(), LogKind::default());
+        let _inherited = open().unwrap().lock.0.try_clone().unwrap();
+        open().unwrap();
     }
 }

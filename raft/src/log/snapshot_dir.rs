@@ -18,7 +18,7 @@ use std::{
 
 use crc32fast::Hasher;
 
-use super::{OwnSnapshot, SnapshotWriter, WrittenSnapshot};
+use super::{OwnSnapshot, SnapshotWriter, WrittenSnapshot, dir::DirLock};
 use crate::{
     Error,
     codec::{self, Snapshot},
@@ -45,11 +45,11 @@ pub(super) struct SnapshotDir {
     /// Makes the names of temporary files unique.
     number: Arc<AtomicU64>,
     /// The lock of the log. It must stay locked while a snapshot is being written.
-    _lock: Arc<File>,
+    _lock: Arc<DirLock>,
 }
 
 impl SnapshotDir {
-    pub(super) fn new(dir: PathBuf, lock: Arc<File>) -> Self {
+    pub(super) fn new(dir: PathBuf, lock: Arc<DirLock>) -> Self {
         Self {
             dir,
             number: Arc::default(),
