@@ -259,11 +259,15 @@ async fn the_end_of_a_container_is_not_lost() {
     let mut controller = bench.started(&task).await;
     counts_to(&task, 1).await;
     let pid = controller.container().unwrap().pid.to_string();
-    let find = "until find /run/skep -path \"*/$1/checkpoint/images/*\" | grep -q .; do :; done; kill -9 $2";
+    // On a busy machine, the search can miss the pause. This file ends it then.
+    let too_late = bench.dir.path().join("too-late");
+    let find = "until find /run/skep -path \"*/$1/checkpoint/images/*\" | grep -q . || [ -e $3 ]; do :; done; kill -9 $2";
     let killer = Command::new("sh")
         .args(["-c", find, "sh", &task.task.id, &pid])
+        .arg(&too_late)
         .spawn();
     let done = checkpoint(&bench, &task, controller.as_mut(), true).await;
+    std::fs::write(too_late, "").unwrap();
     if let Err(error) = &done {
         assert_eq!(error.why, expected);
     }

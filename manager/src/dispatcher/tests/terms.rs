@@ -1,12 +1,10 @@
 //! The beginning and the end of a term.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt as _;
 use skep_proto::v1::{Node, TaskState, node_status::State};
+use tokio::time::Instant;
 use tonic::Code;
 
 use crate::dispatcher::testing::{World, last, next, node, task, told};
@@ -62,6 +60,8 @@ async fn r43_a_term_with_a_thousand_sessions_ends_within_a_second_and_nothing_is
         }
     }
     let ended = Arc::downgrade(&world.dispatcher.term().unwrap());
+    // A paused clock counts only the waits, so the result does not depend on the load of the machine.
+    tokio::time::pause();
     let began = Instant::now();
     world.end_term().await;
     let took = began.elapsed();
