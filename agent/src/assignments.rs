@@ -122,7 +122,7 @@ mod tests {
         );
         assert!(
             chain.follow(&message(Type::Complete, "", "1")).is_err(),
-            "a second complete one"
+            "a second complete message is refused"
         );
     }
 

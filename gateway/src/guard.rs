@@ -38,7 +38,7 @@
 //!   stacks, because they share the ingress network.
 //! - Errors can contain names of others, for example if a name or a port is taken.
 //! - Programs that obey the labels of services, such as Traefik, also obey those of this stack.
-//! - The volumes of a stack `shop_eu` have names that begin with `shop_`. The guard refuses them to the stack `shop`
+//! - The volumes of a stack `shop_eu` have names that begin with `shop_`. The guard protects them from the stack `shop`
 //!   only while `shop_eu` has services. So avoid pairs of stack names such as `shop` and `shop_eu`.
 
 mod changes;

@@ -3,7 +3,7 @@
 //! ```text
 //! catalogue.json       all images and their names; the only file that says that an image is complete
 //! lock                 held for every change of the catalogue, and while unneeded files are moved away
-//! configs/DIGEST       the configuration of an image; the time of its last change is that of its last use
+//! configs/DIGEST       the configuration of an image; its modification time records the last use
 //! layers/CHAIN/files   an unpacked layer; CHAIN also stands for the layers below it
 //! downloads/DIGEST     a packed layer, perhaps not complete; locked by the process that writes or unpacks it
 //! containers/NAME      the root file system of a container

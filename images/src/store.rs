@@ -35,7 +35,7 @@ use crate::{
 /// The settings of a store.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Registries that are reached without TLS, as `HOST[:PORT]`. Those on a loopback address always are.
+    /// Registries that are reached without TLS, as `HOST[:PORT]`. Loopback registries need not be listed.
     pub insecure_registries: Vec<String>,
     /// The minimum free disk space in percent. Below it, unused images are removed.
     pub min_free_percent: u8,

@@ -109,8 +109,8 @@ pub(crate) fn default(listening: SocketAddr, peer: Option<&str>) -> Result<Strin
     let route = route(peer);
     if listening.ip().is_unspecified() {
         let (own, _) = route.ok_or(
-            "no network interface found to reach others by; say where they reach this manager with \
-             --advertise-addr",
+            "cannot find a network interface that leads to other nodes; set the address of this manager \
+             with --advertise-addr",
         )?;
         return Ok(SocketAddr::new(own, listening.port()).to_string());
     }

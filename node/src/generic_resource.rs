@@ -32,7 +32,7 @@ pub(crate) fn parse(texts: &[String]) -> Result<Vec<GenericResource>, String> {
         }
         if kinds.insert(kind, resources).is_some() {
             return Err(format!(
-                "generic resource {kind:?} is given twice; name all of a kind at once"
+                "generic resource {kind:?} is given twice; list all its names in one option"
             ));
         }
     }

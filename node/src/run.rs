@@ -107,8 +107,8 @@ fn config(args: Run, executor: Arc<dyn Executor>) -> anyhow::Result<Config> {
     let join = addr.map(|addr| Join { addr, token });
     if args.force_new_cluster && join.is_some() {
         bail!(
-            "--force-new-cluster goes on without the other managers, and --join-addr looks for them; \
-             leave out one of the two"
+            "--force-new-cluster abandons the other managers, but --join-addr contacts them; use only \
+             one of these options"
         );
     }
     let hostname = args.hostname.unwrap_or_else(|| {

@@ -188,7 +188,10 @@ async fn a_locked_manager_waits_for_its_key_and_goes_on() {
         format!("{first}\n")
     );
     let again = manager.done("cluster update --autolock=true", "").await;
-    assert!(!again.contains("SWMKEY"), "it is shown once: {again}");
+    assert!(
+        !again.contains("SWMKEY"),
+        "the key is shown only once: {again}"
+    );
     let file = manager.settled("").await;
     manager.kill().await;
 

@@ -109,7 +109,8 @@ impl Drop for Dir {
 
 async fn output(mut command: Command) -> Output {
     let done = timeout(TIMEOUT, command.output()).await;
-    done.expect("it ends by itself").unwrap()
+    done.expect("the command should exit before the timeout")
+        .unwrap()
 }
 
 /// Returns the error of a command that must fail. It must be one line.

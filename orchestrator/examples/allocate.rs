@@ -3,7 +3,7 @@
 //! ```sh
 //! cargo run --release -p skep-orchestrator --example allocate -- --tasks 10000 --json
 //! ```
-#![allow(clippy::unwrap_used, clippy::print_stdout)] // A tool at a terminal.
+#![allow(clippy::unwrap_used, clippy::print_stdout)] // A command-line tool may print to the terminal.
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
 mod bench;

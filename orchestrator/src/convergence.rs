@@ -159,10 +159,10 @@ fn converge(replicas: u64, hurried: bool, history: i64, ops: &[Op]) -> Result<()
     prop_assert_eq!(running.len() as u64, wanted, "{:?}", world.states());
     let mut slots: Vec<_> = running.iter().map(|task| task.slot).collect();
     slots.dedup();
-    prop_assert_eq!(slots.len(), running.len(), "one task a slot");
+    prop_assert_eq!(slots.len(), running.len(), "one task per slot");
     let held =
         |task: &std::sync::Arc<skep_proto::v1::Task>| task.desired_state() == TaskState::Ready;
-    prop_assert!(!world.tasks().iter().any(held), "no task is left held");
+    prop_assert!(!world.tasks().iter().any(held), "no task stays in READY");
     match world.update_state() {
         UpdateState::Paused | UpdateState::RollbackPaused => {}
         UpdateState::Updating | UpdateState::RollbackStarted => {

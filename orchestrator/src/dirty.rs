@@ -112,7 +112,7 @@ mod tests {
         service.spec_mut().task_mut().force_update = 1;
         assert!(
             is_dirty(&service, &task, Some(&node)),
-            "not the placement alone"
+            "more than the placement has changed"
         );
     }
 

@@ -173,7 +173,7 @@ mod tests {
         });
         world.create(service);
         world.settle();
-        // The service does not ask for this any more, but its tasks still have the old constraint.
+        // Remove the constraint from the service. Its tasks still have the old constraint.
         world.update_service(|service| service.spec_mut().task_mut().placement = None);
         let before = world.tasks();
         label(&mut world, "n0", "c");

@@ -257,7 +257,7 @@ mod tests {
         assert_eq!(actions(&update), [(1, Replace), (2, Replace)]);
         assert_eq!(update.update, UpdateState::Completed);
         assert!(update.is_complete);
-        // The trial, and the monitor period of the last task.
+        // The duration is the sum of two monitor periods: that of the first task and that of the last task.
         assert_eq!(update.duration.as_secs(), 10);
     }
 

@@ -140,10 +140,14 @@ fn restarts_end_with_the_attempts() {
     assert_eq!(world.tasks().len(), 3);
     world.change_leader();
     world.rest();
-    assert_eq!(world.tasks().len(), 3, "another leader counts the same");
+    assert_eq!(
+        world.tasks().len(),
+        3,
+        "a new leader keeps the restart count"
+    );
     world.set_image("v2");
     world.rest();
-    assert_eq!(images(&world), ["v2"], "an update starts anew");
+    assert_eq!(images(&world), ["v2"], "an update resets the restart count");
 }
 
 #[test]

@@ -264,7 +264,7 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
     let iteration = context.job_iteration();
     let (tasks, earlier): (Vec<_>, Vec<_>) =
         tasks.partition(|task| task.job_iteration == iteration);
-    // Tasks of earlier runs of a job that have ended are history.
+    // Ended tasks from earlier runs of a job are only kept as history.
     for task in earlier
         .iter()
         .filter(|task| state(task) <= TaskState::Running)

@@ -207,7 +207,7 @@ impl World {
         while let Some(wake) = self.next_wake() {
             assert!(
                 wake < start + Duration::from_secs(3600),
-                "no rest: {:?}",
+                "the reconcilers are still active after an hour: {:?}",
                 self.states()
             );
             self.set_time(wake);

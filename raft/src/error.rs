@@ -34,8 +34,8 @@ pub enum Error {
     /// A member has lost its log and must be removed before it can join again. The group may rely on the
     /// entries that it has acknowledged.
     #[error(
-        "this manager was a member before and has lost its log; it cannot come back under its old \
-         Raft ID, and a new one must wait: {0}"
+        "this manager was a member before and has lost its log; it cannot rejoin under its old Raft ID, \
+         and cannot get a new ID yet: {0}"
     )]
     Wiped(Box<Error>),
     /// The address is not a valid `host:port`.

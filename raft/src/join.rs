@@ -82,9 +82,8 @@ fn joining_node(status: &Status, node_id: &str, addr: &str) -> JoiningNode {
         return JoiningNode::New;
     };
     let raft_id = known.raft_id;
-    // A voter has acknowledged entries. So has a learner whose log position this leader knows. Any
-    // other learner may have received entries from an earlier leader. It counts for no quorum, so it
-    // may safely start again.
+    // A voter has acknowledged entries. A learner has too, if this leader knows its log position. Any other learner may
+    // have received entries from an earlier leader. It counts for no quorum, so it may safely start again.
     let matched = status.positions.matched.get(&raft_id).copied();
     let had_log = !status.learners.contains(&raft_id) || matched.unwrap_or_default() > 0;
     // A member that accepts messages has its log. One without a log accepts none.

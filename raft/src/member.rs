@@ -21,8 +21,8 @@ pub struct LocalMember {
     /// The ID of its cluster.
     #[prost(string, tag = "4")]
     pub cluster_id: String,
-    /// The members when it joined. It contacts these until its log has the current ones. Empty for
-    /// the first member of a cluster.
+    /// The members at the time of joining. This member contacts them until its log has the current ones. Empty for the
+    /// first member of a cluster.
     #[prost(message, repeated, tag = "5")]
     pub peers: Vec<v1::RaftMember>,
     /// Whether entries and snapshots are encrypted. Only [`crate::SealedLog`] uses this field.
@@ -99,8 +99,8 @@ impl Membership {
         }
     }
 
-    /// Whether a change is valid for the current members. Its proposer may have decided on older
-    /// ones. A node can be a member only once, and a Raft ID is never used again.
+    /// Whether a change is valid for the current members. The proposer may have seen an older membership. A node can be
+    /// a member only once, and a Raft ID is never used again.
     pub(crate) fn allows(&self, change: &MembershipChange) -> bool {
         match change {
             MembershipChange::Add(member) | MembershipChange::AddLearner(member) => {

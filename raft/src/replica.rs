@@ -362,7 +362,7 @@ impl Replica {
     }
 
     /// Whether the replica may start an election. The library panics if it does so while a snapshot
-    /// is not durable. The same holds for entries if it is the only voter.
+    /// is not durable. It also panics if the replica is the only voter and has entries that are not durable.
     fn can_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
         self.restoring.is_none()

@@ -107,8 +107,7 @@ impl RaftService {
         }
     }
 
-    /// Whether a message is for this member, and the node `sender` is the member that the message names
-    /// as its sender.
+    /// Whether a message is addressed to this member, and its sender's Raft ID belongs to the node `sender`.
     async fn counts(&self, message: &Message, sender: &str) -> Result<bool, Status> {
         let raft = self.raft()?;
         {

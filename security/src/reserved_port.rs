@@ -68,7 +68,8 @@ mod tests {
 
     #[test]
     fn the_kernel_assigns_a_reserved_port_to_nobody_else() {
-        // Only this test uses this address. With closed ports, about 140 of the listeners would get one of them.
+        // Only this test uses this address. Without the reservations, about 140 of the listeners would get one of these
+        // ports.
         let ip = Ipv4Addr::new(127, 42, 25, 1).into();
         let reserved: Vec<_> = (0..100).map(|_| ReservedPort::on(ip).unwrap()).collect();
         for _ in 0..10_000 {

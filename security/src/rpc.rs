@@ -91,14 +91,14 @@ impl Callers {
     pub(crate) fn roles(self) -> Option<&'static [Role]> {
         match self {
             Self::Anyone => None,
-            // The order can be seen in the text of refusals.
+            // Error messages list the roles in this order.
             Self::Nodes => Some(&[Role::Worker, Role::Manager]),
             Self::Managers | Self::CertifiedManagers | Self::RaftMembers => Some(&[Role::Manager]),
             Self::LocalUsers => Some(&[]),
         }
     }
 
-    /// Whether the role that the store records for the caller counts, too.
+    /// Whether the caller's role is also checked against the store.
     pub(crate) fn need_role_in_store(self) -> bool {
         matches!(self, Self::Nodes | Self::Managers)
     }

@@ -24,7 +24,7 @@ const PRESENT: u64 = 10_000;
 /// The number of objects that one transaction creates.
 const CREATED: u64 = 500;
 
-/// The number of configs before the measurement, and of clients that create more.
+/// The number of configs that exist before the measurement. `CLIENTS` is the number of clients that create more.
 const CONFIGS: usize = 100_000;
 const CLIENTS: usize = 128;
 

@@ -9,11 +9,9 @@ use std::sync::Arc;
 
 use crate::{Change, table::Tables};
 
-/// The number of changes after which all tables share their nodes again.
-///
-/// Tables that are changed in place have copies of the same data. Without sharing, each object
-/// would stay in memory several times. After sharing, the next change of each node copies it, so
-/// this must be rare.
+/// The number of changes after which all sets of tables share their tree nodes again. Each set that is changed in place
+/// builds up its own copy of the data. Without sharing, each object would stay in memory several times. After sharing,
+/// the next change of each node copies it, so this must be rare.
 const SHARE_AFTER: usize = 16 * 1024;
 
 /// The tables to reuse. Empty at the start and after a restored snapshot.
@@ -32,8 +30,8 @@ struct Last {
 }
 
 impl Spare {
-    /// Returns tables equal to the `published` ones. These are the older tables brought up to date
-    /// if there is no other reference to them, and otherwise a clone of `published`.
+    /// Returns tables equal to the `published` ones. If nothing else refers to the older tables, this updates and
+    /// returns them. Otherwise it clones `published`.
     pub(crate) fn take(&mut self, published: &Arc<Tables>) -> Arc<Tables> {
         if self.is_due() {
             *self = Self::default();

@@ -244,7 +244,7 @@ impl<T: Object> Table<T> {
 pub(crate) struct Part<T> {
     objects: Vec<(Text, Arc<T>)>,
     keys: Vec<Key>,
-    /// For each origin, the object with which the next object tries to share its parts.
+    /// For each origin, one earlier object. The next object of that origin tries to share equal parts with it.
     origins: HashMap<(Text, u64), Arc<T>>,
 }
 

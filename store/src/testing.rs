@@ -66,7 +66,7 @@ pub fn leading(clock: impl Fn() -> skep_proto::Timestamp + Send + Sync + 'static
     store
 }
 
-/// Makes an existing store lead in the way of [`leading`].
+/// Makes an existing store the leader. It commits every transaction immediately, as with [`leading`].
 pub fn lead(store: &Store) {
     struct Immediate(Sender<Proposal>);
     impl Propose for Immediate {

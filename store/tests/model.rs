@@ -287,7 +287,7 @@ impl World {
             (0..2).for_each(|at| self.readers[at].read(&self.stores[at]));
         }
         self.slow.read(&self.stores[0]);
-        assert_eq!(self.slow.lagged, lagged + 1, "told once");
+        assert_eq!(self.slow.lagged, lagged + 1, "the lag is reported once");
     }
 
     fn check(&mut self) {

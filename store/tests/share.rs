@@ -116,7 +116,7 @@ fn an_update_keeps_the_spec_unless_it_differs() {
 #[test]
 fn a_new_spec_is_shared_while_it_spreads() {
     let tasks = TASKS / 2;
-    // Once in the order of slots, and once in mixed order.
+    // The tasks are updated once in slot order, and once in mixed order.
     for step in [1, 37] {
         let pair = Pair::new();
         for number in 0..tasks {

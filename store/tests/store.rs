@@ -256,7 +256,7 @@ fn a_snapshot_that_is_cut_or_damaged_is_an_error_or_another_snapshot_but_no_pani
     };
     let bytes = wire.encode_to_vec();
     let whole = (0..=bytes.len()).filter(|&end| Image::decode(&bytes[..end]).is_ok());
-    assert_eq!(whole.count(), 4, "between two tasks, and at both ends");
+    assert_eq!(whole.count(), 4, "only whole tasks can be decoded");
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();
         damaged[at] = !damaged[at];
@@ -418,7 +418,10 @@ fn r41_a_subscriber_that_never_reads_costs_bounded_memory_and_is_told() {
             panic!("not told")
         };
         assert_eq!(snapshot.count::<Task>(), 2000);
-        assert!(subscription.try_next().is_none(), "level again");
+        assert!(
+            subscription.try_next().is_none(),
+            "the subscriber has caught up"
+        );
         store
             .update(|tx| tx.create(task("last", "n")).map(drop))
             .await

@@ -178,7 +178,7 @@ fn join(values: &[Value]) -> Result<String> {
     let texts: Option<Vec<_>> = values.iter().map(Value::as_str).collect();
     match texts.as_deref() {
         Some([separator, texts @ ..]) => Ok(texts.join(separator)),
-        _ => Err(failed("join takes texts: a separator, and what to join")),
+        _ => Err(failed("join takes a separator and the strings to join")),
     }
 }
 
@@ -190,7 +190,7 @@ fn slice(values: &[Value]) -> Result<String> {
         (Some(text @ Value::String(_)), Some([from, to])) => text.slice(Some(*from), Some(*to))?,
         _ => {
             return Err(failed(
-                "slice takes a text, and where the part begins and ends",
+                "slice takes a string, a start index and an end index",
             ));
         }
     };

@@ -156,7 +156,7 @@ fn n07_templates_that_are_meant_for_somebody_else_are_errors() {
         assert!(error.contains("can't evaluate field"), "{text}: {error}");
         assert!(
             error.contains(r#"{{"{{"}}"#),
-            "says how to write it: {error}"
+            "the error explains how to escape braces: {error}"
         );
     }
 }

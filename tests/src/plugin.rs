@@ -17,7 +17,7 @@ pub struct SecretPlugin {
 }
 
 impl SecretPlugin {
-    /// Starts a driver on a socket, and replaces an existing one. `answer` returns the answer to each request.
+    /// Starts a driver on a socket. Replaces the socket file if it exists. `answer` returns the answer to each request.
     pub fn start(socket: &Path, answer: impl Fn(Value) -> Value + Send + Sync + 'static) -> Self {
         fs::create_dir_all(socket.parent().unwrap()).unwrap();
         let _ = fs::remove_file(socket);

@@ -192,7 +192,7 @@ impl Mirror {
     fn send_changes(&self) {
         let mut state = self.state();
         if let Some(message) = state.take_changes() {
-            // There may be no browser at the moment. The lock keeps the order of messages and whole copies.
+            // Sending fails if no browser is connected. The lock keeps changes and full copies of the state in order.
             let _ = self.changes.send(message.into());
         }
     }

@@ -32,7 +32,7 @@ use crate::{
     stream,
 };
 
-/// The maximum numbers of browsers that are kept up to date, and of logs that are followed.
+/// The maximum number of connected browsers, and the maximum number of log streams.
 const MAX_STREAMS: usize = 64;
 
 /// The maximum size of a request's body in bytes. It contains a change of a service.
@@ -48,7 +48,7 @@ const KEY: HeaderName = HeaderName::from_static("skep-key");
 const NO_SESSION: &str =
     "You are not logged in. Run `swarmctl web` and open the link that it prints.";
 
-/// The answer to a change with a session that may only read.
+/// The error message for a change request in a read-only session.
 const READ_ONLY: &str = "This link may only read. `swarmctl web` without --read-only prints one that may change things.";
 
 /// Headers of every response. Scripts, styles and data come only from this server, and no other site can show the page

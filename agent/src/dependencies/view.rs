@@ -240,7 +240,7 @@ mod tests {
             assert!(why.contains("config \"settings\""), "{why}");
             assert!(
                 view.config("c1").is_none(),
-                "never with its template unexpanded"
+                "an unexpanded template is never returned"
             );
         }
     }

@@ -30,7 +30,7 @@ fn ends<T>(id: &str, take: impl FnOnce(&mut Ends) -> Option<T>) -> Result<T, Sta
         let (sender, receiver) = mpsc::channel(2);
         (Some(sender), Some(receiver))
     });
-    take(ends).ok_or_else(|| Status::failed_precondition("the transfer has this end already"))
+    take(ends).ok_or_else(|| Status::failed_precondition("this end of the transfer is in use"))
 }
 
 /// The commands for the nodes of a manager.

@@ -82,7 +82,7 @@ async fn a_log_never_exceeds_its_limits() {
         .collect();
     assert_eq!(numbers.last(), Some(&300_000), "the newest is kept");
     let gaps = numbers.windows(2).filter(|pair| pair[0] + 1 != pair[1]);
-    assert_eq!(gaps.count(), 0, "and without gaps");
+    assert_eq!(gaps.count(), 0, "the log has no gaps");
     controller.remove().await.unwrap();
 }
 

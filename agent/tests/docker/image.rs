@@ -15,7 +15,7 @@ async fn r50_a_local_image_is_used_if_the_registry_refuses_it() {
     });
     let mut controller = bench.controller(&absent);
     let Err(Failure::Fatal(why)) = controller.prepare().await else {
-        panic!("it was prepared")
+        panic!("a task with a missing image must fail to prepare")
     };
     assert!(
         !why.contains("No such image") && why.contains("registry.invalid"),

@@ -104,7 +104,7 @@ async fn a_new_daemon_adopts_running_and_ended_containers() {
     let mut third = bench.controller(&task);
     assert_eq!(third.adopt(TaskState::Running).await, Ok(Adopted::Running));
     let exit = timeout(TIMEOUT, third.wait()).await.unwrap().unwrap();
-    assert_eq!(exit.code, Some(137), "the engine knows");
+    assert_eq!(exit.code, Some(137), "the engine has kept the exit code");
     third.remove().await.unwrap();
 
     let mut fourth = bench.controller(&task);

@@ -46,7 +46,10 @@ async fn logs_are_selected_by_time_number_and_stream() {
     };
     assert_eq!(bench.logs(&task, options).await.len(), 2);
     controller.remove().await.unwrap();
-    assert!(bench.logs(&task, all()).await.is_empty(), "none, no error");
+    assert!(
+        bench.logs(&task, all()).await.is_empty(),
+        "a removed task has an empty log"
+    );
 }
 
 #[tokio::test]

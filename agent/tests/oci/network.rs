@@ -322,7 +322,7 @@ async fn a_port_in_use_is_a_clear_error() {
         let mut web = bench.controller(&task);
         web.prepare().await.unwrap();
         let Err(Failure::Fatal(why)) = web.start().await else {
-            panic!("it started");
+            panic!("the task started although its port is in use");
         };
         assert!(
             why.contains(&format!("port {number}/tcp is in use")),

@@ -109,7 +109,7 @@ mod tests {
         assert!(further_options("").is_empty());
         assert!(
             further_options("null").is_empty(),
-            "an engine writes this for none"
+            "an engine writes null if there are no options"
         );
     }
 

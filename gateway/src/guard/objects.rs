@@ -46,7 +46,7 @@ macro_rules! read {
                 let found = self.manager.control().$get(request).await?.into_inner();
                 match &found.$one {
                     Some(object) if self.sees(object.labels()) => Ok(found),
-                    // This is the answer for an object that does not exist.
+                    // A hidden object gets the same error as an object that does not exist.
                     _ => Err(Status::not_found(format!("{} {id} not found", stringify!($one)))),
                 }
             }

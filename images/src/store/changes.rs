@@ -82,7 +82,7 @@ impl Inner {
         unpack(archive, upper.try_clone().map_err(failed)?, &lower, &rules)?;
         let is_whole = marks.is_opaque(&upper);
         if is_whole || !self.has_overlay() {
-            // These files are used without overlayfs.
+            // Without overlayfs, the container needs a merged copy of all layers.
             let merged = || {
                 if is_whole {
                     fs::remove_dir(new.join("root"))?;

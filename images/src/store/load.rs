@@ -184,7 +184,7 @@ impl Source {
                     let position = position.map_err(|error| Error::io("cannot be read", error))?;
                     files.insert(name, position..position.saturating_add(entry.size));
                 }
-                // Old versions of Docker store a layer once, and links to it for the other images.
+                // Old versions of Docker store a shared layer once. The other images refer to it with a link.
                 EntryType::Symlink => {
                     let target = String::from_utf8_lossy(&entry.link).into_owned();
                     links.push((name, target));
@@ -311,7 +311,7 @@ impl Source {
             document = Document::parse(&self.blob(&best.digest)?)?;
         }
         let Document::Image(manifest) = document else {
-            return Err(invalid!("more than one index leads to the image"));
+            return Err(invalid!("nested image indexes are not supported"));
         };
         let annotation = |name: &str| entry.annotations.get(name);
         let name = annotation("io.containerd.image.name").or_else(|| {

@@ -347,7 +347,7 @@ async fn resolve(
         }
     }
     Err(invalid!(
-        "more than {MAX_INDEXES} indexes lead to the image"
+        "image indexes are nested more than {MAX_INDEXES} levels deep"
     ))
 }
 

@@ -1,8 +1,8 @@
 //! The sessions of all nodes, and the deadlines of their heartbeats.
 //!
 //! This is a state machine without I/O, and callers pass the time. It knows three groups of nodes:
-//! those that have not registered since the leader started, those with a session, and those whose
-//! deadline has passed but is not stored yet.
+//! those that have not registered since the leader started, those with a session, and those that have missed their
+//! deadline but are not yet marked as down in the store.
 
 mod duplicates;
 
@@ -345,11 +345,11 @@ mod tests {
         );
         assert!(
             open(&mut registry, "s2", "x", 10).is_ok(),
-            "resuming is free"
+            "resuming a session does not count towards the rate limit"
         );
         assert!(
             open(&mut registry, "", "y", 11).is_ok(),
-            "more than 8 s since the third"
+            "the rate limit is reset 8 s after the third registration"
         );
     }
 

@@ -135,7 +135,7 @@ mod tests {
         let send = || tokio::task::unconstrained(sender.send(vec![message(10_000)]));
         while send().now_or_never() == Some(Ok(())) {
             sent += 1;
-            assert!(sent < 1000, "nothing bounds it");
+            assert!(sent < 1000, "the queue has no size limit");
         }
         assert!((90..=105).contains(&sent), "{sent} of 10 KB");
         let mut received = 0;

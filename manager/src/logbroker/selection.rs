@@ -69,8 +69,8 @@ pub(super) fn selects(selector: &LogSelector, task: &Task) -> bool {
     names(selector, task) || selector.node_ids.contains(&task.node_id)
 }
 
-/// Returns the routes in the store for further selected tasks. For a single task this is the route
-/// of its service. Otherwise every commit would have to be checked.
+/// Returns the store routes to watch for newly selected tasks. A task that is selected by ID uses the route of its
+/// service. Without routes, every commit would have to be checked.
 pub(super) fn routes(snapshot: &Snapshot, selector: &LogSelector) -> Vec<Route> {
     let of_tasks = selector.task_ids.iter().filter_map(|task_id| {
         let task = snapshot.get::<Task>(task_id)?;

@@ -1,5 +1,4 @@
-//! The subscriptions for logs, the nodes that listen for them, and the nodes that have sent
-//! everything.
+//! Tracks log subscriptions, the nodes that listen for them, and which nodes have sent all their logs.
 //!
 //! This data structure does no I/O. After a change it wakes the affected streams, which then read
 //! the new state. So a wake-up that comes twice or late does no harm.
@@ -202,7 +201,7 @@ impl Subscriptions {
         Ok((entry.message.clone(), entry.sender.clone()))
     }
 
-    /// Ends a stream of a node. `is_complete` says whether the node has ended it itself.
+    /// Ends a stream of a node. `is_complete` says whether the node closed the stream normally.
     pub fn unpublish(&mut self, id: &str, node_id: &str, is_complete: bool) {
         let Some(entry) = self.subscriptions.get_mut(id) else {
             return;

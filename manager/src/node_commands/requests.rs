@@ -147,7 +147,7 @@ pub(super) fn check_options(options: Option<&CheckpointOptions>) -> Result<(), S
 /// Limits the size of a report. Its numbers are not checked, because nothing depends on them.
 pub(super) fn bounded_progress(progress: CheckpointProgress) -> CheckpointProgress {
     let result = progress.result.map(|mut result| {
-        // Only the pause is used.
+        // The manager uses only the pause duration from this result.
         result.checkpoint = None;
         result.task_id.clear();
         result.node_id.clear();

@@ -19,7 +19,7 @@ use skep_store::{Snapshot, Store};
 use tonic::body::Body;
 use tower::{Layer, Service};
 
-/// Returns the standing of the node in the store.
+/// Looks up whether the node is removed or unknown. Otherwise returns its role.
 pub(super) fn standing(snapshot: &Snapshot, cluster_id: &str, node_id: &str) -> Standing {
     let cluster = snapshot.get::<Cluster>(cluster_id);
     if cluster.is_some_and(|it| it.blacklisted_certificates.contains_key(node_id)) {

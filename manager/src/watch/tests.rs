@@ -238,7 +238,7 @@ async fn versions_of_objects_can_be_resumed_from_too() {
     swarm.write("3");
     let snapshot = swarm.store.snapshot();
     let version = snapshot.get::<Node>("2").unwrap().meta().version().index;
-    assert!(version < 3, "counted by transaction: {version}");
+    assert!(version < 3, "versions count transactions: {version}");
     let mut messages = swarm.watching(Some(version)).await;
     assert_eq!(versions(&mut messages, 2).await, [3, 4]);
 }

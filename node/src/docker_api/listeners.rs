@@ -19,7 +19,7 @@ use crate::control_socket::{self, Purpose};
 /// The first file descriptor that systemd passes.
 const FIRST_FD: usize = 3;
 
-/// Opens a Unix socket. Only its owner can use it, and the members of `group`.
+/// Opens a Unix socket. Only its owner and the members of `group` can use it.
 pub(super) fn unix(path: &Path, group: Option<u32>) -> anyhow::Result<Listener> {
     let listener = control_socket::bind_for(Purpose::DOCKER, path)?;
     if let Some(group) = group {
@@ -37,7 +37,7 @@ pub(super) fn unix(path: &Path, group: Option<u32>) -> anyhow::Result<Listener> 
 pub(super) struct Tcp {
     /// The certificates, if there are any.
     pub(super) tls: Option<Tls>,
-    /// Whether other machines may use it without a certificate.
+    /// Whether other machines may use the API without a certificate.
     pub(super) is_insecure_allowed: bool,
 }
 

@@ -143,7 +143,8 @@ impl Shared {
             ("/metrics", Some(observer)) => {
                 let collecting = self.collecting.clone().lock_owned().await;
                 let metrics = tokio::task::spawn_blocking(move || {
-                    // The lock is held here, because the client may close the connection in the meantime.
+                    // This closure owns the lock. So it stays locked even if the client disconnects during the
+                    // collection.
                     let _collecting = collecting;
                     observer.metrics()
                 });

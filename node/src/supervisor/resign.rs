@@ -41,8 +41,8 @@ impl Supervisor {
                 (Ok(_), Ok(())) | (Ok(Ended::Removed), Err(_)) => Ok(()),
                 (_, Err(status)) => Err(status),
                 (Err(_), Ok(())) => Err(Status::deadline_exceeded(format!(
-                    "this manager was demoted, but has not left the others within {LEAVE_TIMEOUT:?}; check \
-                     whether they have a leader, and try again"
+                    "this manager was demoted, but has not left the Raft group within {LEAVE_TIMEOUT:?}; \
+                     check whether the other managers have a leader, and try again"
                 ))),
             }
         };

@@ -36,11 +36,15 @@ async fn a_node_that_runs_leaves_and_ends() {
     .await;
     left(&output(leave(&worker_dir, &[])).await);
     let ended = timeout(TIMEOUT, worker.wait()).await.unwrap().unwrap();
-    assert_eq!(ended.code(), Some(0), "a service manager leaves it alone");
+    assert_eq!(
+        ended.code(),
+        Some(0),
+        "exit code 0 prevents a restart by systemd"
+    );
     assert_fresh(&worker_dir);
 
     refused(leave(&state, &[]), &["last manager", "--force"]).await;
-    assert_eq!(manager.nodes().await.len(), 2, "it runs on");
+    assert_eq!(manager.nodes().await.len(), 2, "the manager still runs");
     left(&output(leave(&state, &["--force"])).await);
     let ended = timeout(TIMEOUT, manager.child.wait()).await;
     assert_eq!(ended.unwrap().unwrap().code(), Some(0));

@@ -214,7 +214,7 @@ impl Reader {
             ("swarmctl", _) => {
                 self.swarmctl(args, "").await;
                 if args.iter().any(|word| word == "promote") {
-                    // Before that there is no manager to demote.
+                    // The node must become a manager before it can be demoted.
                     let manager = self.manager.as_ref().unwrap();
                     eventually("the second manager", async || {
                         let nodes = manager.nodes().await;

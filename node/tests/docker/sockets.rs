@@ -176,7 +176,7 @@ async fn web_pages_of_one_origin_may_use_the_api() {
     daemon.stop().await;
 }
 
-/// The image of `docker service create` is not pulled: the cluster has only nodes that run processes, so tasks wait.
+/// A stack whose image is never pulled. The nodes of this cluster run only processes, so its tasks stay pending.
 const STACK: &str = r#"
 services:
   web:

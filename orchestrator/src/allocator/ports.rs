@@ -50,7 +50,7 @@ pub(super) fn is_ingress(port: &PortConfig) -> bool {
 }
 
 /// Fails if the routing mesh sends the port to another service. The control API refuses such a service, but two
-/// managers of different versions may have accepted both.
+/// managers of different versions may each have accepted a service with this port.
 fn check(
     service: &Service,
     port: &PortConfig,

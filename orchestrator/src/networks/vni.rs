@@ -30,7 +30,7 @@ pub(crate) fn of(driver: Option<&Driver>) -> Result<Vec<u32>, &str> {
     vnis.collect()
 }
 
-/// Checks that the VNIs that a network requests are valid, and that none of the `others` has or requests them.
+/// Checks the VNIs that a network requests. They must be valid, and none of the `others` may have or request them.
 ///
 /// # Errors
 /// The reason and the remedy, for users.

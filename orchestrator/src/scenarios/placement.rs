@@ -160,7 +160,7 @@ fn a_soft_rule_is_a_wish() {
     assert_eq!(
         nodes_of(&world, "db").len(),
         3,
-        "also the old tasks of the lost node"
+        "the count includes the lost node with its old tasks"
     );
     let rule = ("constraints", "node.labels.disk==ssd*");
     create(&mut world, "strict", 1, &[rule]);

@@ -59,7 +59,7 @@ fn a_rolling_update_replaces_one_after_the_other() {
     assert_eq!(
         world.update_state(),
         UpdateState::Updating,
-        "the last one is watched"
+        "the last task is still in its monitor period"
     );
     world.rest();
     let status = world.service().update_status.clone().unwrap();

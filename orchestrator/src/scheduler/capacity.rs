@@ -21,7 +21,7 @@ pub(crate) struct Capacity {
 }
 
 impl Capacity {
-    /// Counts the suitable nodes for a task of a service until there is room for this number of tasks.
+    /// Counts the nodes that are suitable for a task. Stops when they have room for the requested number of tasks.
     ///
     /// # Errors
     /// Returns the reason if there are available nodes but none is suitable.

@@ -22,8 +22,7 @@ use crate::{
 /// The time for which a failed task counts against a node.
 const FAILURE_WINDOW: Duration = Duration::from_secs(5 * 60);
 
-/// The ID of a service and the version of its spec. Tasks with both in common are equal for the
-/// scheduler.
+/// The ID of a service and the version of its spec. The scheduler treats tasks as equal if both values match.
 pub(super) type Group<'a> = (&'a ServiceId, Option<u64>);
 
 /// Returns the group of a task.

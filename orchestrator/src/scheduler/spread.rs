@@ -53,8 +53,8 @@ enum Below {
 }
 
 impl Tree {
-    /// Creates the tree. `branches` are the paths of all suitable nodes with the number of each branch, in
-    /// order. `present` are the branches in which the service has tasks, one entry for each task.
+    /// Creates the tree. `branches` is a sorted list of the branches with suitable nodes, each as its path and its
+    /// number. `present` are the branches in which the service has tasks, one entry for each task.
     pub fn new(branches: &[(&Path, u32)], present: &[Path]) -> Self {
         let mut tasks = HashMap::<&[String], usize>::new();
         for path in present {

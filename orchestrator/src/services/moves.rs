@@ -67,7 +67,7 @@ pub(super) fn plan(
     plan: &mut Plan,
 ) -> bool {
     let mut moves = Moves::of(context, slots);
-    // Whether a move to a new node is due depends on all slots together.
+    // With `rebalance`, planning is never done: a change in any slot can make another move necessary.
     let is_done =
         moves.waiting.is_empty() && moves.moving.is_empty() && !context.settings.rebalance;
     if moves.waiting.is_empty() && context.settings.rebalance {
@@ -114,8 +114,8 @@ fn has_left(context: &Context<'_>, slot: &Slot<'_>) -> bool {
     is_starting && last.is_some_and(|task| is_drained(node_of(context.snapshot, task)))
 }
 
-/// Returns a slot on the node with the most tasks of the service, if another node could run its task and has
-/// at least two fewer.
+/// Returns a slot on the node with the most tasks of the service. Returns `None` unless another suitable node has at
+/// least two tasks fewer.
 fn crowded<'a, 'b>(
     context: &Context<'a>,
     slots: &[&'b Slot<'a>],

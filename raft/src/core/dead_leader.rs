@@ -76,7 +76,7 @@ impl Core {
         if role.leader != 0 {
             return;
         }
-        // In a later term, another member has started an election. It gets the time until the next turn.
+        // If the term has advanced, another member has started an election. Skip the first turn so that it can finish.
         let is_first = election.delay == NEXT_DELAY;
         if !is_first || role.term == self.reported_term {
             self.replica.campaign();

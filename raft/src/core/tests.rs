@@ -111,7 +111,7 @@ fn proposals_accumulate_after_a_burst() {
     assert_eq!(
         proposed(&member),
         2 * BURST - 1,
-        "few proposals do not wait"
+        "a small number of proposals is not delayed"
     );
     member.propose(2);
     member.iterate();

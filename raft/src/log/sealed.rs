@@ -75,8 +75,8 @@ impl<L: LogStore> SealedLog<L> {
 
     /// Ends a key change after all data under the old key was dropped.
     fn finish(&mut self) -> Result<(), Error> {
-        // Dropped entries can reappear after a power cut until the next write. They would need the
-        // old key.
+        // Until the next write, a power cut can bring back dropped entries, which need the old key. So write an empty
+        // batch before that key is deleted.
         self.log.append(&Batch::default())?;
         self.sealer.finish()
     }

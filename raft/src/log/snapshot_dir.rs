@@ -163,7 +163,7 @@ fn write_file(path: &Path, metadata: &[u8], snapshot: &OwnSnapshot) -> io::Resul
     file.sync_all()
 }
 
-/// Writes the data of a snapshot file behind the place of its headers.
+/// Writes the data of a snapshot file, after the space reserved for its headers.
 struct Body {
     file: BufWriter<File>,
     hasher: Hasher,

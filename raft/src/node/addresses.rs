@@ -80,8 +80,8 @@ impl Node {
     pub(super) fn introduced(&self) -> impl Iterator<Item = &RaftMember> {
         let replica = self.core.replica();
         let (members, removed) = (replica.members(), replica.removed());
-        // Until the log contains this member, it uses the members in the answer to its request to join.
-        // Afterwards the log is right: `--force-new-cluster` removes all those members.
+        // Until its own entry is in the log, this member uses the peers from the join response. After that it uses only
+        // the log, because `--force-new-cluster` may have removed those peers.
         let has_joined = members.contains_key(&self.local.raft_id);
         let peers = self.local.peers.iter().filter(move |_| !has_joined);
         let known = peers.chain(self.confirmed.values());
@@ -134,7 +134,7 @@ mod tests {
         assert_eq!(
             current(&moved).as_deref(),
             Some("new:1"),
-            "others only know the log"
+            "a third member that repeats the logged address is ignored"
         );
         moved.record(&old, "newer:1".into(), false, true);
         assert_eq!(

@@ -18,8 +18,8 @@ use crate::{
 /// The limit is the default election timeout, because a group can stand still for that long anyway.
 const CAUGHT_UP_TICKS: usize = 10;
 
-/// The number of ticks for which a leader that has removed itself informs the others. This is five
-/// times the default election timeout. A member that does not answer for so long is unreachable.
+/// How long a leader keeps notifying the other members of its own removal, in ticks. This is five times the default
+/// election timeout. A member that does not answer for so long is unreachable.
 const OWN_REMOVAL_TICKS: usize = 50;
 
 /// The committed removal of this leader, which the others do not all know yet.
@@ -59,7 +59,7 @@ impl Replica {
         if !self.can_change() || self.removed {
             return Err(Error::NotLeader);
         }
-        // Every member stops at a committed change that cannot be applied.
+        // Validate the change first. An invalid change would stop every member once it is committed.
         let voters = &self.conf_state.voters;
         let is_valid = match change {
             MembershipChange::Remove(raft_id) => voters.iter().any(|voter| voter != raft_id),

@@ -122,9 +122,8 @@ impl Replica {
     pub(super) fn is_ignored(&self, message: &Message) -> bool {
         let raft = &self.node.raft;
         match message.msg_type {
-            // A vote for a candidate that is not a member does not count. But if the candidate has a
-            // longer log, the missing entries may add it as a member. Without this vote there might be
-            // no leader.
+            // Ignore a candidate that is not a member, unless its log is longer. In that case, the missing entries may
+            // add it as a member. Without this vote there might be no leader.
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
                 let log = &raft.raft_log;
                 let is_longer =

@@ -38,7 +38,7 @@ impl Replica {
         self.engines.known.insert(id);
     }
 
-    /// Whether the library must not see this tick, because this replica follows an engine.
+    /// Whether to skip this tick. Ticks are skipped only while this replica follows an engine.
     pub(super) fn skips_tick(&mut self) -> bool {
         let raft = &self.node.raft;
         let follows =
@@ -67,7 +67,7 @@ impl Replica {
         let is_ours = |id: &&u64| !self.engines.known.contains(*id);
         let ours = voters.iter().filter(is_ours).count();
         let (agree, ..) = raft.prs().tally_votes();
-        // One member alone may have lost the leader because of its own link.
+        // If only one member has lost the leader, the cause may be that member's own link.
         if ours == voters.len() || agree < 2 || agree <= ours / 2 {
             return;
         }

@@ -187,7 +187,7 @@ impl Replica {
     fn update_role(&mut self, output: &mut Output) {
         if self.own_removal.is_some() && output.members_changed && self.role.leads {
             // This output contains entries that the leader proposed before its removal was committed.
-            // So the next output reports that it does not lead any more.
+            // So the loss of leadership is reported only in the next output.
             return;
         }
         let raft = &self.node.raft;

@@ -86,8 +86,8 @@ impl Replica {
 
     /// Drops the entries up to `index`. A snapshot that is being written must contain them.
     ///
-    /// Entries that are not applied stay, and entries that a peer needs next. Without the latter, a
-    /// peer that receives a large snapshot over a slow link would need another snapshot each time.
+    /// This keeps entries that are not applied yet. It also keeps entries that a peer needs next. Otherwise, a peer
+    /// that receives a large snapshot over a slow link would need another snapshot each time.
     pub fn compact(&mut self, index: u64) {
         let index = index.min(self.applied.saturating_sub(1));
         let index = match self.needed() {

@@ -205,7 +205,10 @@ impl Cluster {
     pub async fn wait(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
         let started = Instant::now();
         while !holds(self) {
-            assert!(started.elapsed() < TIMEOUT, "it never happens that {what}");
+            assert!(
+                started.elapsed() < TIMEOUT,
+                "timed out waiting until {what}"
+            );
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }

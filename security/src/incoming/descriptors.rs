@@ -1,4 +1,4 @@
-//! File descriptors that connections leave to the rest of the process.
+//! Reserves file descriptors for uses other than connections.
 //!
 //! A manager that cannot open the next segment of its log has to stop, so connections must not use
 //! up the process's descriptors. The kernel gives each new one the lowest free number. A connection

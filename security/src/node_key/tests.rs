@@ -238,7 +238,11 @@ fn keys_of_the_log_are_replaced_in_two_steps() {
     assert_eq!(begun.current, old);
     assert_ne!(new, old);
     assert_eq!(on_disk(), begun);
-    assert_eq!(key.begin_rotation().unwrap(), begun, "one at a time");
+    assert_eq!(
+        key.begin_rotation().unwrap(),
+        begun,
+        "no second rotation begins"
+    );
     key.finish_rotation().unwrap();
     assert_eq!((on_disk().current, on_disk().pending), (new.clone(), None));
     key.finish_rotation().unwrap();

@@ -226,7 +226,7 @@ fn what_a_request_asks_for_is_overridden() {
                 .is_ca
         )
         .contains("Ca("),
-        "the request does ask for it"
+        "the request asks for a CA certificate"
     );
     let pem = issue(&ca, csr.as_bytes(), Role::Worker, Duration::ZERO);
     check_node_certificate(&pem, &ca, Role::Worker, &["swarm-worker", "node1"]);
@@ -318,7 +318,7 @@ fn unusable_roots_are_refused() {
     let bundle = [ca.cert_pem().as_ref(), &node].concat();
     assert!(
         RootCa::from_pem(&bundle, None).is_err(),
-        "every certificate counts"
+        "every certificate of a bundle is checked"
     );
     assert!(RootCa::from_pem(b"", None).is_err());
     assert!(RootCa::from_pem(ca.cert_pem(), Some(b"")).is_err());

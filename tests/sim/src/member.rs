@@ -61,7 +61,7 @@ pub(super) struct Process {
     pub(super) jumps: Vec<Jump>,
     /// The term in which the store leads, as last noted in the trace.
     noted_leading: Option<u64>,
-    /// Set when the member was asked to stop: whether it transfers leadership first.
+    /// Set when the member was asked to stop. The value says whether it transfers leadership first.
     stopping: Option<bool>,
     /// The time of the [`Event::Wake`] that the core has last requested.
     wake_at: Option<Instant>,

@@ -35,7 +35,7 @@ pub struct Summary {
     pub lagged: u64,
     /// Completed key changes.
     pub keys: u64,
-    /// Members that were asked to stop, and those of them that have transferred leadership before.
+    /// The number of members that were asked to stop, and how many of them transferred leadership first.
     pub stops: [u64; 2],
     /// Transfers of leadership because the disk of a leader stalled.
     pub stalled: u64,

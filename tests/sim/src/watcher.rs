@@ -153,7 +153,9 @@ impl Watcher {
                 .zip(altered)
                 .all(|(change, altered)| is(change, altered));
             if !same || changes.len() != altered.len() {
-                return self.wrong(format!("{changes:?} for {altered:?} of entry {index}"));
+                return self.wrong(format!(
+                    "entry {index}: got {changes:?}, expected {altered:?}"
+                ));
             }
             next = index + 1;
         }

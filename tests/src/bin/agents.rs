@@ -1,5 +1,5 @@
 //! Runs many agents in one process, with real mTLS. Their tasks do nothing.
-#![allow(clippy::unwrap_used, clippy::print_stdout)] // A tool at a terminal.
+#![allow(clippy::unwrap_used, clippy::print_stdout)] // A command-line tool may print to the terminal.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 

@@ -1,5 +1,5 @@
 //! Tests real manager processes with random failures.
-#![allow(clippy::unwrap_used, clippy::print_stdout)] // A tool at a terminal.
+#![allow(clippy::unwrap_used, clippy::print_stdout)] // A command-line tool may print to the terminal.
 
 use std::process::ExitCode;
 

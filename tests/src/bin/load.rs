@@ -1,7 +1,7 @@
 //! Load tests of the control API.
 //!
 //! They work with any server of this API, so that Skep can be compared with Docker Swarm.
-#![allow(clippy::unwrap_used, clippy::print_stdout)] // A tool at a terminal.
+#![allow(clippy::unwrap_used, clippy::print_stdout)] // A command-line tool may print to the terminal.
 
 use std::{
     collections::BTreeSet,

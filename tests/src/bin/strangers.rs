@@ -1,5 +1,5 @@
 //! Runs all attacks of clients without a certificate on a real manager, and measures how they affect its cluster.
-#![allow(clippy::unwrap_used, clippy::print_stdout)] // A tool at a terminal.
+#![allow(clippy::unwrap_used, clippy::print_stdout)] // A command-line tool may print to the terminal.
 
 use std::{
     collections::BTreeMap,

@@ -96,7 +96,7 @@ pub async fn run(args: Child) -> anyhow::Result<ExitCode> {
     let mut requests = BufReader::new(tokio::io::stdin()).lines();
     let mut node = tokio::select! {
         node = Box::pin(Node::start(config)) => node?,
-        // The parent sends no requests before the start is complete. So this means that it has ended.
+        // The parent sends no requests before the start is complete. So this branch runs only if the parent has exited.
         _ = requests.next_line() => return Ok(ExitCode::SUCCESS),
     };
     println!("{STARTED}");

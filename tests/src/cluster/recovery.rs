@@ -87,7 +87,7 @@ impl Cluster {
     /// Starts a node that must fail to start. Returns its error.
     pub async fn refuses_to_start(&mut self, name: &str) -> String {
         let started = self.try_launch(name, None, false, None).await;
-        started.expect_err("it does not start")
+        started.expect_err("the node should fail to start")
     }
 
     /// Returns the address on which a node listens.

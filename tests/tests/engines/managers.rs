@@ -35,7 +35,7 @@ impl Fixture {
         let create = "service create --detach --no-resolve-image --replicas 2 --name";
         let mut words: Vec<_> = create.split(' ').collect();
         words.extend([name, self.lab.image(), "sleep", "100000"]);
-        eventually("a leader that takes a service", async || {
+        eventually("a leader that accepts a new service", async || {
             // An earlier call may have created the service although it has returned an error.
             let made = engine.try_docker(&words);
             let there = |text: &String| text.contains("already exists");
@@ -184,7 +184,7 @@ async fn an_engine_leads_and_a_manager_of_ours_follows_and_leads_again() {
 
     fixture.cluster.restart(&ours).await;
     let leader_id = leader.node_id();
-    eventually("what was written meanwhile", async || {
+    eventually("the restarted manager to catch up", async || {
         let status = fixture.cluster.node(&ours).manager()?.status();
         let led_by = status.borrow().leader.clone()?.node_id;
         let mut control = fixture.cluster.control_of(&ours).await;

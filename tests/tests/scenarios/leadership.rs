@@ -32,7 +32,7 @@ async fn goes_on(cluster: &Cluster, leader: &str, good: &str, enough: impl Fn() 
     while !enough() {
         assert!(
             start.elapsed() < Duration::from_secs(60),
-            "the peer is not noticed"
+            "the faulty peer was not detected in time"
         );
         let before = Instant::now();
         cluster
@@ -109,7 +109,7 @@ async fn r16_every_write_is_answered_during_leadership_transfers() {
                 }
                 let name = format!("c-{writer}-{number}");
                 let write = control.create_config(config_of(&name, 10));
-                match timeout(ANSWER, write).await.expect("an answer, whichever") {
+                match timeout(ANSWER, write).await.expect("the write timed out") {
                     Ok(_) => done.push(name),
                     Err(_) => refused += 1,
                 }

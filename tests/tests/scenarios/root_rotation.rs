@@ -186,7 +186,7 @@ async fn the_root_ca_of_a_running_cluster_can_be_rotated() {
 }
 
 /// Starts a fake CFSSL server that signs certificate requests with `root`. The first `failures` requests fail.
-/// Returns its URL and the number of requests.
+/// Returns the server's URL and the number of requests.
 async fn cfssl(root: RootCa, failures: usize) -> (String, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!(

@@ -24,7 +24,10 @@ async fn r07_a_manager_restarts_from_the_snapshot_that_it_has_received() {
     cluster.isolate(&late);
     cluster.restart(&late).await;
     let (index, configs) = (cluster.index_at(&late), cluster.configs_at(&late));
-    assert!(index >= before + 50, "at {index}, was at {before} long ago");
+    assert!(
+        index >= before + 50,
+        "index {index} is too close to {before}"
+    );
     assert!(configs >= 50, "{configs} configs");
     cluster.heal();
     cluster.create_config("last", 100).await;

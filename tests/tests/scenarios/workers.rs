@@ -60,7 +60,7 @@ async fn the_tasks_of_a_dead_worker_move_and_it_restarts_without_them() {
         ids.sort();
         ids
     };
-    assert_eq!(ids(&still), ids(&moved), "what runs is left alone");
+    assert_eq!(ids(&still), ids(&moved), "running tasks are not moved");
 }
 
 #[tokio::test(flavor = "multi_thread")]

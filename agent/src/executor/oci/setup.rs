@@ -75,7 +75,7 @@ impl ContainerSetup {
         let unsupported = unsupported(task, spec);
         if !unsupported.is_empty() {
             return Err(format!(
-                "the oci executor cannot give a container: {}; leave it out, or use a node with the docker executor",
+                "the oci executor does not support: {}; leave it out, or use a node with the docker executor",
                 unsupported.join(", ")
             ));
         }

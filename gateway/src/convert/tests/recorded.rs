@@ -205,6 +205,6 @@ fn plugins_are_services_too() {
     assert_eq!(
         written["Mode"],
         json!({"Global": {}}),
-        "on each node unless told otherwise"
+        "a plugin service is global by default"
     );
 }

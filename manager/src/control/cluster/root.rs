@@ -134,8 +134,8 @@ async fn begin(
     };
     let crossed = crossed.map_err(failed)?;
     if next.key_pem().is_some() {
-        // The new certificates must be valid now, under the old root, and later under the new root
-        // alone.
+        // The new certificates must be valid under both roots: the old one during the rotation, and the new one
+        // afterwards.
         for trusted in [&current.ca_cert, next.cert_pem()] {
             prove(next, &crossed, trusted)
                 .map_err(|err| ApiError::invalid(format!("the desired CA cannot sign: {err}")))?;

@@ -232,7 +232,7 @@ async fn any_worker_can_be_promoted() {
     let promoted = reply(swarm.control.update_node(ask(promote)).await);
     let promoted = promoted.node.unwrap();
     assert_eq!(promoted.spec().desired_role(), NodeRole::Manager);
-    assert_eq!(promoted.role(), NodeRole::Worker, "the leader makes it one");
+    assert_eq!(promoted.role(), NodeRole::Worker, "the role changes later");
 }
 
 #[tokio::test]
@@ -277,7 +277,7 @@ async fn r29_a_demotion_is_refused_the_same_each_time_until_the_quorum_survives_
     let demoted = reply(control.update_node(demote(&second)).await);
     let demoted = demoted.node.unwrap();
     assert_eq!(demoted.spec().desired_role(), NodeRole::Worker);
-    assert_eq!(demoted.role(), NodeRole::Manager, "until it has left");
+    assert_eq!(demoted.role(), NodeRole::Manager, "still a Raft member");
     // Now only one node has the desired role of a manager.
     assert_eq!(
         refusal(control.update_node(demote(&manager)).await).1,
@@ -399,7 +399,7 @@ async fn a_removed_node_is_barred_and_its_tasks_are_orphans() {
     assert_eq!(ids, ["older", "w1"]);
     let expiry = blacklist["w1"]
         .expiry
-        .expect("the certificate says when it ends");
+        .expect("the expiry is copied from the certificate");
     let ends = credentials
         .expires_at()
         .duration_since(std::time::UNIX_EPOCH)

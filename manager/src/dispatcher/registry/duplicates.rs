@@ -2,9 +2,8 @@
 //! copied with its disk.
 //!
 //! A node that restarts looks the same at first: there is a request for its session from another
-//! place. With two machines, the one with the session continues to send heartbeats, and then keeps
-//! the session. If both had it in turn, tasks would run on both of them, and each would report the
-//! tasks of the other one as lost.
+//! place. The difference is that the first machine still sends heartbeats, so it keeps the session. If the machines
+//! took turns, tasks would run on both of them, and each would report the tasks of the other one as lost.
 
 use std::time::Duration;
 
@@ -120,7 +119,7 @@ mod tests {
         assert_eq!(ask(&mut registry, "b", true, 9), duplicate);
         assert!(!registry.contest_ended("n1", at(100)));
         assert!(registry.contest_ended("n1", at(129)));
-        assert!(!registry.contest_ended("n1", at(129)), "said once");
+        assert!(!registry.contest_ended("n1", at(129)), "reported only once");
         // The first machine has disappeared.
         ask(&mut registry, "b", true, 130).unwrap();
     }

@@ -75,8 +75,8 @@ impl ReportMemory {
             .filter(|after| *after <= MAX_NODE_BYTES)
             .ok_or_else(|| {
                 Status::resource_exhausted(format!(
-                    "{bytes} bytes of task statuses with {before} of the same node waiting to be \
-                     stored are too much: report less at a time"
+                    "cannot accept {bytes} bytes of task statuses while {before} bytes from this node \
+                     are waiting to be stored: report less at a time"
                 ))
             })?;
         taken.insert(node_id.to_owned(), after);
@@ -133,7 +133,7 @@ mod tests {
         drop(first);
         assert!(
             memory.reserve("n1", MAX_NODE).await.is_err(),
-            "10 are still there"
+            "10 bytes are still reserved"
         );
         drop(second);
         drop(memory.reserve("n1", MAX_NODE).await.unwrap());

@@ -57,7 +57,7 @@ async fn every_change_that_concerns_the_node_is_told_whole() {
     world.members.send_replace(vec![]);
     assert!(
         session.next().now_or_never().is_none(),
-        "no managers are no news"
+        "an empty list of managers is not sent"
     );
     world
         .members
@@ -172,7 +172,10 @@ async fn the_session_of_another_node_is_good_for_nothing() {
     let message = next(&mut session).await.unwrap();
     assert_eq!(message.node.unwrap().id, "n1");
     assert!(message.session_id != foreign && message.session_id != own);
-    assert!(theirs.next().now_or_never().is_none(), "theirs lives on");
+    assert!(
+        theirs.next().now_or_never().is_none(),
+        "n2 keeps its session"
+    );
     world.heartbeat("n2", &foreign).await.unwrap();
 }
 

@@ -45,7 +45,7 @@ async fn all_tasks_of_the_node_are_told_whenever_one_changes() {
     world.change("t1", state(TaskState::Running)).await;
     assert!(
         tasks.next().now_or_never().is_none(),
-        "it has said so itself"
+        "a state that the agent reported is not sent back to it"
     );
     world.change("t2", state(TaskState::Assigned)).await;
     assert_eq!(ids(&next(&mut tasks).await.unwrap()), ["t1", "t2"]);

@@ -282,7 +282,7 @@ pub struct Sender {
 impl Sender {
     pub async fn send(&self, chunk: CheckpointChunk) {
         let sent = timeout(TIMEOUT, self.chunks.send(Ok(chunk))).await;
-        sent.expect("it is not taken").unwrap();
+        sent.expect("timed out sending the chunk").unwrap();
     }
 
     pub async fn ended(self) -> Result<(), Status> {
@@ -338,5 +338,5 @@ pub fn told(error: Status) -> (Code, String) {
 
 /// Returns the error of a call that is refused at once.
 pub fn refused(answers: Result<Answers, Status>) -> (Code, String) {
-    told(answers.err().expect("it is accepted"))
+    told(answers.err().expect("the call should be refused"))
 }

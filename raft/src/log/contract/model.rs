@@ -22,7 +22,7 @@ enum Step {
         replaced: u64,
     },
     Vote(u64),
-    /// Saves a snapshot that ends `before` entries before the last one. Keeps `kept` entries before it.
+    /// Saves a snapshot that covers all but the last `before` entries. Keeps `kept` of the covered entries.
     Snapshot {
         before: u64,
         kept: u64,

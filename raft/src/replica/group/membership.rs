@@ -132,7 +132,7 @@ fn a_learner_that_lags_has_no_vote() {
         group.replica(9).persisted(append.number);
         group.drain(9);
     }
-    group.run_until("the leader knows", |group| {
+    group.run_until("the leader receives the acknowledgement", |group| {
         group.members[&1].replica.as_ref().unwrap().matched(9) > 0
     });
     // As a voter, the learner would delay the commit of all entries that it does not have yet.

@@ -136,7 +136,7 @@ fn the_last_member_goes_on_without_the_leader_that_removed_itself() {
         group.write();
         group.loss = 0.4;
         group.change(&MembershipChange::Remove(leader));
-        group.run_until("it is gone", |group| group.is_removed(leader));
+        group.run_until("the leader is removed", |group| group.is_removed(leader));
         group.crash(leader);
         group.loss = 0.0;
         group.write();
@@ -148,7 +148,7 @@ fn a_leader_that_removes_itself_does_not_panic() {
     let mut group = Group::of(8, 3);
     let leader = group.elect();
     group.change(&MembershipChange::Remove(leader));
-    group.run_until("it has told the others", |group| group.is_removed(leader));
+    group.run_until("the leader is removed", |group| group.is_removed(leader));
     for _ in 0..100 {
         group.step();
     }
@@ -259,7 +259,7 @@ fn r08_one_snapshot_is_enough_however_long_it_takes_while_writes_go_on() {
     }
     assert_eq!(group.elect(), leader);
     let at = snapshots_to(&group, slow);
-    assert_eq!(at.len(), 1, "and not another one");
+    assert_eq!(at.len(), 1, "no second snapshot is sent");
     group.network[at[0]].0 = group.now + 1;
     group.run_until("it has arrived", |group| {
         group.members[&slow].applied.len() >= 20
@@ -272,7 +272,7 @@ fn r08_one_snapshot_is_enough_however_long_it_takes_while_writes_go_on() {
     }
     group.settle();
     // After that, the leader can drop its entries.
-    group.run_until("the leader knows that", |group| {
+    group.run_until("the leader sees that the member has caught up", |group| {
         let replica = group.members[&leader].replica.as_ref().unwrap();
         replica.matched(slow) == replica.last_index()
     });

@@ -196,7 +196,7 @@ mod tests {
             let (lock, cluster) = autolock(words).unwrap();
             assert_eq!((lock, cluster.as_str()), (Some(expected.0), expected.1));
         }
-        assert!(autolock(&[]).is_err(), "there is something to change");
+        assert!(autolock(&[]).is_err(), "at least one flag is required");
         assert!(autolock(&["--autolock=maybe"]).is_err());
     }
 
@@ -212,7 +212,10 @@ mod tests {
         let mut spec = ClusterSpec::default();
         spec.encryption_config_mut().auto_lock_managers = true;
         update.edit(&mut spec);
-        assert!(spec.encryption_config().auto_lock_managers, "not named");
+        assert!(
+            spec.encryption_config().auto_lock_managers,
+            "no flag changes it"
+        );
         let seconds = |span: Option<skep_proto::Duration>| span.unwrap().seconds;
         assert_eq!(seconds(spec.ca_config().node_cert_expiry), 720 * 3600);
         assert_eq!(seconds(spec.dispatcher().heartbeat_period), 10);

@@ -50,7 +50,7 @@ impl Operator {
         self.pending.is_some() || !self.has_founded
     }
 
-    /// Begins the next operation, unless the last one is not answered.
+    /// Begins the next operation, unless the previous one is still pending.
     pub(super) fn operate(
         &mut self,
         terms: &mut BTreeMap<u64, Term>,

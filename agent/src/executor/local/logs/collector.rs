@@ -133,7 +133,8 @@ impl Pipes {
     }
 }
 
-/// Opens a pipe for reading and writing. So this does not wait for the other side, and the pipe stays open without it.
+/// Opens a pipe for both reading and writing. In this mode, opening does not block, and the pipe stays open even if no
+/// other process has it open.
 fn open(path: &Path, flags: OFlags) -> io::Result<File> {
     let flags = i32::try_from(flags.bits()).expect("the flags of the kernel are small numbers");
     OpenOptions::new()

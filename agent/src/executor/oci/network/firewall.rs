@@ -1,6 +1,6 @@
 //! The rules that translate addresses between containers and other hosts.
 //!
-//! The program `nft` loads them into the kernel. Libraries that do this without it need C libraries, or have another
+//! The program `nft` loads them into the kernel. Crates that could replace `nft` need C libraries, or have another
 //! licence. The rules of one daemon are in a table of their own, so other tables are never changed.
 
 use std::{
