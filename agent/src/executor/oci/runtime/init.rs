@@ -9,11 +9,12 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process, wait};
 pub(super) fn run(mut command: Command, started: impl FnOnce()) -> io::Result<i32> {
     let child = command.spawn()?;
     let main = Pid::from_child(&child);
-    started();
     // Block signals only after the spawn, because the child would inherit the mask. The child may already have exited,
     // so the loop reaps before it waits.
     let signals = SigSet::all();
     signals.thread_block()?;
+    // The kernel discards a signal for PID 1 unless it is blocked or handled. So no stop signal may come earlier.
+    started();
     loop {
         if let Some(code) = reap(main)? {
             return Ok(code);
@@ -49,5 +50,23 @@ fn none_left(error: rustix::io::Errno) -> io::Result<Option<(Pid, WaitStatus)>> 
     match error {
         rustix::io::Errno::CHILD => Ok(None),
         error => Err(error.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic = "SIGTERM is blocked: true"]
+    fn signals_are_blocked_before_the_start_is_reported() {
+        // The panic leaves `run` before it reaps the children of other tests.
+        let _ = run(Command::new("true"), || {
+            let blocked = SigSet::thread_get_mask().unwrap();
+            panic!(
+                "SIGTERM is blocked: {}",
+                blocked.contains(Received::SIGTERM)
+            );
+        });
     }
 }
