@@ -174,6 +174,15 @@ impl Docker {
         text
     }
 
+    /// Repeats a command until it succeeds and prints `expected`.
+    async fn eventually_prints(&self, args: &str, expected: &str) {
+        wait::eventually(&format!("{expected:?} from `docker {args}`"), async || {
+            let (succeeded, text) = self.run(args, "").await;
+            (succeeded && text.contains(expected)).then_some(())
+        })
+        .await;
+    }
+
     /// Runs a command that must fail and print `expected`.
     async fn refuses(&self, args: &str, expected: &str) {
         let (succeeded, text) = self.run(args, "").await;

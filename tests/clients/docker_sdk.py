@@ -47,6 +47,7 @@ def check_daemon(client, _):
     assert client.version()["ApiVersion"] >= "1.41"
     # The manager may still be starting.
     eventually("manager", lambda: client.info()["Swarm"]["ControlAvailable"])
+    eventually("ready node", lambda: {it.attrs["Status"]["State"] for it in client.nodes.list()} == {"ready"})
     equal(client.info()["Swarm"]["LocalNodeState"], "active")
     events = client.events(decode=True, since=0, filters={"type": "config"})
     client.configs.create(name="sdk-event", data=b"x")
@@ -173,7 +174,7 @@ def check_services(client, image):
     equal(found["Env"], ["A=2"])
     equal(found["Secrets"], spec["TaskTemplate"]["ContainerSpec"]["Secrets"])
     equal(service.attrs["PreviousSpec"]["TaskTemplate"]["ContainerSpec"]["Env"], ["A=1"])
-    eventually("update", lambda: service.reload() or service.attrs["UpdateStatus"]["State"] == "completed")
+    eventually("update", lambda: service.reload() or service.attrs.get("UpdateStatus", {}).get("State") == "completed")
     service.force_update()
     service.reload()
     equal(service.attrs["Spec"]["TaskTemplate"]["ForceUpdate"], 1)

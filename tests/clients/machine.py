@@ -117,7 +117,8 @@ class Cluster:
             init = f"docker swarm init --advertise-addr {MANAGER[1]} --default-addr-pool 10.0.0.0/8"
             self.run(init).check_returncode()
         wait("manager", lambda: "Ready" in self.run("docker node ls").stdout)
-        self.run(f"docker node update --availability drain {MANAGER[0]}").check_returncode()
+        # The update fails if the manager changes the node at the same time.
+        wait("drain", lambda: self.run(f"docker node update --availability drain {MANAGER[0]}").returncode == 0)
         token = self.run("docker swarm join-token --quiet worker").stdout.strip()
         docker(worker.engine, f"docker swarm join --token {token} {MANAGER[1]}:2377").check_returncode()
         wait("worker", lambda: self.run("docker node ls").stdout.count("Ready") == 2)

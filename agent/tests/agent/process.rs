@@ -208,12 +208,21 @@ async fn n13_children_in_sessions_of_their_own_end_with_the_task() {
 
 #[tokio::test]
 async fn an_interrupted_start_is_still_stopped() {
-    let dir = tempfile::tempdir().unwrap();
-    let task = shell("sleep 1000");
-    let mut controller = controller(&ProcessExecutor::default(), &task, dir.path());
-    controller.prepare().await.unwrap();
-    // The future is polled once and dropped. The start continues in the background.
-    assert!(futures_util::FutureExt::now_or_never(controller.start()).is_none());
+    let deadline = Instant::now() + TIMEOUT;
+    let (_dir, mut controller) = loop {
+        let dir = tempfile::tempdir().unwrap();
+        let task = shell("sleep 1000");
+        let mut controller = controller(&ProcessExecutor::default(), &task, dir.path());
+        controller.prepare().await.unwrap();
+        // The future is polled once and dropped. The start continues in the background.
+        let Some(started) = futures_util::FutureExt::now_or_never(controller.start()) else {
+            break (dir, controller);
+        };
+        // On a busy machine, the start can finish during the first poll.
+        started.unwrap();
+        controller.remove().await.unwrap();
+        assert!(Instant::now() < deadline, "no start was interrupted");
+    };
     controller.shutdown().await.unwrap();
     assert!(
         !alive(pid(controller.as_ref())),

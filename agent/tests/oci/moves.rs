@@ -172,10 +172,8 @@ async fn a_manager_creates_restores_and_removes_checkpoints() {
     assert_eq!((restored.code, restored.error.as_str()), (0, ""));
     node.counts_to(&task, last + 5).await;
     node.reports_its_port(&task).await;
-    assert_eq!(
-        node.numbers(&task).len() as u64,
-        *node.numbers(&task).last().unwrap()
-    );
+    let numbers = node.numbers(&task);
+    assert_eq!(numbers.len() as u64, *numbers.last().unwrap());
     assert_eq!(commands.run("c6", remove()).await.code, 0);
     let missing = commands.run("c7", remove()).await;
     assert_eq!(missing.code, i32::from(Code::NotFound));

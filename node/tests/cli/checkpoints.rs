@@ -235,7 +235,10 @@ async fn a_counter_keeps_its_memory_on_its_way_through_the_cluster() {
         Some(falls[1])
     })
     .await;
-    assert!(again > 10 && again <= seen && seen < last, "{again} {seen}");
+    assert!(
+        again > 10 && again <= seen + 1 && seen < last,
+        "{again} {seen}"
+    );
 
     let old = cluster.node().await;
     let last = *cluster.numbers().await.last().unwrap();

@@ -77,18 +77,17 @@ async fn an_idle_daemon_founds_joins_leaves_and_starts_anew() {
     second
         .refuses("node ls", "Worker nodes can't be used")
         .await;
+    docker
+        .eventually_prints("node inspect -f '{{.Status.State}}' two", "ready")
+        .await;
     docker.prints("node promote two", "promoted").await;
-    crate::wait::eventually("a second manager", async || {
-        let (_, found) = second
-            .run("info -f '{{.Swarm.ControlAvailable}}'", "")
-            .await;
-        found.contains("true").then_some(())
-    })
-    .await;
+    second
+        .eventually_prints("info -f '{{.Swarm.ControlAvailable}}'", "true")
+        .await;
     let seen = second
         .prints("node inspect -f '{{.ManagerStatus.Addr}}' two", "")
         .await;
-    assert_eq!(seen, listen);
+    assert_eq!(seen, listen.to_string());
     second.refuses("swarm leave", "--force").await;
     second
         .prints("swarm leave --force", "Node left the swarm")

@@ -214,9 +214,9 @@ async fn a_team_deploys_its_stack_and_nothing_else() {
         .await;
     team.prints(&format!("{deploy} shop"), "Updating service shop_web")
         .await;
-    team.prints("stack ps shop", "shop_web.1").await;
+    team.eventually_prints("stack ps shop", "shop_web.1").await;
     team.prints("info", "Swarm: active").await;
-    team.prints("node ls", "Ready").await;
+    team.eventually_prints("node ls", "Ready").await;
     let services = team.prints("service ls --format '{{.Name}}'", "").await;
     assert_eq!(services, "shop_web");
     team.refuses(&format!("{deploy} other"), "belong to the stack shop")

@@ -104,7 +104,7 @@ async fn a_local_name_is_not_the_beginning_of_an_id() {
         )
         .await;
     let id = created["Id"].as_str().unwrap();
-    let (short, other) = id.split_at(1);
+    let (short, other) = id.split_at(8);
     let longer = format!("{short}{}", &other[..3]);
 
     let engine = Engine::start(short, "data");
