@@ -71,7 +71,7 @@ impl Observer {
         let identity = credentials.identity();
         sample.gauges(
             "swarm_node_info",
-            "Who this node is. Always 1.",
+            "The identity of this node, in the labels. Always 1.",
             ["swarm_id", "node_id"],
             [([identity.cluster_id.clone(), identity.node_id.clone()], 1)],
         );

@@ -126,7 +126,7 @@ fn explain(error: TemplateError) -> Error {
     Error(match error {
         TemplateError::MissingKey { key } => format!(
             "template: can't evaluate field {key}: there is no such field or label; write \
-             {{{{\"{{{{\"}}}} for braces that are no template"
+             {{{{\"{{{{\"}}}} for literal braces"
         ),
         TemplateError::Write => {
             format!("template: it expands to more than {MAX_EXPANDED} bytes")

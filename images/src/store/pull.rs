@@ -380,7 +380,7 @@ async fn receive(
             length += chunk.len() as u64;
             if length > size {
                 return Err(invalid!(
-                    "the registry sent more than the {size} bytes of the manifest"
+                    "the registry sent more than the {size} bytes that the manifest announces"
                 ));
             }
             writer.write_all(&chunk).await.map_err(failed)?;

@@ -61,7 +61,7 @@ pub async fn deploy(
             let command = command.join(" ");
             bail!(
                 "the command {command:?} does not keep running ({reason}); a service starts its command \
-                 again whenever it ends, so give one that runs on, such as `-- sleep 1000`"
+                 again whenever it ends, so give one that keeps running, such as `-- sleep 1000`"
             )
         }
     }

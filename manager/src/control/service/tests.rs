@@ -196,7 +196,7 @@ async fn specs_are_checked_and_what_is_not_there_is_refused() {
         },
         invalid,
         "expanding env \"A\" failed: template: can't evaluate field Color: there is no such field or \
-         label; write {{\"{{\"}} for braces that are no template",
+         label; write {{\"{{\"}} for literal braces",
     )
     .await;
     assert_eq!(
