@@ -249,7 +249,9 @@ impl Agent {
     pub async fn broken(&mut self) -> Error {
         match self.parts.join_next().await {
             Some(Err(error)) => Error::Broken(error.to_string()),
-            Some(Ok(())) | None => Error::Broken("it stopped by itself".to_owned()),
+            Some(Ok(())) | None => {
+                Error::Broken("it returned before the agent was stopped".to_owned())
+            }
         }
     }
 }

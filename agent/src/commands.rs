@@ -314,7 +314,7 @@ impl Work {
         };
         let mut client = self.client.clone();
         match timeout(REPORT_TIMEOUT, client.report_command(request)).await {
-            // The manager has forgotten the command, because its client has gone.
+            // The manager has dropped the command, because its client has disconnected.
             Ok(Err(status)) if status.code() == Code::NotFound => {}
             Ok(Err(status)) => {
                 tracing::warn!(command_id = self.id, %status, "cannot report on a command");

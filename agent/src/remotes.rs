@@ -227,7 +227,7 @@ mod tests {
         assert!(!remotes.listed(&[]));
         assert!(
             !remotes.listed(&[v1::WeightedPeer::default()]),
-            "nobody is named"
+            "an empty list is ignored"
         );
         assert_eq!(
             remotes.weights.keys().collect::<Vec<_>>(),

@@ -267,7 +267,7 @@ mod tests {
                 prop_assert!(reached > state);
                 state = reached;
             }
-            prop_assert!(false, "no rest");
+            prop_assert!(false, "the task never settles");
         }
     }
 }

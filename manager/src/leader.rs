@@ -432,7 +432,7 @@ mod tests {
         };
         timeout(Duration::from_secs(10), answered)
             .await
-            .expect("the signer is back");
+            .expect("the signer runs again");
         cancel.cancel();
         running.await.unwrap();
         drop(status);

@@ -36,7 +36,7 @@ impl Observer {
         let status = self.status.borrow();
         let target = self.target.borrow().unwrap_or(u64::MAX);
         if status.leader.is_none() {
-            Some("the cluster has no leader that this manager knows")
+            Some("this manager knows no leader")
         } else if !status.votes() {
             Some("this manager has not caught up yet, so it has no vote")
         } else if status.applied < status.positions.committed {

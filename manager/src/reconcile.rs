@@ -148,7 +148,7 @@ mod tests {
             }
         };
         tokio::select! {
-            ended = driven => panic!("it ended: {ended}"),
+            ended = driven => panic!("the reconciler ended: {ended}"),
             created = tokio::time::timeout(Duration::from_secs(10), created) => created.unwrap(),
         }
         assert!(snapshot.get::<Task>("task-1000").is_none());

@@ -131,7 +131,7 @@ fn remove_dead(path: &Path) -> io::Result<()> {
         return Ok(());
     };
     if !metadata.file_type().is_socket() {
-        return Err(io::Error::other("something that is not a socket is there"));
+        return Err(io::Error::other("the path exists and is not a socket"));
     }
     match std::os::unix::net::UnixStream::connect(path) {
         Ok(_) => Err(io::ErrorKind::AddrInUse.into()),

@@ -28,18 +28,18 @@ pub enum Error {
     Address(String),
     #[error(
         "state directory {} belongs to a node of another cluster than the manager at {addr}; leave out \
-         --join-addr to resume that one, or choose another directory with --state-dir", path.display()
+         --join-addr to resume this node, or choose another directory with --state-dir", path.display()
     )]
     OtherCluster { path: PathBuf, addr: String },
     #[error("to join the cluster of {addr} a token is needed; add --join-token")]
     NoToken { addr: String },
     #[error(
-        "--force-new-cluster goes on from a manager's raft log, and there is none in {}; leave it out, \
+        "--force-new-cluster needs a manager's raft log, and there is none in {}; leave it out, \
          or choose the state directory of a manager with --state-dir", path.display()
     )]
     NothingToForce { path: PathBuf },
     #[error(
-        "--force-new-cluster goes on from a manager's raft log, and the node in {} is a worker; leave \
+        "--force-new-cluster needs a manager's raft log, and the node in {} is a worker; leave \
          it out, or choose the state directory of a manager with --state-dir", path.display()
     )]
     ForcedWorker { path: PathBuf },
@@ -53,7 +53,7 @@ fn listen_advice(error: &io::Error) -> &'static str {
         }
         io::ErrorKind::AddrNotAvailable => {
             "no interface of this machine has this address; give one that it has to --listen-remote-api, \
-             and an address that others see in its place to --advertise-addr"
+             and an address that other nodes can reach to --advertise-addr"
         }
         _ => "choose another address with --listen-remote-api",
     }

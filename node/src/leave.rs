@@ -67,7 +67,7 @@ pub(crate) fn clear(path: &Path, force: bool) -> anyhow::Result<()> {
     let state_dir = StateDir::open(path)?;
     if state_dir.raft().exists() && !state_dir.removed_mark().exists() && !force {
         bail!(
-            "the node in {} is a manager and does not run, so the others would count on it for ever; \
+            "the node in {} is a manager and does not run, so the others would keep it as a voter; \
              start it and leave then, or use --force and demote it from another manager",
             path.display()
         );

@@ -91,8 +91,8 @@ impl Node {
         if state.is_removed() {
             warn!(
                 node = tls.current().identity().node_id,
-                "the manager of this node was removed from its cluster; the node goes on as a worker \
-                 until it has a certificate that says what it is now"
+                "the manager of this node was removed from its cluster; the node runs as a worker \
+                 until a new certificate sets its role"
             );
         }
 

@@ -28,7 +28,7 @@ const MAX_WAITING: usize = 8;
 pub async fn run(args: Run) -> anyhow::Result<()> {
     if args.exit_with_parent {
         rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
-            .context("following the parent process")?;
+            .context("cannot watch for the exit of the parent process")?;
     }
     let mut stop = Stop::new()?;
     // This check comes before the node contacts a cluster.

@@ -257,8 +257,7 @@ impl Supervisor {
         let current = self.tls.current();
         warn!(
             node = current.identity().node_id,
-            "this manager was removed from its cluster; its raft data is deleted and the node goes on \
-             as a worker"
+            "this manager was removed from its cluster; its raft data is deleted and the node runs as a worker"
         );
         if current.identity().role == Role::Manager {
             // This is recorded first. If the node stops during the deletion, the next start finishes it.

@@ -1,5 +1,5 @@
 //! A locked `swarmd`, as a user of `swarmctl` sees it.
-#![allow(clippy::unwrap_used)] // A test that cannot go on should stop.
+#![allow(clippy::unwrap_used)] // Test helpers may panic.
 
 #[path = "dev/wait.rs"]
 mod wait;

@@ -1,7 +1,7 @@
 //! The program `swarmd`: its errors, and how it stops.
 //!
 //! An error is one line with advice, and changes nothing.
-#![allow(clippy::unwrap_used)] // A test that cannot go on should stop.
+#![allow(clippy::unwrap_used)] // Test helpers may panic.
 
 #[path = "dev/wait.rs"]
 mod wait;

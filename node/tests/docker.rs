@@ -1,6 +1,6 @@
 //! `swarmd` as the stock `docker` command line sees it: idle, locked, with TLS, started by systemd, and with few
 //! rights.
-#![allow(clippy::unwrap_used)] // A test that cannot go on should stop.
+#![allow(clippy::unwrap_used)] // Test helpers may panic.
 
 #[path = "dev/wait.rs"]
 mod wait;

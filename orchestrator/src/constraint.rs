@@ -289,7 +289,7 @@ mod tests {
             Constraint::parse("engine.labels.a!=b")
                 .unwrap()
                 .matches(&Node::default()),
-            "what a node does not say is the empty string"
+            "a missing value counts as the empty string"
         );
     }
 
@@ -321,8 +321,14 @@ mod tests {
         assert!(matches("node.ip!=2001:db8::/32"));
         assert!(!matches("node.ip!=10.1.2.3"));
         assert!(!matches("node.ip==10.1.2.4/32"));
-        assert!(!matches("node.ip==10.1.2.3/33"), "malformed never matches");
-        assert!(!matches("node.ip!=nonsense"), "malformed never matches");
+        assert!(
+            !matches("node.ip==10.1.2.3/33"),
+            "a malformed value never matches"
+        );
+        assert!(
+            !matches("node.ip!=nonsense"),
+            "a malformed value never matches"
+        );
         assert!(
             !Constraint::parse("node.ip==0.0.0.0/0")
                 .unwrap()

@@ -154,7 +154,7 @@ mod tests {
         for subsystem in SUBSYSTEMS {
             let (before, after) = (keys(&first, subsystem), keys(&cluster, subsystem));
             assert_eq!((before.len(), after.len()), (3, 3));
-            assert_eq!(before[1..], after[..2], "the oldest goes");
+            assert_eq!(before[1..], after[..2], "the oldest key is removed");
             assert_eq!(after[2].key.len(), 16);
         }
         let unique: BTreeSet<_> = clocks(&first).chain(clocks(&cluster)).collect();

@@ -164,7 +164,7 @@ fn a_completed_task_stays_completed_if_the_policy_says_so() {
     world.report(&id, TaskState::Complete).unwrap();
     world.rest();
     assert_eq!(world.running().len(), 1);
-    assert_eq!(world.tasks().len(), 2, "it holds its slot");
+    assert_eq!(world.tasks().len(), 2, "the ended task keeps its slot");
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn r60_tasks_of_a_removed_service_go_but_not_before_they_have_stopped() {
     world.remove::<Service>(SERVICE);
     world.plan_only();
     let left = world.tasks();
-    assert_eq!(left.len(), 1, "an agent still has it");
+    assert_eq!(left.len(), 1, "an agent still has the task");
     assert!(left[0].id != waiting && left[0].id != completed);
     assert_eq!(left[0].desired_state(), TaskState::Remove);
     world.settle();

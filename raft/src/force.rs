@@ -170,7 +170,7 @@ mod tests {
         assert_eq!(
             loaded.hard_state.commit,
             loaded.last_index(),
-            "all is committed"
+            "all entries are committed"
         );
         assert_eq!(loaded.hard_state.vote, 0);
         let mut membership = Membership::default();

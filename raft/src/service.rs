@@ -89,7 +89,7 @@ impl RaftService {
 
     #[allow(
         clippy::result_large_err,
-        reason = "a Status is what the caller answers with"
+        reason = "the caller returns this Status to its client"
     )]
     fn raft(&self) -> Result<Raft, Status> {
         let inner = self.raft.get().and_then(Weak::upgrade);
@@ -141,7 +141,7 @@ impl RaftService {
 /// the metadata for forwarded calls is ignored.
 #[allow(
     clippy::result_large_err,
-    reason = "a Status is what the caller answers with"
+    reason = "the caller returns this Status to its client"
 )]
 fn sender<T>(request: &Request<T>) -> Result<String, Status> {
     let caller = request.extensions().get::<Caller>();

@@ -25,7 +25,7 @@ pub struct Status {
     /// All members, ordered by Raft ID. Their status says which one leads, and whether the last message
     /// to each has arrived.
     pub members: Vec<v1::RaftMember>,
-    /// Since when messages to a member are lost, by Raft ID. Without a leader, this is not earlier than
+    /// When each member became unreachable, by Raft ID. Without a leader, this is not earlier than
     /// the loss of the leader.
     pub unreachable: BTreeMap<u64, Instant>,
     /// The Raft IDs of the learners, which do not vote.

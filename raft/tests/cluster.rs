@@ -61,7 +61,7 @@ async fn a_thousand_concurrent_writes_all_commit() {
         .unwrap();
     assert_eq!(store.snapshot().count::<v1::Node>(), 1000);
     cluster
-        .wait("all have all", |cluster| {
+        .wait("all members have all writes", |cluster| {
             let count = |m: &support::Manager| m.store.snapshot().count::<v1::Node>();
             cluster
                 .managers

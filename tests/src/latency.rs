@@ -213,7 +213,10 @@ async fn one(
     if task.status().state() != TaskState::Assigned {
         bail!("the first event of the task is not its assignment");
     }
-    let written = task.meta().updated_at.context("the task has no time")?;
+    let written = task
+        .meta()
+        .updated_at
+        .context("the task has no timestamp")?;
     let (_, received) = loop {
         let receipt = watcher.receipts.recv().await;
         let receipt = receipt.context("the agent has ended")?;

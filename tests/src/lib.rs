@@ -1,6 +1,6 @@
 //! Tests and tools that need several crates: clusters in one process whose network can be cut, and the
 //! load generators. There is no product code here.
-#![allow(clippy::unwrap_used, clippy::print_stdout)] // A test that cannot go on should stop.
+#![allow(clippy::unwrap_used, clippy::print_stdout)] // Test helpers may panic.
 
 pub mod chaos;
 pub mod cluster;

@@ -90,7 +90,10 @@ fn only_the_reason_of_the_last_failure_stays() {
     let listed = of(dir.path()).list().unwrap();
     assert_eq!(listed.len(), 1);
     assert_eq!(listed[0].error, "second");
-    assert!(of(dir.path()).open("").is_err(), "it has no files");
+    assert!(
+        of(dir.path()).open("").is_err(),
+        "a failed checkpoint has no files"
+    );
     drop(draft(dir.path(), "x").unwrap());
     let left = fs::read_dir(dir.path().join("task/checkpoints")).unwrap();
     assert_eq!(left.count(), 0);

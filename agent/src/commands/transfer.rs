@@ -47,7 +47,7 @@ impl Work {
             Ok(_) => {}
             Err(failed) if failed.code == Code::FailedPrecondition => {}
             Err(failed) => {
-                tracing::error!(task_id, %failed, "a task does not continue after a failed move")
+                tracing::error!(task_id, %failed, "cannot resume a task after a failed move")
             }
         }
         Err(error)
@@ -120,7 +120,7 @@ impl Work {
             first = stream.message() => first.map_err(|status| failed(&status))?,
             () = cancelled() => return Err(CheckpointError::cancelled()),
         };
-        let ended = || CheckpointError::failed("the transfer ended before it began");
+        let ended = || CheckpointError::failed("the transfer ended before its first chunk");
         let CheckpointChunk { size, data, .. } = first.ok_or_else(ended)?;
         let (sender, receiver) = mpsc::channel(QUEUE);
         let (received, cancel) = (self.commands.received.clone(), self.cancel.clone());

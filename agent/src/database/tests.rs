@@ -67,7 +67,7 @@ fn a_damaged_file_is_renamed_and_replaced() {
         let written = database.write(changes.collect());
         written.wait_until_durable().unwrap();
         drop(database);
-        // If the file can be opened again, it was closed before.
+        // Opening the file waits until the dropped database has closed it.
         drop(File::open(&path).unwrap());
         fs::read(&path).unwrap()
     };
@@ -88,7 +88,10 @@ fn a_damaged_file_is_renamed_and_replaced() {
         drop(database);
         assert_eq!(open(&path).1, pairs(&[("new", what)]));
         let aside = fs::read(dir.path().join("db.damaged")).unwrap();
-        assert!(aside.len() >= bytes.len(), "{what}: it can be looked at");
+        assert!(
+            aside.len() >= bytes.len(),
+            "{what}: the damaged file is kept"
+        );
     }
 }
 
@@ -98,7 +101,7 @@ fn an_unreadable_file_does_not_count_as_damaged() {
     let path = dir.path().join("db");
     fs::create_dir(&path).unwrap();
     assert!(File::open(&path).is_err());
-    assert!(path.is_dir(), "it is still there");
+    assert!(path.is_dir(), "the directory is kept");
 }
 
 /// A small file system in a file. A test can simulate a power cut on it.

@@ -39,13 +39,20 @@ async fn a_task_runs_until_it_is_shut_down(executor: &dyn Executor) {
     assert_eq!(controller.container(), None, "nothing runs yet");
     controller.start().await.unwrap();
     assert_eq!(controller.container().unwrap().container_id, task.id);
-    assert!(timeout(MOMENT, controller.wait()).await.is_err(), "it runs");
+    assert!(
+        timeout(MOMENT, controller.wait()).await.is_err(),
+        "the task still runs"
+    );
     controller.shutdown().await.unwrap();
     let exit = timeout(support::TIMEOUT, controller.wait())
         .await
         .unwrap()
         .unwrap();
-    assert_eq!(controller.wait().await.unwrap(), exit, "the same answer");
+    assert_eq!(
+        controller.wait().await.unwrap(),
+        exit,
+        "a second wait returns the same exit"
+    );
     controller.remove().await.unwrap();
 }
 
@@ -98,8 +105,11 @@ async fn a_new_controller_takes_over_a_running_task(executor: &dyn Executor) {
     drop(first);
     let mut second = controller(executor, &task, dir.path());
     assert_eq!(second.adopt(TaskState::Running).await, Ok(Adopted::Running));
-    assert_eq!(second.container(), status, "it is the same one");
-    assert!(timeout(MOMENT, second.wait()).await.is_err(), "it runs");
+    assert_eq!(second.container(), status, "the container is the same");
+    assert!(
+        timeout(MOMENT, second.wait()).await.is_err(),
+        "the task still runs"
+    );
     second.shutdown().await.unwrap();
     second.remove().await.unwrap();
 }

@@ -65,7 +65,10 @@ async fn a_task_gets_its_secrets_and_they_are_never_on_disk() {
     let output = written(&ProcessExecutor::default(), &task, &dir).await;
     let lines: Vec<_> = output.lines().collect();
     assert_eq!(lines[..2], ["web.7 at here", "hunter2 of 7"]);
-    assert!(!Path::new(lines[2]).exists(), "gone with the process");
+    assert!(
+        !Path::new(lines[2]).exists(),
+        "secrets are removed when the process exits"
+    );
     for file in fs::read_dir(&dir).unwrap() {
         let path = file.unwrap().path();
         if !path.ends_with("log") && path.metadata().unwrap().is_file() {
@@ -99,7 +102,7 @@ async fn a_missing_secret_or_an_invalid_template_rejects_the_task_by_name() {
     assert!(status.err.contains("/etc/pw"), "{}", status.err);
     for task in [missing, bad, absolute] {
         manager.remove(&task);
-        until("it is removed", || !node.task_dir(&task).exists()).await;
+        until("the task is removed", || !node.task_dir(&task).exists()).await;
     }
 }
 
@@ -136,7 +139,10 @@ async fn r46_a_crash_loop_leaves_no_more_than_the_tasks_that_are_still_assigned(
     let tasks = node.dir.path().join("worker/tasks");
     let count = || fs::read_dir(&tasks).unwrap().count();
     until("old tasks are removed", || count() <= KEPT).await;
-    until("and forgotten", || agent.task_count() == KEPT).await;
+    until("the agent forgets the old tasks", || {
+        agent.task_count() == KEPT
+    })
+    .await;
     for task in &history {
         let size: u64 = fs::read_dir(node.task_dir(task))
             .unwrap()

@@ -47,8 +47,11 @@ async fn a_start_waits_until_the_task_is_healthy_and_its_end_is_noticed() {
     let mut first = controller(&ProcessExecutor::default(), &task, dir.path());
     first.prepare().await.unwrap();
     let started = timeout(Duration::from_millis(300), first.start()).await;
-    assert!(started.is_err(), "not before it is healthy");
-    assert!(dir.path().join("checks").exists(), "but it is checked");
+    assert!(
+        started.is_err(),
+        "the start waits until the task is healthy"
+    );
+    assert!(dir.path().join("checks").exists(), "the health check runs");
     // After a restart of the daemon, the task is found, and `start` continues to wait.
     drop(first);
     let mut second = controller(&ProcessExecutor::default(), &task, dir.path());

@@ -112,11 +112,14 @@ async fn a_daemon_killed_around_a_start_leaves_one_process_or_a_failure() {
                 let Some(RuntimeStatus::Container(container)) = status.runtime_status else {
                     panic!("no container status")
                 };
-                until("the shell writes", || !starts(&pids).is_empty()).await;
+                until("the shell writes its process ID", || {
+                    !starts(&pids).is_empty()
+                })
+                .await;
                 assert_eq!(
                     running(),
                     [container.pid],
-                    "round {round}: one process, and known"
+                    "round {round}: only the reported process was started"
                 );
             }
             TaskState::Failed => {
@@ -130,6 +133,6 @@ async fn a_daemon_killed_around_a_start_leaves_one_process_or_a_failure() {
             other => panic!("round {round}: {other:?}"),
         }
         manager.remove(&task);
-        until("it is removed", || running().is_empty()).await;
+        until("the task is removed", || running().is_empty()).await;
     }
 }

@@ -107,7 +107,7 @@ async fn extra_groups_need_root() {
         spec.user = "12345:54321".to_owned();
         spec.groups = vec!["777".to_owned(), "888".to_owned()];
     });
-    if !able("root, to give groups", geteuid().is_root()) {
+    if !able("root, to set additional groups", geteuid().is_root()) {
         let mut controller = controller(&launching(), &task, dir.path());
         assert!(matches!(controller.prepare().await, Err(Failure::Fatal(_))));
         return;
@@ -137,7 +137,7 @@ async fn memory_is_limited_and_the_exit_has_the_reason() {
     assert_eq!(
         groups_of(&task),
         Vec::<String>::new(),
-        "gone with the process"
+        "removed when the process exits"
     );
     controller.remove().await.unwrap();
 }
@@ -162,10 +162,13 @@ async fn processors_and_processes_are_limited_and_children_in_other_sessions_end
     assert!(!groups_of(&task).is_empty());
     controller.start().await.unwrap();
     let exit = timeout(TIMEOUT, controller.wait()).await.unwrap().unwrap();
-    assert!(!exit.is_success(), "it cannot fork");
+    assert!(!exit.is_success(), "the task reaches its process limit");
     let output = written(&launching(), &task, dir.path()).await;
     let escaped: i32 = output.lines().find_map(|line| line.parse().ok()).unwrap();
-    until("what escaped is ended", || !crate::support::alive(escaped)).await;
+    until("the detached child is killed", || {
+        !crate::support::alive(escaped)
+    })
+    .await;
     assert_eq!(groups_of(&task), Vec::<String>::new());
     controller.remove().await.unwrap();
 }

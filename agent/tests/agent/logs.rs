@@ -52,7 +52,7 @@ async fn a_log_is_followed_across_a_restart_of_the_daemon_to_the_end_of_the_task
     assert_eq!(&*line.data, b"three");
     assert!(
         timeout(TIMEOUT, lines.next()).await.unwrap().is_none(),
-        "it ends"
+        "the log stream ends"
     );
 }
 
@@ -80,7 +80,7 @@ async fn a_log_never_exceeds_its_limits() {
         .lines()
         .filter_map(|line| line.parse().ok())
         .collect();
-    assert_eq!(numbers.last(), Some(&300_000), "the newest is kept");
+    assert_eq!(numbers.last(), Some(&300_000), "the newest line is kept");
     let gaps = numbers.windows(2).filter(|pair| pair[0] + 1 != pair[1]);
     assert_eq!(gaps.count(), 0, "the log has no gaps");
     controller.remove().await.unwrap();

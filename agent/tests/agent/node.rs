@@ -147,8 +147,12 @@ async fn a_node_registers_and_runs_its_tasks() {
         3,
         "ended tasks stay until they are removed"
     );
-    until("heartbeats go on", || manager.heartbeats() > 2).await;
-    assert_eq!(manager.requests().len(), 1, "one session for all of it");
+    until("heartbeats continue", || manager.heartbeats() > 2).await;
+    assert_eq!(
+        manager.requests().len(),
+        1,
+        "the agent opens only one session"
+    );
 }
 
 #[tokio::test]
@@ -160,7 +164,7 @@ async fn a_task_follows_its_desired_state() {
     let _agent = node.agent(&[&manager]);
     manager.reported(&task, TaskState::Ready).await;
     let log = node.task_dir(&task).join("log");
-    assert!(!log.exists(), "it is not started");
+    assert!(!log.exists(), "the task is not started");
     manager.want(&task, TaskState::Running);
     let status = manager.reported(&task, TaskState::Running).await;
     let pid = container(&status).pid;
@@ -171,7 +175,10 @@ async fn a_task_follows_its_desired_state() {
     let status = manager.reported(&task, TaskState::Shutdown).await;
     assert_eq!(container(&status).exit_code, 143);
     assert!(!alive(pid));
-    assert!(log.exists(), "what it left stays until it is removed");
+    assert!(
+        log.exists(),
+        "the files of a task stay until the task is removed"
+    );
     manager.remove(&task);
     until("the task is removed", || !node.task_dir(&task).exists()).await;
 }
@@ -196,7 +203,7 @@ async fn a_complete_message_without_a_task_removes_it() {
     until("one task is left", || agent.task_count() == 1).await;
     assert!(alive(other));
     manager.remove(&stays);
-    until("the other ends", || !alive(other)).await;
+    until("the other process exits", || !alive(other)).await;
 }
 
 #[tokio::test]
@@ -217,7 +224,7 @@ async fn a_change_of_the_manager_does_not_interrupt_tasks() {
     assert_eq!(
         second.statuses(&task).len(),
         1,
-        "and nothing happened to it"
+        "the task is not interrupted"
     );
     assert_eq!(
         second.requests()[0].session_id,
@@ -293,7 +300,7 @@ async fn a_restart_of_the_daemon_loses_no_task_and_no_status() {
     let ending = container(&manager.reported(&ends, TaskState::Running).await).pid;
     drop(agent);
     fs::write(node.dir.path().join("stop"), "").unwrap();
-    until("it ends while no agent runs", || !alive(ending)).await;
+    until("the process exits while no agent runs", || !alive(ending)).await;
     assert!(alive(pid), "the other one still runs");
 
     // The next agent resumes the tasks before it has a manager.
@@ -354,7 +361,7 @@ async fn a_refused_status_does_not_delay_others() {
     manager.put(&own);
     let _agent = node.agent(&[&manager]);
     manager.reported(&own, TaskState::Complete).await;
-    assert_eq!(manager.requests().len(), 1, "the session goes on");
+    assert_eq!(manager.requests().len(), 1, "the session stays open");
 }
 
 #[tokio::test]
@@ -407,7 +414,7 @@ async fn secrets_never_reach_the_disk() {
         String::from_utf8_lossy(&grep.stdout)
     );
     manager.remove(&task);
-    until("it is removed", || agent.task_count() == 0).await;
+    until("the task is removed", || agent.task_count() == 0).await;
 }
 
 #[tokio::test]
@@ -422,7 +429,7 @@ async fn many_tasks_start_and_go() {
     }
     assert_eq!(agent.task_count(), tasks.len());
     tasks.iter().for_each(|task| manager.remove(task));
-    until("all are removed", || agent.task_count() == 0).await;
+    until("all tasks are removed", || agent.task_count() == 0).await;
     assert_eq!(
         fs::read_dir(node.dir.path().join("worker/tasks"))
             .unwrap()
@@ -449,9 +456,9 @@ async fn after_damage_to_the_database_tasks_are_ended_and_run_again_if_wanted() 
     fs::rename(garbage, node.dir.path().join("worker/tasks.db")).unwrap();
     let _agent = node.agent(&[&manager]);
     let second = numbers(&out, 2).await[1];
-    until("only the new one runs", || !alive(first) && alive(second)).await;
+    until("only the new task runs", || !alive(first) && alive(second)).await;
     manager.remove(&task);
-    until("it is removed", || !alive(second)).await;
+    until("the task is removed", || !alive(second)).await;
 }
 
 #[tokio::test]

@@ -72,7 +72,7 @@ async fn a_process_gets_the_environment_of_its_spec_but_not_that_of_the_daemon()
     );
     assert!(
         !output.contains("CARGO"),
-        "the daemon's environment stays its own: {output}"
+        "the daemon's environment is not inherited: {output}"
     );
     let errors = v1::LogSubscriptionOptions {
         streams: vec![v1::LogStream::Stderr as i32],
@@ -327,7 +327,7 @@ async fn a_process_of_an_earlier_daemon_is_stopped_with_its_children() {
         Ok(Adopted::Running)
     );
     controller.shutdown().await.unwrap();
-    until("all is gone", || !alive(pid) && !alive(inner)).await;
+    until("all processes have exited", || !alive(pid) && !alive(inner)).await;
 }
 
 #[tokio::test]
@@ -345,7 +345,7 @@ async fn a_process_without_a_recorded_id_is_found_by_its_mark() {
     let written = String::from_utf8(record(dir.path()).load().unwrap()).unwrap();
     assert!(written.contains(&format!("\"pid\":{pid}")), "{written}");
     controller.remove().await.unwrap();
-    until("it is gone", || !alive(pid)).await;
+    until("the process has exited", || !alive(pid)).await;
 }
 
 #[tokio::test]

@@ -117,9 +117,13 @@ async fn the_selected_logs_are_sent_and_then_the_stream_is_closed() {
     manager.subscribe(&tail).await;
     // The repeated subscription has no effect.
     manager.subscribe(&tail).await;
-    until("all is sent", || closed(&manager, "tail")).await;
+    until("all lines are sent", || closed(&manager, "tail")).await;
     let sent = messages(&manager, "tail");
-    assert_eq!(sent.len(), 2 * tasks.len(), "one of three cannot be read");
+    assert_eq!(
+        sent.len(),
+        2 * tasks.len(),
+        "one of three lines is unreadable"
+    );
     for task in &tasks {
         let origin = LogContext {
             service_id: "s1".to_owned(),
@@ -142,13 +146,13 @@ async fn the_selected_logs_are_sent_and_then_the_stream_is_closed() {
     let mut by_task = subscription("task", by_task);
     by_task.options.clone_from(&tail.options);
     manager.subscribe(&by_task).await;
-    until("all is sent", || closed(&manager, "task")).await;
+    until("all lines are sent", || closed(&manager, "task")).await;
     assert_eq!(messages(&manager, "task").len(), 2);
 
     manager
         .subscribe(&subscription("nobody", of_service("s3")))
         .await;
-    until("it says that there is nothing", || {
+    until("the node closes the empty subscription", || {
         closed(&manager, "nobody")
     })
     .await;
@@ -169,27 +173,40 @@ async fn a_subscription_ends_when_it_is_closed_and_with_the_session() {
 
     let first = subscription("first", of_service("s1"));
     manager.subscribe(&first).await;
-    until("lines come", || messages(&manager, "first").len() > 100).await;
+    until("log lines arrive", || {
+        messages(&manager, "first").len() > 100
+    })
+    .await;
     manager
         .subscribe(&SubscriptionMessage {
             close: true,
             ..first
         })
         .await;
-    until("it is closed", || manager.publishers_ended() == 1).await;
+    until("the log stream is closed", || {
+        manager.publishers_ended() == 1
+    })
+    .await;
 
     manager
         .subscribe(&subscription("second", of_service("s1")))
         .await;
-    until("lines come", || messages(&manager, "second").len() > 100).await;
+    until("log lines arrive", || {
+        messages(&manager, "second").len() > 100
+    })
+    .await;
     manager.end_session();
-    until("it ends with the session", || {
+    until("the log stream ends with the session", || {
         manager.publishers_ended() == 2
     })
     .await;
     let before = read.load(Ordering::Relaxed);
     manager.sessions(2).await;
-    assert_eq!(read.load(Ordering::Relaxed), before, "nothing reads on");
+    assert_eq!(
+        read.load(Ordering::Relaxed),
+        before,
+        "the log is no longer read"
+    );
 }
 
 #[tokio::test]
@@ -213,10 +230,16 @@ async fn a_follower_gets_the_logs_of_later_tasks() {
     manager
         .subscribe(&subscription("marker", of_service("s1")))
         .await;
-    until("the marker is through", || closed(&manager, "marker")).await;
+    until("the marker subscription is complete", || {
+        closed(&manager, "marker")
+    })
+    .await;
     manager.put(&other);
     manager.put(&later);
-    until("a line comes", || !messages(&manager, "follow").is_empty()).await;
+    until("a log line arrives", || {
+        !messages(&manager, "follow").is_empty()
+    })
+    .await;
     let origins: Vec<_> = messages(&manager, "follow")
         .into_iter()
         .map(|message| message.context.unwrap().task_id)

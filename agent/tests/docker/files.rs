@@ -92,7 +92,7 @@ async fn a_missing_secret_is_reported_by_name() {
     });
     let mut controller = bench.controller(&task);
     let Err(Failure::Fatal(why)) = controller.prepare().await else {
-        panic!("it was prepared")
+        panic!("preparing the task should fail")
     };
     assert!(
         why.starts_with("secret \"key\" is not on this node"),

@@ -45,9 +45,16 @@ async fn a_start_waits_until_the_container_is_healthy_and_an_unhealthy_one_is_st
         .await
         .unwrap();
     let exit = timeout(TIMEOUT, controller.wait()).await.unwrap().unwrap();
-    assert!(!exit.is_success(), "also if it ends with 0: {exit:?}");
+    assert!(
+        !exit.is_success(),
+        "an unhealthy task fails even with exit code 0: {exit:?}"
+    );
     assert!(exit.reason.contains("unhealthy"), "{}", exit.reason);
-    assert_eq!(controller.wait().await.unwrap(), exit, "the same answer");
+    assert_eq!(
+        controller.wait().await.unwrap(),
+        exit,
+        "a second wait returns the same exit"
+    );
     controller.remove().await.unwrap();
 }
 
@@ -58,7 +65,7 @@ async fn a_container_that_is_never_healthy_fails_at_the_start() {
     let mut controller = bench.prepared(&task).await;
     let result = timeout(TIMEOUT, controller.start()).await.unwrap();
     let Err(Failure::Fatal(why)) = result else {
-        panic!("it is well: {result:?}")
+        panic!("the start should fail: {result:?}")
     };
     assert!(why.contains("unhealthy container"), "{why}");
     controller.remove().await.unwrap();
@@ -73,12 +80,18 @@ async fn a_start_that_waits_for_health_can_be_resumed_and_stopped() {
     });
     let mut first = bench.prepared(&task).await;
     let brief = std::time::Duration::from_secs(1);
-    assert!(timeout(brief, first.start()).await.is_err(), "it waits");
+    assert!(
+        timeout(brief, first.start()).await.is_err(),
+        "the start waits for the health check"
+    );
     drop(first);
     let mut second = bench.controller(&task);
     let adopted = second.adopt(TaskState::Starting).await;
-    assert_eq!(adopted, Ok(Adopted::Absent), "it has yet to start");
-    assert!(timeout(brief, second.start()).await.is_err(), "it waits");
+    assert_eq!(adopted, Ok(Adopted::Absent), "the task is still starting");
+    assert!(
+        timeout(brief, second.start()).await.is_err(),
+        "the start waits for the health check"
+    );
     second.shutdown().await.unwrap();
     assert_eq!(second.container().unwrap().exit_code, 0);
     second.remove().await.unwrap();

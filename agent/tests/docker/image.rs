@@ -32,7 +32,7 @@ async fn an_id_is_never_pulled() {
     });
     let result = bench.controller(&task).prepare().await;
     let Err(Failure::Fatal(why)) = result else {
-        panic!("it was prepared")
+        panic!("preparing the task should fail")
     };
     assert!(why.starts_with("No such image: sha256:000"), "{why}");
 }

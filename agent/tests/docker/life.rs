@@ -17,7 +17,11 @@ async fn a_container_has_its_name_and_tells_its_exit_code() {
     let exit = controller.wait().await.unwrap();
     assert_eq!(exit.code, Some(3));
     assert_eq!(exit.reason, "task: non-zero exit (3)");
-    assert_eq!(controller.wait().await.unwrap(), exit, "the same answer");
+    assert_eq!(
+        controller.wait().await.unwrap(),
+        exit,
+        "a second wait returns the same exit"
+    );
     let status = controller.container().unwrap();
     assert_eq!(status.exit_code, 3);
     let found = bench.docker.inspect_container(&status.container_id, None);
@@ -36,7 +40,10 @@ async fn a_container_is_killed_after_its_grace_period() {
     let task = with(bench.shell(line), |spec| spec.stop_signal = "USR1".into());
     let mut controller = bench.started(&task).await;
     assert!(controller.container().unwrap().pid > 0);
-    assert!(controller.wait().now_or_never().is_none(), "it runs");
+    assert!(
+        controller.wait().now_or_never().is_none(),
+        "the task still runs"
+    );
     controller.shutdown().await.unwrap();
     assert_eq!(controller.container().unwrap().exit_code, 5);
     controller.remove().await.unwrap();
@@ -76,7 +83,7 @@ async fn a_failed_start_has_a_reason() {
     });
     let mut controller = bench.prepared(&task).await;
     let Err(Failure::Fatal(why)) = controller.start().await else {
-        panic!("it started")
+        panic!("the start should fail")
     };
     assert!(
         why.starts_with("starting container failed: ") && why.contains("/no/such"),
@@ -94,8 +101,11 @@ async fn a_new_daemon_adopts_running_and_ended_containers() {
     drop(first);
     let mut second = bench.controller(&task);
     assert_eq!(second.adopt(TaskState::Running).await, Ok(Adopted::Running));
-    assert_eq!(second.container(), status, "it is the same one");
-    assert!(second.wait().now_or_never().is_none(), "it runs");
+    assert_eq!(second.container(), status, "the container is the same");
+    assert!(
+        second.wait().now_or_never().is_none(),
+        "the task still runs"
+    );
     drop(second);
 
     // The container ends while no daemon runs.
@@ -173,7 +183,7 @@ async fn containers_of_removed_tasks_are_removed_at_the_start() {
     drop(bench.controller(new));
     let deadline = Instant::now() + TIMEOUT;
     while !bench.containers(forgotten).await.is_empty() {
-        assert!(Instant::now() < deadline, "it is still there");
+        assert!(Instant::now() < deadline, "the container still exists");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
     for task in [stored, new, foreign] {

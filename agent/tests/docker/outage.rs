@@ -127,7 +127,10 @@ async fn n03_tasks_survive_a_restart_of_the_engine_and_the_node_reports_its_abse
     timeout(TIMEOUT, changed).await.unwrap();
     assert_eq!(unavailable_reason(&bench), None);
     let moment = Duration::from_millis(500);
-    assert!(timeout(moment, controller.wait()).await.is_err(), "it runs");
+    assert!(
+        timeout(moment, controller.wait()).await.is_err(),
+        "the task still runs"
+    );
     assert_eq!(controller.container(), status);
     controller.remove().await.unwrap();
 }

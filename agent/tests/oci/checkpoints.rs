@@ -70,7 +70,7 @@ fn numbers(task: &TaskContext) -> Vec<u64> {
 }
 
 async fn counts_to(task: &TaskContext, number: u64) {
-    until(&format!("it counts to {number}"), async || {
+    until(&format!("the task counts to {number}"), async || {
         numbers(task).last().is_some_and(|last| *last >= number)
     })
     .await;
@@ -114,7 +114,7 @@ async fn a_counter_goes_on_where_it_was() {
     let saved = checkpoints(&bench, &task).open("1").unwrap();
     controller.restore(saved).await.unwrap();
     let back = |all: &[u64]| all.windows(2).position(|pair| pair[1] < pair[0]);
-    until("it counts from an older number", async || {
+    until("the task counts from an older number", async || {
         back(&numbers(&task)).is_some_and(|at| numbers(&task).len() > at + 3)
     })
     .await;
@@ -203,7 +203,7 @@ async fn a_held_task_outlives_the_daemon() {
     let adopted = second.adopt(TaskState::Running).await;
     assert_eq!(adopted, Ok(Adopted::Running));
     let waiting = timeout(Duration::from_millis(200), second.wait());
-    assert!(waiting.await.is_err(), "it is still held");
+    assert!(waiting.await.is_err(), "the task is still held");
     let saved = checkpoints(&bench, &task).open("").unwrap();
     second.restore(saved).await.unwrap();
     counts_to(&task, last + 5).await;
@@ -254,12 +254,12 @@ async fn the_end_of_a_container_is_not_lost() {
     assert_eq!(exit.code, Some(7));
     controller.remove().await.unwrap();
 
-    // This one is killed while it is paused.
+    // This container is killed while it is paused.
     let task = bench.shell("head -c 60000000 /dev/urandom > /dev/shm/data; echo 1; sleep 1000");
     let mut controller = bench.started(&task).await;
     counts_to(&task, 1).await;
     let pid = controller.container().unwrap().pid.to_string();
-    // On a busy machine, the search can miss the pause. This file ends it then.
+    // On a busy machine, the search can miss the pause. This file then ends the search.
     let too_late = bench.dir.path().join("too-late");
     let find = "until find /run/skep -path \"*/$1/checkpoint/images/*\" | grep -q . || [ -e $3 ]; do :; done; kill -9 $2";
     let killer = Command::new("sh")
@@ -272,7 +272,7 @@ async fn the_end_of_a_container_is_not_lost() {
         assert_eq!(error.why, expected);
     }
     let listed = checkpoints(&bench, &task).list().unwrap();
-    assert_eq!(listed, Vec::from_iter(done), "no other one is left");
+    assert_eq!(listed, Vec::from_iter(done), "no other checkpoint is left");
     let killed = tokio::task::spawn_blocking(move || killer.unwrap().wait());
     assert!(killed.await.unwrap().unwrap().success());
     let exit = timeout(TIMEOUT, controller.wait()).await.unwrap().unwrap();
@@ -345,6 +345,9 @@ async fn a_checkpoint_is_unreadable_on_the_disk() {
         "{}",
         String::from_utf8_lossy(&grep.stdout)
     );
-    assert!(saved.contains(b"hunter2-42"), "it is in the memory");
+    assert!(
+        saved.contains(b"hunter2-42"),
+        "the checkpoint contains the secret"
+    );
     controller.remove().await.unwrap();
 }

@@ -49,7 +49,7 @@ async fn a_check_runs_in_the_container() {
         let mut controller = bench.controller(&task);
         controller.prepare().await.unwrap();
         let Err(Failure::Fatal(why)) = controller.start().await else {
-            panic!("it is healthy")
+            panic!("the task should be unhealthy")
         };
         assert!(
             why.contains("unhealthy") && why.contains("trouble"),

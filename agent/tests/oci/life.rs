@@ -27,7 +27,11 @@ async fn a_container_has_a_log_and_an_exit_code() {
         controller.start().await.unwrap();
         let exit = controller.wait().await.unwrap();
         assert_eq!(exit.code, Some(3));
-        assert_eq!(controller.wait().await.unwrap(), exit, "the same answer");
+        assert_eq!(
+            controller.wait().await.unwrap(),
+            exit,
+            "a second wait returns the same exit"
+        );
         let status = controller.container().unwrap();
         assert_eq!(
             (status.container_id.as_str(), status.exit_code),
@@ -51,7 +55,10 @@ async fn a_container_is_killed_after_its_grace_period() {
             spec.stop_signal = "USR1".to_owned();
         });
         let mut controller = bench.started(&task).await;
-        assert!(controller.wait().now_or_never().is_none(), "it runs");
+        assert!(
+            controller.wait().now_or_never().is_none(),
+            "the task still runs"
+        );
         // Without a trap, the first process of a container ignores the signal.
         until("the trap is set", async || {
             bench.logs(&task).await == "ready\n"
@@ -88,7 +95,10 @@ async fn an_init_process_passes_signals_on() {
     let mut controller = bench.started(&task).await;
     let before = Instant::now();
     controller.shutdown().await.unwrap();
-    assert!(before.elapsed().as_secs() < 20, "the signal has ended it");
+    assert!(
+        before.elapsed().as_secs() < 20,
+        "the signal has ended the container"
+    );
     assert_eq!(controller.container().unwrap().exit_code, 143);
     controller.remove().await.unwrap();
 

@@ -1,6 +1,6 @@
 //! Whole agents that obey the commands of a manager: checkpoints, and tasks that move between two nodes.
 
-#[allow(dead_code, reason = "other tests use more of it")]
+#[allow(dead_code, reason = "other tests use the remaining helpers")]
 #[path = "../agent/dispatcher.rs"]
 mod dispatcher;
 
@@ -89,7 +89,7 @@ impl Node {
     }
 
     async fn counts_to(&self, task: &v1::Task, number: u64) {
-        until(&format!("it counts to {number}"), async || {
+        until(&format!("the task counts to {number}"), async || {
             let numbers = self.numbers(task);
             numbers.last().is_some_and(|last| *last >= number)
         })
@@ -218,7 +218,7 @@ async fn a_task_moves_to_another_node_with_its_memory() {
     assert_eq!(
         new.numbers(&moved)[0],
         last + 1,
-        "it goes on with the next number"
+        "the task continues with the next number"
     );
     assert_eq!(*old.numbers(&task).last().unwrap(), last);
     let received = new.bench.dir.path().join("worker/received");

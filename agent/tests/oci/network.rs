@@ -186,7 +186,10 @@ async fn a_published_port_is_reached_from_everywhere() {
         web.remove().await.unwrap();
         bench.assert_clean(&task);
         assert!(!rules(&bridge).contains(&format!("udp . {udp}")));
-        assert!(TcpListener::bind(("0.0.0.0", tcp)).is_ok(), "it is free");
+        assert!(
+            TcpListener::bind(("0.0.0.0", tcp)).is_ok(),
+            "the port is free"
+        );
         let ports = format!("/sys/class/net/{bridge}/brif");
         until("the interfaces are removed", async || {
             fs::read_dir(&ports).unwrap().next().is_none()

@@ -20,7 +20,7 @@ async fn a_running_container_is_adopted() {
         drop(first);
         let mut second = bench.controller(&task);
         assert_eq!(second.adopt(TaskState::Running).await, Ok(Adopted::Running));
-        assert_eq!(second.container(), status, "it is the same one");
+        assert_eq!(second.container(), status, "the container is the same");
         let exit = timeout(TIMEOUT, second.wait()).await.unwrap().unwrap();
         assert_eq!(exit.code, Some(6), "the monitor has its exit code");
         assert_eq!(bench.logs(&task).await, "later\n");

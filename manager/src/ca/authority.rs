@@ -51,9 +51,7 @@ impl Authority {
             });
         }
         if key.is_empty() {
-            return Self::Nobody(
-                "the cluster has neither its key nor an external CA for it".into(),
-            );
+            return Self::Nobody("the cluster has neither a CA key nor an external CA".into());
         }
         match RootCa::from_pem(cert, Some(key)) {
             Ok(ca) => Self::Local(Box::new(ca.with_intermediate(intermediate.clone()))),

@@ -155,7 +155,7 @@ impl Ca {
 }
 
 /// Refuses an unusable certificate request before anything is stored.
-#[allow(clippy::result_large_err)] // A refusal is answered as it is.
+#[allow(clippy::result_large_err)] // The caller returns this `Status` unchanged.
 fn check(csr: &[u8]) -> Result<(), Status> {
     check_csr(csr).map_err(|err| Status::invalid_argument(err.to_string()))
 }

@@ -375,7 +375,10 @@ mod tests {
         assert_eq!(registry.expire(at(30)), vec![lapse("n0", true)]);
         assert_eq!(open(&mut registry, "a", "b", 31).as_deref(), Ok("b"));
         registry.forget_lapsed("n1");
-        assert!(registry.session("n1", "b").is_ok(), "it came back in time");
+        assert!(
+            registry.session("n1", "b").is_ok(),
+            "the node registered again in time"
+        );
     }
 
     #[test]

@@ -68,8 +68,7 @@ pub(super) fn check_description(description: Option<&NodeDescription>) -> Result
     let bytes = description.map_or(0, NodeDescription::encoded_len);
     if bytes > MAX_DESCRIPTION_BYTES {
         return Err(Status::resource_exhausted(format!(
-            "the description of the node has {bytes} bytes; more than {MAX_DESCRIPTION_BYTES} are \
-             not taken"
+            "the description of the node has {bytes} bytes; the limit is {MAX_DESCRIPTION_BYTES}"
         )));
     }
     Ok(())

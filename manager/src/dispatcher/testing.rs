@@ -115,7 +115,7 @@ impl World {
         };
         timeout(TIMEOUT, wait)
             .await
-            .expect("the status did not come")
+            .expect("timed out waiting for the status")
     }
 
     pub async fn session(&self, node: &str, session_id: &str) -> Result<SessionStream, Status> {
@@ -223,7 +223,7 @@ pub(super) async fn next<T>(
 ) -> Result<T, Status> {
     timeout(TIMEOUT, stream.next())
         .await
-        .expect("nothing came")
+        .expect("timed out waiting for a message")
         .expect("the stream ended")
 }
 

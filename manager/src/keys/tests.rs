@@ -47,7 +47,11 @@ fn the_unlock_key_is_made_kept_replaced_and_dropped() {
     );
 
     locked(&mut cluster, false);
-    assert_eq!(kek_of(&cluster), None, "the spec counts");
+    assert_eq!(
+        kek_of(&cluster),
+        None,
+        "the spec decides whether there is a key"
+    );
     settle_unlock_key(&mut cluster, false);
     assert_eq!(cluster.unlock_keys, [gossip]);
 }
@@ -102,7 +106,7 @@ async fn the_key_file_follows_the_cluster() {
             }
         };
         let reached = tokio::time::timeout(Duration::from_secs(20), reached);
-        reached.await.expect("the key file follows");
+        reached.await.expect("the key file is updated");
         let found = Credentials::load(dir.path(), wanted.as_ref());
         assert!(found.unwrap().is_some());
         keys.push(wanted);

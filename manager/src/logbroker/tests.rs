@@ -56,13 +56,13 @@ async fn it_ends_when_every_node_has_finished() {
     assert_eq!(
         first.options,
         Some(LogSubscriptionOptions::default()),
-        "agents count on them"
+        "agents require the options"
     );
     assert!(!first.close);
     for stranger in &mut nodes[2..] {
         assert!(
             stranger.next().now_or_never().is_none(),
-            "nothing runs there"
+            "the node has no selected task"
         );
     }
 
@@ -203,7 +203,10 @@ async fn following_goes_on_with_tasks_that_come_later() {
     drop(client);
     let over = next(&mut n1).await;
     assert_eq!((over.id, over.close), (id, true));
-    publisher.ended().await.expect("nobody wants more");
+    publisher
+        .ended()
+        .await
+        .expect("the client has disconnected");
 }
 
 #[tokio::test]
@@ -238,7 +241,7 @@ async fn what_is_published_wrongly_is_refused() {
     assert_eq!(
         refused("n2", None, close(&id)).await,
         unknown,
-        "it was never asked"
+        "the node is not in the subscription"
     );
     assert_eq!(refused("n1", ours.clone(), close("x")).await, different);
     assert_eq!(refused("n1", ours.clone(), close("")).await, missing);
@@ -286,7 +289,7 @@ async fn a_node_publishes_lines_of_its_own_tasks_that_were_asked_for_and_no_othe
         ("s2", "t2", "another node's task"),
         ("s1", "t2", "another node's task under this service"),
         ("s2", "t1", "its task under another service"),
-        ("s2", "t3", "its task that nobody asked for"),
+        ("s2", "t3", "its own task that is not selected"),
     ] {
         let refused = world.publish("n1").end(line(service, task, "forged"));
         let refused = refused.await.unwrap_err();
@@ -321,7 +324,7 @@ async fn a_flood_for_a_client_that_does_not_read_holds_up_nobody_else() {
     .is_ok()
     {
         taken += 1;
-        assert!(taken < 30, "nothing bounds what waits");
+        assert!(taken < 30, "the queue has no size limit");
     }
     let client = world.subscribe(service("s1"), false);
     let id = next(&mut n1).await.id;
@@ -372,7 +375,10 @@ async fn the_end_of_a_term_ends_all_streams() {
     world.running = Some(world.broker.begin());
     let before = world.running.replace(world.broker.begin());
     drop(before);
-    assert!(world.broker.term().is_ok(), "an older term ends alone");
+    assert!(
+        world.broker.term().is_ok(),
+        "ending an old term does not affect the new one"
+    );
 }
 
 #[tokio::test]
@@ -442,7 +448,9 @@ async fn r47_subscriptions_and_nodes_that_come_and_go_at_random_leave_nothing_be
         drop(clients);
         for publisher in publishers {
             drop(publisher.sender);
-            let _ = timeout(TIMEOUT, publisher.call).await.expect("it hangs");
+            let _ = timeout(TIMEOUT, publisher.call)
+                .await
+                .expect("the call timed out");
         }
         assert!(world.is_empty(), "seed {seed}");
     }

@@ -59,7 +59,7 @@ where
     let work = work(Steps(sender));
     let limited = async {
         let result = timeout(LONGEST, work).await;
-        result.unwrap_or_else(|_| Err(Status::deadline_exceeded("it has taken too long")))
+        result.unwrap_or_else(|_| Err(Status::deadline_exceeded("the operation timed out")))
     };
     let work = Work {
         future: Some(Box::pin(limited)),

@@ -43,14 +43,14 @@ pub(super) struct State {
     is_delivered: bool,
 }
 
-/// The end of a transfer for the node that sends.
+/// The sending side of a transfer.
 #[derive(Debug)]
 pub(super) struct Sink {
     chunks: mpsc::Sender<CheckpointChunk>,
     shared: Shared,
 }
 
-/// The end of a transfer for the node that receives.
+/// The receiving side of a transfer.
 #[derive(Debug)]
 pub(super) struct Source {
     chunks: mpsc::Receiver<CheckpointChunk>,
@@ -165,7 +165,7 @@ impl Sink {
             done += chunk.data.len() as u64;
             if chunk.data.len() > MAX_CHUNK || done > total {
                 return Err(Status::invalid_argument(format!(
-                    "a chunk has {} bytes; the maximum is {MAX_CHUNK}, and {total} for all together",
+                    "a chunk has {} bytes; the maximum is {MAX_CHUNK}, and the total is {total}",
                     chunk.data.len()
                 )));
             }

@@ -263,7 +263,10 @@ async fn a_list_names_the_nodes_that_do_not_answer() {
     let task_id = id("t1");
     let (list, ()) = tokio::join!(world.list(&task_id), answer);
     assert_eq!(list.checkpoints.len(), 1);
-    assert!(list.silent_node_ids.is_empty(), "only its node is asked");
+    assert!(
+        list.silent_node_ids.is_empty(),
+        "only the node of the task is asked"
+    );
     assert!(world.is_idle());
 }
 
@@ -302,5 +305,8 @@ async fn the_end_of_a_term_ends_all_calls() {
     world.running = Some(world.broker.begin());
     let before = world.running.replace(world.broker.begin());
     drop(before);
-    assert!(world.broker.term().is_ok(), "an older term ends alone");
+    assert!(
+        world.broker.term().is_ok(),
+        "ending an old term does not affect the new one"
+    );
 }

@@ -45,7 +45,7 @@ pub enum Admission {
 }
 
 impl Admission {
-    #[allow(clippy::result_large_err)] // The refusal is the response.
+    #[allow(clippy::result_large_err)] // The error is sent as the response.
     fn admit<B>(&self, request: &Request<B>) -> Result<Caller, tonic::Status> {
         match self {
             Self::Certificate { cluster_id, store } => {

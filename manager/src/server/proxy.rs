@@ -213,7 +213,7 @@ impl LeaderProxy {
                 Ok(Leader::At(next)) => addr = next,
                 Ok(Leader::ThisManager) => {
                     let mut request = rebuild(&parts, body);
-                    // `mark` has removed the caller, and the layer that adds it comes before this one.
+                    // Put back the caller that `mark` has removed. No later layer adds it.
                     if let Some(caller) = caller {
                         request.extensions_mut().insert(caller);
                     }

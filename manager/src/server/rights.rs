@@ -76,7 +76,7 @@ impl Rights {
 }
 
 impl Inner {
-    #[allow(clippy::result_large_err)] // The refusal is the response.
+    #[allow(clippy::result_large_err)] // The error is sent as the response.
     fn check(&self, rpc: &Rpc, caller: &Caller) -> Result<(), Status> {
         let snapshot = self.store.snapshot();
         let standing = |node_id: &str| standing(&snapshot, &self.cluster_id, node_id);
@@ -89,7 +89,7 @@ impl Inner {
 
     /// Refuses a manager that was demoted and still has its certificate. The desired role counts here,
     /// because the recorded role changes only after the manager has left the Raft group.
-    #[allow(clippy::result_large_err)] // The refusal is the response.
+    #[allow(clippy::result_large_err)] // The error is sent as the response.
     fn check_join(&self, caller: &Caller) -> Result<(), Status> {
         let node_id = caller.identity.as_ref().map_or("", |who| &who.node_id);
         match self.store.snapshot().get::<Node>(node_id) {

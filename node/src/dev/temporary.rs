@@ -21,7 +21,7 @@ pub fn directory() -> io::Result<TempDir> {
     let all = std::env::temp_dir();
     for path in abandoned(&all) {
         if let Err(error) = remove(&path) {
-            warn!(path = %path.display(), %error, "cannot remove what an earlier cluster has left");
+            warn!(path = %path.display(), %error, "cannot remove the directory of an earlier cluster");
         }
     }
     tempfile::Builder::new().prefix(PREFIX).tempdir_in(all)

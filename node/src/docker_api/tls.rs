@@ -20,7 +20,7 @@ impl Tls {
     /// Fails if a file cannot be used, or if an option would have no effect.
     pub(super) fn load(args: &Run) -> anyhow::Result<Option<Self>> {
         let options = &args.docker_api;
-        // As for an engine, `--tlsverify=false` also turns TLS on.
+        // As in `dockerd`, `--tlsverify=false` also turns TLS on.
         if !options.tls && options.tlsverify.is_none() {
             let files = [&options.tlscacert, &options.tlscert, &options.tlskey];
             // The control API may use the files.

@@ -40,7 +40,7 @@ async fn get(port: u16, path: &str) -> Option<(u16, String)> {
 }
 
 async fn ready(port: u16) {
-    eventually("it is ready", async || {
+    eventually("ready node", async || {
         (get(port, "/readyz").await?.0 == 200).then_some(())
     })
     .await;
@@ -78,7 +78,7 @@ async fn a_node_tells_its_numbers_and_whether_it_works() {
     assert!(metrics.contains("\nswarm_node_manager 0\n"), "{metrics}");
     assert!(!metrics.contains("swarm_manager_leader"), "{metrics}");
     manager.stop().await;
-    eventually("the worker misses its manager", async || {
+    eventually("report of the lost session", async || {
         let (status, why) = get(second, "/readyz").await?;
         (status == 503 && why.contains("session")).then_some(())
     })
@@ -242,7 +242,7 @@ async fn prometheus_discovers_tasks_through_the_docker_api() {
     let dir = tempfile::tempdir().unwrap();
     let state = dir.path().join("manager");
     let mut command = node(&state);
-    // Tasks of this executor have addresses, but nobody answers there.
+    // Tasks of this executor have addresses, but nothing listens on them.
     command.args(["--executor", "null", "--hostname", "bee"]);
     let manager = Manager::spawn(&state, command).await;
 

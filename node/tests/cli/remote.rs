@@ -109,7 +109,7 @@ async fn only_clients_with_a_certificate_of_their_ca_reach_the_control_api() {
     let wrong = list(&addr, &certificates(&other, &own)).await.unwrap_err();
     assert!(wrong.to_string().contains("has not signed"), "{wrong}");
 
-    // A client that says nothing is disconnected.
+    // A client that sends nothing is disconnected.
     let silent = tokio::task::spawn_blocking(move || -> io::Result<usize> {
         let mut stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_read_timeout(Some(TIMEOUT))?;

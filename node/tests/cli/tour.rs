@@ -228,7 +228,9 @@ impl Reader {
                 assert_eq!(swarmctl, "swarmctl", "{line}");
                 self.swarmctl(args, input).await;
             }
-            ("docker", _) => eprintln!("skipped: {line}: the tests of stock engines do it"),
+            ("docker", _) => {
+                eprintln!("skipped: {line}: the tests with stock engines cover this command")
+            }
             _ => panic!("the tour has a command that this test does not know: {line}"),
         }
     }

@@ -1,5 +1,5 @@
 //! Tests `swarmd dev` with real processes, and kills some of them.
-#![allow(clippy::unwrap_used)] // A test that cannot go on should stop.
+#![allow(clippy::unwrap_used)] // Test helpers may panic.
 
 mod browser;
 mod cluster;

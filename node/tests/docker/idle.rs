@@ -209,7 +209,7 @@ async fn a_locked_manager_is_unlocked_or_leaves() {
     manager.stop().await;
 }
 
-/// Without `--idle`, the daemon founds a cluster by itself and ends when it leaves it, as with `swarmd leave`.
+/// Without `--idle`, the daemon founds a cluster by itself and exits after leaving, as with `swarmd leave`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_daemon_that_cannot_be_idle_ends_after_it_has_answered() {
     if !has_client() {

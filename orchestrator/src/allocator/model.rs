@@ -58,7 +58,7 @@ enum Op {
     ChangeLeader,
     /// Runs this many steps of reconcilers and agents.
     Run(u8),
-    /// The same, while agents report between plans and their commits.
+    /// Runs this many steps, while agents report between plans and their commits.
     Hurry(u8),
 }
 
@@ -243,7 +243,7 @@ fn apply(world: &mut World, op: &Op, created: usize) {
     }
 }
 
-/// Checks that nothing has two users.
+/// Checks that nothing is allocated twice.
 fn check(snapshot: &Snapshot) -> Result<(), TestCaseError> {
     let networks: Vec<_> = snapshot.all::<Network>().collect();
     let allocated: Vec<_> = networks.iter().filter(|it| is_allocated(it)).collect();
@@ -374,7 +374,7 @@ fn run(ops: &[Op]) -> Result<(), TestCaseError> {
     check(&world.snapshot())?;
     check_rest(&world)?;
 
-    // Without users, everything is free again.
+    // After all objects are removed, all allocations are free again.
     for service in world.snapshot().all::<Service>() {
         world.remove::<Service>(service.id());
     }

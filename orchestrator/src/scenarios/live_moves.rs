@@ -245,7 +245,7 @@ fn a_refusal_names_what_the_nodes_lack() {
             node.description.get_or_insert_default().engine = engine;
         });
     };
-    // It has no bridge.
+    // This engine has no bridge driver.
     set_engine(&mut world, Some(EngineDescription::default()));
     assert_eq!(
         target(&world, &task, Some("n2")),

@@ -222,7 +222,7 @@ fn a_failed_task_of_a_job_is_tried_again_and_a_completed_one_is_not() {
     assert_eq!(
         world.tasks().len(),
         4,
-        "after 0, 5 and 15 s, and one that waits"
+        "tasks start at 0, 5 and 15 s; a fourth waits"
     );
     world.agents.broken.clear();
     world.rest();

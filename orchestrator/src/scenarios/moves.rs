@@ -165,7 +165,10 @@ fn tasks_move_to_a_new_node_only_if_their_service_asks_for_it() {
     world.rest();
     world.node_state("n0", node_status::State::Ready);
     world.rest();
-    assert!(by_node(&world).contains_key("n0"), "it has returned");
+    assert!(
+        by_node(&world).contains_key("n0"),
+        "the node has a task again"
+    );
 }
 
 #[test]

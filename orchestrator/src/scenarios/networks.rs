@@ -364,7 +364,7 @@ fn r67_published_ports_come_and_go_without_a_trace() {
         assert!(virtual_ips(&world).is_empty() && published(&world).is_empty());
         assert_eq!(ingress(&world), before);
     }
-    assert!(!seen.contains(&30000), "the other service has it");
+    assert!(!seen.contains(&30000), "the other service has the port");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use super::{
     node_info::NodeInfo,
 };
 
-/// The room for the tasks of a service.
+/// The capacity of the nodes for the tasks of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Capacity {
     /// The number of suitable nodes. Counting stops when there are enough for the requested tasks.

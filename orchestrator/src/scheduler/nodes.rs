@@ -218,7 +218,7 @@ mod tests {
         world.create(node("n44"));
         assert_eq!(look(&world, &["n4", "n44"], 0).len(), 12);
         assert_eq!(failures(&look(&world, &[], 299)), 1);
-        assert_eq!(failures(&look(&world, &[], 300)), 0, "forgotten in time");
+        assert_eq!(failures(&look(&world, &[], 300)), 0, "old failures expire");
         for n in 0..12 {
             let id = format!("n{n}");
             if n != 4 {

@@ -50,7 +50,7 @@ impl Needed {
                 .log_driver
                 .as_ref()
                 .map(|driver| driver.name.as_str())
-                // Without a name, the driver only sets options for the default of the engine.
+                // A driver without a name only sets options for the engine's default driver.
                 .filter(|name| !matches!(*name, "" | "none"))
                 .map(str::to_owned),
             // On the network of the host, such a port cannot be published at all.

@@ -48,7 +48,7 @@ pub(super) struct Tree {
 #[derive(Debug)]
 enum Below {
     Branches(Vec<Tree>),
-    /// The nodes of the branch with this number. They are searched when the first task gets here.
+    /// The nodes of the branch with this number. They are looked up for the first task of the branch.
     Nodes(u32, Option<Turns>),
 }
 

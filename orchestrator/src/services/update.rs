@@ -1,7 +1,7 @@
 //! Rolling updates: replacing the tasks with an old spec, a few at a time.
 //!
 //! An update must not take a service down, however fast tasks are replaced:
-//! - The first replaced slots, as many as `parallelism`, are a trial. The update goes on only after their
+//! - The first replaced slots, as many as `parallelism`, are a trial. The update continues only after their
 //!   new tasks have run through the monitor period. A task that may end has passed when it ends with
 //!   success.
 //! - No further slot is touched while the tasks of `parallelism` replaced slots are not running.

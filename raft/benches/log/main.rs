@@ -12,7 +12,7 @@
     missing_docs,
     clippy::unwrap_used,
     clippy::print_stdout,
-    reason = "a table for people"
+    reason = "the benchmark prints its results"
 )]
 
 #[cfg(feature = "raft-engine")]

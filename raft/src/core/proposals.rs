@@ -1,4 +1,4 @@
-//! Proposing the writes of the store of a leader.
+//! Proposes the writes of the leader's store.
 
 use std::{sync::Arc, time::Duration};
 

@@ -14,7 +14,7 @@ use crate::codec::{Snapshot, SnapshotMetadata};
 /// A snapshot that this member has taken. Clones share the content.
 #[derive(Clone, Debug)]
 pub struct OwnSnapshot {
-    /// The metadata, and the part of the data before that of the store.
+    /// The metadata, and the bytes that precede the encoded store.
     front: Snapshot,
     store: skep_store::Snapshot,
     /// The size of the data in bytes.

@@ -140,10 +140,14 @@ mod tests {
         assert_eq!(
             current(&moved).as_deref(),
             Some("newer:1"),
-            "the member announces it itself"
+            "the member announces its own address"
         );
         moved.record(&old, "old:1".into(), false, false);
-        assert_eq!(current(&moved), None, "it has moved back");
+        assert_eq!(
+            current(&moved),
+            None,
+            "the member is back at its old address"
+        );
     }
 
     #[test]

@@ -24,7 +24,7 @@ const COMMIT_DELAY: Duration = Duration::from_millis(5);
 /// The time at which the next append can be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    /// There is none.
+    /// No append is waiting.
     Nothing,
     /// Now.
     Now,

@@ -27,7 +27,7 @@ mod scenarios;
 
 /// The number of simulation steps in a tick of a replica.
 const STEPS_PER_TICK: u64 = 10;
-/// The same for a Docker engine, whose ticks take one second.
+/// The number of simulation steps in a tick of a Docker engine, which takes one second.
 const STEPS_PER_ENGINE_TICK: u64 = 10 * STEPS_PER_TICK;
 
 #[derive(Default)]
@@ -320,7 +320,7 @@ impl Group {
             }
             self.step();
         }
-        panic!("seed {}: it never happens that {what}", self.seed);
+        panic!("seed {}: timed out waiting until {what}", self.seed);
     }
 
     fn elect(&mut self) -> u64 {

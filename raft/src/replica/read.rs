@@ -35,7 +35,7 @@ impl Replica {
     /// Converts the confirmed reads of the library.
     pub(super) fn confirmed_reads(states: Vec<raft::ReadState>) -> Vec<ReadIndex> {
         let confirmed = |state: raft::ReadState| {
-            // A context of another form does not come from `read_index`.
+            // Ignore a context that `read_index` did not create.
             let context = u64::from_be_bytes(state.request_ctx.try_into().ok()?);
             let index = state.index;
             Some(ReadIndex { context, index })

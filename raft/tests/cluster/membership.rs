@@ -110,7 +110,7 @@ async fn r03_a_member_that_has_lost_its_log_gets_a_new_raft_id_and_never_its_old
     let new = raft_id(&cluster, victim);
     assert_ne!(new, old);
     cluster
-        .wait("it votes again", |cluster| {
+        .wait("the member votes again", |cluster| {
             let status = cluster.managers[victim].status();
             status.votes() && status.members.len() == 3
         })
@@ -136,7 +136,7 @@ async fn r24_messages_of_strangers_and_for_former_members_do_no_harm() {
     let raft = cluster.managers[leader].raft();
     raft.remove(gone).await.unwrap();
     cluster
-        .wait("the follower knows", |cluster| {
+        .wait("the follower knows of the removal", |cluster| {
             let status = cluster.managers[follower].status();
             status.removed.contains(&gone)
         })
@@ -240,7 +240,7 @@ async fn r32_a_removed_member_that_comes_back_cannot_vote_and_ends() {
     drop(raft);
     cluster.write("after").await;
     cluster
-        .wait("the other one knows", |cluster| {
+        .wait("the other member is notified", |cluster| {
             cluster.managers[other].status().removed.contains(&gone)
         })
         .await;
@@ -292,7 +292,7 @@ async fn a_manager_accepts_an_unknown_leader_that_a_known_manager_confirms() {
     cluster.restart(2).await;
     cluster.everyone_has("missed").await;
     cluster
-        .wait("it knows all members from its log", |cluster| {
+        .wait("the manager knows all members from its log", |cluster| {
             let status = cluster.managers[2].status();
             status.members.len() == 4 && status.pending_members.is_empty()
         })

@@ -228,7 +228,7 @@ impl Cluster {
     }
 
     pub async fn wait_reachable(&mut self, manager: usize) {
-        self.wait("all are reachable", |cluster| {
+        self.wait("all members are reachable", |cluster| {
             let reachable = v1::raft_member_status::Reachability::Reachable;
             let members = cluster.managers[manager].status().members;
             members

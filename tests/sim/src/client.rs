@@ -219,7 +219,7 @@ impl Client {
                 let what = format!("read {} saw index {index}", busy.number);
                 return broken(
                     LINEARIZABLE,
-                    format!("{what} when {} was known", busy.known),
+                    format!("{what}, but index {} was already acknowledged", busy.known),
                 );
             }
             scene.oracle.known = scene.oracle.known.max(index);
@@ -303,7 +303,10 @@ impl Client {
             }
             Some(Err(_)) => {
                 self.counts.refused += 1;
-                (self.refused(&busy, scene)?, "refused for what it saw")
+                (
+                    self.refused(&busy, scene)?,
+                    "refused because of the state that it read",
+                )
             }
         };
         scene.note(
@@ -343,7 +346,7 @@ impl Client {
                     return broken(
                         LINEARIZABLE,
                         format!(
-                            "operation {} is entry {index} and began when {} was known",
+                            "operation {} is entry {index}, but began after index {} was acknowledged",
                             busy.number, busy.known
                         ),
                     );
@@ -383,7 +386,7 @@ impl Client {
             return broken(
                 "no answer depends on uncommitted entries",
                 format!(
-                    "operation {} was answered before what it saw was committed",
+                    "operation {} was answered from uncommitted data",
                     busy.number
                 ),
             );
@@ -414,7 +417,7 @@ fn check_seen(busy: &InFlight, seen: &Seen, index: u64, scene: &Scene) -> Result
             format!("operation {}: {wrong}", busy.number),
         );
     }
-    let rule = "transactions see exactly what is before them";
+    let rule = "transactions see exactly the earlier writes";
     for (key, version) in &seen.reads {
         let expected = scene.oracle.version_at(key, index);
         if expected != *version {
@@ -425,7 +428,10 @@ fn check_seen(busy: &InFlight, seen: &Seen, index: u64, scene: &Scene) -> Result
     for (name, owner) in &seen.names {
         let expected = scene.oracle.named_at(name, index);
         if expected != owner.as_deref() {
-            let what = format!("operation {} saw that {owner:?} is {name}", busy.number);
+            let what = format!(
+                "operation {} saw that {owner:?} has the name {name}",
+                busy.number
+            );
             return broken(rule, format!("{what}, not {expected:?} of index {index}"));
         }
     }

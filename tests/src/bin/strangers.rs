@@ -175,7 +175,7 @@ async fn main() -> anyhow::Result<()> {
     );
     joins.sort_unstable();
     println!(
-        "memory grew by {} MiB; {} honest joins, longest {:?}; own nodes seen not ready: {down}",
+        "memory grew by {} MiB; {} honest joins, longest {:?}; honest nodes that were not ready: {down}",
         peak.saturating_sub(before.memory) >> 20,
         joins.len(),
         joins.last().copied().unwrap_or_default(),

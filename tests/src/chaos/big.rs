@@ -136,7 +136,7 @@ pub async fn run(options: &Options) -> anyhow::Result<Report> {
         anyhow::Ok(began.elapsed())
     };
     let joined = timeout(limit, joined).await;
-    let join = joined.with_context(|| format!("it has not joined after {limit:?}"))??;
+    let join = joined.with_context(|| format!("the manager has not joined after {limit:?}"))??;
     // This must come before the comparison of the stores, which needs memory itself.
     let (leader_peak, joiner_peak) = (leader.peak_memory()?, joiner.peak_memory()?);
     let snapshots = leader.count("raft snapshot taken")? - taken;
@@ -154,7 +154,7 @@ pub async fn run(options: &Options) -> anyhow::Result<Report> {
     let state = before + writes * WRITE_BYTES as u64;
     ensure!(
         leader_peak.max(joiner_peak) < MEMORY_FACTOR * state + MEMORY_BESIDES,
-        "they need {leader_peak} and {joiner_peak} bytes for a state of {state}"
+        "peak bytes: leader {leader_peak}, joiner {joiner_peak}; state size: {state}"
     );
     joiner.started().await?;
     level_out(&mut leader, &mut joiner).await?;

@@ -179,14 +179,14 @@ impl Ledger {
             let name = config.spec().annotations().name.as_str();
             if found.insert(name, config).is_some() {
                 self.wrong
-                    .push((Fault::Doubled, format!("{name}: there are two")));
+                    .push((Fault::Doubled, format!("{name}: exists twice")));
             }
         }
         for (name, config) in &found {
             match self.objects.get(*name) {
                 None => self.wrong.push((
                     Fault::Resurrected,
-                    format!("{name}: was removed, or refused, and is there"),
+                    format!("{name}: exists although it was removed or refused"),
                 )),
                 Some(known) => self.wrong.extend(judge(name, known, config)),
             }

@@ -106,7 +106,7 @@ impl Process {
 
     /// Returns the index of the manager's store and a digest of its content.
     pub async fn state(&mut self) -> anyhow::Result<(u64, String)> {
-        let running = self.running.as_mut().context("it does not run")?;
+        let running = self.running.as_mut().context("the manager does not run")?;
         let request = format!("{STATE}\n");
         running.requests.write_all(request.as_bytes()).await?;
         let mut line = self.answer().await?;
@@ -119,9 +119,10 @@ impl Process {
     }
 
     async fn answer(&mut self) -> anyhow::Result<String> {
-        let running = self.running.as_mut().context("it does not run")?;
+        let running = self.running.as_mut().context("the manager does not run")?;
         let line = timeout(TIMEOUT, running.answers.next_line()).await;
-        line.context("it does not answer")??.context("it has ended")
+        line.context("it does not answer")??
+            .context("the manager has exited")
     }
 
     /// Kills the process with SIGKILL and waits for its end. Returns whether it was running.
@@ -167,7 +168,7 @@ impl Process {
     }
 
     fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        let running = self.running.as_ref().context("it does not run")?;
+        let running = self.running.as_ref().context("the manager does not run")?;
         let pid = running.child.id().and_then(|id| i32::try_from(id).ok());
         // If the process has ended, it still has its ID until it is reaped.
         if let Some(pid) = pid.and_then(Pid::from_raw) {
@@ -178,8 +179,8 @@ impl Process {
 
     /// Returns the peak memory of the process in bytes.
     pub fn peak_memory(&self) -> anyhow::Result<u64> {
-        let running = self.running.as_ref().context("it does not run")?;
-        let pid = running.child.id().context("it has ended")?;
+        let running = self.running.as_ref().context("the manager does not run")?;
+        let pid = running.child.id().context("the manager has exited")?;
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
         let kib = peak.and_then(|peak| peak.trim().strip_suffix(" kB"));

@@ -1,7 +1,7 @@
 //! Tests with stock Docker engines as workers and managers.
 //!
 //! Each test needs root and an installed engine. Otherwise it prints the reason and is skipped.
-#![allow(clippy::unwrap_used)] // A test that cannot go on should stop.
+#![allow(clippy::unwrap_used)] // Test helpers may panic.
 
 mod containers;
 mod content;

@@ -75,7 +75,11 @@ async fn tasks_report_their_published_ports() {
         .await;
     let tasks = fixture.cluster.running(&web.id, count).await;
     let hosts: BTreeSet<_> = tasks.iter().map(|task| &task.node_id).collect();
-    assert_eq!(hosts.len(), count, "a port is free once on each host");
+    assert_eq!(
+        hosts.len(),
+        count,
+        "only one task on each host can publish the port"
+    );
     for engine in fixture.engines.iter().chain([&driven]) {
         let name = match engine.node_id() {
             id if id.is_empty() => fixture.cluster.node_object("worker-1").await.id,

@@ -130,7 +130,7 @@ impl Load {
         load
     }
 
-    /// Checks that requests go on succeeding after a step of the test, and that none has failed.
+    /// Checks that requests still succeed after a step of the test, and that none has failed.
     async fn check(&self, step: &str) {
         let before = self.succeeded.load(Ordering::Relaxed);
         eventually("more answers", async || {

@@ -463,5 +463,5 @@ async fn connections_with_invalid_data_are_closed() {
         answer.is_err() || !answer.as_ref().unwrap().status().is_success(),
         "{answer:?}"
     );
-    assert!(answers().await, "and others are served");
+    assert!(answers().await, "other callers are still served");
 }

@@ -208,7 +208,7 @@ async fn unread_logs_do_not_block_other_calls_on_their_connection() {
         }
     }
     // When the worker stops writing, all buffers between it and the client are full.
-    eventually("the flood is held up", async || {
+    eventually("pause in the log output", async || {
         let before = lines.load(Ordering::Relaxed);
         sleep(Duration::from_millis(500)).await;
         (before > 0 && lines.load(Ordering::Relaxed) == before).then_some(())

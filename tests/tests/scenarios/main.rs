@@ -1,5 +1,5 @@
 //! Tests of clusters whose nodes run in this process, with real sockets and mTLS.
-#![allow(clippy::unwrap_used)] // A test that cannot go on should stop.
+#![allow(clippy::unwrap_used)] // Test helpers may panic.
 
 mod autolock;
 mod bad_input;

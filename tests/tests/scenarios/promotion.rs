@@ -54,7 +54,7 @@ async fn promotions_and_demotions_do_not_restart_tasks() {
     let after = cluster.running(&web.id, 4).await;
     assert_eq!(ids(&before), ids(&after));
     let all = cluster.tasks(&web.id).await.unwrap();
-    assert_eq!(all.len(), 4, "none was restarted");
+    assert_eq!(all.len(), 4, "no task was restarted");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -33,7 +33,7 @@ async fn a_manager_that_joins_beside_a_dead_one_makes_the_next_failure_fatal() {
     let mut left = cluster.managers().into_iter();
     let left = left.find(|name| cluster.is_running(name)).unwrap();
     let mut control = cluster.control_of(&left).await;
-    let refused = eventually("a refusal that names both", async || {
+    let refused = eventually("a refusal that names both lost managers", async || {
         let request = ListServicesRequest::default();
         let status = control.clone().list_services(request).await.err()?;
         let named = [dead, &lost].map(|name| format!("{name} ({}) for ", cluster.addr(name)));

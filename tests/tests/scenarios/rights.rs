@@ -269,7 +269,7 @@ async fn takes_no_forged_entries(cluster: &Cluster, stolen: &Stolen, former_id: 
     let web = cluster.create("after", 1, &["sleep", "1000"]).await;
     for name in cluster.managers() {
         let store = cluster.node(&name).manager().unwrap().store();
-        eventually("an honest write everywhere", async || {
+        eventually("a valid write on all managers", async || {
             store.snapshot().get::<Service>(&web.id).map(drop)
         })
         .await;

@@ -305,7 +305,7 @@ async fn an_external_ca_signs_certificates_and_is_retried_after_an_error() {
     assert_eq!(
         asked.load(Ordering::Relaxed),
         2,
-        "refused once, asked again"
+        "the refused request is retried"
     );
 
     // The root CA cannot be rotated to another external CA. No request is sent to it.

@@ -72,7 +72,7 @@ async fn each_task_gets_a_value_of_its_own_from_the_secret_driver() {
         .iter()
         .map(|task| (task.id.clone(), format!("made for {}\n", task.id)))
         .collect();
-    eventually("what the tasks print", async || {
+    eventually("the output of the tasks", async || {
         (lines(&cluster, &web.id).await == wanted).then_some(())
     })
     .await;
@@ -118,7 +118,7 @@ async fn each_task_gets_a_value_of_its_own_from_the_secret_driver() {
         |_| json!({ "Value": BASE64_STANDARD.encode("1\n") }),
     );
     let task = cluster.running(&late.id, 1).await.remove(0);
-    eventually("what the late task prints", async || {
+    eventually("the output of the late task", async || {
         (lines(&cluster, &late.id).await.get(&task.id)? == "1\n").then_some(())
     })
     .await;

@@ -41,7 +41,7 @@ async fn n03_a_node_without_its_engine_gets_no_tasks_and_loses_them_after_the_gr
     assert_eq!(
         (on(&more, &well), on(&more, &ill)),
         (5, 2),
-        "new ones go elsewhere"
+        "new tasks go to other nodes"
     );
     engine.recover();
     cluster.node_is("worker-2", State::Ready).await;

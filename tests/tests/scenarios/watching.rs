@@ -234,7 +234,7 @@ async fn r42_open_watches_do_not_prevent_a_manager_from_stopping() {
     tokio::spawn(async move { drop(given_up) });
     timeout(TIMEOUT, cluster.stop(&manager))
         .await
-        .expect("it stops");
+        .expect("the manager stops in time");
     drop(unread);
     let end = reading.await.unwrap();
     assert_eq!(end.code(), Code::Unavailable, "{end}");

@@ -210,7 +210,7 @@ impl Engine {
             Some(Ok(_) | Err(Bollard::DockerContainerWaitError { .. })) => Ok(()),
             Some(Err(error)) => found(Err(error), "container").map(|_: Option<()>| ()),
             None => Err(Failure::Temporary(
-                "the engine ended the call before the container has ended".to_owned(),
+                "the engine closed the wait request before the container exited".to_owned(),
             )),
         }
     }

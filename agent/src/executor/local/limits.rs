@@ -98,7 +98,7 @@ impl Limits {
             if hard.unwrap_or(u64::MAX) > own.unwrap_or(u64::MAX) {
                 return Err(format!(
                     "ulimit {name} cannot be raised above the daemon's own ({}): run it as root or \
-                     raise that",
+                     raise its limit",
                     own.unwrap_or_default()
                 ));
             }

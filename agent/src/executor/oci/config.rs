@@ -216,7 +216,7 @@ fn linux(setup: &ContainerSetup, bundle: &Path, granted: &Capabilities) -> Resul
         namespace(LinuxNamespaceType::Mount),
     ];
     if setup.network != Network::Host {
-        // The monitor creates this one.
+        // The monitor creates the network namespace.
         namespaces.push(namespace(LinuxNamespaceType::Network).path(network::path(bundle)));
     }
     let namespaces = namespaces.into_iter().map(|it| it.build());

@@ -120,7 +120,7 @@ impl Host {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .process_group(0);
-        // Runtimes look for other programs.
+        // Runtimes need `PATH` to find other programs.
         command.env("PATH", &self.path);
         Ok((command, socket))
     }

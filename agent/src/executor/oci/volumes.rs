@@ -68,7 +68,7 @@ fn volume(path: &Path, copied: Option<&Path>, root: &Path) -> io::Result<()> {
 fn copy_from_image(root: &Path, path: &Path, target: &Path) -> io::Result<()> {
     let root = fs::File::open(root)?;
     let flags = OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC;
-    // Links in an image can point anywhere. Here they cannot lead out of it.
+    // Links in an image can point anywhere. This lookup cannot leave the image.
     let dir = match openat2(
         root.as_fd(),
         path,
@@ -144,9 +144,13 @@ mod tests {
         assert_eq!(fs::metadata(&volume).unwrap().mode() & 0o777, 0o700);
         fs::write(volume.join("deep/a"), "2").unwrap();
         create("/data");
-        assert_eq!(fs::read(volume.join("deep/a")).unwrap(), b"2", "it is kept");
+        assert_eq!(
+            fs::read(volume.join("deep/a")).unwrap(),
+            b"2",
+            "the volume keeps its content"
+        );
         let parent = fs::read_dir(dir.path().join("volumes")).unwrap();
-        assert_eq!(parent.count(), 1, "nothing is left beside it");
+        assert_eq!(parent.count(), 1, "no temporary directory is left");
     }
 
     #[test]

@@ -32,7 +32,7 @@ const TASK: &str = "SKEP_TASK_ID";
 const STATE: &str = "SKEP_STATE_ID";
 /// How long killed processes may take to end. They cannot end during a blocked disk access.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same limit at the start of an agent, which must be fast.
+/// How long killed processes may take to end while an agent starts. The start must be fast.
 const STARTUP_KILL_TIMEOUT: Duration = Duration::from_millis(200);
 /// The pause between a kill and the next search for processes.
 const PAUSE: Duration = Duration::from_millis(5);

@@ -239,7 +239,7 @@ async fn the_new_root_takes_over_when_the_last_node_has_moved() {
         assert_eq!(
             world.cluster(),
             before,
-            "nothing changes for anybody before the end"
+            "the root stays until the rotation ends"
         );
         world.now = world.now + INTERVAL;
     }
@@ -316,6 +316,6 @@ async fn r39_a_mark_between_signing_and_download_loses_nothing() {
     world.look().await;
     assert!(
         world.cluster().root_ca().root_rotation.is_none(),
-        "and the rotation ends"
+        "the rotation is complete"
     );
 }

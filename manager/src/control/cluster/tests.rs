@@ -114,7 +114,7 @@ async fn no_key_ever_leaves() {
     assert_eq!(
         stored.root_ca().ca_key,
         KEY,
-        "an echoed spec leaves the CA alone"
+        "an unchanged spec does not change the CA"
     );
     assert_eq!(stored.unlock_keys.len(), 1);
 }
@@ -195,7 +195,10 @@ async fn the_lock_makes_a_key_and_rotation_another() {
     swarm.put(cluster()).await;
     let managers_key = || {
         let stored = swarm.stored::<Cluster>("c1").unwrap();
-        assert_eq!(stored.unlock_keys[0].key, KEY, "keys of others stay");
+        assert_eq!(
+            stored.unlock_keys[0].key, KEY,
+            "keys of other subsystems are kept"
+        );
         stored.unlock_keys.get(1).map(|key| key.key.clone())
     };
     let ask_for = async |autolock, manager_unlock_key| {

@@ -375,7 +375,7 @@ async fn names_and_ids_are_one_filter_and_case_does_not_matter() {
     assert_eq!(
         list(&["alpha"], &["al"], &["a"], None).await,
         "a1",
-        "each once"
+        "each secret is listed once"
     );
     assert_eq!(list(&["alpha"], &["be"], &[], Some("prod")).await, "a1");
     assert_eq!(list(&[], &[], &[], Some("")).await, "a1 b1 g1");

@@ -213,7 +213,10 @@ struct Agent {
 
 impl Agent {
     fn take(&mut self, message: AssignmentsMessage) {
-        assert_eq!(message.applies_to, self.last, "the chain holds");
+        assert_eq!(
+            message.applies_to, self.last,
+            "each message follows the previous one"
+        );
         let first = message.applies_to.is_empty();
         assert_eq!(
             message.r#type() == Type::Complete,
@@ -238,10 +241,13 @@ impl Agent {
                 Item::Secret(secret) => (secret.id.clone(), secret.meta.is_some()),
                 Item::Config(config) => (config.id.clone(), config.meta.is_some()),
                 Item::Volume(volume) => {
-                    assert!(!volume.secrets.is_empty(), "always all of it");
+                    assert!(
+                        !volume.secrets.is_empty(),
+                        "the volume is always sent in full"
+                    );
                     if update {
                         self.let_go.remove(&volume.id);
-                        assert!(self.volumes.insert(volume.id), "none is given twice");
+                        assert!(self.volumes.insert(volume.id), "no volume is sent twice");
                     } else {
                         self.volumes.remove(&volume.id);
                         self.let_go.insert(volume.id);
@@ -255,7 +261,7 @@ impl Agent {
             } else {
                 self.others.remove(&id)
             };
-            assert!(news, "given once, taken once");
+            assert!(news, "each dependency is added once and removed once");
         }
     }
 

@@ -201,7 +201,7 @@ async fn a_node_that_is_not_stored_is_not_found() {
     assert_eq!(
         last(session).await,
         not_found,
-        "also while it has a session"
+        "a removed node is refused even with a session"
     );
     assert_eq!(
         world.heartbeat("n1", &id).await.unwrap_err().code(),
@@ -299,7 +299,10 @@ async fn a_node_that_tells_too_much_is_refused_and_keeps_its_session() {
         assert_eq!(refused.err().unwrap().code(), Code::ResourceExhausted);
     }
     assert_eq!(world.get::<Node>("n1"), stored);
-    assert!(session.next().now_or_never().is_none(), "its session lives");
+    assert!(
+        session.next().now_or_never().is_none(),
+        "the session stays valid"
+    );
     world.heartbeat("n1", &id).await.unwrap();
 }
 

@@ -76,7 +76,10 @@ async fn r43_a_term_with_a_thousand_sessions_ends_within_a_second_and_nothing_is
         world.end_term().await;
         assert!(began.elapsed() < Duration::from_secs(1));
     }
-    assert!(ended.strong_count() > 0, "unread streams know their term");
+    assert!(
+        ended.strong_count() > 0,
+        "unread streams keep their term in memory"
+    );
     drop(unread);
     assert_eq!(ended.strong_count(), 0);
 }

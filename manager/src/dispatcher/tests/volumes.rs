@@ -74,7 +74,11 @@ async fn a_node_lets_go_of_what_it_was_told_to_and_of_nothing_else() {
 
     let index = world.store.snapshot().index();
     report(&world, "n1", &id, &["v1"]).await.unwrap();
-    assert_eq!(world.store.snapshot().index(), index, "said again");
+    assert_eq!(
+        world.store.snapshot().index(),
+        index,
+        "a repeated report writes nothing"
+    );
     let refused = report(&world, "n1", "x", &["v1"]).await.unwrap_err();
     let invalid = (Code::InvalidArgument, "session invalid".to_owned());
     assert_eq!(told(refused), invalid);
@@ -193,7 +197,11 @@ async fn a_published_volume_comes_with_its_secrets_and_goes_when_it_must() {
         .await;
     let message = next(&mut stream).await.unwrap();
     assert_eq!(items(&message), ["-v1", "-s1"]);
-    assert_eq!(first_volume(&message), assignment("/dev/x"), "all of it");
+    assert_eq!(
+        first_volume(&message),
+        assignment("/dev/x"),
+        "the whole volume is sent"
+    );
 
     // An earlier message to the other node would come first here.
     let told_other = vec![published("n2", State::Published)];

@@ -134,7 +134,7 @@ impl Publisher {
     pub async fn send(&self, message: PublishLogsMessage) {
         timeout(TIMEOUT, self.sender.send(Ok(message)))
             .await
-            .expect("it is not taken")
+            .expect("timed out sending the message")
             .unwrap();
     }
 
@@ -166,7 +166,9 @@ pub fn close(id: &str) -> PublishLogsMessage {
 
 pub async fn next<T>(stream: &mut Messages<T>) -> T {
     let next = timeout(TIMEOUT, stream.next()).await;
-    next.expect("nothing came").expect("it ended").unwrap()
+    next.expect("timed out waiting for a message")
+        .expect("the stream ended")
+        .unwrap()
 }
 
 pub fn told(error: Status) -> (Code, String) {
@@ -179,12 +181,15 @@ pub async fn rest(
 ) -> (Vec<String>, Option<(Code, String)>) {
     let mut lines = Vec::new();
     loop {
-        match timeout(TIMEOUT, stream.next()).await.expect("it hangs") {
+        match timeout(TIMEOUT, stream.next())
+            .await
+            .expect("the call timed out")
+        {
             Some(Ok(message)) => {
                 lines.extend(texts(&message));
             }
             Some(Err(error)) => {
-                assert!(stream.next().await.is_none(), "nothing comes after it");
+                assert!(stream.next().await.is_none(), "no message follows the end");
                 return (lines, Some(told(error)));
             }
             None => return (lines, None),

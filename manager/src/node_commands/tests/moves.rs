@@ -78,7 +78,7 @@ async fn until(is_so: impl Fn() -> bool) {
     };
     tokio::time::timeout(TIMEOUT, wait)
         .await
-        .expect("it never comes to that");
+        .expect("the condition was never met");
 }
 
 #[tokio::test]
@@ -97,7 +97,10 @@ async fn a_task_changes_its_node_after_its_checkpoint_has_arrived() {
     assert_eq!((new.slot, &new.node_id), (1, &id("n2")));
     assert_eq!(new.status().state(), TaskState::Assigned);
     assert_eq!(new.desired_state(), TaskState::Running);
-    assert!(!moving.client.is_finished(), "it is not running yet");
+    assert!(
+        !moving.client.is_finished(),
+        "the new task is not running yet"
+    );
     world
         .set_state(&moving.new_id, TaskState::Running, "")
         .await;

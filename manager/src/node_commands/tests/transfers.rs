@@ -50,7 +50,7 @@ async fn a_receiver_that_does_not_read_stops_the_sender() {
         .is_ok()
     {
         taken += 1;
-        assert!(taken < 10, "nothing bounds what waits");
+        assert!(taken < 10, "the queue has no size limit");
     }
     let mut receiver = n2.receive(&transfer.id).unwrap();
     for _ in 0..taken {

@@ -304,7 +304,9 @@ pub fn chunk(data: &'static [u8]) -> CheckpointChunk {
 
 pub async fn next<T>(stream: &mut Messages<T>) -> T {
     let next = timeout(TIMEOUT, stream.next()).await;
-    next.expect("nothing came").expect("it ended").unwrap()
+    next.expect("timed out waiting for a message")
+        .expect("the stream ended")
+        .unwrap()
 }
 
 /// The remaining steps of a call, and its result.
@@ -315,17 +317,20 @@ pub async fn rest(mut answers: Answers) -> Rest {
     let mut steps = Vec::new();
     loop {
         let answer = timeout(4 * TIMEOUT, answers.next()).await;
-        match answer.expect("it hangs").expect("it ends with a result") {
+        match answer
+            .expect("the call timed out")
+            .expect("the call ends with a result")
+        {
             Ok(CheckpointProgress {
                 result: Some(result),
                 ..
             }) => {
-                assert!(answers.next().await.is_none(), "nothing comes after it");
+                assert!(answers.next().await.is_none(), "no message follows the end");
                 return (steps, Ok(result));
             }
             Ok(progress) => steps.push(progress.step),
             Err(error) => {
-                assert!(answers.next().await.is_none(), "nothing comes after it");
+                assert!(answers.next().await.is_none(), "no message follows the end");
                 return (steps, Err(told(error)));
             }
         }

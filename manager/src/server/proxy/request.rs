@@ -20,7 +20,7 @@ pub(super) const MAX_REDIRECTS: usize = 3;
 ///
 /// # Errors
 /// `ResourceExhausted` if too many managers have forwarded the call.
-#[allow(clippy::result_large_err)] // The refusal is the response.
+#[allow(clippy::result_large_err)] // The error is sent as the response.
 pub(super) fn mark(
     listener: Listener,
     own_id: &str,

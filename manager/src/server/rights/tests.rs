@@ -125,7 +125,7 @@ async fn endless(_: Request<Body>) -> Result<Response<Body>, Infallible> {
 async fn end(mut body: Body) -> Code {
     let frame = timeout(Duration::from_secs(10), body.frame()).await;
     let last = frame.expect("the stream did not end").unwrap().unwrap();
-    assert!(body.frame().await.is_none(), "nothing comes after it");
+    assert!(body.frame().await.is_none(), "no message follows the end");
     let trailers = last.into_trailers().unwrap();
     Status::from_header_map(&trailers).unwrap().code()
 }

@@ -114,7 +114,10 @@ fn save(log: &mut impl LogStore, index: u64) {
 }
 
 fn refusal(log: &MemoryLog, keys: &TestKeys) -> String {
-    open(log, keys).err().expect("it is refused").to_string()
+    open(log, keys)
+        .err()
+        .expect("the log should be refused")
+        .to_string()
 }
 
 #[test]
@@ -312,7 +315,7 @@ fn r06_a_crash_at_any_step_of_a_change_of_the_key() {
     assert!(!rotation.wants_snapshot(9) && rotation.wants_snapshot(11));
     let written = log.snapshot_writer().write(&snapshot(11)).unwrap();
     crash(12);
-    assert!(!rotation.wants_snapshot(12), "one is enough");
+    assert!(!rotation.wants_snapshot(12), "one snapshot is enough");
     log.save_snapshot(&written).unwrap();
     crash(12);
     assert_eq!(rotation.must_drop(11), Some(10));
@@ -431,7 +434,11 @@ fn the_change_of_a_key_does_not_end_early() {
     // The new snapshot is written, but the log still refers to the previous one.
     while step(&mut log, 300) != (true, true) {}
     log.save_snapshot(&written).unwrap();
-    assert_eq!(step(&mut log, 600), (false, true), "some are left");
+    assert_eq!(
+        step(&mut log, 600),
+        (false, true),
+        "some old entries are left"
+    );
     assert_eq!(step(&mut log, 599), (true, true), "entry 600 is left");
     assert_eq!(step(&mut log, 600), (true, false));
     assert!(steps > 3);
@@ -448,7 +455,10 @@ fn a_key_that_is_asked_for_meanwhile_comes_next() {
     assert_eq!(keys.get().pending.as_ref(), Some(&first), "one at a time");
     continue_rotation(&mut log, 10);
     assert_eq!(keys.get().current, first);
-    assert!(keys.get().pending.is_some(), "the next has begun");
+    assert!(
+        keys.get().pending.is_some(),
+        "the next key change has begun"
+    );
     log.append(&entries(11..=11, 1)).unwrap();
     continue_rotation(&mut log, 11);
     assert_rotated(&inner, &keys, &first);

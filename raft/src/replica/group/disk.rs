@@ -35,7 +35,7 @@ fn r20_a_group_that_idles_for_an_hour_writes_nothing() {
     let mut group = Group::of(32, 3);
     group.write();
     group.settle();
-    group.run_until("all is written", |group| {
+    group.run_until("all writes are durable", |group| {
         let mut members = group.members.values();
         let quiet = members.all(|member| member.unwritten.is_empty());
         quiet

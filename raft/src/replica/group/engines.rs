@@ -46,7 +46,7 @@ impl Group {
     /// Returns the number of ticks until a member other than `old` leads.
     fn ticks_without(&mut self, old: u64) -> u64 {
         let start = self.now;
-        self.run_until("another one leads", |group| {
+        self.run_until("another member leads", |group| {
             group.leader().is_some_and(|id| id != old)
         });
         (self.now - start) / STEPS_PER_TICK

@@ -61,7 +61,7 @@ fn a_joiner_that_dies_half_way_costs_nothing() {
         // The next leader knows the learner too, and would make it a voter.
         if size > 2 {
             group.crash(leader);
-            group.run_until("another one leads", |group| {
+            group.run_until("another member leads", |group| {
                 group.leader().is_some_and(|id| id != leader)
             });
             group.start(leader);
@@ -70,7 +70,7 @@ fn a_joiner_that_dies_half_way_costs_nothing() {
         }
         group.members.insert(9, Member::default());
         group.start(9);
-        group.run_until("it votes", |group| {
+        group.run_until("the new member votes", |group| {
             group.members[&9].members().contains(&9) && group.learners(9).is_empty()
         });
         group.settle();
@@ -93,13 +93,13 @@ fn a_learner_that_lacks_the_log_has_no_vote() {
     group.write();
     // It does not start an election without a leader either.
     group.crash(leader);
-    group.run_until("another one leads", |group| {
+    group.run_until("another member leads", |group| {
         group.leader().is_some_and(|id| id != leader)
     });
     assert_ne!(group.leader(), Some(9));
     group.stalled = None;
     group.start(leader);
-    group.run_until("it votes", |group| {
+    group.run_until("the new member votes", |group| {
         !group.learners(9).contains(&9) && group.members[&9].members().contains(&9)
     });
     group.settle();
@@ -115,7 +115,7 @@ fn a_learner_that_lags_has_no_vote() {
     group.stalled = Some(9);
     let mut entries = 0;
     while entries == 0 {
-        group.run_until("it receives entries", |group| {
+        group.run_until("the learner receives entries", |group| {
             !group.members[&9].unwritten.is_empty()
         });
         let member = group.members.get_mut(&9).unwrap();
@@ -138,7 +138,7 @@ fn a_learner_that_lags_has_no_vote() {
     // As a voter, the learner would delay the commit of all entries that it does not have yet.
     assert_eq!(group.replica(1).caught_up_learners().next(), None);
     group.stalled = None;
-    group.run_until("it votes", |group| {
+    group.run_until("the new member votes", |group| {
         group.members[&9].members().contains(&9) && group.learners(9).is_empty()
     });
     group.settle();
@@ -160,7 +160,7 @@ fn a_learner_comes_with_a_snapshot_too() {
     group.change(&MembershipChange::AddLearner(local(9).to_wire()));
     group.members.insert(9, Member::default());
     group.start(9);
-    group.run_until("it votes", |group| {
+    group.run_until("the new member votes", |group| {
         group.learners(9) == [8] && group.members[&9].members().contains(&9)
     });
     group.settle();
@@ -273,7 +273,7 @@ fn a_member_that_a_voter_does_not_know_yet_can_win_its_vote() {
     group.crash(other);
     group.propose().unwrap();
     let wanted = group.replica(leader).last_index();
-    group.run_until("it has the entry", |group| {
+    group.run_until("the new member has the entry", |group| {
         let replica = group.members[&9].replica.as_ref().unwrap();
         replica.last_index() == wanted && group.members[&9].unwritten.is_empty()
     });
@@ -281,7 +281,7 @@ fn a_member_that_a_voter_does_not_know_yet_can_win_its_vote() {
     group.network.clear();
     group.start(behind);
     group.start(other);
-    group.run_until("the new one leads", |group| group.leader() == Some(9));
+    group.run_until("the new member leads", |group| group.leader() == Some(9));
     group.write();
 }
 
@@ -406,7 +406,7 @@ fn a_removal_is_not_reported_before_its_commit_is_durable() {
         });
         group.stalled = Some(leader);
         group.isolated = None;
-        group.run_until("it is committed", |group| {
+        group.run_until("the removal is committed", |group| {
             let replica = group.members[&leader].replica.as_ref().unwrap();
             replica.positions(0).committed >= index
         });
@@ -439,7 +439,7 @@ fn a_leader_that_crashes_before_it_has_reported_its_removal_reports_it_later() {
         group.replica(leader).propose_change(7, &removal).unwrap();
         let index = group.replica(leader).last_index();
         group.drain(leader);
-        group.run_until("it is committed", |group| {
+        group.run_until("the removal is committed", |group| {
             let replica = group.members[&leader].replica.as_ref().unwrap();
             replica.positions(0).committed >= index
         });

@@ -36,7 +36,11 @@ fn a_leader_reads_when_a_quorum_has_confirmed_it() {
     group.write();
     let written = group.replica(leader).applied();
     group.ask(leader, 1).unwrap();
-    assert_eq!(group.answer(leader, 1), None, "nobody was asked yet");
+    assert_eq!(
+        group.answer(leader, 1),
+        None,
+        "no peer has confirmed the read yet"
+    );
     group.run_until("the read is confirmed", |group| {
         group.answer(leader, 1).is_some()
     });
@@ -63,7 +67,7 @@ fn only_the_leader_confirms_reads() {
     ));
     // A new leader refuses reads until it knows which entries earlier leaders have committed.
     group.crash(leader);
-    group.run_until("another one leads", |group| {
+    group.run_until("another member leads", |group| {
         group.leader().is_some_and(|id| id != leader)
     });
     let new = group.leader().unwrap();
@@ -84,7 +88,7 @@ fn r13_a_leader_that_is_cut_off_never_reads() {
     group.isolated = Some(old);
     // The old leader does not know yet that it will be replaced.
     group.ask(old, 1).unwrap();
-    group.run_until("another one leads", |group| {
+    group.run_until("another member leads", |group| {
         group.leader().is_some_and(|id| id != old)
     });
     let new = group.elect();
@@ -150,7 +154,7 @@ fn the_log_is_read_back_in_bounded_pieces() {
         group.replica(1).propose(vec![data]).unwrap();
         group.drain(1);
         let last = group.replica(1).last_index();
-        group.run_until("it is applied", |group| {
+        group.run_until("the entry is applied", |group| {
             group.members[&1].replica.as_ref().unwrap().applied() == last
         });
     }

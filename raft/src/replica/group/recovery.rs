@@ -123,7 +123,7 @@ fn a_longer_election_timeout_delays_elections() {
     group.loss = 0.0;
     group.crash(leader);
     let died = group.now;
-    group.run_until("another one leads", |group| {
+    group.run_until("another member leads", |group| {
         group.leader().is_some_and(|id| id != leader)
     });
     let gap = (group.now - died) / STEPS_PER_TICK;

@@ -14,7 +14,7 @@ use crate::{
 #[test]
 fn a_single_member_elects_itself_at_once_and_commits() {
     let mut group = Group::new(1);
-    // The entry that makes it a member is applied first.
+    // The first applied entry adds the member to the group.
     assert_eq!(group.members[&1].members(), BTreeSet::from([1]));
     group.replica(1).campaign_if_only_voter();
     group.drain(1);
@@ -45,7 +45,7 @@ fn a_new_leader_takes_over_and_the_old_one_catches_up() {
     group.write();
     let old = group.elect();
     group.crash(old);
-    group.run_until("another one leads", |group| {
+    group.run_until("another member leads", |group| {
         group.leader().is_some_and(|id| id != old)
     });
     group.write();
@@ -117,7 +117,7 @@ fn the_last_member_goes_on_without_the_one_that_was_removed() {
         let leader = group.elect();
         let removed = 3 - leader;
         group.change(&MembershipChange::Remove(removed));
-        group.run_until("the other one knows that it is removed", |group| {
+        group.run_until("the other member knows that it is removed", |group| {
             group.is_removed(removed)
         });
         group.crash(removed);
@@ -261,7 +261,7 @@ fn r08_one_snapshot_is_enough_however_long_it_takes_while_writes_go_on() {
     let at = snapshots_to(&group, slow);
     assert_eq!(at.len(), 1, "no second snapshot is sent");
     group.network[at[0]].0 = group.now + 1;
-    group.run_until("it has arrived", |group| {
+    group.run_until("the snapshot has arrived", |group| {
         group.members[&slow].applied.len() >= 20
     });
     // No further snapshot is sent while the member catches up.

@@ -32,7 +32,9 @@ impl Numbers {
                 }
             }
             let frame = timeout(TIMEOUT, self.body.next()).await;
-            let frame = frame.expect("lines come in time").expect("no end");
+            let frame = frame
+                .expect("lines come in time")
+                .expect("the stream stays open");
             self.received.extend_from_slice(&frame.unwrap());
         }
     }

@@ -332,7 +332,7 @@ async fn an_agent_runs_on_each_node_and_a_job_to_its_end() {
 
     for id in docker.running("ops_agent", 2).await {
         let task = docker.get(&format!("/tasks/{id}")).await;
-        assert_eq!(task.get("Slot"), None, "global tasks have none");
+        assert_eq!(task.get("Slot"), None, "global tasks have no slot");
     }
     let done = eventually("completed job", async || {
         let listed = docker.get("/services?status=true").await;

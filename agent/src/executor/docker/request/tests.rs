@@ -131,7 +131,7 @@ fn the_process_is_as_the_spec_says() {
     assert_eq!(body.hostname.as_deref(), Some("h"));
     assert_eq!((body.tty, body.open_stdin), (Some(true), Some(true)));
     assert_eq!(body.stop_signal.as_deref(), Some("SIGQUIT"));
-    assert_eq!(request.grace, 2, "no part of the grace is lost");
+    assert_eq!(request.grace, 2, "the grace period is rounded up");
     let host = body.host_config.unwrap();
     assert_eq!(host.group_add, Some(words(&["7"])));
     assert_eq!(host.readonly_rootfs, Some(true));
@@ -315,7 +315,7 @@ fn networks_are_the_engines_own() {
     let request = converted(|task, _| task.networks = vec![attachment("host", "host", true)]);
     assert!(
         request.body.networking_config.is_none(),
-        "it knows no aliases"
+        "a predefined network has no aliases"
     );
     let host = request.body.host_config.unwrap();
     assert_eq!(host.network_mode.as_deref(), Some("host"));
@@ -362,7 +362,7 @@ fn ports_are_published_on_the_host_or_not_at_all() {
     let bindings = body.host_config.unwrap().port_bindings.unwrap();
     let bindings = bindings["53/udp"].clone().unwrap();
     assert_eq!(bindings[0].host_port.as_deref(), Some("5353"));
-    assert_eq!(bindings[1].host_port, None, "the engine chooses");
+    assert_eq!(bindings[1].host_port, None, "the engine chooses the port");
     let why = refused(with(vec![port(PublishMode::Ingress, 53)]));
     assert!(why.contains("routing mesh"), "{why}");
 }

@@ -75,12 +75,14 @@ pub(crate) fn check<'a>(chunks: impl Iterator<Item = &'a [u8]>) {
     pieces.flush(now, &mut lines);
     let mut logged = Vec::new();
     for line in lines.split_inclusive(|&byte| byte == b'\n') {
-        let line = line.strip_suffix(b"\n").expect("all lines have ends");
-        let line = line::decode(line).expect("what is written can be read");
+        let line = line
+            .strip_suffix(b"\n")
+            .expect("every line ends with a newline");
+        let line = line::decode(line).expect("an encoded line can be decoded");
         assert!(line.data.len() <= MAX_PIECE + 1);
         logged.extend_from_slice(&line.data);
     }
-    assert!(logged == output, "something is lost or added");
+    assert!(logged == output, "the log differs from the output");
 }
 
 #[cfg(test)]

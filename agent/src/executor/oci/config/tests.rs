@@ -89,7 +89,7 @@ fn the_task_replaces_settings_of_the_image() {
     assert_eq!(
         args.unwrap(),
         ["sh"],
-        "the command of the image is not for another entry point"
+        "a custom entry point drops the command of the image"
     );
     let why = built(&ImageConfig::default(), |_, _| ()).unwrap_err();
     assert!(why.contains("has no command"), "{why}");

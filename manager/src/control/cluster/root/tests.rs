@@ -101,7 +101,7 @@ impl World {
         assert_eq!(
             root.ca_cert,
             self.old.cert_pem(),
-            "the old one stays for now"
+            "the old root stays during the rotation"
         );
         assert_eq!(root.join_tokens.as_ref().unwrap().worker, "w");
         let rotation = root.root_rotation.unwrap();
