@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use skep_agent::executor::{Adopted, Failure, process::ProcessExecutor};
 use skep_proto::v1::{self, TaskState};
-use tokio::time::{Duration, timeout};
+use tokio::time::timeout;
 
 use crate::support::{TIMEOUT, alive, controller, grace, numbers, shell, until, with};
 
@@ -46,12 +46,11 @@ async fn a_start_waits_until_the_task_is_healthy_and_its_end_is_noticed() {
     }
     let mut first = controller(&ProcessExecutor::default(), &task, dir.path());
     first.prepare().await.unwrap();
-    let started = timeout(Duration::from_millis(300), first.start()).await;
-    assert!(
-        started.is_err(),
-        "the start waits until the task is healthy"
-    );
-    assert!(dir.path().join("checks").exists(), "the health check runs");
+    let checks = || fs::read_to_string(dir.path().join("checks")).unwrap_or_default();
+    tokio::select! {
+        result = first.start() => panic!("the start ended before the task was healthy: {result:?}"),
+        () = until("three health checks", || checks().lines().count() >= 3) => {}
+    }
     // After a restart of the daemon, the task is found, and `start` continues to wait.
     drop(first);
     let mut second = controller(&ProcessExecutor::default(), &task, dir.path());

@@ -74,7 +74,10 @@ async fn a_container_that_is_never_healthy_fails_at_the_start() {
 #[tokio::test]
 async fn a_start_that_waits_for_health_can_be_resumed_and_stopped() {
     let Some(bench) = bench().await else { return };
-    let mut task = checked(&bench, "trap 'exit 0' TERM; while :; do sleep 0.1; done");
+    let mut task = checked(
+        &bench,
+        "trap 'exit 0' TERM; echo ready; while :; do sleep 0.1; done",
+    );
     task = with(task, |spec| {
         spec.healthcheck.as_mut().unwrap().retries = 1_000_000;
     });
@@ -84,6 +87,7 @@ async fn a_start_that_waits_for_health_can_be_resumed_and_stopped() {
         timeout(brief, first.start()).await.is_err(),
         "the start waits for the health check"
     );
+    bench.has_printed(&task).await;
     drop(first);
     let mut second = bench.controller(&task);
     let adopted = second.adopt(TaskState::Starting).await;

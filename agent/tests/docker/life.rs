@@ -36,7 +36,7 @@ async fn a_container_has_its_name_and_tells_its_exit_code() {
 #[tokio::test]
 async fn a_container_is_killed_after_its_grace_period() {
     let Some(bench) = bench().await else { return };
-    let line = "trap 'exit 5' USR1; while :; do sleep 0.1; done";
+    let line = "trap 'exit 5' USR1; echo ready; while :; do sleep 0.1; done";
     let task = with(bench.shell(line), |spec| spec.stop_signal = "USR1".into());
     let mut controller = bench.started(&task).await;
     assert!(controller.container().unwrap().pid > 0);
@@ -44,17 +44,22 @@ async fn a_container_is_killed_after_its_grace_period() {
         controller.wait().now_or_never().is_none(),
         "the task still runs"
     );
+    bench.has_printed(&task).await;
     controller.shutdown().await.unwrap();
     assert_eq!(controller.container().unwrap().exit_code, 5);
     controller.remove().await.unwrap();
 
-    let task = with(bench.shell("trap '' TERM; sleep 1000"), |spec| {
-        spec.stop_grace_period = Some(skep_proto::Duration {
-            seconds: 1,
-            nanos: 0,
-        });
-    });
+    let task = with(
+        bench.shell("trap '' TERM; echo ready; sleep 1000"),
+        |spec| {
+            spec.stop_grace_period = Some(skep_proto::Duration {
+                seconds: 1,
+                nanos: 0,
+            });
+        },
+    );
     let mut controller = bench.started(&task).await;
+    bench.has_printed(&task).await;
     let before = Instant::now();
     controller.shutdown().await.unwrap();
     assert!(before.elapsed().as_millis() >= 1000, "killed too early");

@@ -173,6 +173,16 @@ impl Bench {
             .unwrap()
     }
 
+    /// Waits until a task has printed a line.
+    pub(crate) async fn has_printed(&self, task: &v1::Task) {
+        let printed = async {
+            while self.logs(task, Default::default()).await.is_empty() {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, printed).await.unwrap();
+    }
+
     /// Runs a task to its end and removes it. Returns the lines of its log.
     pub(crate) async fn output(&self, task: &v1::Task) -> Vec<String> {
         let mut controller = self.started(task).await;

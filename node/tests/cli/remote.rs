@@ -123,6 +123,8 @@ async fn only_clients_with_a_certificate_of_their_ca_reach_the_control_api() {
     let manager = Manager::spawn(&state, start(&listen, &ca)).await;
     let refused = list(&addr, &of_node).await.unwrap_err();
     // The manager closes the connection after the handshake, and the client may already have sent its request.
-    assert!(refused.is_connection(), "{refused}");
+    let text = refused.to_string().to_lowercase();
+    let signs = ["closed", "reset", "broken pipe"];
+    assert!(signs.iter().any(|sign| text.contains(sign)), "{refused}");
     manager.stop().await;
 }

@@ -19,5 +19,5 @@ pub async fn eventually<T>(what: &str, look: impl AsyncFn() -> Option<T>) -> T {
     });
     found
         .await
-        .unwrap_or_else(|_| panic!("no {what} within {TIMEOUT:?}"))
+        .unwrap_or_else(|_| panic!("timed out after {TIMEOUT:?} while waiting for: {what}"))
 }

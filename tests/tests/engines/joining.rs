@@ -135,6 +135,13 @@ async fn a_manager_makes_the_engine_of_its_host_a_worker() {
 
     // A new process finds the engine in the cluster, and changes nothing.
     let nodes = fixture.cluster.node_objects().await.unwrap().len();
+    eventually("the end of the join", async || {
+        daemon
+            .log()
+            .contains("is a worker of the cluster")
+            .then_some(())
+    })
+    .await;
     daemon.kill();
     daemon.start(&[]);
     eventually("the engine to be found again", async || {

@@ -39,8 +39,12 @@ async fn the_tasks_of_a_dead_worker_move_and_it_restarts_without_them() {
     cluster.kill("worker-1").await;
     cluster.node_is("worker-1", State::Down).await;
     let survivor = cluster.id("worker-2");
-    let moved = cluster.running(&web.id, 4).await;
-    assert!(moved.iter().all(|task| task.node_id == survivor));
+    let moved = eventually("all tasks on the survivor", async || {
+        let tasks = cluster.running(&web.id, 4).await;
+        let have_moved = tasks.iter().all(|task| task.node_id == survivor);
+        have_moved.then_some(tasks)
+    })
+    .await;
     assert!(
         left.iter().all(|&pid| test_kill_process(pid).is_ok()),
         "the processes must survive the crash"
@@ -97,10 +101,16 @@ async fn r64_tasks_of_an_isolated_node_run_once_after_it_returns_and_may_stop_be
     .await;
     assert!(runs(&old_web), "the task of web must keep running");
     cluster.node_is("worker-1", State::Down).await;
-    let moved = [
-        cluster.running(&db.id, 2).await,
-        cluster.running(&web.id, 2).await,
-    ];
+    // The tasks are replaced in a later commit than the one that marks the node as down.
+    let moved = eventually("all tasks on the other worker", async || {
+        let tasks = [
+            cluster.running(&db.id, 2).await,
+            cluster.running(&web.id, 2).await,
+        ];
+        let have_moved = tasks.iter().flatten().all(|task| task.node_id != isolated);
+        have_moved.then_some(tasks)
+    })
+    .await;
 
     cluster.heal();
     cluster.node_is("worker-1", State::Ready).await;
