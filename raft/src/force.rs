@@ -74,8 +74,8 @@ fn forced(loaded: &Loaded, local: &LocalMember) -> Result<Option<Batch>, Error> 
     Ok(Some(batch(loaded, local, last, membership)))
 }
 
-/// Builds the membership changes as committed entries of a new term, of which no other member has
-/// entries.
+/// Builds the membership changes as committed entries of a new term. No other member has entries
+/// of that term.
 fn batch(loaded: &Loaded, local: &LocalMember, last: u64, others: Membership) -> Batch {
     let term = loaded.hard_state.term + 1;
     // This member must become a voter first, in case it is not one yet: the last voter of a group

@@ -87,7 +87,7 @@ impl fmt::Display for Quorum {
         } = self;
         write!(
             f,
-            "of the {voters} managers left {reachable} could be reached, and {needed} must be"
+            "only {reachable} of the {voters} remaining managers can be reached, and a quorum is {needed}"
         )
     }
 }
@@ -224,8 +224,8 @@ mod tests {
         let refused = status(&[true, false, true]).check_removal(3).unwrap_err();
         assert_eq!(
             refused.to_string(),
-            "raft: member cannot be removed, because removing it may result in loss of quorum: of \
-             the 2 managers left 1 could be reached, and 2 must be"
+            "raft: member cannot be removed, because removing it may result in loss of quorum: only \
+             1 of the 2 remaining managers can be reached, and a quorum is 2"
         );
     }
 }

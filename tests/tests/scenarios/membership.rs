@@ -129,8 +129,8 @@ async fn a_demotion_that_would_lose_the_quorum_is_refused() {
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert_eq!(
         refused.message(),
-        "can't remove member from the raft: this would result in a loss of quorum: of the 2 \
-         managers left 1 could be reached, and 2 must be"
+        "can't remove member from the raft: this would result in a loss of quorum: only 1 of the 2 \
+         remaining managers can be reached, and a quorum is 2"
     );
     let again = cluster.try_demote(&leader).await.unwrap_err();
     assert_eq!(again.message(), refused.message());

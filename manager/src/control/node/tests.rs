@@ -267,7 +267,7 @@ async fn r29_a_demotion_is_refused_the_same_each_time_until_the_quorum_survives_
     *swarm.members.lock() = vec![member(1, "m1"), away, member(3, "m3")];
     for _ in 0..2 {
         let refused = "can't remove member from the raft: this would result in a loss of quorum: \
-                       of the 2 managers left 1 could be reached, and 2 must be";
+                       only 1 of the 2 remaining managers can be reached, and a quorum is 2";
         assert_eq!(
             refusal(control.update_node(demote(&manager)).await),
             (Code::FailedPrecondition, refused.to_owned())
