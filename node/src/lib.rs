@@ -14,6 +14,7 @@ pub mod control_socket;
 mod daemon;
 pub mod dev;
 mod docker_api;
+mod entry;
 mod error;
 mod executor;
 mod generic_resource;
@@ -37,5 +38,6 @@ mod tls_files;
 mod web_page;
 
 pub use config::{Config, Join};
+pub use entry::main;
 pub use error::Error;
 pub use node::{Node, NodeExit};

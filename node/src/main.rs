@@ -2,81 +2,11 @@
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser as _};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use skep_agent::executor::{oci, process};
-use skep_node::{
-    args::{Cli, Command},
-    dev, image, leave, log, run,
-};
-
 /// With glibc's allocator, a manager under load spends a tenth of its time on memory requests to
 /// the kernel (measured).
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
-    // These must run before this process has other threads.
-    match cli.command {
-        Some(Command::Launch) => return process::launch(),
-        Some(Command::Monitor) => return oci::monitor(),
-        _ => {}
-    }
-    if let Some(Command::Man(args)) = &cli.command {
-        return match clap_mangen::generate_to(Cli::command(), &args.directory) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                eprintln!("swarmd: {}: {error}", args.directory.display());
-                ExitCode::FAILURE
-            }
-        };
-    }
-    raise_file_limit();
-    let done = log::init(&cli.log).and_then(|()| {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .enable_all()
-            .build()?;
-        runtime.block_on(async {
-            match cli.command {
-                Some(Command::Dev(args)) => Box::pin(dev::run(args, &cli.log)).await,
-                Some(Command::Leave(args)) => Box::pin(leave::run(args)).await,
-                Some(Command::Image(args)) => Box::pin(image::run(args)).await,
-                Some(Command::Launch | Command::Man(_) | Command::Monitor) | None => {
-                    Box::pin(run::run(cli.run)).await
-                }
-            }
-        })
-    });
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(err) => {
-            eprintln!("swarmd: {}", told(&err));
-            ExitCode::FAILURE
-        }
-    }
-}
-
-/// Raises the soft limit of open files to the hard limit. Shells and service managers often set the soft limit to 1024,
-/// to protect programs that use `select`. A manager needs a descriptor for each node.
-fn raise_file_limit() {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: limit.maximum,
-        ..limit
-    };
-    // If the kernel refuses, the daemon works with the limit that it has.
-    let _ = setrlimit(Resource::Nofile, raised);
-}
-
-/// Returns the error and its causes on one line. Causes that are already part of the text are left
-/// out.
-fn told(err: &anyhow::Error) -> String {
-    let mut text = err.to_string();
-    for cause in err.chain().skip(1).map(ToString::to_string) {
-        if !text.contains(&cause) {
-            text = format!("{text}: {cause}");
-        }
-    }
-    text
+    skep_node::main()
 }
