@@ -15,6 +15,7 @@ mod leftovers;
 mod marks;
 mod spawn;
 mod spec;
+mod task;
 
 pub use self::launch::launch;
 pub(crate) use self::leftovers::end_leftovers;
@@ -25,7 +26,7 @@ use std::path::Path;
 use futures_util::stream::BoxStream;
 use skep_proto::{executor, v1};
 
-use self::{backend::ProcessBackend, host::Host, spec::ProcessSpec};
+use self::{host::Host, spec::ProcessSpec, task::ProcessTask};
 use super::{
     Controller, Executor, Failure, LogLine, TaskContext,
     local::{LocalController, logs},
@@ -75,7 +76,7 @@ impl Executor for ProcessExecutor {
 
     fn controller(&self, context: TaskContext) -> Result<Box<dyn Controller>, Failure> {
         context.create_dir()?;
-        let backend = ProcessBackend::new(self.host.clone(), &context);
+        let backend = ProcessTask::new(self.host.clone(), &context);
         let spec = ProcessSpec::new(&context.task);
         let (id, dir) = (context.task.id.clone(), context.dir);
         Ok(Box::new(LocalController::new(backend, id, dir, spec)))

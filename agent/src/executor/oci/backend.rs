@@ -23,7 +23,7 @@ use skep_proto::v1::{self, TaskState};
 
 use self::prepare::Prepared;
 use super::{
-    checkpoint, config, etc,
+    config, etc,
     host::Host,
     monitor::{self, ContainerExit, Creation, Request},
     network::{self, Connection, Port},
@@ -52,6 +52,8 @@ use crate::{
 
 /// How long a monitor may take to create a container after it has received its request.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long CRIU may take. It depends on the memory of the container.
+pub(super) const CRIU_TIMEOUT: Duration = Duration::from_secs(1800);
 const PAUSE: Duration = Duration::from_millis(10);
 /// The largest file of a bundle in bytes.
 const MAX_FILE: u64 = 16 << 20;
@@ -173,7 +175,7 @@ impl OciBackend {
                 let monitor = ProcessHandle::open(pid)
                     .map_err(|error| format!("cannot open a pidfd of the monitor: {error}"))?;
                 let limit = match images {
-                    Some(_) => checkpoint::TIMEOUT,
+                    Some(_) => CRIU_TIMEOUT,
                     None => launcher::TIMEOUT,
                 };
                 let request = Request::Run(Creation {

@@ -14,7 +14,7 @@ use std::{
 use tonic::Code;
 
 use super::{
-    backend::{OciBackend, prepare::Prepared},
+    backend::{CRIU_TIMEOUT, OciBackend, prepare::Prepared},
     host::Host,
     monitor::{self, Request},
     runtime::{Container, Images},
@@ -26,8 +26,6 @@ use crate::{
     executor::local::{handle::ProcessHandle, logs::Pipes, record::ProcessIdentity},
 };
 
-/// How long CRIU may take. It depends on the memory of the container.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(1800);
 /// How long a killed container may take to end.
 const END_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time to wait for the exit of a container that was killed while paused. Each failed checkpoint waits this long.
@@ -57,15 +55,14 @@ impl Paused {
             since,
         };
         let request = Request::Checkpoint(container.clone(), images);
-        host.send_within(socket, &request, TIMEOUT).map_err(|why| {
-            match why.contains("No space left") {
+        host.send_within(socket, &request, CRIU_TIMEOUT)
+            .map_err(|why| match why.contains("No space left") {
                 true => CheckpointError::new(
                     Code::ResourceExhausted,
                     format!("this machine has too little free memory for the checkpoint: {why}"),
                 ),
                 false => CheckpointError::failed(why),
-            }
-        })?;
+            })?;
         Ok(paused)
     }
 
@@ -204,7 +201,7 @@ impl OciBackend {
         let is_marked = self.checkpoints.held()?.is_some();
         if is_marked && let Some(monitor) = monitor {
             // A restore may be in progress, and CRIU needs the images for it.
-            self.wait_until_created(monitor, TIMEOUT);
+            self.wait_until_created(monitor, CRIU_TIMEOUT);
         }
         scratch::remove(&self.container.bundle)?;
         // The mark can be stale: the last daemon may have died just before it killed the container, or just after a

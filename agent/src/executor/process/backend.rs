@@ -1,6 +1,6 @@
 //! Starts and stops a task as a process of this host.
 
-use std::{io, os::fd::BorrowedFd, path::PathBuf};
+use std::{io, os::fd::BorrowedFd};
 
 use futures_util::future::{BoxFuture, FutureExt as _};
 use rustix::{
@@ -9,61 +9,19 @@ use rustix::{
 };
 use skep_proto::v1::TaskState;
 
-use super::{adopt, files, host::Host, marks::Marks, spawn, spec::ProcessSpec};
-use crate::{
-    dependencies::Dependencies,
-    executor::{
-        Exit, Failure, TaskContext, TaskRecord,
-        local::{
-            Backend, SearchResult, Settings, blocking,
-            handle::{ProcessHandle, kill_group},
-            logs::Pipes,
-            probe::Probe,
-            signal, user,
-        },
+use super::{adopt, files, spawn, spec::ProcessSpec, task::ProcessTask};
+use crate::executor::{
+    Exit, Failure,
+    local::{
+        Backend, SearchResult, Settings, blocking,
+        handle::{ProcessHandle, kill_group},
+        logs::Pipes,
+        probe::Probe,
+        signal,
     },
 };
 
-/// A task, and the host facilities that run it as a process.
-#[derive(Clone, Debug)]
-pub(super) struct ProcessBackend {
-    pub(super) host: Host,
-    pub(super) task_id: String,
-    pub(super) marks: Marks,
-    /// The directory of the task.
-    pub(super) dir: PathBuf,
-    pub(super) record: TaskRecord,
-    dependencies: Dependencies,
-}
-
-impl ProcessBackend {
-    pub(super) fn new(host: Host, context: &TaskContext) -> Self {
-        Self {
-            host,
-            task_id: context.task.id.clone(),
-            marks: Marks::new(&context.task.id, &context.state_dir),
-            dir: context.dir.clone(),
-            record: context.record.clone(),
-            dependencies: context.dependencies.clone(),
-        }
-    }
-
-    /// Creates the files and control groups of the task. Existing ones are replaced.
-    fn create(&self, spec: &ProcessSpec) -> Result<(), String> {
-        let owner = user::resolve(&spec.user)?;
-        let id = &self.task_id;
-        files::place(&spec.files, id, &self.dir, &self.dependencies, owner)?;
-        self.host.cgroups.create(id, &spec.limits.group)
-    }
-
-    /// Whether the files and control groups exist. They do not survive a restart of the machine.
-    fn exists(&self, spec: &ProcessSpec) -> bool {
-        let files = spec.files.is_empty() || files::find(&self.task_id, &self.dir).is_some();
-        files && (spec.limits.group.is_empty() || self.host.cgroups.has(&self.task_id))
-    }
-}
-
-impl Backend for ProcessBackend {
+impl Backend for ProcessTask {
     type Spec = ProcessSpec;
 
     fn settings(&self, spec: &ProcessSpec) -> Settings {

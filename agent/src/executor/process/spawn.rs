@@ -13,11 +13,11 @@ use std::{
 use rustix::process::{Pid, Signal};
 
 use super::{
-    backend::ProcessBackend,
     files,
     launch::{self, LaunchRequest},
     marks::{self, Marks},
     spec::ProcessSpec,
+    task::ProcessTask,
 };
 use crate::executor::local::{
     handle::{ProcessHandle, kill_group},
@@ -31,7 +31,7 @@ use crate::executor::local::{
 ///
 /// Also returns the pipes with its output, or `None` if the task has no log.
 pub(super) fn spawn(
-    task: &ProcessBackend,
+    task: &ProcessTask,
     spec: &ProcessSpec,
 ) -> Result<(ProcessHandle, Option<Pipes>), String> {
     let dir = &task.dir;
@@ -73,7 +73,7 @@ pub(super) fn spawn(
 
 /// The start of a process for a task: its main process or a health check.
 pub(super) struct Start<'a> {
-    task: &'a ProcessBackend,
+    task: &'a ProcessTask,
     spec: &'a ProcessSpec,
     request: LaunchRequest,
 }
@@ -81,7 +81,7 @@ pub(super) struct Start<'a> {
 impl<'a> Start<'a> {
     /// Prepares the start of the command `words`.
     pub(super) fn new(
-        task: &'a ProcessBackend,
+        task: &'a ProcessTask,
         spec: &'a ProcessSpec,
         words: Vec<String>,
     ) -> Result<Self, String> {
