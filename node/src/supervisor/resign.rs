@@ -26,9 +26,16 @@ impl Supervisor {
     /// logged.
     ///
     /// # Errors
-    /// The other managers did not demote this one, or it could not leave in time.
+    /// The node is being promoted, the other managers did not demote it, or it could not leave in time.
     pub(crate) async fn resign(&self, force: bool) -> Result<(), Status> {
         let Some(manager) = &self.manager else {
+            // The node can be a voter before the start of its manager returns. If it left then, a group of two would lose
+            // its quorum for good.
+            if self.should_run() && !force {
+                return Err(Status::failed_precondition(
+                    "this node is being promoted; try again when it is a manager, demote it first, or use --force",
+                ));
+            }
             return Ok(());
         };
         let resigned = async {

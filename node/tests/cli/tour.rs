@@ -10,7 +10,9 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use skep_security::{Identity, Role};
 use swarmctl::{Exit, Io, run_with};
+use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject as _};
 
 use super::*;
 
@@ -220,6 +222,15 @@ impl Reader {
                         let nodes = manager.nodes().await;
                         let managers = nodes.iter().filter(|node| node.manager_status.is_some());
                         (managers.count() == 2).then_some(())
+                    })
+                    .await;
+                }
+                if args.iter().any(|word| word == "demote") {
+                    // A node refuses to leave in the middle of a promotion.
+                    let path = self.state_dir("node").join("certificates/swarm-node.crt");
+                    eventually("the certificate of a worker", async || {
+                        let certificate = CertificateDer::from_pem_file(&path).ok()?;
+                        (Identity::from_der(&certificate).ok()?.role == Role::Worker).then_some(())
                     })
                     .await;
                 }

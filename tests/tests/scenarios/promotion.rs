@@ -146,3 +146,20 @@ async fn with_autolock_a_promoted_worker_is_locked_from_the_start() {
     cluster.restart("worker-1").await;
     cluster.node_is("worker-1", State::Ready).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_does_not_leave_in_the_middle_of_its_promotion() {
+    let mut cluster = Cluster::start(1, 1).await;
+    // The manager of this node cannot start while its port is in use.
+    let blocker = std::net::TcpListener::bind(cluster.addr("worker-1")).unwrap();
+    cluster.promote("worker-1").await;
+    certified(&cluster, "worker-1", Role::Manager).await;
+    let refused = cluster.leave("worker-1", false).await.unwrap_err();
+    assert!(refused.message().contains("being promoted"), "{refused}");
+
+    drop(blocker);
+    cluster.becomes_manager("worker-1").await;
+    cluster.voters_are(2).await;
+    cluster.leave("worker-1", false).await.unwrap();
+    cluster.voters_are(1).await;
+}
