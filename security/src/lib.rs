@@ -9,6 +9,7 @@
 //!   accept them.
 //! - [`Rpc`] is the table of all RPCs, and [`authorize()`] applies its permissions.
 //! - [`NodeKey`], [`DataKey`] and [`UnlockKey`] protect the data of a manager on disk.
+//! - [`ReservedPort`] keeps a TCP port free for a server that starts later.
 //!
 //! # Rules
 //! - Only the public key of a certificate request is used. The CA decides everything else in the

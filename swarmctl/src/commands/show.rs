@@ -1,4 +1,4 @@
-//! Shows a service as human-readable fields.
+//! Shows services, task specs and resources as human-readable fields.
 
 mod container;
 

@@ -1,4 +1,4 @@
-//! Makes tables fit the terminal, and marks cells that need attention with a colour.
+//! Writes tables so that they fit the terminal, and marks cells that need attention with a colour.
 //!
 //! Output for other programs is never changed: it has every column and every character.
 
