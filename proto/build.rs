@@ -21,10 +21,11 @@ const FILES: [&str; 12] = [
 ];
 
 /// The files of our own package, with messages that SwarmKit does not have.
-const OWN_FILES: [&str; 7] = [
+const OWN_FILES: [&str; 8] = [
     "checkpoint",
     "explain",
     "forecast",
+    "network",
     "node",
     "raft_status",
     "raft_stream",

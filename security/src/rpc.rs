@@ -244,6 +244,11 @@ static RPCS: &[(&str, &[Rpc])] = {
         rpc("SendCheckpoint",        Nodes, Leader, ClientStream).with_data(),
         rpc("ReceiveCheckpoint",     Nodes, Leader, ServerStream).with_data(),
     ]),
+    ("skep.v1.Overlays", &[
+        rpc("WatchTable",         Nodes,    Receiver, ServerStream),
+        rpc("ReportNetwork",      Nodes,    Leader,   Unary),
+        rpc("ListNetworkReports", Managers, Leader,   Unary),
+    ]),
     ("skep.v1.Node", &[
         rpc("Unlock",                LocalUsers, Receiver, Unary),
         rpc("CreateWebLogin",        LocalUsers, Receiver, Unary),

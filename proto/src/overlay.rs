@@ -1,0 +1,17 @@
+//! The names with which nodes and managers describe Skep's own overlay networks in SwarmKit's messages.
+
+/// The name of the network plugin of a node that has Skep's overlay networks.
+///
+/// It is not `overlay`, because a leader that cannot tell such a node from a Docker engine would spread one network over
+/// both.
+pub const PLUGIN: &str = "skep-overlay";
+
+/// The engine label of a node that runs containers but cannot have overlay networks. Its value is the reason, with the
+/// remedy.
+pub const UNAVAILABLE: &str = "skep.no-overlay";
+
+/// The engine label with a node's own UDP port for VXLAN. Nodes on one host need different ports.
+pub const PORT: &str = "skep.data-path-port";
+
+/// The status message of a running task that its node is about to stop. Such a task gets no new connections.
+pub const STOPPING: &str = "stopping";
