@@ -1,0 +1,319 @@
+//! The network namespace of a container, and its connection to the bridge.
+//!
+//! The container's monitor creates the namespace before the container, and the runtime only enters it.
+//! So a container that continues from a checkpoint has its address before any of its processes runs. The monitor lives
+//! as long as the container, so its open sockets reserve the published ports. The kernel removes the interfaces
+//! together with the namespace.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket},
+    os::{
+        fd::{AsRawFd as _, OwnedFd},
+        unix::fs::symlink,
+    },
+    path::{Path, PathBuf},
+    process,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Bridge, Port, Protocol, accept_loopback, firewall, hash};
+use crate::{
+    files,
+    kernel::{
+        namespace::{self, inside},
+        netlink::Netlink,
+        routing::MAIN,
+    },
+};
+
+/// The name of the interface in containers. The kernel inserts the first free number.
+pub(super) const INTERFACE: &str = "eth%d";
+const FILE: &str = "network.json";
+const MTU: u32 = 1500;
+
+/// The network that a container gets in its own namespace.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Request {
+    /// The bridge, unless the container has no way out.
+    pub bridge: Option<Bridge>,
+    /// If the number of a published port is 0, a free one is chosen.
+    pub ports: Vec<Port>,
+    /// The container's own name in its hosts file.
+    pub hostname: String,
+    /// Its addresses in overlay networks. If there are any, the daemon has called [`create_namespace`].
+    pub overlays: Vec<Ipv4Addr>,
+}
+
+/// The network settings of a container. They are stored in its directory while it exists.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Connection {
+    pub(super) bridge: String,
+    pub(super) address: Ipv4Addr,
+    /// The published ports with their chosen numbers.
+    pub ports: Vec<Port>,
+    #[serde(default)]
+    pub(super) routed: bool,
+}
+
+/// The network namespace of a container. It exists until this value is dropped and all processes in it have ended.
+pub struct Namespace {
+    /// Keeps the namespace. [`path`] is a link to this open file.
+    _file: File,
+    /// `None` if there is only a loopback interface.
+    connection: Option<Connection>,
+    /// Sockets that reserve the published ports. They receive no packets, because the kernel forwards those to the
+    /// container.
+    reserved: Vec<OwnedFd>,
+}
+
+/// Returns the path of a container's network namespace, as used in its configuration.
+pub fn path(bundle: &Path) -> PathBuf {
+    bundle.join("network")
+}
+
+/// Creates the network namespace of a container. [`path`] leads to it while the returned file is open.
+///
+/// # Errors
+/// When the kernel refuses.
+pub fn create_namespace(bundle: &Path) -> io::Result<File> {
+    hold(namespace::create()?, bundle)
+}
+
+/// Points [`path`] at an open file of this process. The path is valid throughout.
+fn hold(namespace: File, bundle: &Path) -> io::Result<File> {
+    let beside = path(bundle).with_extension("new");
+    files::optional(fs::remove_file(&beside))?;
+    symlink(
+        format!("/proc/{}/fd/{}", process::id(), namespace.as_raw_fd()),
+        &beside,
+    )?;
+    fs::rename(beside, path(bundle))?;
+    Ok(namespace)
+}
+
+impl Request {
+    /// Creates the network namespace for a container, which must not exist yet. `id` is its ID, and `bundle` its
+    /// directory.
+    pub fn create(&self, id: &str, bundle: &Path) -> Result<Namespace, String> {
+        let failed =
+            |error: io::Error| format!("cannot create the network of the container: {error}");
+        let routed = !self.overlays.is_empty();
+        let file = if routed {
+            File::open(path(bundle))
+        } else {
+            namespace::create()
+        };
+        let file = file.and_then(|it| hold(it, bundle)).map_err(failed)?;
+        let kernel = inside(&file, Netlink::open).map_err(failed)?;
+        kernel
+            .index("lo")
+            .and_then(|it| kernel.activate(it))
+            .map_err(failed)?;
+        let mut connection = None;
+        if let Some(bridge) = &self.bridge {
+            let name = bridge.name.clone();
+            let address = bridge
+                .connect(id, INTERFACE, &file, routed)
+                .map_err(|error| {
+                    format!("cannot connect the container to the bridge {name}: {error}")
+                })?;
+            connection = Some(Connection {
+                bridge: name,
+                address,
+                ports: self.ports.clone(),
+                routed,
+            });
+        }
+        let on_bridge = connection
+            .as_ref()
+            .filter(|_| !routed)
+            .map(|it| &it.address);
+        for address in self.overlays.iter().chain(on_bridge) {
+            let hosts = File::options()
+                .append(true)
+                .open(bundle.join("etc").join("hosts"));
+            hosts
+                .and_then(|mut hosts| writeln!(hosts, "{address}\t{}", self.hostname))
+                .map_err(failed)?;
+        }
+        Ok(Namespace {
+            _file: file,
+            connection,
+            reserved: Vec::new(),
+        })
+    }
+}
+
+impl Namespace {
+    /// Publishes the ports of the container with the directory `bundle`.
+    pub fn publish(&mut self, bundle: &Path) -> Result<(), String> {
+        let Some(connection) = &mut self.connection else {
+            return Ok(());
+        };
+        (connection.ports, self.reserved) = reserve(&connection.ports)?;
+        files::save(&bundle.join(FILE), connection)
+            .map_err(|error| format!("cannot store the network of the container: {error}"))?;
+        if connection.ports.is_empty() {
+            return Ok(());
+        }
+        firewall::forward(&connection.bridge, &connection.ports, connection.address)
+            .map_err(|why| format!("cannot publish ports: {why}"))
+    }
+}
+
+impl Connection {
+    /// Returns the connection of the container with this directory, if it has one.
+    pub fn load(bundle: &Path) -> Option<Self> {
+        files::load(&bundle.join(FILE))
+    }
+
+    /// Ends the forwarding of ports to a container. Does nothing if there is none. Blocks.
+    pub fn end(bundle: &Path) {
+        let Some(connection) = Self::load(bundle) else {
+            return;
+        };
+        if !connection.ports.is_empty() {
+            // An error means that the administrator has removed the rules.
+            let _ = firewall::unforward(&connection.bridge, &connection.ports);
+        }
+        let _ = fs::remove_file(bundle.join(FILE));
+    }
+}
+
+/// Reserves ports of this host. Returns them with the chosen numbers.
+fn reserve(ports: &[Port]) -> Result<(Vec<Port>, Vec<OwnedFd>), String> {
+    let (mut chosen, mut sockets) = (Vec::new(), Vec::new());
+    for port in ports {
+        let (published, socket) = bind(port).map_err(|error| match error.kind() {
+            io::ErrorKind::AddrInUse => format!(
+                "port {}/{} is in use on this node: stop the program that has it, or publish another port",
+                port.published, port.protocol
+            ),
+            _ => format!(
+                "port {}/{} cannot be published: {error}",
+                port.published, port.protocol
+            ),
+        })?;
+        sockets.push(socket);
+        chosen.push(Port {
+            published,
+            ..port.clone()
+        });
+    }
+    Ok((chosen, sockets))
+}
+
+fn bind(port: &Port) -> io::Result<(u16, OwnedFd)> {
+    let address = (Ipv4Addr::UNSPECIFIED, port.published);
+    Ok(match port.protocol {
+        Protocol::Tcp => {
+            let socket = TcpListener::bind(address)?;
+            (socket.local_addr()?.port(), socket.into())
+        }
+        Protocol::Udp => {
+            let socket = UdpSocket::bind(address)?;
+            (socket.local_addr()?.port(), socket.into())
+        }
+    })
+}
+
+impl Bridge {
+    /// Connects a network namespace. Returns its address.
+    ///
+    /// The name of an interface contains the number of its address in the subnet. The kernel refuses a second interface
+    /// with the same name, so no address is given twice, and nothing else has to store which ones are taken.
+    pub(crate) fn connect(
+        &self,
+        id: &str,
+        inner: &str,
+        namespace: &File,
+        routed: bool,
+    ) -> io::Result<Ipv4Addr> {
+        let subnet = self.subnet()?;
+        let count = self.capacity()?;
+        let first = hash(id) % count;
+        for number in (0..count).map(|step| (first + step) % count + 2) {
+            let address = Ipv4Addr::from(u32::from(subnet.network()) + number);
+            match self.create_pair(address, inner, namespace) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
+                created => created?,
+            }
+            self.wire(address, namespace, routed)?;
+            return Ok(address);
+        }
+        Err(io::Error::other(format!("subnet {subnet} is full")))
+    }
+
+    pub(super) fn create_pair(
+        &self,
+        address: Ipv4Addr,
+        inner: &str,
+        namespace: &File,
+    ) -> io::Result<()> {
+        Netlink::open()?.create_pair(
+            &self.interface(address),
+            inner,
+            mac(address),
+            MTU,
+            namespace,
+        )
+    }
+
+    /// Configures both ends of a pair of interfaces. This can be repeated.
+    pub(crate) fn wire(&self, address: Ipv4Addr, namespace: &File, routed: bool) -> io::Result<()> {
+        let (host, name) = (Netlink::open()?, self.interface(address));
+        let outer = host.index(&name)?;
+        if routed {
+            host.add_address(outer, self.gateway, 32)?;
+            host.activate(outer)?;
+            host.add_route(outer, IpAddr::V4(address))?;
+            accept_loopback(&name)?;
+        } else {
+            host.plug(outer, host.index(&self.name)?)?;
+            host.set_hairpin(outer)?;
+        }
+        let kernel = inside(namespace, Netlink::open)?;
+        let inner = kernel
+            .links()?
+            .into_values()
+            .find(|it| it.mac == Some(mac(address)));
+        let inner = inner.ok_or(io::ErrorKind::NotFound)?.index;
+        kernel.add_address(inner, address, if routed { 32 } else { self.prefix })?;
+        kernel.activate(inner)?;
+        kernel.add_default_route(inner, self.gateway.into(), MAIN)
+    }
+}
+
+/// Derives a MAC address from an IP address. With random MAC addresses, ARP caches would be stale when a new container
+/// reuses an IP address.
+fn mac(address: Ipv4Addr) -> [u8; 6] {
+    let [a, b, c, d] = address.octets();
+    // The bit 0x02 marks a locally administered address.
+    [0x02, 0x5c, a, b, c, d]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_in_use_is_named() {
+        let port = |protocol, published| Port {
+            protocol,
+            target: 80,
+            published,
+        };
+        for protocol in [Protocol::Tcp, Protocol::Udp] {
+            let (chosen, reserved) = reserve(&[port(protocol, 0)]).unwrap();
+            let published = chosen[0].published;
+            assert_ne!(published, 0, "a free port is chosen");
+            let why = reserve(&chosen).err().unwrap();
+            assert!(why.contains(&format!("{published}/{protocol} is in use")));
+            drop(reserved);
+            assert!(reserve(&chosen).is_ok());
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! The rules that translate addresses between containers and other hosts.
+//!
+//! The rules of one daemon are in a table of their own, so other tables are never changed.
+
+use std::{
+    io,
+    net::Ipv4Addr,
+    process::{Command, Stdio},
+};
+
+use ipnet::Ipv4Net;
+
+use super::{Port, Protocol, tag};
+use crate::kernel::{
+    netfilter::forget_flows_to,
+    nft::{self, apply},
+};
+
+/// Returns the commands that create a table, or replace its rules. Forwarded ports stay.
+pub(super) fn rules(table: &str, subnet: Ipv4Net) -> String {
+    let routed = format!("\"{}-*\"", tag(table));
+    format!(
+        "add table ip {table}
+flush table ip {table}
+table ip {table} {{
+    map ports {{ type inet_proto . inet_service : ipv4_addr . inet_service; }}
+    # Published ports of 127.0.0.1 need a bridge that accepts such addresses. Without this rule, containers could reach
+    # all programs of the host that listen there.
+    chain loopback {{
+        type filter hook prerouting priority -300;
+        iifname {table} ip daddr 127.0.0.0/8 drop
+        iifname {routed} ip daddr 127.0.0.0/8 drop
+        iifname {routed} fib saddr . iif oif missing drop
+    }}
+    chain received {{
+        type nat hook prerouting priority -100;
+        fib daddr type local dnat ip to meta l4proto . th dport map @ports
+    }}
+    chain local {{
+        type nat hook output priority -100;
+        fib daddr type local dnat ip to meta l4proto . th dport map @ports
+    }}
+    chain source {{
+        type nat hook postrouting priority 100;
+        oifname != {table} ip saddr {subnet} masquerade
+        oifname {table} ip saddr 127.0.0.0/8 masquerade
+        oifname {routed} ip saddr 127.0.0.0/8 masquerade
+        oifname {table} ip saddr {subnet} ct status dnat masquerade
+    }}
+    # Other hosts only reach published ports.
+    chain forward {{
+        type filter hook forward priority 0;
+        oifname {table} iifname != {table} ct state new ct status & dnat == 0 drop
+        oifname {routed} ct state new ct status & dnat == 0 drop
+    }}
+}}
+"
+    )
+}
+
+/// Starts to forward published ports to a container. Blocks.
+pub(super) fn forward(table: &str, ports: &[Port], container: Ipv4Addr) -> io::Result<()> {
+    let commands = forwarding(table, ports, container);
+    apply(&commands).or_else(|_| {
+        // If the monitor of an earlier container was killed, its ports can still be forwarded.
+        for port in ports {
+            let _ = unforward(table, std::slice::from_ref(port));
+        }
+        apply(&commands)
+    })?;
+    reset_flows(ports);
+    Ok(())
+}
+
+pub(super) fn reset_flows(ports: &[Port]) {
+    let udp = ports.iter().filter(|it| it.protocol == Protocol::Udp);
+    forget_flows_to(&udp.map(|it| it.published).collect::<Vec<_>>());
+}
+
+/// Ends the forwarding of ports. Blocks.
+pub(super) fn unforward(table: &str, ports: &[Port]) -> io::Result<()> {
+    let keys = ports.iter().map(key).collect::<Vec<_>>().join(", ");
+    apply(&format!("delete element ip {table} ports {{ {keys} }}\n"))?;
+    reset_flows(ports);
+    Ok(())
+}
+
+/// Returns the command that forwards ports to a container.
+pub(super) fn forwarding(table: &str, ports: &[Port], container: Ipv4Addr) -> String {
+    let element = |port: &Port| format!("{} : {container} . {}", key(port), port.target);
+    let elements = ports.iter().map(element).collect::<Vec<_>>().join(", ");
+    format!("add element ip {table} ports {{ {elements} }}\n")
+}
+
+fn key(port: &Port) -> String {
+    format!("{} . {}", port.protocol, port.published)
+}
+
+/// Checks that this process may load such rules, and that the kernel knows them. Blocks.
+pub(super) fn check() -> io::Result<()> {
+    let subnet = Ipv4Net::new_assert(Ipv4Addr::new(192, 0, 2, 0), 24);
+    nft::check(&rules("skep-check", subnet))
+}
+
+/// Lets packets from and to a bridge pass the rules of `iptables`, if this host has that program. A Docker engine sets
+/// these rules so that they drop all forwarded packets but its own. Blocks.
+pub(super) fn accept_forwarded(bridge: &str) {
+    for (program, direction, interface) in exceptions(bridge) {
+        let run = |action| iptables(program, action, direction, &interface);
+        // `None` means that there is no such program.
+        if run("-C") == Some(false) && run("-I") != Some(true) {
+            tracing::warn!(
+                bridge,
+                "iptables does not accept the packets of containers; they may have no network"
+            );
+        }
+    }
+}
+
+/// Removes everything that belongs to a bridge. Blocks.
+pub(super) fn remove(bridge: &str) -> io::Result<()> {
+    for (program, direction, interface) in exceptions(bridge) {
+        iptables(program, "-D", direction, &interface);
+    }
+    apply(&nft::deletion(&format!("ip {bridge}")))
+}
+
+fn exceptions(bridge: &str) -> impl Iterator<Item = (&'static str, &'static str, String)> {
+    let routed = format!("{}-+", tag(bridge));
+    let all = [
+        ("iptables", bridge.to_owned()),
+        ("iptables", routed.clone()),
+        ("ip6tables", routed),
+    ];
+    all.into_iter().flat_map(|(program, name)| {
+        ["-i", "-o"].map(|direction| (program, direction, name.clone()))
+    })
+}
+
+/// Changes or checks an exception. Returns whether that succeeded, or `None` if the program cannot be started.
+fn iptables(program: &str, action: &str, direction: &str, interface: &str) -> Option<bool> {
+    let mut command = Command::new(program);
+    command
+        .args([
+            "-w", "5", action, "FORWARD", direction, interface, "-j", "ACCEPT",
+        ])
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    command.status().ok().map(|status| status.success())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_are_elements_of_a_map() {
+        let port = |protocol, published| Port {
+            protocol,
+            target: 80,
+            published,
+        };
+        let ports = [port(Protocol::Tcp, 8080), port(Protocol::Udp, 53)];
+        assert_eq!(
+            forwarding("t", &ports, Ipv4Addr::new(10, 0, 0, 2)),
+            "add element ip t ports { tcp . 8080 : 10.0.0.2 . 80, udp . 53 : 10.0.0.2 . 80 }\n"
+        );
+    }
+}

@@ -1,0 +1,387 @@
+//! Keeps the kernel and the resolver in step with the table and with the containers of this node. All calls block.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use skep_proto::skep::TableChanges;
+
+use crate::{
+    bridge::{BridgeDriver, Protocol},
+    files,
+    host::{self, HostRules, Uplink},
+    journal::Journal,
+    overlay::Overlay,
+    plan::{self, Layout},
+    ports::{HostPort, Ports},
+    resolver::Resolver,
+    sandbox::{Attachment, Sandbox},
+    table::{Changed, Table},
+};
+
+pub(crate) mod report;
+
+pub(crate) struct Driver {
+    pub(crate) node_id: String,
+    pub(crate) table: Table,
+    journal: Journal,
+    bridge: Arc<BridgeDriver>,
+    /// The directory for namespaces and sandboxes.
+    dir: PathBuf,
+    pub(crate) overlays: BTreeMap<String, Overlay>,
+    sandboxes: BTreeMap<String, Sandbox>,
+    /// The IDs of the sandboxes that have all their interfaces and routes.
+    connected: BTreeSet<String>,
+    resolver: Resolver,
+    ports: Ports,
+    uplink: Option<Uplink>,
+    /// `None` if the rules of the host are unknown.
+    host_rules: Option<HostRules>,
+    path_mtu: u32,
+    /// The error of each part whose last change has failed.
+    errors: BTreeMap<Part, String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Part {
+    Bridge,
+    HostRules,
+    Resolver,
+    Network(String),
+    Container(String),
+}
+
+/// Returns the directory for the overlay networks of the daemon with this bridge.
+pub(crate) fn run_dir(bridge: &str) -> PathBuf {
+    Path::new(crate::RUN_DIR).join(bridge)
+}
+
+impl Driver {
+    /// Takes over what an earlier daemon has left.
+    pub(crate) fn open(
+        node_id: String,
+        state_dir: &Path,
+        bridge: Arc<BridgeDriver>,
+        resolver: Vec<String>,
+    ) -> Self {
+        let dir = run_dir(bridge.name());
+        let (journal, table) = Journal::open(state_dir.join("table"));
+        let sandboxes =
+            files::list(&dir.join("sandboxes")).filter_map(|it| files::load::<Sandbox>(&it));
+        let overlays: BTreeMap<_, _> = Overlay::find(&dir).collect();
+        let mut driver = Self {
+            node_id,
+            table,
+            journal,
+            bridge,
+            host_rules: overlays.is_empty().then(HostRules::default),
+            overlays,
+            sandboxes: sandboxes.map(|it| (it.id.clone(), it)).collect(),
+            connected: BTreeSet::new(),
+            resolver: Resolver::new(resolver, dir.join("resolver")),
+            ports: Ports::open(state_dir.join("taken-ports.json")),
+            dir,
+            uplink: None,
+            path_mtu: 0,
+            errors: BTreeMap::new(),
+        };
+        driver.mend();
+        driver
+    }
+
+    pub(crate) fn apply(&mut self, batch: Vec<TableChanges>) {
+        let mut changed = Changed::default();
+        for changes in batch {
+            self.table.apply(changes.clone(), &mut changed);
+            self.journal.append(&changes, &self.table);
+            self.resolver.apply(changes);
+        }
+        if changed.everything {
+            self.path_mtu = host::path_mtu(&self.table, &self.node_id);
+        }
+        self.converge(changed);
+    }
+
+    /// Restores what someone has removed, and repeats what has failed.
+    pub(crate) fn mend(&mut self) {
+        let mended = self.bridge.mend();
+        if let Ok(bridge) = &mended {
+            self.uplink
+                .take_if(|it| !bridge.as_ref().is_some_and(|bridge| it.inspect(bridge)));
+        }
+        self.note(Part::Bridge, mended.map(drop));
+        let ended: Vec<_> = self
+            .sandboxes
+            .values()
+            .filter(|it| it.has_ended())
+            .map(|it| it.id.clone())
+            .collect();
+        for id in ended {
+            self.detach(&id, None);
+        }
+        // Without a table, the state that the last daemon has left is the best one.
+        if self.table.nodes.is_empty() {
+            return;
+        }
+        if !self.table.networks.is_empty() {
+            self.path_mtu = host::path_mtu(&self.table, &self.node_id);
+        }
+        self.overlays.values_mut().for_each(Overlay::inspect);
+        self.host_rules
+            .take_if(|it| !it.are_loaded(self.bridge.name()));
+        self.ports.inspect();
+        self.converge(Changed::default());
+        for sandbox in self.sandboxes.values().cloned().collect::<Vec<_>>() {
+            let is_plugged = |it: &Attachment| {
+                self.overlays
+                    .get(&it.network_id)
+                    .is_none_or(|overlay| overlay.has_port(it.address.addr()))
+            };
+            if !(self.connected.contains(&sandbox.id)
+                && sandbox.attachments.iter().all(is_plugged)
+                && sandbox.has_rules())
+            {
+                let connected = self.connect(&sandbox);
+                self.note(Part::Container(sandbox.id), connected);
+            }
+        }
+        let running = self.resolver.ensure(&self.table, &self.sandboxes);
+        self.note(Part::Resolver, running);
+    }
+
+    fn converge(&mut self, mut changed: Changed) {
+        let layout = |(id, network)| {
+            Some((
+                String::clone(id),
+                Layout::of(&self.table, network, &self.node_id)?,
+            ))
+        };
+        let wanted: BTreeMap<_, _> = self.table.networks.iter().filter_map(layout).collect();
+        self.errors
+            .retain(|part, _| !matches!(part, Part::Network(id) if !wanted.contains_key(id)));
+        // A container that is stopping keeps its network, also if the managers have removed it.
+        let attachments = self.sandboxes.values().flat_map(|it| &it.attachments);
+        let used: BTreeSet<_> = attachments.map(|it| &it.network_id).collect();
+        self.overlays.retain(|id, overlay| {
+            if wanted.contains_key(id) || used.contains(id) {
+                return true;
+            }
+            self.uplink.take_if(|_| overlay.layout.ingress);
+            let removed = overlay.remove();
+            removed
+                .inspect_err(
+                    |error| tracing::warn!(network_id = id, %error, "cannot remove a network"),
+                )
+                .is_err()
+        });
+        // The filter must know a new network before its device receives packets.
+        if wanted.keys().any(|id| !self.overlays.contains_key(id)) && self.host_rules.is_some() {
+            let loaded = self.load_host_rules(&wanted);
+            self.note(Part::HostRules, loaded);
+        }
+        for (id, layout) in &wanted {
+            let applied = self.converge_network(id, layout, &mut changed);
+            self.note(Part::Network(id.clone()), applied);
+        }
+        let loaded = self.load_host_rules(&wanted);
+        self.note(Part::HostRules, loaded);
+    }
+
+    fn converge_network(
+        &mut self,
+        id: &str,
+        layout: &Layout,
+        changed: &mut Changed,
+    ) -> io::Result<()> {
+        let network = &self.table.networks[id];
+        let overlay = match self.overlays.remove(id) {
+            Some(overlay) => overlay,
+            None => Overlay::open(self.dir.join(id), layout.clone())?,
+        };
+        let overlay = self.overlays.entry(id.to_owned()).or_insert(overlay);
+        let path_mtu = if network.spec.mtu == 0 {
+            self.path_mtu
+        } else {
+            network.spec.mtu
+        };
+        let mtu = path_mtu.saturating_sub(host::overhead(layout.node));
+        if ![0, mtu].contains(&overlay.mtu) {
+            self.connected.clear();
+            self.uplink = None;
+        }
+        overlay.reshape(layout.clone(), mtu)?;
+        let keys = (!changed.everything).then(|| changed.keys.remove(id).unwrap_or_default());
+        // After an error, the second call writes everything.
+        overlay
+            .apply(&self.table, network, &self.node_id, keys)
+            .or_else(|_| overlay.apply(&self.table, network, &self.node_id, None))?;
+        if layout.ingress && self.uplink.is_none() {
+            self.uplink = Some(Uplink::ensure(&self.bridge.ensure()?, overlay)?);
+        }
+        Ok(())
+    }
+
+    /// Returns the ports of the routing mesh: those that the cluster itself uses, and the others.
+    fn mesh_ports(&self) -> (BTreeSet<HostPort>, BTreeSet<HostPort>) {
+        let Some(ingress) = self.table.networks.values().find(|it| it.spec.ingress) else {
+            return Default::default();
+        };
+        let vxlan = self.table.address(&self.node_id).map(|it| it.port());
+        let ports = ingress
+            .services
+            .values()
+            .flat_map(|it| plan::ports(&it.ports));
+        ports
+            .map(|it| (it.protocol, it.published))
+            .filter(|it| it.1 != 0)
+            .partition(|(protocol, port)| match protocol {
+                Protocol::Tcp => ingress.spec.reserved_ports.contains(&(*port).into()),
+                Protocol::Udp => vxlan == Some(*port),
+            })
+    }
+
+    fn load_host_rules(&mut self, wanted: &BTreeMap<String, Layout>) -> io::Result<()> {
+        self.ports.hold(&self.mesh_ports().1);
+        let layouts = || {
+            wanted
+                .values()
+                .chain(self.overlays.values().map(|it| &it.layout))
+        };
+        let rules = layouts()
+            .next()
+            .map_or_else(HostRules::default, |first| HostRules {
+                port: first.node.port(),
+                vnis: layouts().map(|it| it.vni).collect(),
+                members: self
+                    .table
+                    .nodes
+                    .values()
+                    .filter_map(|it| it.address.parse().ok())
+                    .collect(),
+                uplink: self.uplink.clone(),
+                published: self.ports.held.keys().copied().collect(),
+            });
+        if self.host_rules.as_ref() != Some(&rules) {
+            rules.load(self.bridge.name(), self.host_rules.as_ref())?;
+            self.host_rules = Some(rules);
+        }
+        Ok(())
+    }
+
+    /// Records the result of a change. An error that repeats is logged once.
+    fn note(&mut self, part: Part, result: io::Result<()>) {
+        match result.map_err(|error| error.to_string()) {
+            Ok(()) => drop(self.errors.remove(&part)),
+            Err(error) if self.errors.get(&part) == Some(&error) => {}
+            Err(error) => {
+                tracing::warn!(?part, error, "cannot configure the network; retrying");
+                self.errors.insert(part, error);
+            }
+        }
+    }
+
+    /// Returns the address of a task in a network, or the reason why it cannot join yet.
+    pub(crate) fn attachment(&self, network_id: &str, task_id: &str) -> io::Result<Attachment> {
+        if let Some(error) = self.errors.get(&Part::Network(network_id.to_owned())) {
+            return Err(io::Error::other(error.clone()));
+        }
+        let network = self
+            .table
+            .networks
+            .get(network_id)
+            .filter(|it| it.endpoints.contains_key(task_id));
+        let network = network.ok_or_else(|| {
+            io::Error::other("no manager of Skep has sent the task's address yet")
+        })?;
+        let overlay = self.overlays.get(network_id).filter(|it| it.is_applied());
+        overlay
+            .and_then(|it| Attachment::of(network, &it.layout.subnets, task_id))
+            .ok_or_else(|| {
+                io::Error::other(
+                    "this node has no address in it yet; if its subnet is full, use a larger one",
+                )
+            })
+    }
+
+    /// Connects a container. It keeps the networks that it has.
+    pub(crate) fn attach(&mut self, mut sandbox: Sandbox) -> io::Result<()> {
+        match self.sandboxes.get(&sandbox.id) {
+            Some(old) if old.inode == sandbox.inode => {
+                sandbox
+                    .attachments
+                    .retain(|it| !old.attachments.contains(it));
+                sandbox.attachments.splice(..0, old.attachments.clone());
+            }
+            _ => self.detach(&sandbox.id, None),
+        }
+        self.store(&sandbox)?;
+        self.connect(&sandbox)?;
+        self.resolver.ensure(&self.table, &self.sandboxes)
+    }
+
+    /// Takes an address away from the container that had it before, if that one has not ended yet.
+    pub(crate) fn release(&mut self, new: &Attachment) {
+        let has = |it: &&Sandbox| {
+            it.attachments
+                .iter()
+                .any(|old| (&old.network_id, old.address) == (&new.network_id, new.address))
+        };
+        if let Some(id) = self.sandboxes.values().find(has).map(|it| it.id.clone()) {
+            self.detach(&id, Some(&new.network_id));
+        }
+    }
+
+    fn store(&mut self, sandbox: &Sandbox) -> io::Result<()> {
+        self.sandboxes.insert(sandbox.id.clone(), sandbox.clone());
+        files::save(&self.dir.join("sandboxes").join(&sandbox.id), sandbox)
+    }
+
+    fn connect(&mut self, sandbox: &Sandbox) -> io::Result<()> {
+        self.connected.remove(&sandbox.id);
+        let namespace = sandbox.open()?;
+        let mut is_complete = true;
+        for attachment in &sandbox.attachments {
+            let overlay = self
+                .overlays
+                .get(&attachment.network_id)
+                .filter(|it| it.is_applied());
+            is_complete &= overlay.map_or(Ok(false), |it| attachment.connect(it, &namespace))?;
+        }
+        sandbox.load_rules()?;
+        self.resolver.serve(sandbox)?;
+        self.connected
+            .extend(is_complete.then(|| sandbox.id.clone()));
+        Ok(())
+    }
+
+    /// Disconnects a container from one network, or from all.
+    pub(crate) fn detach(&mut self, id: &str, network_id: Option<&str>) {
+        let Some(mut sandbox) = self.sandboxes.remove(id) else {
+            return;
+        };
+        self.connected.remove(id);
+        self.errors.remove(&Part::Container(id.to_owned()));
+        let mut done = Ok(());
+        for left in sandbox
+            .attachments
+            .extract_if(.., |it| network_id.is_none_or(|id| id == it.network_id))
+        {
+            if let Some(overlay) = self.overlays.get(&left.network_id) {
+                done = done.and(overlay.remove_port(left.address.addr()));
+            }
+        }
+        // A container that runs on without networks still needs the resolver for other names.
+        let stored = if network_id.is_some() {
+            self.store(&sandbox)
+        } else {
+            self.resolver.forget(id, self.sandboxes.is_empty());
+            fs::remove_file(self.dir.join("sandboxes").join(id))
+        };
+        if let Err(error) = done.and(stored) {
+            tracing::warn!(container = id, %error, "cannot disconnect a container");
+        }
+    }
+}

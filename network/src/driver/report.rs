@@ -1,0 +1,111 @@
+//! The report that a node sends to the managers, for warnings and for `swarmctl doctor`.
+
+use skep_proto::skep::{NetworkProblem, NetworkReport};
+
+use super::{Driver, Part};
+use crate::{
+    bridge::{Protocol, subnet},
+    ports,
+};
+
+/// The length of each list in a report.
+const MAX_FACTS: usize = 256;
+pub(crate) const MAX_PROBLEMS: usize = 16;
+
+impl Driver {
+    pub(crate) fn report(&self) -> NetworkReport {
+        let routes = subnet::routes().unwrap_or_default();
+        let mut listening = ports::listening();
+        listening.retain(|it| !self.ports.held.contains_key(it));
+        let numbers = |protocol| {
+            let ports = listening.iter().filter(|it| it.0 == protocol);
+            ports.map(|it| it.1.into()).take(MAX_FACTS).collect()
+        };
+        let mut problems = self.problems(&routes);
+        problems.truncate(MAX_PROBLEMS);
+        // The routes to single containers lie within the subnet of the bridge.
+        let routes = routes
+            .iter()
+            .filter(|it| !self.bridge.is_container(&it.interface));
+        NetworkReport {
+            node_id: self.node_id.clone(),
+            tcp_ports: numbers(Protocol::Tcp),
+            udp_ports: numbers(Protocol::Udp),
+            routes: routes
+                .map(|it| it.subnet.to_string())
+                .take(MAX_FACTS)
+                .collect(),
+            problems,
+        }
+    }
+
+    fn problems(&self, routes: &[subnet::Route]) -> Vec<NetworkProblem> {
+        let mut problems = Vec::new();
+        let mut add = |text: String, remedy: &str| {
+            problems.push(NetworkProblem {
+                text,
+                remedy: remedy.to_owned(),
+                ..Default::default()
+            });
+        };
+        let name = |id: &String| {
+            self.table
+                .networks
+                .get(id)
+                .map_or(id, |it| &it.spec.name)
+                .clone()
+        };
+        for (part, error) in &self.errors {
+            let part = match part {
+                Part::Bridge => "the bridge".to_owned(),
+                Part::HostRules => "the rules of the host".to_owned(),
+                Part::Resolver => "the name server".to_owned(),
+                Part::Network(id) => format!("network {}", name(id)),
+                Part::Container(id) => format!("the network of container {id}"),
+            };
+            add(
+                format!("cannot set up {part}: {error}"),
+                "remove the cause; the node tries again by itself",
+            );
+        }
+        for (protocol, port) in self.mesh_ports().0 {
+            add(
+                format!("port {port}/{protocol} is not published, because the cluster uses it"),
+                "publish another port",
+            );
+        }
+        // Among nodes on one host, only one can have a port.
+        let own = self.table.nodes.get(&self.node_id).map(|it| &it.address);
+        if self
+            .table
+            .nodes
+            .values()
+            .filter(|it| Some(&it.address) == own)
+            .count()
+            < 2
+        {
+            for (protocol, port) in self.ports.taken.keys() {
+                add(
+                    format!(
+                        "port {port}/{protocol} is not published, because a program of the host uses it"
+                    ),
+                    "stop that program, or publish another port",
+                );
+            }
+        }
+        for (id, overlay) in self.overlays.iter().filter(|it| !it.1.layout.ingress) {
+            for own in &overlay.layout.subnets {
+                if let Some(route) = subnet::collision(*own, routes) {
+                    let (name, theirs) = (name(id), route.subnet);
+                    add(
+                        format!(
+                            "subnet {own} of network {name} collides with the host's route to {theirs}, so its containers cannot reach hosts in both"
+                        ),
+                        "create the network with another subnet",
+                    );
+                }
+            }
+        }
+        problems
+    }
+}

@@ -1,0 +1,38 @@
+//! A node's data plane: its [`bridge`], and its overlay [`Networks`] with names, virtual IP addresses and the routing
+//! mesh.
+//!
+//! The managers send each node a [`Table`] of endpoints. A pure plan turns it into the wanted state of the kernel, and a
+//! driver applies the difference. Each overlay network has a network namespace with a bridge, a VXLAN device and the
+//! rules of its load balancer.
+//!
+//! # Rules
+//! - The kernel moves the packets, and a separate process answers names. Both go on while the daemon does not run.
+//! - A change of the table is on disk before it is in the kernel. So a restart never brings back an old endpoint.
+//! - A change costs work only for its own endpoint and service. After an error, the whole network is written again.
+//! - Rules contain only parsed numbers and addresses, never names that users chose.
+//! - A port that the host uses is never captured.
+//!
+//! # Boundaries
+//! This crate knows neither the store nor the executors, and does not connect to managers.
+
+pub mod bridge;
+mod driver;
+mod files;
+mod host;
+mod journal;
+mod kernel;
+mod networks;
+mod overlay;
+mod peers;
+mod plan;
+mod ports;
+mod relay;
+pub mod resolver;
+mod rules;
+mod sandbox;
+mod table;
+
+pub use files::RUN_DIR;
+pub use networks::{Networks, Settings, remove};
+pub use sandbox::{Attachment, Sandbox, Upstream};
+pub use table::Table;

@@ -1,0 +1,314 @@
+//! The interface to the overlay networks of a node, for its agent and its executor.
+
+mod paths;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    net::Ipv4Addr,
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use skep_proto::skep::{NetworkReport, OverlayNetwork, TableChanges};
+use tokio::{
+    sync::watch,
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout_at},
+};
+
+use self::paths::Paths;
+use crate::{
+    bridge::{self, BridgeDriver},
+    driver::{Driver, run_dir},
+    files,
+    host::HostRules,
+    kernel::{namespace, netlink::Netlink},
+    overlay::Overlay,
+    peers,
+    sandbox::{Attachment, Sandbox, Upstream},
+};
+
+/// The time between two searches for missing devices and rules.
+const MEND_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a task waits for its network before the reason is reported.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a task waits for the nodes to withdraw it.
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(5);
+const WITHDRAW_INTERVAL: Duration = Duration::from_millis(50);
+/// The time in which a withdrawn task accepts the connections that were already on their way.
+const DRAIN: Duration = Duration::from_millis(500);
+
+/// The settings of a node's overlay networks.
+pub struct Settings {
+    /// The directory for the files that outlive a restart of the machine.
+    pub state_dir: PathBuf,
+    /// The bridge of the node.
+    pub bridge: Arc<BridgeDriver>,
+    /// The program and the arguments of a process that calls [`resolver::main`](crate::resolver::main).
+    pub resolver: Vec<String>,
+}
+
+/// The overlay networks of a node. Clones share them. They keep working when the last clone is dropped.
+#[derive(Clone)]
+pub struct Networks(Arc<Shared>);
+
+struct Shared {
+    settings: Settings,
+    /// `None` while the node is not a member of a cluster.
+    driver: Mutex<Option<Driver>>,
+    /// The networks in the table, or `None` without a table. It is sent after each change of the kernel.
+    known: watch::Sender<Option<Vec<OverlayNetwork>>>,
+    report: watch::Sender<NetworkReport>,
+}
+
+impl Networks {
+    /// Checks the host. Nothing is changed before [`Self::run`].
+    ///
+    /// # Errors
+    /// The reason why this host cannot have overlay networks, with the remedy.
+    pub fn new(settings: Settings) -> io::Result<Self> {
+        Overlay::check()?;
+        Ok(Self(Arc::new(Shared {
+            settings,
+            driver: Mutex::default(),
+            known: watch::Sender::default(),
+            report: watch::Sender::default(),
+        })))
+    }
+
+    /// Takes over the networks of the last daemon, and keeps them intact until `stop` completes.
+    pub async fn run(self, node_id: String, stop: impl Future<Output = ()>) {
+        let shared = Arc::clone(&self.0);
+        let opened = spawn_blocking(move || {
+            let Settings {
+                state_dir,
+                bridge,
+                resolver,
+            } = &shared.settings;
+            let mut driver = shared.driver.lock();
+            shared.publish(driver.insert(Driver::open(
+                node_id,
+                state_dir,
+                Arc::clone(bridge),
+                resolver.clone(),
+            )));
+        });
+        if opened.await.is_err() {
+            return;
+        }
+        let mend = async {
+            loop {
+                sleep(MEND_INTERVAL).await;
+                let _ = self.change(Driver::mend).await;
+            }
+        };
+        let report = async {
+            let mut paths = Paths::default();
+            while let Ok(mut report) = self.with(|driver| Ok(driver.report())).await {
+                report.problems.extend(paths.problems());
+                self.0
+                    .report
+                    .send_if_modified(|old| std::mem::replace(old, report) != *old);
+                sleep(MEND_INTERVAL).await;
+                paths.probe(&self).await;
+            }
+        };
+        tokio::select! {
+            () = mend => {}
+            () = report => {}
+            () = stop => {}
+        }
+        let _ = spawn_blocking(move || {
+            *self.0.driver.lock() = None;
+            self.0.known.send_replace(None);
+        })
+        .await;
+    }
+
+    /// Uses the driver on a thread that may block.
+    async fn with<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Driver) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let shared = Arc::clone(&self.0);
+        let stopped = || io::Error::other("the networks of this node have not started");
+        spawn_blocking(move || work(shared.driver.lock().as_mut().ok_or_else(stopped)?)).await?
+    }
+
+    async fn change(&self, work: impl FnOnce(&mut Driver) + Send + 'static) -> io::Result<()> {
+        let shared = Arc::clone(&self.0);
+        self.with(move |driver| {
+            work(driver);
+            shared.publish(driver);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Applies messages of a manager. The node repeats by itself what the kernel refuses.
+    ///
+    /// # Errors
+    /// When [`Self::run`] does not run. The next message must then be complete.
+    pub async fn apply(&self, batch: Vec<TableChanges>) -> io::Result<()> {
+        self.change(|driver| driver.apply(batch)).await
+    }
+
+    /// Returns the networks in the table, or `None` while there is no table.
+    pub fn known(&self) -> watch::Receiver<Option<Vec<OverlayNetwork>>> {
+        self.0.known.subscribe()
+    }
+
+    /// Returns the newest report for the managers.
+    pub fn report(&self) -> watch::Receiver<NetworkReport> {
+        self.0.report.subscribe()
+    }
+
+    /// Waits until a task can join a network, and returns its address.
+    ///
+    /// # Errors
+    /// The reason why it cannot after ten seconds.
+    pub async fn attachment(&self, network_id: &str, task_id: &str) -> io::Result<Attachment> {
+        let (mut changes, deadline) = (self.known(), Instant::now() + READY_TIMEOUT);
+        loop {
+            let (network_id, task_id) = (network_id.to_owned(), task_id.to_owned());
+            let found = self
+                .with(move |driver| driver.attachment(&network_id, &task_id))
+                .await;
+            if found.is_ok() || timeout_at(deadline, changes.changed()).await.is_err() {
+                return found;
+            }
+        }
+    }
+
+    /// Creates the interface `name` on the host, for a Docker engine to move into a container.
+    ///
+    /// # Errors
+    /// When the network is gone, or the kernel refuses.
+    pub async fn create_interface(&self, attachment: Attachment, name: String) -> io::Result<()> {
+        self.with(move |driver| {
+            driver.release(&attachment);
+            let overlay = driver
+                .overlays
+                .get(&attachment.network_id)
+                .ok_or(io::ErrorKind::NotFound)?;
+            overlay.create_port(
+                attachment.address.addr(),
+                &name,
+                &fs::File::open(namespace::OWN)?,
+            )
+        })
+        .await
+    }
+
+    /// Removes an interface of [`Self::create_interface`] if it is on the host.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub async fn remove_interface(name: String) -> io::Result<()> {
+        spawn_blocking(move || Netlink::open()?.remove(&name)).await?
+    }
+
+    /// Gives a container its interfaces, its routes and its name server. It keeps the networks that it has.
+    ///
+    /// # Errors
+    /// When the kernel refuses, or the name server cannot be started. The caller must [`Self::detach`] it.
+    pub async fn attach(&self, sandbox: Sandbox) -> io::Result<()> {
+        self.with(|driver| {
+            if sandbox.upstream != Upstream::Engine {
+                sandbox.attachments.iter().for_each(|it| driver.release(it));
+            }
+            driver.attach(sandbox)
+        })
+        .await
+    }
+
+    /// Disconnects a container from one network, or from all after its end.
+    pub async fn detach(&self, id: String, network_id: Option<String>) {
+        // A driver that starts later notices the end of the container itself.
+        let _ = self
+            .change(move |driver| driver.detach(&id, network_id.as_deref()))
+            .await;
+    }
+
+    /// Waits until no node sends new connections to a task, but at most about five seconds.
+    pub async fn withdrawn(&self, task_id: &str, addresses: &[(String, Ipv4Addr)]) {
+        let deadline = Instant::now() + WITHDRAW_TIMEOUT;
+        for (network_id, address) in addresses {
+            if timeout_at(deadline, self.confirmed(network_id, *address))
+                .await
+                .is_err()
+            {
+                tracing::warn!(
+                    task_id,
+                    network_id,
+                    "not all nodes have confirmed the withdrawal of a task"
+                );
+                return;
+            }
+        }
+        sleep(DRAIN).await;
+    }
+
+    /// Asks the nodes of a network until each has confirmed or left. Fails if this node does not have the network.
+    async fn confirmed(&self, network_id: &str, task: Ipv4Addr) -> io::Result<()> {
+        let id = network_id.to_owned();
+        let (socket, mut waiting) = self
+            .with(move |driver| {
+                let overlay = driver.overlays.get(&id).ok_or(io::ErrorKind::NotFound)?;
+                let socket = peers::bind(&overlay.namespace, overlay.layout.balancer, 0)?;
+                Ok((
+                    socket,
+                    balancers(driver, &id).into_keys().collect::<BTreeSet<_>>(),
+                ))
+            })
+            .await?;
+        while !waiting.is_empty() {
+            peers::ask(&socket, &mut waiting, task, 0, WITHDRAW_INTERVAL).await;
+            let id = network_id.to_owned();
+            let present = self.with(move |driver| Ok(balancers(driver, &id))).await?;
+            waiting.retain(|it| present.contains_key(it));
+        }
+        Ok(())
+    }
+}
+
+impl Shared {
+    fn publish(&self, driver: &Driver) {
+        let networks = driver.table.networks.values().map(|it| it.spec.clone());
+        self.known
+            .send_replace((!driver.table.nodes.is_empty()).then(|| networks.collect()));
+    }
+}
+
+/// Returns the load balancers of a network whose nodes are not down, with the IDs of the nodes.
+fn balancers(driver: &Driver, network_id: &str) -> BTreeMap<Ipv4Addr, String> {
+    let network = driver.table.networks.get(network_id);
+    let nodes = driver.table.nodes.values().filter(|it| !it.down);
+    nodes
+        .filter_map(|node| {
+            Some((
+                network?.endpoints.get(&node.id)?.address.parse().ok()?,
+                node.id.clone(),
+            ))
+        })
+        .collect()
+}
+
+/// Removes all devices, rules and namespaces of a daemon that is gone for good. `identity` is that of its
+/// [`BridgeDriver`]. Blocks.
+///
+/// # Errors
+/// When the kernel refuses. The call can be repeated.
+pub fn remove(identity: &str) -> io::Result<()> {
+    let name = bridge::name(identity);
+    let dir = run_dir(&name);
+    if dir.exists() {
+        Overlay::find(&dir).try_for_each(|(_, overlay)| overlay.remove())?;
+        HostRules::default().load(&name, None)?;
+        files::optional(fs::remove_dir_all(dir))?;
+    }
+    bridge::remove(&name)
+}

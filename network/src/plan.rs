@@ -1,0 +1,301 @@
+//! The state that the kernel must have for a table. Nothing here does I/O.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+};
+
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+use skep_proto::{
+    skep::{OverlayEndpoint, OverlayService},
+    v1::PortConfig,
+};
+
+use crate::{
+    bridge::{Port, Protocol},
+    kernel::netlink::Mac,
+    table::{Key, Network, Table},
+};
+
+/// The properties of a network on this node that its devices are created with.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Layout {
+    pub(crate) vni: u32,
+    pub(crate) subnets: Vec<Ipv4Net>,
+    /// The address of this node in the network.
+    pub(crate) balancer: Ipv4Addr,
+    /// The address at which this node receives VXLAN packets.
+    pub(crate) node: SocketAddr,
+    pub(crate) ingress: bool,
+}
+
+impl Layout {
+    /// Returns `None` if the node takes no part in the network.
+    pub(crate) fn of(table: &Table, network: &Network, node_id: &str) -> Option<Self> {
+        Some(Self {
+            vni: network.spec.vni,
+            subnets: network
+                .spec
+                .subnets
+                .iter()
+                .filter_map(|it| it.parse().ok())
+                .collect(),
+            balancer: network.endpoints.get(node_id)?.address.parse().ok()?,
+            node: table.address(node_id)?,
+            ingress: network.spec.ingress,
+        })
+    }
+}
+
+/// The destination that clients use for a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Frontend {
+    Address(Ipv4Addr),
+    Port(Protocol, u16),
+}
+
+/// The address of a task, and its port if the frontend is a port.
+pub(crate) type Backend = (Ipv4Addr, u16);
+
+/// One piece of the wanted state of a network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Item {
+    /// A task on this node.
+    Local(Ipv4Addr),
+    /// An address on another node.
+    Remote(Ipv4Addr, SocketAddr),
+    /// Another node's load balancer in the ingress network. Replies must return to it.
+    Entry(Ipv4Addr),
+    /// A task that gets new connections.
+    Serving(Ipv4Addr),
+    VirtualIp(Ipv4Addr),
+    /// A frontend that spreads connections over this many slots.
+    Slots(Frontend, usize),
+    Slot(Frontend, usize, Backend),
+}
+
+/// The wanted state of a network, by the entry that causes it.
+#[derive(Default)]
+pub(crate) struct Plan(HashMap<Key, BTreeSet<Item>>);
+
+/// The step from one plan to the next.
+#[derive(Debug, Default)]
+pub(crate) struct Difference {
+    pub(crate) removed: BTreeSet<Item>,
+    pub(crate) added: BTreeSet<Item>,
+}
+
+impl Plan {
+    /// Returns all entries of the plan and of the network.
+    pub(crate) fn all_keys(&self, network: &Network) -> BTreeSet<Key> {
+        network.keys().chain(self.0.keys().cloned()).collect()
+    }
+
+    /// Plans some entries again.
+    pub(crate) fn update(
+        &mut self,
+        table: &Table,
+        network: &Network,
+        node_id: &str,
+        keys: BTreeSet<Key>,
+    ) -> Difference {
+        let (mut removed, mut added) = (BTreeSet::new(), BTreeSet::new());
+        for key in keys {
+            let old = self.0.remove(&key).unwrap_or_default();
+            let new = match &key {
+                Key::Endpoint(id) => network
+                    .endpoints
+                    .get(id)
+                    .and_then(|it| of_endpoint(table, network, node_id, it)),
+                Key::Service(id) => network
+                    .services
+                    .get(id)
+                    .map(|it| of_service(network, it, &old)),
+            };
+            let new = new.unwrap_or_default();
+            removed.extend(old.difference(&new));
+            added.extend(new.difference(&old));
+            if !new.is_empty() {
+                self.0.insert(key, new);
+            }
+        }
+        // An address can pass from one entry to another.
+        Difference {
+            removed: &removed - &added,
+            added: &added - &removed,
+        }
+    }
+}
+
+fn of_endpoint(
+    table: &Table,
+    network: &Network,
+    node_id: &str,
+    endpoint: &OverlayEndpoint,
+) -> Option<BTreeSet<Item>> {
+    let address = endpoint.address.parse().ok()?;
+    let is_balancer = endpoint.id == endpoint.node_id;
+    let mut items = BTreeSet::from_iter(endpoint.serving.then_some(Item::Serving(address)));
+    if endpoint.node_id == node_id {
+        items.extend((!is_balancer).then_some(Item::Local(address)));
+        return Some(items);
+    }
+    let node = table.address(&endpoint.node_id)?;
+    // A VXLAN device has one address family.
+    if node.is_ipv4() == table.address(node_id)?.is_ipv4() {
+        items.insert(Item::Remote(address, node));
+    }
+    items.extend((is_balancer && network.spec.ingress).then_some(Item::Entry(address)));
+    Some(items)
+}
+
+fn of_service(network: &Network, service: &OverlayService, old: &BTreeSet<Item>) -> BTreeSet<Item> {
+    let mut items = Vec::new();
+    let mut backends = std::collections::BTreeMap::<Frontend, Vec<Backend>>::new();
+    let tasks = network
+        .serving(&service.id)
+        .filter_map(|task| Some((task.address.parse().ok()?, task)));
+    if network.spec.ingress {
+        let frontend = |port: &Port| Frontend::Port(port.protocol, port.published);
+        backends.extend(ports(&service.ports).map(|port| (frontend(&port), Vec::new())));
+        for (address, task) in tasks {
+            for port in ports(&task.ports) {
+                backends
+                    .entry(frontend(&port))
+                    .and_modify(|it| it.push((address, port.target)));
+            }
+        }
+    } else if let Ok(address) = service.virtual_ip.parse() {
+        items.push(Item::VirtualIp(address));
+        backends.insert(
+            Frontend::Address(address),
+            tasks.map(|(task, _)| (task, 0)).collect(),
+        );
+    }
+    for (frontend, wanted) in backends
+        .into_iter()
+        .filter(|(_, wanted)| !wanted.is_empty())
+    {
+        let first = Item::Slot(frontend, 0, (Ipv4Addr::UNSPECIFIED, 0));
+        let old = old.range(first..).map_while(|item| match item {
+            Item::Slot(of, _, backend) if *of == frontend => Some(*backend),
+            _ => None,
+        });
+        let slots = fill_slots(old, wanted.into_iter().collect());
+        items.push(Item::Slots(frontend, slots.len()));
+        items.extend(
+            slots
+                .into_iter()
+                .enumerate()
+                .map(|(slot, it)| Item::Slot(frontend, slot, it)),
+        );
+    }
+    items.into_iter().collect()
+}
+
+/// Numbers backends without gaps. Each keeps its old slot if that still exists, so one change moves at most one other.
+fn fill_slots(old: impl Iterator<Item = Backend>, mut wanted: BTreeSet<Backend>) -> Vec<Backend> {
+    let count = wanted.len();
+    let mut kept: Vec<_> = old.take(count).map(|it| wanted.take(&it)).collect();
+    kept.resize(count, None);
+    kept.into_iter()
+        .filter_map(|it| it.or_else(|| wanted.pop_first()))
+        .collect()
+}
+
+/// Converts ports. The scheduler keeps tasks with unsupported ones away from this node.
+pub(crate) fn ports(ports: &[PortConfig]) -> impl Iterator<Item = Port> {
+    ports.iter().filter_map(|port| Port::of(port).ok())
+}
+
+/// Returns the hardware address of an endpoint. Docker engines use the same rule.
+pub(crate) fn mac(address: Ipv4Addr) -> Mac {
+    let [a, b, c, d] = address.octets();
+    [0x02, 0x42, a, b, c, d]
+}
+
+/// Returns the private address at which an endpoint of the routing mesh receives IPv6 clients.
+pub(crate) fn ipv6(address: Ipv4Addr) -> Ipv6Addr {
+    Ipv6Addr::from_bits(0xfd73_6b65_7000 << 80 | u128::from(address.to_bits()))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use skep_proto::skep::TableChanges;
+
+    use super::*;
+    use crate::table::{
+        Changed,
+        tests::{change, sample, task},
+    };
+
+    #[derive(Default)]
+    struct Node(Table, Plan);
+
+    impl Node {
+        fn apply(&mut self, changes: TableChanges) -> Difference {
+            let mut changed = Changed::default();
+            self.0.apply(changes, &mut changed);
+            let keys = changed.keys.remove("n").unwrap();
+            self.1.update(&self.0, &self.0.networks["n"], "here", keys)
+        }
+    }
+
+    #[test]
+    fn one_withdrawn_task_among_thousands_moves_one_slot() {
+        let mut node = Node::default();
+        node.apply(sample((1..=5000).map(|number| task(number, true))));
+        let step = node.apply(change(task(7, false)));
+        assert_eq!((step.removed.len(), step.added.len()), (4, 2), "{step:?}");
+    }
+
+    #[test]
+    fn each_task_gets_a_published_port_at_its_own_target() {
+        let port = |published_port, target_port| PortConfig {
+            published_port,
+            target_port,
+            ..Default::default()
+        };
+        let mut table = sample([task(1, true), task(2, true)]);
+        table.networks[0].ingress = true;
+        table.services[0].ports = vec![port(80, 2000)];
+        table.endpoints[0].ports = vec![port(80, 1000), port(81, 1001)];
+        table.endpoints[1].ports = vec![port(80, 2000)];
+        let mut slots = Node::default().apply(table).added;
+        slots.retain(|it| matches!(it, Item::Slot(..)));
+        let slot = |slot, host, port| {
+            Item::Slot(
+                Frontend::Port(Protocol::Tcp, 80),
+                slot,
+                ([10, 1, 0, host].into(), port),
+            )
+        };
+        assert_eq!(slots, [slot(0, 1, 1000), slot(1, 2, 2000)].into());
+    }
+
+    proptest! {
+        #[test]
+        fn differences_add_up_to_a_fresh_plan(steps in prop::collection::vec((1..9_u16, any::<(bool, bool)>()), 0..40)) {
+            // The order of the backends depends on the history.
+            let unordered = |items: &BTreeSet<Item>| -> BTreeSet<Item> {
+                items.iter().flat_map(|item| match *item {
+                    Item::Slot(of, slot, backend) => {
+                        [Item::Slot(of, 0, backend), Item::Slot(of, slot, (Ipv4Addr::UNSPECIFIED, 0))]
+                    }
+                    other => [other; 2],
+                }).collect()
+            };
+            let mut node = Node::default();
+            let mut kernel = node.apply(sample([])).added;
+            for (number, (serving, removed)) in steps {
+                let step = node.apply(change(OverlayEndpoint { removed, ..task(number, serving) }));
+                prop_assert!(step.removed.is_subset(&kernel) && step.added.is_disjoint(&kernel));
+                kernel = &(&kernel - &step.removed) | &step.added;
+                let fresh = Node::default().apply(node.0.whole()).added;
+                prop_assert_eq!(unordered(&kernel), unordered(&fresh));
+            }
+        }
+    }
+}

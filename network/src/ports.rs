@@ -1,0 +1,145 @@
+//! The ports of the host that the routing mesh may capture.
+//!
+//! The daemon binds each port first. That proves that no program uses it, and keeps other programs from trying. The
+//! socket also receives the clients that the kernel cannot forward, such as those of `::1`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::File,
+    io::{self, BufRead as _, BufReader},
+    net::{Ipv4Addr, Ipv6Addr},
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
+use rustix::io::Errno;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+
+use crate::{
+    bridge::Protocol,
+    files,
+    relay::{self, Sockets},
+};
+
+/// How long a port of another program must be free before it is taken. The program may be restarting.
+const RESTART: Duration = Duration::from_secs(10);
+/// The same after the start of the daemon. The machine may be booting, and its SSH server may start later.
+const BOOT: Duration = Duration::from_secs(120);
+
+pub(crate) type HostPort = (Protocol, u16);
+
+pub(crate) struct Ports {
+    /// The file with the keys of `taken`.
+    path: PathBuf,
+    pub(crate) held: BTreeMap<HostPort, AbortOnDropHandle<io::Result<()>>>,
+    /// The wanted ports that other programs use, with the earliest time at which each may be tried again.
+    pub(crate) taken: BTreeMap<HostPort, Instant>,
+}
+
+impl Ports {
+    pub(crate) fn open(path: PathBuf) -> Self {
+        let taken: Vec<HostPort> = files::load(&path).unwrap_or_default();
+        Self {
+            path,
+            held: BTreeMap::new(),
+            taken: taken
+                .into_iter()
+                .map(|port| (port, Instant::now() + BOOT))
+                .collect(),
+        }
+    }
+
+    /// Notes which of the taken ports are still in use.
+    pub(crate) fn inspect(&mut self) {
+        if !self.taken.is_empty() {
+            for port in listening() {
+                self.taken
+                    .entry(port)
+                    .and_modify(|it| *it = Instant::now() + RESTART);
+            }
+        }
+    }
+
+    /// Holds those of the ports that are free, and releases all others.
+    pub(crate) fn hold(&mut self, wanted: &BTreeSet<HostPort>) {
+        let before: Vec<_> = self.taken.keys().copied().collect();
+        self.held.retain(|port, _| wanted.contains(port));
+        self.taken
+            .retain(|port, until| wanted.contains(port) && *until > Instant::now());
+        for port in wanted {
+            if !self.held.contains_key(port) && !self.taken.contains_key(port) {
+                match bind(*port) {
+                    Ok(relay) => drop(self.held.insert(*port, relay)),
+                    Err(error) => {
+                        tracing::warn!(port = port.1, %error, "cannot publish a port");
+                        self.taken.insert(*port, Instant::now() + RESTART);
+                    }
+                }
+            }
+        }
+        if !self.taken.keys().eq(&before)
+            && let Err(error) = files::save(&self.path, &Vec::from_iter(self.taken.keys()))
+        {
+            tracing::warn!(%error, "cannot store the ports that the host uses");
+        }
+    }
+}
+
+fn bind((protocol, port): HostPort) -> io::Result<AbortOnDropHandle<io::Result<()>>> {
+    let host = Sockets::default();
+    let socket = match host.listen(protocol, (Ipv6Addr::UNSPECIFIED, port).into()) {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
+            host.listen(protocol, (Ipv4Addr::UNSPECIFIED, port).into())
+        }
+        other => other,
+    }?;
+    let to = (Ipv4Addr::LOCALHOST, port).into();
+    let relay = relay::serve(protocol, socket, host, to, CancellationToken::new());
+    Ok(AbortOnDropHandle::new(tokio::spawn(relay)))
+}
+
+/// Returns the ports on which any program of the host listens.
+pub(crate) fn listening() -> BTreeSet<HostPort> {
+    let mut ports = BTreeSet::new();
+    for (protocol, suffix) in [Protocol::Tcp, Protocol::Udp]
+        .into_iter()
+        .flat_map(|it| [(it, ""), (it, "6")])
+    {
+        let Ok(file) = File::open(format!("/proc/thread-self/net/{protocol}{suffix}")) else {
+            continue;
+        };
+        for line in BufReader::new(file).lines().skip(1).map_while(Result::ok) {
+            let mut ends = line
+                .split_whitespace()
+                .skip(1)
+                .map(|it| u16::from_str_radix(it.split_once(':')?.1, 16).ok());
+            match (ends.next().flatten(), ends.next().flatten()) {
+                (Some(local), Some(0)) => drop(ports.insert((protocol, local))),
+                // The kernel lists listeners first, and the connections can be many.
+                _ if protocol == Protocol::Tcp => break,
+                _ => {}
+            }
+        }
+    }
+    ports
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_port_of_the_host_is_left_free_while_its_program_or_the_machine_restarts() {
+        let dir = tempfile::tempdir().unwrap();
+        let program = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let wanted = BTreeSet::from([(Protocol::Tcp, program.local_addr().unwrap().port())]);
+        let mut ports = Ports::open(dir.path().join("ports"));
+        ports.hold(&wanted);
+        drop(program);
+        for mut ports in [ports, Ports::open(dir.path().join("ports"))] {
+            ports.inspect();
+            ports.hold(&wanted);
+            assert!(ports.held.is_empty() && ports.taken.keys().eq(&wanted));
+        }
+    }
+}

@@ -1,0 +1,297 @@
+//! Answers a DNS query from the table. Nothing here does I/O.
+
+use std::net::Ipv4Addr;
+
+use hickory_proto::{
+    op::{Edns, Header, Message, MessageType, OpCode, Query, ResponseCode},
+    rr::{DNSClass, Name, RData, Record, RecordType, rdata::PTR},
+    serialize::binary::BinDecodable as _,
+};
+use rand::seq::SliceRandom as _;
+
+use crate::{
+    bridge::Protocol,
+    table::{Network, Table},
+};
+
+/// The seconds for which clients may keep an answer. Tasks come and go, and asking again is cheap.
+const TTL: u32 = 1;
+const MAX_DATAGRAM: u16 = 4096;
+/// The bytes of a reply without its name and answers: the header, the rest of the question, and EDNS.
+const FRAME: usize = 12 + 5 + 11;
+/// The bytes of a record with an IPv4 address, without its name.
+const RECORD: usize = 14;
+/// The number of records whose names the library compresses in any case.
+const COMPRESSED: usize = 100;
+
+/// The reaction to a query.
+#[derive(Debug)]
+pub enum Answer {
+    /// Send these bytes.
+    Reply(Vec<u8>),
+    /// Ask other servers, and send these bytes if none answers.
+    Forward(Vec<u8>),
+    /// Send nothing, because the input is not a query.
+    Ignore,
+}
+
+/// Answers the query of a container. The first of its networks that knows the name decides.
+pub fn answer<'a>(
+    table: &Table,
+    network_ids: impl Iterator<Item = &'a str>,
+    query: &[u8],
+    protocol: Protocol,
+) -> Answer {
+    let header = Header::from_bytes(query).ok();
+    let Some(header) = header.filter(|it| it.metadata.message_type == MessageType::Query) else {
+        return Answer::Ignore;
+    };
+    let mut reply = Message::error_msg(
+        header.metadata.id,
+        header.metadata.op_code,
+        ResponseCode::FormErr,
+    );
+    reply.metadata.recursion_desired = header.metadata.recursion_desired;
+    reply.metadata.recursion_available = true;
+    // The decoder reserves memory for as many records as the header claims.
+    let counts = header.counts;
+    let is_plausible = counts.queries == 1
+        && counts
+            .answers
+            .max(counts.authorities)
+            .max(counts.additionals)
+            <= 16;
+    let Some(Ok(query)) = is_plausible.then(|| Message::from_vec(query)) else {
+        return reply.to_vec().map_or(Answer::Ignore, Answer::Reply);
+    };
+    let limit = match protocol {
+        Protocol::Tcp => u16::MAX,
+        Protocol::Udp => query.max_payload().min(MAX_DATAGRAM),
+    };
+    if query.edns.is_some() {
+        reply.edns.insert(Edns::new()).set_max_payload(MAX_DATAGRAM);
+    }
+    reply.queries = query.queries;
+    let question = &reply.queries[0];
+    let is_ordinary =
+        query.metadata.op_code == OpCode::Query && question.query_class == DNSClass::IN;
+    let networks = network_ids.filter_map(|id| table.networks.get(id));
+    let Some((code, mut records)) = is_ordinary.then(|| look_up(networks, question)).flatten()
+    else {
+        reply.metadata.response_code = ResponseCode::ServFail;
+        return reply.to_vec().map_or(Answer::Ignore, Answer::Forward);
+    };
+    // Many clients use only the first address.
+    records.shuffle(&mut rand::rng());
+    let room = usize::from(limit) - FRAME - question.name.len();
+    let fitting = (room / (RECORD + 2))
+        .min(COMPRESSED)
+        .max(room / (RECORD + question.name.len() + 1));
+    reply.metadata.truncation = records.len() > fitting && protocol == Protocol::Udp;
+    reply.metadata.response_code = code;
+    let records = records.into_iter().take(fitting);
+    reply.answers = records
+        .map(|data| Record::from_rdata(question.name.clone(), TTL, data))
+        .collect();
+    reply.to_vec().map_or(Answer::Ignore, Answer::Reply)
+}
+
+/// Whether a reply says that another server should be asked.
+pub(super) fn is_failure(reply: &[u8]) -> bool {
+    let code = Header::from_bytes(reply).map(|it| it.metadata.response_code);
+    matches!(
+        code,
+        Ok(ResponseCode::ServFail | ResponseCode::Refused) | Err(_)
+    )
+}
+
+/// Returns `None` if the question is for other servers.
+fn look_up<'a>(
+    mut networks: impl Iterator<Item = &'a Network>,
+    question: &Query,
+) -> Option<(ResponseCode, Vec<RData>)> {
+    let mut name = String::from_utf8(question.name.iter().collect::<Vec<_>>().join(&b'.')).ok()?;
+    name.make_ascii_lowercase();
+    if question.query_type == RecordType::PTR {
+        let reversed: Ipv4Addr = name.strip_suffix(".in-addr.arpa")?.parse().ok()?;
+        let address = Ipv4Addr::from_bits(reversed.to_bits().swap_bytes());
+        return networks.find_map(|network| name_of(network, address));
+    }
+    let addresses = networks.find_map(|network| {
+        addresses(network, &name).or_else(|| {
+            let short = name
+                .strip_suffix(&network.spec.name.to_ascii_lowercase())?
+                .strip_suffix('.')?;
+            addresses(network, short)
+        })
+    })?;
+    let records = addresses
+        .iter()
+        .filter_map(|it| Some(RData::A(it.parse::<Ipv4Addr>().ok()?.into())));
+    match question.query_type {
+        _ if addresses.is_empty() => Some((ResponseCode::NXDomain, Vec::new())),
+        RecordType::A | RecordType::ANY => Some((ResponseCode::NoError, records.collect())),
+        // An alias can be a public domain, whose other records must stay visible.
+        other if other != RecordType::AAAA && name.contains('.') => None,
+        _ => Some((ResponseCode::NoError, Vec::new())),
+    }
+}
+
+/// Returns `None` if the network does not have the name, and no address if no task serves it.
+fn addresses<'a>(network: &'a Network, name: &str) -> Option<Vec<&'a String>> {
+    let mut found: Option<Vec<_>> = None;
+    let tasks = |id| network.serving(id).map(|it| &it.address);
+    let services: Vec<_> = network.services_named(name).collect();
+    // Services can share an alias. One without tasks must not take clients from the others.
+    let is_served = services.iter().any(|it| tasks(&it.id).next().is_some());
+    for service in services {
+        let found = found.get_or_insert_default();
+        if service.virtual_ip.is_empty() {
+            found.extend(tasks(&service.id));
+        } else if !is_served || tasks(&service.id).next().is_some() {
+            found.push(&service.virtual_ip);
+        }
+    }
+    for service in name
+        .strip_prefix("tasks.")
+        .into_iter()
+        .flat_map(|it| network.services_named(it))
+    {
+        found.get_or_insert_default().extend(tasks(&service.id));
+    }
+    found.or_else(|| {
+        // A task has its own names before it is healthy, because members of a cluster must find each other first.
+        let is_served = network.endpoints_named(name).map(|it| it.serving).max()?;
+        let best = network
+            .endpoints_named(name)
+            .filter(|it| it.serving == is_served);
+        Some(best.map(|it| &it.address).collect())
+    })
+}
+
+/// Returns `None` if the address is outside the network.
+fn name_of(network: &Network, address: Ipv4Addr) -> Option<(ResponseCode, Vec<RData>)> {
+    let mut subnets = network
+        .spec
+        .subnets
+        .iter()
+        .filter_map(|it| it.parse::<ipnet::Ipv4Net>().ok());
+    if network.spec.ingress || !subnets.any(|it| it.contains(&address)) {
+        return None;
+    }
+    let address = address.to_string();
+    let service = || {
+        Some(
+            &network
+                .services
+                .values()
+                .find(|it| it.virtual_ip == address)?
+                .names,
+        )
+    };
+    let names = network
+        .endpoint_at(&address)
+        .map(|it| &it.names)
+        .or_else(service);
+    let name = names.and_then(|names| {
+        let labels = names
+            .first()?
+            .split('.')
+            .chain(network.spec.name.split('.'));
+        Name::from_labels(labels.map(str::as_bytes)).ok()
+    });
+    Some(match name {
+        Some(name) => (ResponseCode::NoError, vec![RData::PTR(PTR(name))]),
+        None => (ResponseCode::NXDomain, Vec::new()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use RecordType::{A, AAAA, PTR, TXT};
+
+    use super::*;
+    use crate::table::tests::{sample, task};
+
+    fn query(name: &str, kind: RecordType) -> Vec<u8> {
+        let name = Name::from_labels(name.split('.').map(str::as_bytes)).unwrap();
+        Message::query()
+            .add_query(Query::query(name, kind))
+            .to_vec()
+            .unwrap()
+    }
+
+    fn ask(table: &Table, network: &str, query: &[u8]) -> String {
+        let reply = match answer(table, [network].into_iter(), query, Protocol::Udp) {
+            Answer::Reply(reply) => Message::from_vec(&reply).unwrap(),
+            Answer::Forward(_) => return "forward".into(),
+            Answer::Ignore => return "ignore".into(),
+        };
+        let mut records: Vec<_> = reply.answers.iter().map(|it| it.data.to_string()).collect();
+        records.sort();
+        match reply.metadata.response_code {
+            ResponseCode::NoError => records.join(" "),
+            code => format!("{code:?}"),
+        }
+    }
+
+    #[test]
+    fn names_lead_to_virtual_addresses_and_healthy_tasks() {
+        let table = sample([task(1, true), task(2, true), task(3, false)]).into();
+        for (name, kind, expected) in [
+            ("shop_web", A, "10.1.255.1"),
+            ("wEB.front", A, "10.1.255.1"),
+            ("tasks.web", A, "10.1.0.1 10.1.0.2"),
+            ("box", A, "10.1.0.1 10.1.0.2"),
+            ("shop_web.3.t3", A, "10.1.0.3"),
+            ("web", AAAA, ""),
+            ("web.front", TXT, "forward"),
+            ("example.com", A, "forward"),
+            ("2.0.1.10.in-addr.arpa", PTR, "shop_web.2.t2.Front."),
+            ("9.0.1.10.in-addr.arpa", PTR, "NXDomain"),
+            ("9.0.2.10.in-addr.arpa", PTR, "forward"),
+        ] {
+            assert_eq!(ask(&table, "n", &query(name, kind)), expected, "{name}");
+            assert_eq!(
+                ask(&table, "other", &query(name, kind)),
+                "forward",
+                "{name}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_service_without_a_virtual_address_has_those_of_its_healthy_tasks() {
+        for (serving, expected) in [(true, "10.1.0.1"), (false, "NXDomain")] {
+            let mut table = sample([task(1, serving)]);
+            table.services[0].virtual_ip.clear();
+            assert_eq!(ask(&table.into(), "n", &query("web", A)), expected);
+        }
+    }
+
+    #[test]
+    fn a_long_answer_is_truncated_in_a_datagram_and_whole_in_a_stream() {
+        let table = sample((1..=1000).map(|number| task(number, true))).into();
+        let ask =
+            |protocol| match answer(&table, ["n"].into_iter(), &query("tasks.web", A), protocol) {
+                Answer::Reply(reply) => (reply.len(), Message::from_vec(&reply).unwrap()),
+                other => panic!("{other:?}"),
+            };
+        let (size, short) = ask(Protocol::Udp);
+        assert!(size <= 512 && short.metadata.truncation && short.answers.len() > 20);
+        assert_eq!(ask(Protocol::Tcp).1.answers.len(), 1000);
+    }
+
+    #[test]
+    fn malformed_queries_are_never_forwarded() {
+        let (table, mut query) = (Table::default(), query("example.com", A));
+        assert_eq!(ask(&table, "n", &query[..5]), "ignore");
+        assert_eq!(ask(&table, "n", &query[..15]), "FormErr");
+        query[12..14].copy_from_slice(&[0xc0, 12]);
+        assert_eq!(
+            ask(&table, "n", &query),
+            "FormErr",
+            "a name that points to itself"
+        );
+    }
+}

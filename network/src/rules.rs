@@ -1,0 +1,196 @@
+//! The nftables rules in the namespace of a network, as text.
+//!
+//! Services and tasks are only elements of maps, so no packet passes a longer list of rules in a larger network. A
+//! frontend with N tasks leads to the chain `pick_N`, which puts a random slot into the mark of the packet.
+
+use std::{collections::BTreeSet, fmt::Display};
+
+use crate::{
+    kernel::{netlink::Mac, nft},
+    plan::{Difference, Frontend, Item, Layout, ipv6, mac},
+};
+
+/// The name of the tables in the namespaces of networks and containers.
+pub(crate) const TABLE: &str = "skep";
+/// The bit in the mark of a reply that must return to the node at which its request entered.
+pub(crate) const RETURN_MARK: u32 = 1 << 30;
+/// The destination of such a reply, until a rule replaces it with the address of that node.
+pub(crate) const RETURN_MAC: Mac = [2, 0, 0, 0, 0, 1];
+
+pub(crate) fn mac_text(mac: Mac) -> String {
+    mac.map(|byte| format!("{byte:02x}")).join(":")
+}
+
+/// Returns an anonymous set. It must not be empty.
+pub(crate) fn set(elements: impl IntoIterator<Item = impl Display>) -> String {
+    let elements: Vec<_> = elements.into_iter().map(|it| it.to_string()).collect();
+    format!("{{ {} }}", elements.join(", "))
+}
+
+/// Returns the commands that replace the tables of a network with empty ones.
+pub(crate) fn tables(layout: &Layout) -> String {
+    let (bridge, inet) = if layout.ingress {
+        mesh(layout)
+    } else {
+        virtual_ips(layout)
+    };
+    nft::table("bridge skep", &bridge) + &nft::table("inet skep", &inet)
+}
+
+fn virtual_ips(layout: &Layout) -> (String, String) {
+    let (own, subnets) = (mac_text(mac(layout.balancer)), set(&layout.subnets));
+    let bridge = format!(
+        "# Tasks see the address of their caller, so their replies would bypass the translation unless all is routed.
+        chain received {{
+            type filter hook prerouting priority -300;
+            meta pkttype other ip daddr {subnets} meta pkttype set host ether daddr set {own}
+        }}"
+    );
+    let inet = "map frontends { type ipv4_addr : verdict; }
+        map slots { type ipv4_addr . mark : ipv4_addr; }
+        set own_calls { type ipv4_addr . ipv4_addr; }
+        chain received { type nat hook prerouting priority -100; ip daddr vmap @frontends; }
+        chain translate { dnat ip to ip daddr . meta mark map @slots; }
+        chain source { type nat hook postrouting priority 100; ip saddr . ip daddr @own_calls masquerade; }";
+    (bridge, inet.to_owned())
+}
+
+fn mesh(layout: &Layout) -> (String, String) {
+    let (own, placeholder) = (mac_text(mac(layout.balancer)), mac_text(RETURN_MAC));
+    let bridge = format!(
+        "set entries {{ type ether_addr; }}
+        map returns {{ type mark : ether_addr; }}
+        chain received {{
+            type filter hook prerouting priority -300;
+            iifname != vx0 ether saddr @entries drop
+            meta pkttype other meta pkttype set host ether daddr set {own}
+        }}
+        chain forward {{ type filter hook forward priority 0; policy drop; }}
+        chain sent {{
+            type filter hook output priority 0;
+            ether daddr {placeholder} ether daddr set meta mark map @returns
+        }}"
+    );
+    let inet = "map frontends { type inet_proto . inet_service : verdict; }
+        map slots { type inet_proto . inet_service . mark : ipv4_addr . inet_service; }
+        map slots6 { type inet_proto . inet_service . mark : ipv6_addr . inet_service; }
+        map entries { type ether_addr : mark; }
+        map zones { typeof ether saddr : ct zone; }
+        # A client can use one source port towards two nodes, which then both choose the same task.
+        chain separate {
+            type filter hook prerouting priority -300;
+            iifname br0 ct original zone set ether saddr map @zones
+        }
+        chain remember {
+            type filter hook prerouting priority -150;
+            iifname br0 ct state new ct mark set ether saddr map @entries
+            ct direction reply meta mark set ct mark
+        }
+        chain received {
+            type nat hook prerouting priority -100;
+            iifname up0 meta l4proto . th dport vmap @frontends
+        }
+        chain translate {
+            meta nfproto ipv4 dnat ip to meta l4proto . th dport . meta mark map @slots
+            meta nfproto ipv6 dnat ip6 to meta l4proto . th dport . meta mark map @slots6
+        }
+        # All services with published ports share this network, so their tasks must not reach each other through it.
+        chain forward {
+            type filter hook forward priority 0; policy drop;
+            ct state established,related accept
+            ct status dnat accept
+            ct mark != 0 accept
+            oifname up0 meta nfproto ipv4 meta l4proto udp accept
+        }
+        # A UDP server can also start exchanges from its published port.
+        chain source { type nat hook postrouting priority 100; oifname up0 masquerade; }";
+    (bridge, inet.to_owned())
+}
+
+/// Returns the commands for a difference. `pickers` has the N of the chains `pick_N` that exist, and gets the new ones.
+pub(crate) fn changes(
+    layout: &Layout,
+    difference: &Difference,
+    pickers: &mut BTreeSet<usize>,
+) -> String {
+    let mut text = String::new();
+    for (set, key, _) in difference
+        .removed
+        .iter()
+        .flat_map(|it| elements(layout, it))
+    {
+        text += &format!("delete element {set} {{ {key} }}\n");
+    }
+    for item in &difference.added {
+        if let Item::Slots(_, count) = item
+            && pickers.insert(*count)
+        {
+            text += &format!(
+                "add chain inet skep pick_{count}\n\
+                 add rule inet skep pick_{count} meta mark set numgen random mod {count} goto translate\n"
+            );
+        }
+        for (set, key, value) in elements(layout, item) {
+            let colon = if value.is_empty() { "" } else { ":" };
+            text += &format!("add element {set} {{ {key} {colon} {value} }}\n");
+        }
+    }
+    text
+}
+
+/// Returns the elements of an item: the set, the key, and the value if the set is a map.
+fn elements(layout: &Layout, item: &Item) -> Vec<(&'static str, String, String)> {
+    let key = |frontend| match frontend {
+        Frontend::Address(address) => address.to_string(),
+        Frontend::Port(protocol, port) => format!("{protocol} . {port}"),
+    };
+    match *item {
+        Item::Local(address) if !layout.ingress => {
+            vec![(
+                "inet skep own_calls",
+                format!("{address} . {address}"),
+                String::new(),
+            )]
+        }
+        Item::Entry(address) => {
+            let (mac, mark) = (
+                mac_text(mac(address)),
+                (address.to_bits() | RETURN_MARK).to_string(),
+            );
+            vec![
+                (
+                    "inet skep zones",
+                    mac.clone(),
+                    (address.to_bits() % 0xffff + 1).to_string(),
+                ),
+                ("inet skep entries", mac.clone(), mark.clone()),
+                ("bridge skep entries", mac.clone(), String::new()),
+                ("bridge skep returns", mark, mac),
+            ]
+        }
+        Item::Slots(frontend, count) => vec![(
+            "inet skep frontends",
+            key(frontend),
+            format!("goto pick_{count}"),
+        )],
+        Item::Slot(frontend, slot, (address, port)) => {
+            let key = format!("{} . {slot}", key(frontend));
+            match frontend {
+                Frontend::Address(_) => vec![("inet skep slots", key, address.to_string())],
+                Frontend::Port(..) => vec![
+                    (
+                        "inet skep slots",
+                        key.clone(),
+                        format!("{address} . {port}"),
+                    ),
+                    (
+                        "inet skep slots6",
+                        key,
+                        format!("{} . {port}", ipv6(address)),
+                    ),
+                ],
+            }
+        }
+        Item::Local(_) | Item::Remote(..) | Item::Serving(_) | Item::VirtualIp(_) => Vec::new(),
+    }
+}

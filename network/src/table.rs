@@ -1,0 +1,285 @@
+//! The table of endpoints that the managers send to a node, with its indexes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    net::SocketAddr,
+};
+
+use skep_proto::skep::{
+    OverlayEndpoint, OverlayNetwork, OverlayNode, OverlayService, TableChanges,
+};
+
+/// The networks, services and endpoints that concern one node.
+#[derive(Debug, Default)]
+pub struct Table {
+    pub(crate) nodes: BTreeMap<String, OverlayNode>,
+    pub(crate) networks: BTreeMap<String, Network>,
+}
+
+/// The part of a table about one network.
+#[derive(Debug, Default)]
+pub(crate) struct Network {
+    pub(crate) spec: OverlayNetwork,
+    pub(crate) services: BTreeMap<String, OverlayService>,
+    pub(crate) endpoints: HashMap<String, OverlayEndpoint>,
+    services_by_name: Index,
+    endpoints_by_name: Index,
+    endpoints_by_address: Index,
+    serving_by_service: Index,
+}
+
+/// Identifies an entry within its network.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Key {
+    Service(String),
+    Endpoint(String),
+}
+
+/// The entries that a change may affect.
+#[derive(Debug, Default)]
+pub(crate) struct Changed {
+    pub(crate) everything: bool,
+    /// The entries by the ID of their network.
+    pub(crate) keys: HashMap<String, BTreeSet<Key>>,
+}
+
+/// The IDs of entries by a text in lower case.
+#[derive(Debug, Default)]
+struct Index(HashMap<String, BTreeSet<String>>);
+
+impl Index {
+    fn set(&mut self, text: &str, id: &str, present: bool) {
+        let text = text.to_ascii_lowercase();
+        if present {
+            self.0.entry(text).or_default().insert(id.to_owned());
+        } else if let Some(ids) = self.0.get_mut(&text)
+            && ids.remove(id)
+            && ids.is_empty()
+        {
+            self.0.remove(&text);
+        }
+    }
+
+    fn get(&self, text: &str) -> impl Iterator<Item = &String> + use<'_> {
+        self.0.get(text).into_iter().flatten()
+    }
+}
+
+impl From<TableChanges> for Table {
+    fn from(changes: TableChanges) -> Self {
+        let mut table = Self::default();
+        table.apply(changes, &mut Changed::default());
+        table
+    }
+}
+
+impl Table {
+    /// Applies changes, and adds the affected entries to `changed`.
+    pub(crate) fn apply(&mut self, changes: TableChanges, changed: &mut Changed) {
+        changed.everything |=
+            changes.complete || !changes.nodes.is_empty() || !changes.networks.is_empty();
+        if changes.complete {
+            *self = Self::default();
+        }
+        for node in changes.nodes {
+            if node.removed {
+                self.nodes.remove(&node.id);
+            } else {
+                self.nodes.insert(node.id.clone(), node);
+            }
+        }
+        for spec in changes.networks {
+            // The ID becomes the name of a file.
+            if spec.removed || !is_file_name(&spec.id) {
+                self.networks.remove(&spec.id);
+            } else {
+                let id = spec.id.clone();
+                self.networks.entry(id).or_default().spec = spec;
+            }
+        }
+        for service in changes.services {
+            if let Some(network) = self.networks.get_mut(&service.network_id) {
+                let keys = changed.keys.entry(service.network_id.clone()).or_default();
+                keys.insert(Key::Service(service.id.clone()));
+                network.put_service(service);
+            }
+        }
+        for endpoint in changes.endpoints {
+            if let Some(network) = self.networks.get_mut(&endpoint.network_id) {
+                let keys = changed.keys.entry(endpoint.network_id.clone()).or_default();
+                keys.insert(Key::Endpoint(endpoint.id.clone()));
+                let versions = network
+                    .endpoints
+                    .get(&endpoint.id)
+                    .into_iter()
+                    .chain([&endpoint]);
+                keys.extend(
+                    versions
+                        .filter(|it| it.serving)
+                        .map(|it| Key::Service(it.service_id.clone())),
+                );
+                network.put_endpoint(endpoint);
+            }
+        }
+    }
+
+    /// Returns the changes that create this table.
+    pub(crate) fn whole(&self) -> TableChanges {
+        let networks = || self.networks.values();
+        TableChanges {
+            complete: true,
+            nodes: self.nodes.values().cloned().collect(),
+            networks: networks().map(|it| it.spec.clone()).collect(),
+            services: networks()
+                .flat_map(|it| it.services.values().cloned())
+                .collect(),
+            endpoints: networks()
+                .flat_map(|it| it.endpoints.values().cloned())
+                .collect(),
+        }
+    }
+
+    /// Returns the address at which a node receives VXLAN packets.
+    pub(crate) fn address(&self, node_id: &str) -> Option<SocketAddr> {
+        let node = self.nodes.get(node_id)?;
+        Some(SocketAddr::new(
+            node.address.parse().ok()?,
+            node.port.try_into().ok()?,
+        ))
+    }
+}
+
+/// Whether an ID is safe as the name of a file.
+pub(crate) fn is_file_name(id: &str) -> bool {
+    !id.is_empty()
+        && id
+            .bytes()
+            .all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+}
+
+impl Network {
+    fn put_service(&mut self, service: OverlayService) {
+        for name in self
+            .services
+            .remove(&service.id)
+            .iter()
+            .flat_map(|old| &old.names)
+        {
+            self.services_by_name.set(name, &service.id, false);
+        }
+        if !service.removed {
+            for name in &service.names {
+                self.services_by_name.set(name, &service.id, true);
+            }
+            self.services.insert(service.id.clone(), service);
+        }
+    }
+
+    fn put_endpoint(&mut self, endpoint: OverlayEndpoint) {
+        if let Some(old) = self.endpoints.remove(&endpoint.id) {
+            self.index(&old, false);
+        }
+        if !endpoint.removed {
+            self.index(&endpoint, true);
+            self.endpoints.insert(endpoint.id.clone(), endpoint);
+        }
+    }
+
+    fn index(&mut self, endpoint: &OverlayEndpoint, present: bool) {
+        let id = &endpoint.id;
+        for name in &endpoint.names {
+            self.endpoints_by_name.set(name, id, present);
+        }
+        self.endpoints_by_address
+            .set(&endpoint.address, id, present);
+        self.serving_by_service
+            .set(&endpoint.service_id, id, present && endpoint.serving);
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = Key> {
+        let services = self.services.keys().cloned().map(Key::Service);
+        services.chain(self.endpoints.keys().cloned().map(Key::Endpoint))
+    }
+
+    /// Returns the tasks of a service that get new connections.
+    pub(crate) fn serving(
+        &self,
+        service_id: &str,
+    ) -> impl Iterator<Item = &OverlayEndpoint> + use<'_> {
+        self.serving_by_service
+            .get(service_id)
+            .map(|id| &self.endpoints[id])
+    }
+
+    /// `name` must be in lower case.
+    pub(crate) fn services_named(&self, name: &str) -> impl Iterator<Item = &OverlayService> {
+        self.services_by_name.get(name).map(|id| &self.services[id])
+    }
+
+    /// `name` must be in lower case.
+    pub(crate) fn endpoints_named(&self, name: &str) -> impl Iterator<Item = &OverlayEndpoint> {
+        self.endpoints_by_name
+            .get(name)
+            .map(|id| &self.endpoints[id])
+    }
+
+    pub(crate) fn endpoint_at(&self, address: &str) -> Option<&OverlayEndpoint> {
+        self.endpoints
+            .get(self.endpoints_by_address.get(address).next()?)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// Returns the task `number` of the service `web`.
+    pub(crate) fn task(number: u16, serving: bool) -> OverlayEndpoint {
+        let [high, low] = number.to_be_bytes();
+        OverlayEndpoint {
+            id: format!("t{number}"),
+            network_id: "n".into(),
+            node_id: ["here", "there"][usize::from(number % 2)].into(),
+            address: format!("10.1.{high}.{low}"),
+            service_id: "web".into(),
+            names: vec![format!("shop_web.{number}.t{number}"), "box".into()],
+            serving,
+            ..Default::default()
+        }
+    }
+
+    /// Returns a table with two nodes, the network `front` and the service `web`.
+    pub(crate) fn sample(tasks: impl IntoIterator<Item = OverlayEndpoint>) -> TableChanges {
+        let node = |id: &str, address: &str| OverlayNode {
+            id: id.into(),
+            address: address.into(),
+            port: 4789,
+            ..Default::default()
+        };
+        TableChanges {
+            complete: true,
+            nodes: vec![node("here", "192.0.2.1"), node("there", "192.0.2.2")],
+            networks: vec![OverlayNetwork {
+                id: "n".into(),
+                name: "Front".into(),
+                subnets: vec!["10.1.0.0/16".into()],
+                ..Default::default()
+            }],
+            services: vec![OverlayService {
+                id: "web".into(),
+                network_id: "n".into(),
+                names: vec!["shop_web".into(), "Web".into()],
+                virtual_ip: "10.1.255.1".into(),
+                ..Default::default()
+            }],
+            endpoints: tasks.into_iter().collect(),
+        }
+    }
+
+    pub(crate) fn change(endpoint: OverlayEndpoint) -> TableChanges {
+        TableChanges {
+            endpoints: vec![endpoint],
+            ..Default::default()
+        }
+    }
+}
