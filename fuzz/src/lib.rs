@@ -24,6 +24,7 @@
 
 mod control;
 mod dispatcher;
+mod dns;
 mod engine;
 mod gateway;
 mod images;

@@ -13,7 +13,9 @@ use skep_raft::testing;
 use skep_security::{Credentials, Identity, JoinToken, Role, RootCa, UnlockKey};
 use skep_store::{Entry, Store};
 
-use crate::{Target, control, dispatcher, engine, gateway, images, logs, replica, seeds, socket};
+use crate::{
+    Target, control, dispatcher, dns, engine, gateway, images, logs, replica, seeds, socket,
+};
 
 /// All targets.
 pub const TARGETS: &[Target] = &[
@@ -36,6 +38,7 @@ pub const TARGETS: &[Target] = &[
     target("dispatcher_calls", dispatcher::run, dispatcher::seeds),
     target("engine_answer", engine::run, engine::seeds),
     target("docker_api_body", gateway::run, gateway::seeds),
+    target("dns_query", dns::run, dns::seeds),
     target("image_layer", images::layer, images::layers),
     target("image_archive", images::archive, images::archives),
     target("unlock_key", unlock_key, seeds::unlock_keys),
