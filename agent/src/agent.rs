@@ -72,7 +72,7 @@ pub enum OnStop {
 /// Dropping it has the same effect as killing the daemon. The tasks continue to run, and their states
 /// are on disk for the next agent.
 pub struct Agent {
-    /// The worker and the sessions. If one of them ends before `stop` is cancelled, that is a bug.
+    /// The worker, the sessions and the networks. If one of them ends before `stop` is cancelled, that is a bug.
     parts: JoinSet<()>,
     stop: CancellationToken,
     worker: Handle,
@@ -80,6 +80,7 @@ pub struct Agent {
     session: watch::Receiver<Option<Arc<v1::SessionMessage>>>,
     ready: watch::Receiver<bool>,
     connected: watch::Receiver<bool>,
+    executor: Arc<dyn Executor>,
     on_stop: OnStop,
     store: TaskStore,
 }
@@ -131,6 +132,11 @@ impl Agent {
         }
         let reporter = Arc::new(Reporter::default());
         let stop = CancellationToken::new();
+        let mut parts = JoinSet::new();
+        if let Some(networks) = config.executor.networks().cloned() {
+            let running = networks.run(config.node_id.clone(), stop.clone().cancelled_owned());
+            parts.spawn(running.in_current_span());
+        }
         let shared = RunnerContext {
             executor: Arc::clone(&config.executor),
             state_dir: config.state_dir,
@@ -156,7 +162,7 @@ impl Agent {
                 labels: config.labels,
                 generic_resources: config.generic_resources,
                 tls: config.tls,
-                executor: config.executor,
+                executor: Arc::clone(&config.executor),
             },
             worker: handle.clone(),
             reporter: Arc::clone(&reporter),
@@ -170,7 +176,6 @@ impl Agent {
             connected: connected_sender,
             contact,
         };
-        let mut parts = JoinSet::new();
         parts.spawn(worker.run(stop.clone()).in_current_span());
         parts.spawn(sessions.run(stop.clone()).in_current_span());
         Ok(Self {
@@ -181,6 +186,7 @@ impl Agent {
             session,
             ready,
             connected,
+            executor: config.executor,
             on_stop: config.on_stop,
             store,
         })
@@ -218,7 +224,9 @@ impl Agent {
     /// Stops all tasks and then the agent, whatever [`Config::on_stop`] is.
     pub async fn leave(mut self) {
         self.on_stop = OnStop::Stop;
+        let executor = Arc::clone(&self.executor);
         self.stop().await;
+        executor.leave().await;
     }
 
     /// Becomes true when the node has registered for the first time.

@@ -16,7 +16,9 @@ use futures_util::{
     future::{BoxFuture, FutureExt as _},
     stream::BoxStream,
 };
+use skep_network::Networks;
 use skep_proto::{Timestamp, v1};
+use tonic::transport::Channel;
 
 use crate::{
     checkpoint::{CheckpointError, Description, Draft, Held, Saved},
@@ -25,6 +27,7 @@ use crate::{
 };
 pub use crate::{
     failure::Failure,
+    overlays::Withdrawal,
     task_store::{RecordWriter, TaskRecord},
 };
 
@@ -79,6 +82,22 @@ pub trait Executor: Send + Sync + 'static {
     /// 20 seconds.
     fn changed(&self) -> BoxFuture<'static, ()> {
         std::future::pending().boxed()
+    }
+
+    /// Returns the overlay networks of this node, if the executor has them. The agent runs them and gives them their
+    /// table.
+    fn networks(&self) -> Option<&Networks> {
+        None
+    }
+
+    /// Receives the connection of each new session, for the executor's own calls to managers.
+    fn connected(&self, channel: &Channel) {
+        let _ = channel;
+    }
+
+    /// Removes what belongs to the cluster when the node leaves it. All tasks have ended.
+    fn leave(&self) -> BoxFuture<'_, ()> {
+        std::future::ready(()).boxed()
     }
 
     /// Ends processes or containers of tasks that are no longer on this node. `tasks` contains the IDs of all tasks
@@ -151,6 +170,12 @@ pub trait Controller: Send + 'static {
     /// Finds the process or container that an earlier controller of this task has started. `last` is the stored state
     /// of the task. After a restart of the daemon, this is the first call.
     fn adopt(&mut self, last: v1::TaskState) -> BoxFuture<'_, Result<Adopted, Failure>>;
+
+    /// Receives the withdrawal of a task with overlay networks. The controller must run it before it stops the task by
+    /// its own decision, for example because the task is unhealthy.
+    fn set_withdrawal(&mut self, withdrawal: Withdrawal) {
+        let _ = withdrawal;
+    }
 
     /// Returns the status of the container, or `None` if it was never started.
     fn container(&self) -> Option<v1::ContainerStatus>;

@@ -41,6 +41,7 @@ mod isolation;
 mod leftovers;
 mod logs;
 mod metrics;
+mod overlays;
 mod remotes;
 mod reporter;
 mod session;

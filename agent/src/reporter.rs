@@ -73,6 +73,22 @@ impl Reporter {
         self.change(|inner| inner.put(task_id, status));
     }
 
+    /// Tells the managers that a running task is about to stop. Returns `false` if it does not run.
+    pub(crate) fn announce_stop(&self, task_id: &str) -> bool {
+        let status = self
+            .inner
+            .lock()
+            .entries
+            .get(task_id)
+            .map(|it| it.status.clone());
+        let Some(mut status) = status.filter(|it| it.state() == v1::TaskState::Running) else {
+            return false;
+        };
+        status.message = skep_proto::overlay::STOPPING.to_owned();
+        self.put(task_id, status);
+        true
+    }
+
     /// Removes a task that is no longer on this node.
     pub(crate) fn forget(&self, task_id: &str) {
         self.change(|inner| {

@@ -1,8 +1,8 @@
 //! Keeps a session with a manager open for as long as the agent runs.
 //!
-//! A session consists of six concurrent loops: heartbeats, session messages, assignments, log
-//! subscriptions, commands, and status reports. If one of them ends, the session ends, and the agent chooses a
-//! manager for the next one.
+//! A session consists of concurrent loops: heartbeats, session messages, assignments, log
+//! subscriptions, commands, overlay networks, and status reports. If one of them ends, the session ends, and the agent
+//! chooses a manager for the next one.
 //!
 //! The next session sends the same session ID. A manager that still knows this ID resumes the session
 //! instead of registering the node again.
@@ -36,6 +36,7 @@ use crate::{
     error::Error,
     executor::Executor,
     logs::{self, Source},
+    overlays,
     remotes::{FAILED, Remote, Remotes},
     reporter::Reporter,
     worker,
@@ -202,6 +203,9 @@ impl Sessions {
             worker: self.worker.clone(),
             received: self.received.clone(),
         };
+        self.node.executor.connected(channel);
+        let networks = self.node.executor.networks();
+        let networks = overlays::serve(networks, channel, &self.node.tls, self.latest.subscribe());
         let (latest, remotes, contact) = (&self.latest, &mut self.remotes, &self.contact);
         let receive = async {
             loop {
@@ -219,6 +223,7 @@ impl Sessions {
             error = logs::serve(channel.clone(), &source) => error,
             error = commands::serve(channel.clone(), &commands) => error,
             error = report::report(client, &id, &self.reporter) => error,
+            never = Box::pin(networks) => match never {},
             () = changed => return SessionEnd::Changed,
         };
         if error.is_no_session() {

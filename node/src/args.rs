@@ -41,6 +41,12 @@ pub enum Command {
     /// Create a container, as the daemon describes it on the standard input, and wait for its end.
     #[command(hide = true)]
     Monitor,
+    /// Answer the DNS queries of containers, as the daemon orders on the standard input.
+    #[command(hide = true)]
+    Resolver {
+        /// The file that names the newest such process.
+        pid_file: PathBuf,
+    },
     /// Remove this node from its cluster permanently, and delete its state.
     Leave(Leave),
     /// Manage the images of the executor `oci` on this machine. This works while the node runs.

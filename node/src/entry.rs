@@ -20,6 +20,7 @@ pub fn main() -> ExitCode {
     match cli.command {
         Some(Command::Launch) => return process::launch(),
         Some(Command::Monitor) => return oci::monitor(),
+        Some(Command::Resolver { pid_file }) => return skep_network::resolver::main(&pid_file),
         _ => {}
     }
     if let Some(Command::Man(args)) = &cli.command {
@@ -41,9 +42,10 @@ pub fn main() -> ExitCode {
                 Some(Command::Dev(args)) => Box::pin(dev::run(args, &cli.log)).await,
                 Some(Command::Leave(args)) => Box::pin(leave::run(args)).await,
                 Some(Command::Image(args)) => Box::pin(image::run(args)).await,
-                Some(Command::Launch | Command::Man(_) | Command::Monitor) | None => {
-                    Box::pin(run::run(cli.run)).await
-                }
+                Some(
+                    Command::Launch | Command::Man(_) | Command::Monitor | Command::Resolver { .. },
+                )
+                | None => Box::pin(run::run(cli.run)).await,
             }
         })
     });

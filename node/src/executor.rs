@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail};
 use ipnet::Ipv4Net;
 use skep_agent::executor::{
     Executor,
-    docker::{DEFAULT_HOST, DockerExecutor, Engine},
+    docker::{DEFAULT_HOST, DockerExecutor, Engine, Plugin},
     null::NullExecutor,
     oci::{self, OciExecutor},
     process::{Launcher, ProcessExecutor},
@@ -57,8 +57,9 @@ pub(crate) async fn choose(args: &args::Run) -> anyhow::Result<Chosen> {
             Arc::new(processes())
         }
         args::Executor::Docker => {
+            let plugin = plugin(args)?;
             let engine = Engine::connect(docker_host).await?;
-            Arc::new(DockerExecutor::new(engine).await?)
+            Arc::new(DockerExecutor::new(engine).await?.with_overlays(plugin))
         }
         args::Executor::Oci => containers(args).await?,
         args::Executor::Auto => return automatic(args, docker_host).await,
@@ -71,6 +72,9 @@ pub(crate) async fn choose(args: &args::Run) -> anyhow::Result<Chosen> {
 
 async fn automatic(args: &args::Run, docker_host: &str) -> anyhow::Result<Chosen> {
     let earlier = memory::load(&args.state_dir)?;
+    let early = (earlier == Some(Automatic::Docker))
+        .then(|| plugin(args))
+        .transpose()?;
     let engine = match earlier {
         None | Some(Automatic::Docker | Automatic::Unknown) => {
             let engine = timeout(TIMEOUT, free_engine(docker_host)).await;
@@ -84,7 +88,11 @@ async fn automatic(args: &args::Run, docker_host: &str) -> anyhow::Result<Chosen
         (_, Ok(engine)) => {
             info!(docker_host, "tasks run as containers of the docker engine");
             return Ok(Chosen {
-                executor: Arc::new(DockerExecutor::new(engine).await?),
+                executor: Arc::new(
+                    DockerExecutor::new(engine)
+                        .await?
+                        .with_overlays(early.map_or_else(|| plugin(args), Ok)?),
+                ),
                 automatic: Some(Automatic::Docker),
             });
         }
@@ -141,6 +149,32 @@ async fn containers(args: &args::Run) -> anyhow::Result<Arc<dyn Executor>> {
     let images = Store::open(&args.state_dir.join("images"), settings)
         .await
         .context("cannot open the images of this node")?;
+    let settings = oci::Settings {
+        state_dir: args.state_dir.clone(),
+        subnet: subnet(args)?,
+        launcher: launcher("monitor"),
+        runtime: args
+            .runtime
+            .clone()
+            .filter(|program: &PathBuf| !program.as_os_str().is_empty()),
+        criu: None,
+    };
+    let executor = OciExecutor::new(settings, images, processes())?;
+    Ok(Arc::new(
+        executor.with_overlays(&args.state_dir, launcher("resolver")),
+    ))
+}
+
+/// Starts the engine's network driver. The inner error is the reason why the node runs without overlay networks.
+fn plugin(args: &args::Run) -> anyhow::Result<Result<Arc<Plugin>, String>> {
+    Ok(Plugin::start(
+        &args.state_dir,
+        subnet(args)?,
+        launcher("resolver"),
+    ))
+}
+
+fn subnet(args: &args::Run) -> anyhow::Result<Option<Ipv4Net>> {
     let subnet = args
         .container_subnet
         .as_ref()
@@ -151,17 +185,7 @@ async fn containers(args: &args::Run) -> anyhow::Result<Arc<dyn Executor>> {
             format!("{subnet:?} is not a subnet for containers, such as 10.20.0.0/22")
         })
     });
-    let settings = oci::Settings {
-        state_dir: args.state_dir.clone(),
-        subnet: subnet.transpose()?,
-        launcher: launcher("monitor"),
-        runtime: args
-            .runtime
-            .clone()
-            .filter(|program: &PathBuf| !program.as_os_str().is_empty()),
-        criu: None,
-    };
-    Ok(Arc::new(OciExecutor::new(settings, images, processes())?))
+    subnet.transpose()
 }
 
 fn processes() -> ProcessExecutor {

@@ -6,6 +6,9 @@
 /// both.
 pub const PLUGIN: &str = "skep-overlay";
 
+/// The driver of the local networks through which a Docker engine outside of the swarm uses overlay networks.
+pub const DRIVER: &str = "skep";
+
 /// The engine label of a node that runs containers but cannot have overlay networks. Its value is the reason, with the
 /// remedy.
 pub const UNAVAILABLE: &str = "skep.no-overlay";

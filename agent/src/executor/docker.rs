@@ -14,21 +14,26 @@ mod leftovers;
 mod logs;
 mod membership;
 mod monitor;
+mod plugin;
 mod ports;
 mod request;
 mod watch;
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use futures_util::{
     future::{BoxFuture, FutureExt as _},
     stream::BoxStream,
 };
+use skep_network::Networks;
 use skep_proto::v1;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::transport::Channel;
 
 use self::{controller::DockerController, leftovers::Leftovers, monitor::Monitor};
-pub use self::{engine::Engine, membership::Membership};
+pub use self::{engine::Engine, membership::Membership, plugin::Plugin};
 use super::{Controller, Executor, Failure, LogLine, TaskContext};
+use crate::overlays;
 
 /// The default address of a Docker engine.
 pub const DEFAULT_HOST: &str = "unix:///var/run/docker.sock";
@@ -38,6 +43,9 @@ pub struct DockerExecutor {
     engine: Engine,
     monitor: Monitor,
     leftovers: Leftovers,
+    /// The driver of overlay networks, or the reason why this node has none.
+    plugin: Result<Arc<Plugin>, String>,
+    _mirroring: Option<AbortOnDropHandle<()>>,
 }
 
 impl DockerExecutor {
@@ -50,13 +58,48 @@ impl DockerExecutor {
             monitor: Monitor::start(&engine).await?,
             engine,
             leftovers: Leftovers::default(),
+            plugin: Err(overlays::NOT_ENABLED.to_owned()),
+            _mirroring: None,
         })
+    }
+
+    /// Adds overlay networks. `plugin` is the result of [`Plugin::start`].
+    #[must_use]
+    pub fn with_overlays(self, plugin: Result<Arc<Plugin>, String>) -> Self {
+        let mirroring = plugin
+            .clone()
+            .map(|it| tokio::spawn(it.mirror(self.engine.clone())));
+        Self {
+            plugin,
+            _mirroring: mirroring.ok().map(AbortOnDropHandle::new),
+            ..self
+        }
     }
 }
 
 impl Executor for DockerExecutor {
     fn describe(&self, description: &mut v1::NodeDescription) {
         self.monitor.describe(description);
+        overlays::describe(&self.plugin, description);
+    }
+
+    fn networks(&self) -> Option<&Networks> {
+        Some(&self.plugin.as_ref().ok()?.networks)
+    }
+
+    fn connected(&self, channel: &Channel) {
+        if let Ok(plugin) = &self.plugin {
+            plugin.channel.send_replace(Some(channel.clone()));
+        }
+    }
+
+    fn leave(&self) -> BoxFuture<'_, ()> {
+        async {
+            if let Ok(plugin) = &self.plugin {
+                plugin.leave(&self.engine).await;
+            }
+        }
+        .boxed()
     }
 
     fn changed(&self) -> BoxFuture<'static, ()> {
@@ -68,10 +111,16 @@ impl Executor for DockerExecutor {
     }
 
     fn controller(&self, context: TaskContext) -> Result<Box<dyn Controller>, Failure> {
+        if let (Ok(plugin), Some(v1::task_spec::Runtime::Attachment(spec))) =
+            (&self.plugin, &context.task.spec().runtime)
+        {
+            return Ok(plugin.controller(&self.engine, &context.task.id, spec));
+        }
         self.leftovers.spare(&context.task.id);
         context.create_dir()?;
         Ok(Box::new(DockerController::new(
             self.engine.clone(),
+            self.plugin.clone(),
             context,
         )))
     }

@@ -16,7 +16,6 @@ mod host;
 mod leftovers;
 mod monitor;
 mod mounts;
-mod network;
 mod run_dir;
 mod runtime;
 mod scratch;
@@ -35,6 +34,7 @@ use ipnet::Ipv4Net;
 use oci_spec::runtime::Capability;
 use rustix::process::geteuid;
 use skep_images::Store;
+use skep_network::Networks;
 use skep_proto::{
     executor,
     v1::{self, task_spec},
@@ -42,15 +42,13 @@ use skep_proto::{
 
 pub(crate) use self::leftovers::end_leftovers;
 pub use self::monitor::monitor;
-use self::{
-    backend::OciBackend, host::Host, network::BridgeDriver, sealed_program::SealedProgram,
-    setup::ContainerSetup,
-};
+use self::{backend::OciBackend, host::Host, sealed_program::SealedProgram, setup::ContainerSetup};
 use super::{
     Controller, Executor, Failure, LogLine, TaskContext,
     local::{LocalController, cgroup::Cgroups, launcher::Launcher},
     process::ProcessExecutor,
 };
+use crate::overlays;
 
 /// The settings of the executor.
 #[derive(Clone, Debug)]
@@ -71,6 +69,8 @@ pub struct Settings {
 pub struct OciExecutor {
     host: Arc<Host>,
     processes: ProcessExecutor,
+    /// The overlay networks, or the reason why this node has none.
+    networks: Result<Networks, String>,
 }
 
 impl OciExecutor {
@@ -102,8 +102,9 @@ impl OciExecutor {
         }
         let path = criu::search_path(settings.criu.as_deref());
         let checkpoints = criu::check(settings.runtime.as_deref(), &path);
-        let bridge = match BridgeDriver::new(&settings.state_dir, settings.subnet, &capabilities) {
-            Ok(bridge) => Some(bridge),
+        let bridge = overlays::bridge(&settings.state_dir, settings.subnet);
+        match &bridge {
+            Ok(_) => {}
             Err(why) if settings.subnet.is_some() => {
                 return Err(Failure::Fatal(format!(
                     "containers cannot have a subnet: {why}"
@@ -114,9 +115,8 @@ impl OciExecutor {
                     reason,
                     "this node cannot have a bridge; containers use the network of the host"
                 );
-                None
             }
-        };
+        }
 
         let host = Host {
             images,
@@ -131,7 +131,16 @@ impl OciExecutor {
         Ok(Self {
             host: Arc::new(host),
             processes,
+            networks: Err(overlays::NOT_ENABLED.to_owned()),
         })
+    }
+
+    /// Adds overlay networks, if this host can have them. `resolver` starts a process that calls
+    /// [`skep_network::resolver::main`].
+    #[must_use]
+    pub fn with_overlays(mut self, state_dir: &Path, resolver: Launcher) -> Self {
+        self.networks = overlays::networks(self.host.bridge.clone(), state_dir, resolver);
+        self
     }
 }
 
@@ -188,10 +197,15 @@ impl Executor for OciExecutor {
                     engine.labels.insert(name, why.clone());
                 }
             }
-            if self.host.bridge.is_some() {
+            if self.host.bridge.is_ok() {
                 engine.plugins.push(plugin("Network", "bridge"));
             }
         }
+        overlays::describe(&self.networks, description);
+    }
+
+    fn networks(&self) -> Option<&Networks> {
+        self.networks.as_ref().ok()
     }
 
     fn resume(&self, node_id: &str, state_dir: &Path, tasks: &[String]) {
@@ -204,13 +218,13 @@ impl Executor for OciExecutor {
         let (host, state_dir) = (Arc::clone(&self.host), state_dir.to_owned());
         let tasks = tasks.to_vec();
         tokio::spawn(async move {
-            let (owner, dir) = (Arc::clone(&host), state_dir.clone());
+            let owner = Arc::clone(&host);
             let restored = tokio::task::spawn_blocking(move || match &owner.bridge {
-                Some(bridge) => bridge.restore(&dir),
-                None => Ok(()),
+                Ok(bridge) => bridge.mend(),
+                Err(_) => Ok(None),
             });
             if let Ok(Err(error)) = restored.await {
-                tracing::error!(error, "cannot restore the published ports of containers");
+                tracing::error!(%error, "cannot restore the published ports of containers");
             }
             leftovers::remove(host, &state_dir, &tasks, unknown).await;
         });
@@ -221,9 +235,14 @@ impl Executor for OciExecutor {
             return self.processes.controller(context);
         }
         context.create_dir()?;
-        let setup = ContainerSetup::new(&context.task, self.host.bridge.is_some());
+        let setup = ContainerSetup::new(&context.task, self.host.bridge.is_ok());
         let has_init = setup.as_ref().is_ok_and(|it| it.spec().init == Some(true));
-        let backend = OciBackend::new(Arc::clone(&self.host), &context, has_init);
+        let backend = OciBackend::new(
+            Arc::clone(&self.host),
+            self.networks.clone(),
+            &context,
+            has_init,
+        );
         let (id, dir) = (context.task.id.clone(), context.dir);
         Ok(Box::new(LocalController::new(backend, id, dir, setup)))
     }

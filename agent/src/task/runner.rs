@@ -22,7 +22,7 @@ use super::{
 use crate::{
     checkpoint::{Checkpoints, Received},
     dependencies::Dependencies,
-    executor::{Adopted, Controller, Executor, Failure, TaskContext},
+    executor::{Adopted, Controller, Executor, Failure, TaskContext, Withdrawal},
     metrics::EXECUTOR_ERRORS,
     reporter::Reporter,
     task_store::TaskStore,
@@ -77,6 +77,7 @@ pub(crate) struct Runner {
     state: watch::Sender<TaskState>,
     /// The secrets and configs, with their templates expanded for this task.
     dependencies: Dependencies,
+    withdrawal: Withdrawal,
 }
 
 impl Runner {
@@ -93,6 +94,7 @@ impl Runner {
         let dependencies = shared.dependencies.clone();
         (
             Self {
+                withdrawal: Withdrawal::new(shared.executor.networks(), &shared.reporter, &task),
                 shared,
                 desired,
                 id: task.id.clone(),
@@ -284,7 +286,10 @@ impl Runner {
                 Err(failure) => (TaskState::Failed, Err(failure)),
             },
             // This step is never cancelled, because its grace period would start again.
-            Step::Shutdown => (TaskState::Shutdown, controller.shutdown().await),
+            Step::Shutdown => {
+                self.withdrawal.run().await;
+                (TaskState::Shutdown, controller.shutdown().await)
+            }
         };
         if result.is_err() {
             EXECUTOR_ERRORS.inc();
@@ -319,7 +324,10 @@ impl Runner {
         };
         loop {
             match self.shared.executor.controller(context.clone()) {
-                Ok(controller) => return Some(controller),
+                Ok(mut controller) => {
+                    controller.set_withdrawal(self.withdrawal.clone());
+                    return Some(controller);
+                }
                 Err(Failure::Fatal(err)) => {
                     let mut outcome = Outcome::failed(self.status.state(), err);
                     outcome.message = "resolving controller failed".to_owned();
@@ -474,6 +482,7 @@ impl Runner {
     ) -> Result<(), String> {
         if let Some(controller) = controller {
             if self.status.state() < TaskState::Complete {
+                self.withdrawal.run().await;
                 controller
                     .shutdown()
                     .await

@@ -53,14 +53,15 @@ pub async fn list(
             .path_and_query()
             .map_or("/networks", |path| path.as_str());
         if let Some(Value::Array(local)) = shared.engine.get(path).await {
-            networks.extend(
-                local
-                    .into_iter()
-                    .filter(|network| network["Scope"] != SWARM),
-            );
+            networks.extend(local.into_iter().filter(is_local));
         }
     }
     Ok(json(StatusCode::OK, &networks))
+}
+
+/// Whether a network of the engine is its own, and does not stand for one of the cluster.
+fn is_local(network: &Value) -> bool {
+    network["Scope"] != SWARM && network["Driver"] != skep_proto::overlay::DRIVER
 }
 
 fn check_filters(filters: &Filters) -> Result<(), Error> {
@@ -201,8 +202,8 @@ async fn match_local(shared: &Shared, wanted: &str, path: &str) -> Option<Match>
     }
     // An engine that is a swarm member also returns the networks of its swarm.
     let network = shared.engine.get(&format!("{path}?scope=local")).await?;
-    match (network["Scope"].as_str(), &network["Id"], &network["Name"]) {
-        (Some(SWARM), ..) => None,
+    match (is_local(&network), &network["Id"], &network["Name"]) {
+        (false, ..) => None,
         (_, id, _) if id == wanted => Some(Match::Id),
         (.., name) if name == wanted => Some(Match::Name),
         _ => Some(Match::Prefix),

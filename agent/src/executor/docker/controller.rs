@@ -1,7 +1,7 @@
 //! Controls the container of a task: prepares, starts, monitors and stops it, and finds it again
 //! after a restart of the daemon.
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use bollard::models::{Mount, MountType};
 use futures_util::future::{BoxFuture, FutureExt as _};
@@ -13,6 +13,7 @@ use super::{
     checkpoint::EngineCheckpoints,
     engine::{ContainerState, Engine},
     image,
+    plugin::Plugin,
     request::ContainerRequest,
     watch::{Event, gone, watch},
 };
@@ -20,7 +21,7 @@ use crate::{
     checkpoint::{CheckpointError, Checkpoints, Description, Draft, Held, Saved},
     dependencies::Dependencies,
     executor::{
-        Adopted, Controller, Exit, Failure, TaskContext,
+        Adopted, Controller, Exit, Failure, TaskContext, Withdrawal,
         container::{
             LABEL_TASK,
             files::{self, FileError, FileMount},
@@ -36,7 +37,9 @@ const UNKNOWN_GRACE: i32 = 10;
 
 pub(super) struct DockerController {
     engine: Engine,
+    plugin: Result<Arc<Plugin>, String>,
     task_id: String,
+    withdrawal: Withdrawal,
     dir: PathBuf,
     dependencies: Dependencies,
     checkpoints: Checkpoints,
@@ -60,7 +63,11 @@ enum Done {
 }
 
 impl DockerController {
-    pub(super) fn new(engine: Engine, context: TaskContext) -> Self {
+    pub(super) fn new(
+        engine: Engine,
+        plugin: Result<Arc<Plugin>, String>,
+        context: TaskContext,
+    ) -> Self {
         Self {
             engine,
             task_id: context.task.id.clone(),
@@ -68,6 +75,8 @@ impl DockerController {
             checkpoints: Checkpoints::new(&context.state_dir, &context.dir),
             dir: context.dir,
             dependencies: context.dependencies,
+            withdrawal: Withdrawal::default(),
+            plugin,
             container: None,
             call: None,
             status: None,
@@ -114,7 +123,7 @@ impl DockerController {
         if interrupted && self.container.is_some() {
             return Ok(());
         }
-        let request = self.request.clone().map_err(Failure::Fatal)?;
+        let mut request = self.request.clone().map_err(Failure::Fatal)?;
         request.check(&self.engine.api()).map_err(Failure::Fatal)?;
         for network in request.networks() {
             if !self.engine.has_network(&network).await? {
@@ -123,6 +132,17 @@ impl DockerController {
                      network create`"
                 )));
             }
+        }
+        for network in request.overlays.clone() {
+            let plugin = self
+                .plugin
+                .as_ref()
+                .map_err(|why| Failure::Fatal(network.refusal(why)))?;
+            request.join(
+                plugin
+                    .prepare(&self.engine, &network, &self.task_id)
+                    .await?,
+            );
         }
         image::ensure(&self.engine, &request).await?;
         if let Some(id) = self.find().await? {
@@ -176,6 +196,11 @@ impl DockerController {
         }
         let state = self.engine.inspect(&id).await?.ok_or_else(gone)?;
         self.note(&id, &state);
+        if let Ok(plugin) = &self.plugin
+            && state.running
+        {
+            plugin.complete(&self.task_id).await?;
+        }
         if !state.running || state.health.is_none() {
             return Ok(());
         }
@@ -243,6 +268,7 @@ impl DockerController {
 
     /// Stops a container that has become unhealthy.
     async fn end_unhealthy(&mut self, id: &str) -> Result<Exit, Failure> {
+        self.withdrawal.run().await;
         self.checkpoints(id).clear().await;
         self.engine.stop(id, self.grace()).await?;
         let state = self.engine.inspect(id).await?.ok_or_else(gone)?;
@@ -397,6 +423,10 @@ impl Controller for DockerController {
 
     fn adopt(&mut self, last: TaskState) -> BoxFuture<'_, Result<Adopted, Failure>> {
         self.adopt(last).boxed()
+    }
+
+    fn set_withdrawal(&mut self, withdrawal: Withdrawal) {
+        self.withdrawal = withdrawal;
     }
 
     fn container(&self) -> Option<v1::ContainerStatus> {

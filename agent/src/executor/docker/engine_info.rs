@@ -73,7 +73,9 @@ impl EngineInfo {
             version: info.server_version.unwrap_or_default(),
             labels: labels.map(|(k, v)| (k.to_owned(), v.to_owned())).collect(),
             // The engine lists the overlay driver, but can only use it as a member of a swarm.
-            plugins: named.filter(|(_, name)| name != "overlay").collect(),
+            plugins: named
+                .filter(|(_, name)| name != "overlay" && name != skep_proto::overlay::DRIVER)
+                .collect(),
             processors: info.ncpu.unwrap_or_default(),
             memory: info.mem_total.unwrap_or_default(),
             generic: generic.into_iter().filter_map(resource).collect(),

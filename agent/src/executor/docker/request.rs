@@ -28,6 +28,7 @@ use crate::executor::container::{
     files::{self, File},
     labels, name,
 };
+use crate::overlays::{self, Joined};
 
 /// The default grace period in seconds. It is also the default of Docker.
 const DEFAULT_GRACE: i32 = 10;
@@ -46,6 +47,8 @@ pub(super) struct ContainerRequest {
     pub(super) files: Vec<File>,
     /// The networks to attach after the container was created. `body` contains the first one.
     pub(super) further: Vec<Attachment>,
+    /// The overlay networks. They are [joined](Self::join) when the engine has them.
+    pub(super) overlays: Vec<Joined>,
     /// Seconds between the stop signal and the kill.
     pub(super) grace: i32,
     /// The settings that older engines ignore.
@@ -90,7 +93,7 @@ impl ContainerRequest {
         }
         let mut requirements = Vec::new();
         let name = name(task);
-        let networks = networks::convert(task)?;
+        let networks = networks::convert(task);
         let mut host = HostConfig {
             mounts: some(mounts::convert(&spec.mounts, &mut requirements)?),
             dns: dns(spec, |dns| &dns.nameservers),
@@ -140,9 +143,21 @@ impl ContainerRequest {
             body,
             files: files::convert(spec)?,
             further: networks.further,
+            overlays: overlays::joined(task)?,
             grace: grace(spec),
             requirements,
         })
+    }
+
+    /// Adds a network of the engine.
+    pub(super) fn join(&mut self, attachment: Attachment) {
+        let mode = &mut self.body.host_config.get_or_insert_default().network_mode;
+        if mode.is_some() {
+            return self.further.push(attachment);
+        }
+        *mode = Some(attachment.network.clone());
+        let first = self.body.networking_config.get_or_insert_default();
+        first.endpoints_config = Some([(attachment.network, attachment.endpoint)].into());
     }
 
     /// Returns the names of the networks that must exist on the engine.

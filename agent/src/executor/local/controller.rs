@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     checkpoint::{CheckpointError, Description, Draft, Held, Saved},
-    executor::{Adopted, Controller, Exit, Failure},
+    executor::{Adopted, Controller, Exit, Failure, Withdrawal},
 };
 
 /// How long a killed process may take to end. It cannot end during a blocked disk access.
@@ -38,6 +38,7 @@ const UNKNOWN_CODE: i32 = -1;
 pub(crate) struct LocalController<B: Backend> {
     backend: B,
     task_id: String,
+    withdrawal: Withdrawal,
     /// The directory of the task, with its log.
     dir: PathBuf,
     /// The program or container to run, or the reason why the task cannot run here.
@@ -84,6 +85,7 @@ impl<B: Backend> LocalController<B> {
         let mut controller = Self {
             backend,
             task_id,
+            withdrawal: Withdrawal::default(),
             dir,
             spec,
             settings: Settings::default(),
@@ -209,6 +211,7 @@ impl<B: Backend> LocalController<B> {
     /// Stops an unhealthy process with its stop signal and grace period.
     async fn end_unhealthy(&mut self, why: String) -> Failure {
         self.unhealthy = Some(why.clone());
+        self.withdrawal.run().await;
         match self
             .stop(self.settings.stop_signal, self.settings.grace)
             .await
@@ -426,6 +429,10 @@ impl<B: Backend> Controller for LocalController<B> {
 
     fn restore(&mut self, saved: Saved) -> BoxFuture<'_, Result<(), CheckpointError>> {
         self.continue_from(saved).boxed()
+    }
+
+    fn set_withdrawal(&mut self, withdrawal: Withdrawal) {
+        self.withdrawal = withdrawal;
     }
 
     fn container(&self) -> Option<v1::ContainerStatus> {

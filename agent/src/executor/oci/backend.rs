@@ -1,5 +1,6 @@
 //! Prepares, starts and stops a task as a container.
 
+mod network;
 pub(super) mod prepare;
 
 use std::{
@@ -19,17 +20,17 @@ use rustix::{
     io::Errno,
     process::{Pid, Signal, WaitId, WaitIdOptions, pidfd_send_signal, waitid},
 };
+use skep_network::{Networks, bridge::Connection};
 use skep_proto::v1::{self, TaskState};
 
 use self::prepare::Prepared;
 use super::{
-    config, etc,
+    etc,
     host::Host,
     monitor::{self, ContainerExit, Creation, Request},
-    network::{self, Connection, Port},
     runtime::{Container, Images},
     scratch,
-    setup::{ContainerSetup, Network},
+    setup::ContainerSetup,
 };
 use crate::{
     checkpoint::{CheckpointError, Checkpoints, Description, Draft, Held, Saved},
@@ -62,6 +63,7 @@ const MAX_FILE: u64 = 16 << 20;
 #[derive(Clone)]
 pub(super) struct OciBackend {
     pub(super) host: Arc<Host>,
+    networks: Result<Networks, String>,
     pub(super) container: Container,
     pub(super) checkpoints: Checkpoints,
     /// The directory of the task.
@@ -80,10 +82,16 @@ pub(super) struct OciBackend {
 
 impl OciBackend {
     /// Returns the backend of a task. `has_init` tells whether its container has an init process.
-    pub(super) fn new(host: Arc<Host>, context: &TaskContext, has_init: bool) -> Self {
+    pub(super) fn new(
+        host: Arc<Host>,
+        networks: Result<Networks, String>,
+        context: &TaskContext,
+        has_init: bool,
+    ) -> Self {
         Self {
             container: host.container(&context.state_dir, &context.task.id, has_init),
             host,
+            networks,
             checkpoints: Checkpoints::new(&context.state_dir, &context.dir),
             dir: context.dir.clone(),
             volumes: context.state_dir.join("worker").join("volumes"),
@@ -116,15 +124,6 @@ impl OciBackend {
         ports
     }
 
-    /// Returns what the monitor needs to connect the container to the bridge. Blocks.
-    fn network(&self, setup: &ContainerSetup) -> Result<network::Request, String> {
-        let ports = setup.ports.iter().map(Port::of);
-        let bridge = self.host.bridge.as_ref();
-        bridge
-            .ok_or("this node does not have the network \"bridge\" any more")?
-            .request(ports.collect::<Result<_, _>>()?, config::hostname(setup))
-    }
-
     /// Starts a monitor, which creates the container. If CRIU images are given, it restores the container from them.
     /// Blocks.
     pub(super) fn run(
@@ -145,11 +144,7 @@ impl OciBackend {
         // A restored container can have a different address, and its node can have different name servers.
         etc::write(setup, Path::new("/etc"), &self.container.bundle.join("etc"))
             .map_err(|error| format!("cannot write the files for /etc: {error}"))?;
-        let network = match prepared.network {
-            Network::Bridge => Some(self.network(setup)?),
-            Network::None => Some(network::Request::Loopback),
-            Network::Host => None,
-        };
+        let (network, _namespace) = self.connect(setup, prepared.network)?;
         let (mut command, socket) = self.host.monitor()?;
         let mut pipes = None;
         if setup.logs.is_some() {
@@ -399,6 +394,9 @@ impl Backend for OciBackend {
         let backend = self.clone();
         async move {
             let deleted = tokio::task::spawn_blocking(move || backend.delete()).await?;
+            if let Ok(networks) = &self.networks {
+                networks.detach(self.container.id.clone(), None).await;
+            }
             deleted.map_err(io::Error::other)
         }
         .boxed()

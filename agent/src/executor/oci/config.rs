@@ -14,7 +14,7 @@ use skep_images::{ImageConfig, User};
 use skep_proto::v1;
 
 use super::{
-    capabilities, mounts, network, runtime, seccomp,
+    capabilities, mounts, runtime, seccomp,
     setup::{ContainerSetup, Network},
 };
 use crate::executor::{
@@ -217,7 +217,8 @@ fn linux(setup: &ContainerSetup, bundle: &Path, granted: &Capabilities) -> Resul
     ];
     if setup.network != Network::Host {
         // The monitor creates the network namespace.
-        namespaces.push(namespace(LinuxNamespaceType::Network).path(network::path(bundle)));
+        namespaces
+            .push(namespace(LinuxNamespaceType::Network).path(skep_network::bridge::path(bundle)));
     }
     let namespaces = namespaces.into_iter().map(|it| it.build());
     let namespaces: Vec<_> = namespaces.collect::<Result<_, _>>().map_err(invalid)?;

@@ -42,11 +42,16 @@ pub(super) fn write(setup: &ContainerSetup, host: &Path, dir: &Path) -> io::Resu
             let found = files.into_iter().find(|text| has_server(text));
             (LOCAL.to_owned(), found.unwrap_or_default())
         }
+        Network::Overlay => (LOCAL.to_owned(), read("resolv.conf")?),
         Network::None => (LOCAL.to_owned(), String::new()),
     };
+    let mut resolv = with_dns(setup, resolv);
+    if setup.network == Network::Overlay {
+        resolv = with_resolver(&resolv);
+    }
     let files = [
         ("hosts", with_hosts(setup, hosts)),
-        ("resolv.conf", with_dns(setup, resolv)),
+        ("resolv.conf", resolv),
         ("hostname", format!("{}\n", hostname(setup))),
     ];
     for (name, content) in files {
@@ -73,6 +78,26 @@ fn reachable(resolv: &str) -> String {
     lines.map(|line| format!("{line}\n")).collect()
 }
 
+/// Replaces the name servers with that of the node, which forwards to them.
+fn with_resolver(resolv: &str) -> String {
+    let kept = resolv.lines().filter(|line| {
+        ["search", "domain", "options"]
+            .iter()
+            .any(|it| line.starts_with(it))
+    });
+    let kept: String = kept.map(|line| format!("{line}\n")).collect();
+    // The name of a service must be tried before the search domains are.
+    let ndots = if kept.contains("ndots:") {
+        ""
+    } else {
+        "options ndots:0\n"
+    };
+    format!(
+        "nameserver {}\n{kept}{ndots}",
+        skep_network::resolver::ADDRESS
+    )
+}
+
 fn has_server(resolv: &str) -> bool {
     let mut lines = resolv.lines();
     lines.any(|line| line.split_whitespace().next() == Some("nameserver"))
@@ -82,8 +107,9 @@ fn with_hosts(setup: &ContainerSetup, mut hosts: String) -> String {
     if !hosts.is_empty() && !hosts.ends_with('\n') {
         hosts.push('\n');
     }
-    // On the bridge, the monitor chooses the address and adds this entry.
-    let own = (setup.network != Network::Bridge).then(|| format!("127.0.1.1\t{}", hostname(setup)));
+    // If the container has an address of its own, the monitor adds this entry.
+    let own = matches!(setup.network, Network::Host | Network::None)
+        .then(|| format!("127.0.1.1\t{}", hostname(setup)));
     for line in own.iter().chain(&setup.spec().hosts) {
         hosts.push_str(line);
         hosts.push('\n');

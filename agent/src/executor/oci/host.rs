@@ -7,15 +7,16 @@ use std::{
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    sync::Arc,
     time::Duration,
 };
 
 use oci_spec::runtime::{Capabilities, Capability};
 use skep_images::Store;
+use skep_network::bridge::BridgeDriver;
 
 use super::{
-    monitor::Request, network::BridgeDriver, run_dir::run_dir, runtime::Container,
-    sealed_program::SealedProgram,
+    monitor::Request, run_dir::run_dir, runtime::Container, sealed_program::SealedProgram,
 };
 use crate::{
     checkpoint::CheckpointError,
@@ -81,8 +82,8 @@ pub(super) struct Host {
     pub(super) path: OsString,
     /// An error with the reason if this host does not support checkpoints.
     pub(super) checkpoints: Result<(), String>,
-    /// `None` if this host cannot have a bridge.
-    pub(super) bridge: Option<BridgeDriver>,
+    /// The bridge, or the reason why this host cannot have one.
+    pub(super) bridge: Result<Arc<BridgeDriver>, String>,
 }
 
 impl Host {

@@ -10,9 +10,7 @@ use std::{
 
 use rustix::mount::{UnmountFlags, unmount};
 
-use super::{
-    backend::remove_dir, host::Host, network, run_dir::run_dir, runtime::Container, scratch,
-};
+use super::{backend::remove_dir, host::Host, run_dir::run_dir, runtime::Container, scratch};
 use crate::{
     executor::{local::cgroup::Cgroups, memory_dir},
     task_store::is_safe,
@@ -109,7 +107,7 @@ pub(crate) fn end_leftovers(state_dir: &Path) -> io::Result<()> {
     for path in mounts_below(&table, &state_dir) {
         unmount(&path, UnmountFlags::DETACH)?;
     }
-    network::remove(&state_dir)?;
+    skep_network::remove(&crate::disk::identity(&state_dir)?)?;
     remove_dir(&run_dir(&state_dir))
 }
 

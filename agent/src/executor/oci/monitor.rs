@@ -19,11 +19,9 @@ use rustix::{
     stdio::{dup2_stdin, dup2_stdout},
 };
 use serde::{Deserialize, Serialize};
+use skep_network::bridge::{self, Connection, Namespace};
 
-use super::{
-    network::{self, Connection, Namespace},
-    runtime::{Container, Images, Runtime},
-};
+use super::runtime::{Container, Images, Runtime};
 use crate::{
     disk,
     executor::{
@@ -60,7 +58,7 @@ pub(super) struct Creation {
     /// The path of the file for its [`ContainerExit`].
     pub(super) end: PathBuf,
     /// `None` means the network of the host.
-    pub(super) network: Option<network::Request>,
+    pub(super) network: Option<bridge::Request>,
     /// The CRIU images to restore the container from.
     pub(super) images: Option<Images>,
 }

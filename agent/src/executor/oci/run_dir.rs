@@ -2,10 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::disk;
+pub(super) use skep_network::RUN_DIR;
 
-/// The directory for containers that run. It is empty after a restart of the machine.
-pub(super) const RUN_DIR: &str = "/run/skep";
+use crate::disk;
 
 /// Returns the directory for the containers of the daemon with this state directory.
 pub(super) fn run_dir(state_dir: &Path) -> PathBuf {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use skep_network::bridge::Port;
 use skep_proto::{
     executor::credential_spec,
     v1::{
@@ -11,11 +12,12 @@ use skep_proto::{
     },
 };
 
-use super::{capabilities, network::Port};
+use super::capabilities;
 use crate::executor::{
     container::files::{self, File},
     local::{limits::Limits, logs, signal},
 };
+use crate::overlays::{self, Joined};
 
 /// The label of networks that exist on every node, such as `host`.
 const PREDEFINED: &str = "com.docker.swarm.predefined";
@@ -30,6 +32,8 @@ pub(super) enum Network {
     Host,
     /// An address on the bridge of this node.
     Bridge,
+    /// Addresses in overlay networks.
+    Overlay,
     /// Only a loopback interface.
     None,
 }
@@ -39,6 +43,7 @@ pub(super) enum Network {
 pub(super) struct ContainerSetup {
     pub(super) task: Arc<v1::Task>,
     pub(super) network: Network,
+    pub(super) overlays: Vec<Joined>,
     pub(super) limits: Limits,
     /// The limits of the log. `None` means no log.
     pub(super) logs: Option<logs::Options>,
@@ -89,6 +94,7 @@ impl ContainerSetup {
         let setup = Self {
             task: Arc::clone(task),
             network,
+            overlays: overlays::joined(task)?,
             limits: Limits::of(task, spec)?,
             logs: logs::Options::of(task)?,
             files: files::convert(spec)?,
@@ -171,6 +177,7 @@ fn network(task: &v1::Task, has_bridge: bool) -> Result<Network, String> {
         let driver = driver.map_or("", |driver| driver.name.as_str());
         let predefined = annotations.labels.contains_key(PREDEFINED);
         let one = match (driver, annotations.name.as_str()) {
+            _ if overlays::is_overlay(attachment) => Network::Overlay,
             ("host", _) => Network::Host,
             ("null", _) => Network::None,
             (_, "host") if predefined => Network::Host,
@@ -184,14 +191,15 @@ fn network(task: &v1::Task, has_bridge: bool) -> Result<Network, String> {
             }
             (_, name) => {
                 return Err(format!(
-                    "network {name:?} does not exist on this node: the oci executor only has the networks \"bridge\", \
-                     \"host\" and \"none\""
+                    "network {name:?} does not exist on this node: the oci executor only has overlay networks, \
+                     \"bridge\", \"host\" and \"none\""
                 ));
             }
         };
         if found.replace(one).is_some_and(|other| other != one) {
             return Err(
-                "a container can only join one of the networks \"bridge\", \"host\" and \"none\""
+                "a container can only join one of the networks \"bridge\", \"host\" and \"none\", or overlay \
+                 networks; a port of the routing mesh needs the latter, so publish it with mode=host"
                     .to_owned(),
             );
         }
@@ -208,24 +216,18 @@ fn network(task: &v1::Task, has_bridge: bool) -> Result<Network, String> {
     }
 }
 
-/// Returns the published ports. A container on the host's network listens on ports of the host, so a port can only be
-/// published under its own number.
+/// Returns the ports with the mode `host`. A container on the host's network listens on ports of the host, so a port can
+/// only be published under its own number.
 fn ports(task: &v1::Task, network: Network) -> Result<Vec<v1::PortConfig>, String> {
     let ports = task.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
-    let ports = ports.map(|port| {
+    let ports = ports.filter(|port| port.publish_mode() == PublishMode::Host).map(|port| {
         let target = port.target_port;
         if network == Network::None {
             return Err(format!(
                 "port {target} cannot be published: the container has no network"
             ));
         }
-        if port.publish_mode() != PublishMode::Host {
-            return Err(format!(
-                "port {target} is published by the routing mesh, which this node does not support; publish it with \
-                 mode=host"
-            ));
-        }
-        if network == Network::Bridge {
+        if network != Network::Host {
             return Port::of(port).map(|_| port.clone());
         }
         // 0 means any port.
@@ -306,7 +308,7 @@ pub(super) mod tests {
             }),
             ("zero byte", |_, spec| spec.args = vec!["a\0b".to_owned()]),
             ("\"backend\"", |task, _| {
-                task.networks.push(network_of("backend", "overlay"));
+                task.networks.push(network_of("backend", "macvlan"));
             }),
             ("only join one", |task, _| {
                 task.networks = vec![network_of("host", ""), network_of("none", "")];

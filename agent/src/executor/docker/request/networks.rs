@@ -1,8 +1,8 @@
 //! Converts networks and ports.
 //!
-//! An engine that is not a member of the swarm has no overlay networks and no routing mesh. A container can use the
-//! networks of the host, and networks that an administrator has created on this engine with the same name as in the
-//! swarm. It can publish ports on this host.
+//! A container can use the networks of the host, and networks that an administrator has created on this engine with the
+//! same name as in the swarm. It can publish ports on this host. Overlay networks and the routing mesh come from the
+//! [plugin](super::super::plugin).
 
 use std::collections::HashMap;
 
@@ -13,6 +13,7 @@ use skep_proto::v1::{
 };
 
 use super::{map, some};
+use crate::overlays::is_overlay;
 
 /// The label of networks that exist on every engine, such as `host`.
 const PREDEFINED: &str = "com.docker.swarm.predefined";
@@ -34,23 +35,14 @@ pub(super) struct Networks {
     pub(super) ports: Option<PortMap>,
 }
 
-pub(super) fn convert(task: &v1::Task) -> Result<Networks, String> {
+pub(super) fn convert(task: &v1::Task) -> Networks {
     let mut converted = Networks::default();
-    for attachment in &task.networks {
+    for attachment in task.networks.iter().filter(|it| !is_overlay(it)) {
         let empty = v1::Network::default();
         let network = attachment.network.as_ref().unwrap_or(&empty);
         let annotations = network.spec().annotations();
         let name = annotations.name.clone();
         let predefined = annotations.labels.contains_key(PREDEFINED);
-        let driver = network.driver_state.as_ref();
-        let driver = driver.or(network.spec().driver_config.as_ref());
-        let driver = driver.map_or("", |driver| driver.name.as_str());
-        if !predefined && matches!(driver, "" | "overlay") {
-            return Err(format!(
-                "network {name:?} is an overlay network, which this node does not support; run the task on a Docker \
-                 engine that has joined the swarm itself"
-            ));
-        }
         let endpoint = EndpointSettings {
             aliases: some(attachment.aliases.clone()),
             driver_opts: map(&attachment.driver_attachment_opts),
@@ -74,11 +66,7 @@ pub(super) fn convert(task: &v1::Task) -> Result<Networks, String> {
     let mut ports = PortMap::new();
     for port in task.endpoint.iter().flat_map(|endpoint| &endpoint.ports) {
         if port.publish_mode() != PublishMode::Host {
-            return Err(format!(
-                "port {} is published by the routing mesh, which this node does not support; publish it with \
-                 mode=host",
-                port.target_port
-            ));
+            continue;
         }
         let protocol = match port.protocol() {
             Protocol::Tcp => "tcp",
@@ -98,5 +86,5 @@ pub(super) fn convert(task: &v1::Task) -> Result<Networks, String> {
         }
     }
     converted.ports = (!ports.is_empty()).then_some(ports);
-    Ok(converted)
+    converted
 }

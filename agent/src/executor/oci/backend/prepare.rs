@@ -66,6 +66,7 @@ impl OciBackend {
         let login = login.map_or("", |options| options.registry_auth.as_str());
         let login = Credentials::from_registry_auth(login)
             .map_err(|error| Failure::Fatal(error.to_string()))?;
+        self.attachments(&setup).await?;
         let image = self.pull(&spec.image, &login).await?;
         let busy = Arc::clone(&self.busy).lock_owned().await;
         let backend = self.clone();

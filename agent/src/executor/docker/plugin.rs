@@ -1,0 +1,238 @@
+//! The network driver through which the engine's containers join overlay networks.
+//!
+//! The engine has a local network of this driver for each overlay network. It asks the driver for an interface, and moves
+//! that into the container. The routes of the mesh and the name server are then added as for any other container.
+
+mod attached;
+mod mirror;
+mod server;
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+use skep_network::{Attachment, Networks, Sandbox, Upstream};
+use tokio::{
+    sync::{Mutex, watch},
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+use tokio_util::task::AbortOnDropHandle;
+use tonic::transport::Channel;
+
+use crate::{
+    disk,
+    executor::{Failure, local::launcher::Launcher},
+    overlays,
+};
+
+/// The option of a local network with the ID of its overlay network.
+const NETWORK_OPTION: &str = "skep.network";
+/// The option of an endpoint with the ID of its task.
+const TASK_OPTION: &str = "skep.task";
+const MAX_FILE: u64 = 64 << 20;
+/// How long an engine may take from joining a network to creating the container's namespace.
+const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(120);
+const NAMESPACE_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The network driver. It serves the engine until it is dropped.
+pub struct Plugin {
+    pub(super) networks: Networks,
+    /// The connection to a manager.
+    pub(super) channel: watch::Sender<Option<Channel>>,
+    state: watch::Sender<State>,
+    /// The file with the state. It is locked while it is written.
+    file: Mutex<PathBuf>,
+    /// Locked while networks of the engine are created or removed.
+    mirroring: Mutex<()>,
+    _server: AbortOnDropHandle<()>,
+}
+
+/// The objects of the engine by their IDs. The engine describes each only once.
+#[derive(Default, Serialize, Deserialize)]
+struct State {
+    /// The ID of the overlay network for each local one.
+    networks: BTreeMap<String, String>,
+    endpoints: BTreeMap<String, Endpoint>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Endpoint {
+    /// The ID of the local network.
+    network: String,
+    task_id: String,
+    attachment: Option<Attachment>,
+    /// The network namespace of the container, once it has joined.
+    namespace: Option<PathBuf>,
+}
+
+impl Endpoint {
+    fn sandbox_id(&self) -> Option<&str> {
+        self.namespace.as_ref()?.file_name()?.to_str()
+    }
+
+    /// Returns `None` while the container has no namespace.
+    fn sandbox(&self) -> Option<Sandbox> {
+        let attachments = vec![self.attachment.clone()?];
+        Sandbox::new(
+            self.sandbox_id()?,
+            self.namespace.clone()?,
+            attachments,
+            Upstream::Engine,
+        )
+        .ok()
+    }
+}
+
+impl Plugin {
+    /// Starts to serve the engine of this host. Call it before waiting for the engine, which needs the driver to finish
+    /// its own start after a power cut. `subnet` is that of the node's bridge. `resolver` starts a process that calls
+    /// [`skep_network::resolver::main`].
+    ///
+    /// # Errors
+    /// The reason why this node cannot have overlay networks.
+    pub fn start(
+        state_dir: &Path,
+        subnet: Option<Ipv4Net>,
+        resolver: Launcher,
+    ) -> Result<Arc<Self>, String> {
+        let networks =
+            overlays::networks(overlays::bridge(state_dir, subnet), state_dir, resolver)?;
+        let file = state_dir.join("docker-networks.json");
+        let state = disk::read(&file, MAX_FILE)
+            .and_then(|bytes| Ok(bytes.map(|it| serde_json::from_slice(&it)).transpose()?))
+            .map_err(|error| {
+                format!(
+                    "cannot read {}: {error}; remove it and restart swarmd",
+                    file.display()
+                )
+            })?;
+        let listener = server::listen()
+            .map_err(|error| format!("cannot serve the engine's network driver: {error}"))?;
+        Ok(Arc::new_cyclic(|plugin| Self {
+            networks,
+            channel: watch::Sender::default(),
+            state: watch::Sender::new(state.unwrap_or_default()),
+            file: Mutex::new(file),
+            mirroring: Mutex::default(),
+            _server: AbortOnDropHandle::new(tokio::spawn(server::serve(listener, plugin.clone()))),
+        }))
+    }
+
+    async fn change(&self, change: impl FnOnce(&mut State)) -> io::Result<()> {
+        let file = self.file.lock().await;
+        self.state.send_modify(change);
+        let (path, bytes) = (file.clone(), serde_json::to_vec(&*self.state.borrow())?);
+        spawn_blocking(move || disk::write(&path, &bytes)).await?
+    }
+
+    fn endpoint(&self, id: &str) -> Option<Endpoint> {
+        self.state.borrow().endpoints.get(id).cloned()
+    }
+
+    async fn put(&self, id: &str, endpoint: &Endpoint) -> io::Result<()> {
+        self.change(|state| drop(state.endpoints.insert(id.to_owned(), endpoint.clone())))
+            .await
+    }
+
+    /// Creates the interface of an endpoint. For a container without a task, the managers create one first.
+    async fn create_endpoint(
+        &self,
+        id: &str,
+        network: &str,
+        task_id: Option<&str>,
+    ) -> io::Result<Attachment> {
+        let overlay = self.state.borrow().networks.get(network).cloned();
+        let overlay = overlay
+            .ok_or_else(|| io::Error::other("the network is not one of this cluster; remove it"))?;
+        let mut endpoint = Endpoint {
+            network: network.to_owned(),
+            ..Endpoint::default()
+        };
+        endpoint.task_id = match task_id {
+            Some(task_id) => task_id.to_owned(),
+            None => {
+                // The new task ends as soon as it finds no endpoint.
+                self.put(id, &endpoint).await?;
+                self.request_task(id, &overlay).await?
+            }
+        };
+        let attachment = self
+            .networks
+            .attachment(&overlay, &endpoint.task_id)
+            .await?;
+        endpoint.attachment = Some(attachment.clone());
+        self.put(id, &endpoint).await?;
+        self.networks
+            .create_interface(attachment.clone(), interface(id))
+            .await?;
+        Ok(attachment)
+    }
+
+    async fn join(self: Arc<Self>, id: String, namespace: PathBuf) -> io::Result<()> {
+        let mut endpoint = self.endpoint(&id).ok_or(io::ErrorKind::NotFound)?;
+        endpoint.namespace = Some(namespace);
+        self.put(&id, &endpoint).await?;
+        if let Some(sandbox) = endpoint.sandbox() {
+            return self.networks.attach(sandbox).await;
+        }
+        // Engines before version 28 create the namespace later, and do not call the driver again. They then configure it
+        // for much longer than our rules take, so these are in place when the container's program starts.
+        tokio::spawn(timeout(NAMESPACE_TIMEOUT, async move {
+            while let Some(endpoint) = self.endpoint(&id) {
+                if let Some(sandbox) = endpoint.sandbox() {
+                    let sandbox =
+                        spawn_blocking(|| sandbox.load_rules().map(|()| sandbox)).await??;
+                    return self.networks.attach(sandbox).await;
+                }
+                sleep(NAMESPACE_INTERVAL).await;
+            }
+            Ok(())
+        }));
+        Ok(())
+    }
+
+    /// Adds the routes of a task's container, which needs the interfaces that the engine has configured by now.
+    pub(super) async fn complete(&self, task_id: &str) -> Result<(), Failure> {
+        let own = |it: &&Endpoint| it.task_id == task_id;
+        let endpoints: Vec<_> = self
+            .state
+            .borrow()
+            .endpoints
+            .values()
+            .filter(own)
+            .cloned()
+            .collect();
+        for sandbox in endpoints.iter().filter_map(Endpoint::sandbox) {
+            let attached = self.networks.attach(sandbox).await;
+            attached.map_err(|error| {
+                Failure::Temporary(format!(
+                    "cannot connect the container to its networks: {error}"
+                ))
+            })?;
+        }
+        Ok(())
+    }
+
+    async fn delete_endpoint(&self, id: &str) -> io::Result<()> {
+        let endpoint = self.endpoint(id).unwrap_or_default();
+        let stored = self.change(|state| drop(state.endpoints.remove(id))).await;
+        if let (Some(sandbox), Some(attachment)) = (endpoint.sandbox_id(), &endpoint.attachment) {
+            self.networks
+                .detach(sandbox.to_owned(), Some(attachment.network_id.clone()))
+                .await;
+        }
+        stored.and(Networks::remove_interface(interface(id)).await)
+    }
+}
+
+/// Returns the name that an endpoint's interface has while it is on the host.
+fn interface(endpoint_id: &str) -> String {
+    format!("skv{endpoint_id:.12}")
+}

@@ -1,0 +1,107 @@
+//! Connects a container to its networks.
+
+use std::fs::File;
+
+use skep_network::{
+    Attachment, Sandbox, Upstream,
+    bridge::{self, Port, Request},
+};
+use tokio::runtime::Handle;
+
+use super::OciBackend;
+use crate::executor::{
+    Failure,
+    oci::{
+        config,
+        setup::{ContainerSetup, Network},
+    },
+};
+
+impl OciBackend {
+    /// Waits until the node has the overlay networks of the container.
+    pub(super) async fn attachments(
+        &self,
+        setup: &ContainerSetup,
+    ) -> Result<Vec<Attachment>, Failure> {
+        let mut all = Vec::new();
+        for network in &setup.overlays {
+            let networks = self
+                .networks
+                .as_ref()
+                .map_err(|why| Failure::Fatal(network.refusal(why)))?;
+            all.push(network.attachment(networks, &self.container.id).await?);
+        }
+        Ok(all)
+    }
+
+    /// Connects the overlay networks, and returns what remains for the monitor. The returned namespace must stay open
+    /// until the monitor has it. Blocks.
+    pub(super) fn connect(
+        &self,
+        setup: &ContainerSetup,
+        network: Network,
+    ) -> Result<(Option<Request>, Option<File>), String> {
+        if network == Network::Host {
+            return Ok((None, None));
+        }
+        let attachments = Handle::current()
+            .block_on(self.attachments(setup))
+            .map_err(|it| it.to_string())?;
+        let has_way_out = network == Network::Bridge || attachments.iter().any(|it| !it.internal);
+        if !has_way_out && !setup.ports.is_empty() {
+            return Err("ports cannot be published with mode=host, because all networks of the task are internal; \
+                        add another network"
+                .to_owned());
+        }
+        let bridge = has_way_out.then(|| {
+            self.host
+                .bridge
+                .as_ref()?
+                .ensure()
+                .map_err(|it| it.to_string())
+        });
+        // Other services cannot reach the address in the ingress network, which is the last.
+        let named = setup
+            .overlays
+            .iter()
+            .filter(|it| !it.is_ingress)
+            .count()
+            .max(1);
+        let request = Request {
+            bridge: bridge.transpose()?,
+            ports: setup.ports.iter().map(Port::of).collect::<Result<_, _>>()?,
+            hostname: config::hostname(setup).to_owned(),
+            overlays: attachments
+                .iter()
+                .take(named)
+                .map(|it| it.address.addr())
+                .collect(),
+        };
+        let (Ok(networks), Network::Overlay) = (&self.networks, network) else {
+            return Ok((Some(request), None));
+        };
+        let servers = setup
+            .spec()
+            .dns_config
+            .iter()
+            .flat_map(|it| &it.nameservers);
+        let servers = servers.map(|it| {
+            it.parse()
+                .map_err(|_| format!("DNS server {it:?} is not an IP address"))
+        });
+        let upstream = match servers.collect::<Result<Vec<_>, _>>()? {
+            servers if servers.is_empty() && has_way_out => Upstream::Host,
+            servers => Upstream::Servers(servers),
+        };
+        let (id, bundle) = (&self.container.id, &self.container.bundle);
+        let namespace = bridge::create_namespace(bundle).and_then(|namespace| {
+            let sandbox = Sandbox::new(id, bridge::path(bundle), attachments, upstream)?;
+            Handle::current()
+                .block_on(networks.attach(sandbox))
+                .map(|()| namespace)
+        });
+        let namespace = namespace
+            .map_err(|error| format!("cannot connect the container to its networks: {error}"))?;
+        Ok((Some(request), Some(namespace)))
+    }
+}
