@@ -217,6 +217,9 @@ pub struct Run {
     /// Stop when the process that started this one ends.
     #[arg(long, hide = true)]
     pub exit_with_parent: bool,
+    /// UDP port for overlay networks on this node alone. The nodes of `swarmd dev` need different ones.
+    #[arg(long, hide = true)]
+    pub vxlan_port: Option<u16>,
     /// The options of the Docker API.
     // This field must come last, because its help heading also applies to all later options.
     #[command(flatten)]

@@ -38,6 +38,8 @@ pub struct Config {
     pub executor: Arc<dyn Executor>,
     /// The generic resources that the node offers.
     pub generic_resources: Vec<GenericResource>,
+    /// This node's UDP port for overlay networks. `None` means that of the cluster.
+    pub vxlan_port: Option<u16>,
     /// Whether the node accepts tasks. This applies only to the first start.
     pub availability: Availability,
     /// Whether tasks continue to run after the node has stopped.

@@ -246,6 +246,17 @@ impl Running<'_> {
         writeln!(out, "\nOr use the stock Docker client")?;
         writeln!(out, "  export DOCKER_HOST=unix://{docker_socket}")?;
         writeln!(out, "  docker service ls")?;
+        match skep_agent::executor::oci::check() {
+            Ok(()) => writeln!(
+                out,
+                "  docker stack deploy --compose-file compose.yaml NAME"
+            )?,
+            Err(why) => writeln!(
+                out,
+                "\nThese nodes run only processes: {why}.\n\
+                 As root, they also run containers and stacks, with overlay networks and published ports."
+            )?,
+        }
         writeln!(out, "\nOr look at the cluster in a browser")?;
         writeln!(out, "  {swarmctl} web")?;
         if !self.args.once {

@@ -272,7 +272,11 @@ fn start_agent(
         tls: tls.clone(),
         executor: config.executor.clone(),
         managers: own.or(joined).into_iter().collect(),
-        labels: BTreeMap::new(),
+        labels: BTreeMap::from_iter(
+            config
+                .vxlan_port
+                .map(|port| (skep_proto::overlay::PORT.to_owned(), port.to_string())),
+        ),
         generic_resources: config.generic_resources.clone(),
         on_stop: config.on_stop,
         ephemeral: false,

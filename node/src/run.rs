@@ -137,6 +137,7 @@ fn config(args: Run, executor: Arc<dyn Executor>) -> anyhow::Result<Config> {
         web_login: None,
         hostname,
         executor,
+        vxlan_port: args.vxlan_port,
         generic_resources: generic_resource::parse(&args.generic_resource)
             .map_err(anyhow::Error::msg)?,
         availability: match args.availability {

@@ -208,6 +208,7 @@ impl Cluster {
             hostname: host.name.clone(),
             executor: self.executor.clone(),
             generic_resources: Vec::new(),
+            vxlan_port: None,
             availability: match self.swarm {
                 Some(_) => Availability::Drain,
                 None => Availability::Active,

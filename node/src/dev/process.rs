@@ -3,14 +3,16 @@
 use std::{
     fs::{self, File},
     io::{Read as _, Seek as _, SeekFrom},
+    net::UdpSocket,
     path::{Path, PathBuf},
     process::{ExitStatus, Stdio},
+    sync::atomic::{AtomicU32, Ordering},
     time::Duration,
 };
 
 use anyhow::Context as _;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
-use skep_agent::end_leftovers;
+use skep_agent::{end_leftovers, executor::oci};
 use tokio::{
     process::{Child, Command},
     time::{Instant, sleep, timeout},
@@ -44,6 +46,21 @@ const SETTINGS: [&str; 15] = [
     "SWARM_HOSTNAME",
     "SWARM_EXECUTOR",
 ];
+
+/// Returns a free UDP port for the VXLAN packets of a node. The nodes share a host, so each needs its own.
+///
+/// The kernel opens the port only with the first network. So it is below those that the kernel and the routing mesh
+/// give out.
+fn vxlan_port() -> anyhow::Result<u16> {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let next = |_| {
+        20_000 + ((std::process::id() * 61 + NEXT.fetch_add(1, Ordering::Relaxed)) % 10_000) as u16
+    };
+    let free = (0..1000)
+        .map(next)
+        .find(|port| UdpSocket::bind(("0.0.0.0", *port)).is_ok());
+    free.context("no UDP port between 20000 and 29999 is free")
+}
 
 /// Describes how a node has exited.
 pub struct Ended {
@@ -81,7 +98,12 @@ impl Process {
         let mut add = |name: &str, value: &str| args.extend([name.to_owned(), value.to_owned()]);
         add("--hostname", member.name());
         add("--on-stop", "stop");
-        add("--executor", "process");
+        if oci::check().is_ok() {
+            add("--executor", "oci");
+            add("--vxlan-port", &vxlan_port()?.to_string());
+        } else {
+            add("--executor", "process");
+        }
         // A worker does not listen on these addresses. But it checks them, because it may become a manager
         // later.
         let any_port = || "127.0.0.1:0".to_owned();

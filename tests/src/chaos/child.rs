@@ -89,6 +89,7 @@ pub async fn run(args: Child) -> anyhow::Result<ExitCode> {
         hostname,
         executor: Arc::new(NullExecutor),
         generic_resources: Vec::new(),
+        vxlan_port: None,
         availability: Availability::Drain,
         on_stop: OnStop::Keep,
         dialer: Arc::new(ProxyDialer(args.via.into_iter().collect())),
