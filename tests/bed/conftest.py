@@ -1,0 +1,77 @@
+"""Options and fixtures. The tests of one module share a cluster."""
+
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from cluster import Cluster
+from servers import Bed
+from stacks import Lab
+
+TASKS = """
+for service in $(timeout 5 docker service ls --quiet); do
+    timeout 5 docker service ps --no-trunc --format '{{.Name}} {{.ID}} {{.Node}} {{.CurrentState}} {{.Error}}' $service
+    timeout 2 docker service logs --tail 3 $service 2>&1 || true
+done
+"""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--programs", type=Path, help="directory with swarmd and swarmctl")
+    parser.addoption("--kinds", default="oci,docker", help="kinds of node, of oci, docker and stock")
+    parser.addoption("--keep", action="store_true", help="after a failure, keep the servers running until Ctrl-C")
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    if "kind" in metafunc.fixturenames:
+        metafunc.parametrize("kind", metafunc.config.option.kinds.split(","), indirect=True, scope="module")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> None:
+    if call.excinfo and Bed.running:
+        bed = Bed.running[-1]
+        item.add_report_section(call.when, "log", bed.logs("node*/*.log"))
+        for manager in (it for it in bed.servers if it.name == "node1"):
+            item.add_report_section(call.when, "tasks", manager.run(TASKS, check=False))
+
+
+def pytest_exception_interact(node: pytest.Item, report: pytest.TestReport) -> None:
+    if node.config.option.keep and Bed.running:
+        print(f"\n{report.longreprtext}\nEnter a server with {Bed.running[-1].directory}/NAME/enter", flush=True)
+        signal.pause()
+
+
+@pytest.fixture(scope="module")
+def kind(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
+@pytest.fixture(scope="session")
+def programs(pytestconfig: pytest.Config) -> Path:
+    return Path(pytestconfig.option.programs)
+
+
+@pytest.fixture
+def bed(programs: Path) -> Iterator[Bed]:
+    """A bed without nodes, for one test."""
+    with Bed(programs) as bed:
+        yield bed
+
+
+@pytest.fixture(scope="module")
+def booted(programs: Path, kind: str) -> Iterator[Cluster]:
+    """The servers of `cluster`, before their daemons start."""
+    with Bed(programs) as bed:
+        yield Cluster(bed, kind)
+
+
+@pytest.fixture(scope="module")
+def cluster(booted: Cluster) -> Cluster:
+    return booted.start()
+
+
+@pytest.fixture(scope="module")
+def lab(cluster: Cluster) -> Lab:
+    return Lab(cluster)
