@@ -5,6 +5,8 @@
 //! - [`usage`] counts the addresses in use, for `network inspect`.
 
 pub(crate) mod ipam;
+pub mod native;
+pub mod sides;
 mod usage;
 pub(crate) mod vni;
 
@@ -15,6 +17,7 @@ pub use self::{
     usage::{SubnetUsage, usage},
     vni::check_vnis,
 };
+pub use crate::allocator::holdings::load_balancers;
 
 /// The driver of networks without a driver name.
 pub const OVERLAY: &str = "overlay";
@@ -49,7 +52,7 @@ pub fn is_node_local(network: &Network) -> bool {
 
 /// Returns the networks that a task requests. Old clients set them in the service instead.
 #[allow(deprecated)]
-pub(crate) fn requested<'a>(
+pub fn requested<'a>(
     spec: &'a TaskSpec,
     service: Option<&'a Service>,
 ) -> &'a [NetworkAttachmentConfig] {

@@ -6,6 +6,7 @@ mod moves;
 mod networks;
 mod placement;
 mod scheduling;
+mod sides;
 mod takeover;
 mod trial;
 mod updates;

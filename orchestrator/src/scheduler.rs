@@ -27,7 +27,7 @@ use skep_store::{By, Kind, Snapshot};
 
 use self::{
     candidates::Kinds,
-    filters::Needs,
+    filters::{Filter, Needs},
     node_info::{group, is_active, uses_the_same},
     nodes::Nodes,
     queue::{ById, Explanation, Queue, Waiting, is_pending},
@@ -44,6 +44,7 @@ pub(super) use self::{
 use super::facts;
 use crate::{
     ids::{NodeId, ServiceId},
+    networks::sides::{self, Home, Side, Sides},
     placement::Strategy,
     reconciler::{Plan, Reconciler, Trigger, View},
     time::Time,
@@ -62,6 +63,8 @@ pub(super) struct Scheduler {
     nodes: Nodes,
     kinds: Kinds,
     queue: Queue,
+    /// The sides of the networks, including the assignments of the current plan.
+    sides: Sides,
     /// The assignments of the last plan: each task in its pending state, and the ID of the chosen node.
     assigned: Vec<(Arc<Task>, NodeId)>,
     /// Whether the last plan has ended early.
@@ -91,6 +94,7 @@ impl Reconciler for Scheduler {
             return plan;
         }
         self.nodes.refresh(view.snapshot, view.now);
+        self.sides = Sides::default();
         self.confirm_all(view, &mut plan);
         self.place_all(view, &mut plan);
         self.explain_all(view, &mut plan);
@@ -128,6 +132,8 @@ impl Scheduler {
                 // Only the scheduler assigns tasks, so the cache already includes this change.
                 continue;
             }
+            // Even a task that has ended keeps its networks on one kind of node.
+            has_new |= new.is_none() && !task.networks.is_empty() && sides::is_mixed(view.snapshot);
             let was_pending = old.is_some_and(|old| is_pending(old));
             let is_still_pending = new.is_some_and(|new| is_pending(new));
             if was_pending && is_still_pending {
@@ -186,9 +192,15 @@ impl Scheduler {
                 waiting.insert(ById(task));
                 continue;
             };
-            let needs = Needs::find(&task, view.snapshot);
-            if let Some(filter) = needs.obstacle(&self.nodes.infos()[place]) {
-                refuse(&task, &filter.explain(1), now, plan);
+            let home = self.sides.of_task(view.snapshot, &task);
+            let needs = Needs::find(&task, view.snapshot).at(home);
+            let info = &self.nodes.infos()[place];
+            if let Some(filter) = needs.obstacle(info) {
+                let mut reason = filter.explain(1);
+                if filter == Filter::Overlay {
+                    reason = advice::explain(reason, &needs, std::slice::from_ref(info));
+                }
+                refuse(&task, &reason, now, plan);
                 waiting.insert(ById(task));
                 continue;
             }
@@ -217,9 +229,15 @@ impl Scheduler {
             return false;
         };
         let group = group(&first);
-        let candidates = self
-            .kinds
-            .find(Needs::find(&first, view.snapshot), &self.nodes);
+        let needs = |home| Needs::find(&first, view.snapshot).at(home);
+        let mut home = self.sides.of_task(view.snapshot, &first);
+        if home == Home::Undecided {
+            home = Home::On(Side::Engines);
+            if self.kinds.find(needs(home), &self.nodes).is_empty() {
+                home = Home::On(Side::Native);
+            }
+        }
+        let candidates = self.kinds.find(needs(home), &self.nodes);
         let needs = candidates.needs.clone();
         let is_random = needs.label_rules.strategy == Strategy::Random;
         let count = if is_random {
@@ -275,6 +293,7 @@ impl Scheduler {
         now: Time,
         plan: &mut Plan,
     ) {
+        self.sides.assign(&task, &self.nodes.infos()[place].node);
         let node_id = self.nodes.infos()[place].id();
         let mut assigned = Task::clone(&task);
         node_id.as_str().clone_into(&mut assigned.node_id);
@@ -299,9 +318,9 @@ impl Scheduler {
                 self.is_unfinished = true;
                 return;
             }
-            let candidates = self
-                .kinds
-                .find(Needs::find(first, view.snapshot), &self.nodes);
+            let home = self.sides.of_task(view.snapshot, first);
+            let needs = Needs::find(first, view.snapshot).at(home);
+            let candidates = self.kinds.find(needs, &self.nodes);
             if !candidates.is_empty() {
                 // The group has suitable nodes, so the next run can place it.
                 self.is_unfinished = true;

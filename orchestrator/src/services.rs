@@ -35,6 +35,7 @@ use crate::{
     facts::{self, changed, desire, is_live, state},
     ids::{NodeId, ServiceId},
     labels::Settings,
+    networks::sides::Sides,
     reconciler::{Plan, Reconciler, Trigger, View},
     slot_id::{SlotId, has_slot_per_node},
     time::Time,
@@ -77,6 +78,7 @@ impl Reconciler for Services {
         scopes.extend(due.map(|(scope, _)| scope.clone()));
 
         let cluster = facts::cluster(view.snapshot);
+        let sides = Sides::default();
         let scopes: Vec<_> = scopes.into_iter().collect();
         let mut whole = Plan::default();
         // The entry for a whole service sorts before the entries for its slots.
@@ -90,6 +92,7 @@ impl Reconciler for Services {
                 cluster,
                 service,
                 settings: Settings::of(service),
+                sides: &sides,
                 now: view.now,
             });
             let plans = first

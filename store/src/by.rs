@@ -37,6 +37,8 @@ pub enum Index {
     Role,
     /// Nodes by membership.
     Membership,
+    /// Nodes by the name of their plugin for overlay networks.
+    OverlayDriver,
     /// Resources by extension name.
     Kind,
     /// Volumes by group.
@@ -95,6 +97,10 @@ impl<'a> By<'a> {
     pub fn membership(membership: Membership) -> Self {
         Self::Is(Index::Membership, membership.as_str_name().into())
     }
+    /// Nodes by the name of their plugin for overlay networks.
+    pub fn overlay_driver(name: &'a str) -> Self {
+        Self::Is(Index::OverlayDriver, name.into())
+    }
     /// Services and tasks that refer to a secret.
     pub fn secret(id: &'a str) -> Self {
         Self::Is(Index::Secret, id.into())
@@ -143,7 +149,10 @@ impl Index {
     /// key, so only frequent queries on large tables have them. All other queries search the whole
     /// table.
     pub(crate) fn is_kept(self) -> bool {
-        matches!(self, Self::Name | Self::Slot | Self::Node)
+        matches!(
+            self,
+            Self::Name | Self::Slot | Self::Node | Self::OverlayDriver
+        )
     }
 
     /// Whether a table keeps keys for this value.

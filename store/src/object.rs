@@ -155,6 +155,13 @@ annotations |node| node.spec().annotations(),
 index |node, add| {
     add(Index::Role, Exact(node.role().as_str_name()));
     add(Index::Membership, Exact(node.spec().membership().as_str_name()));
+    let engine = node.description.as_ref().and_then(|d| d.engine.as_ref());
+    let plugins = engine.map_or(&[][..], |engine| &engine.plugins);
+    for name in ["overlay", skep_proto::overlay::PLUGIN] {
+        if plugins.iter().any(|plugin| plugin.r#type == "Network" && plugin.name == name) {
+            add(Index::OverlayDriver, Exact(name));
+        }
+    }
 });
 
 object!(Service, services, tag 3, unique true,

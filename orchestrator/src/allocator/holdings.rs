@@ -32,7 +32,7 @@ pub(crate) fn of_task(task: &Task) -> impl Iterator<Item = (&Network, IpAddr)> {
 
 /// Returns the load balancers on a node. Old managers stored the ingress load balancer in a separate field.
 #[allow(deprecated)]
-pub(crate) fn load_balancers(node: &Node) -> impl Iterator<Item = &NetworkAttachment> {
+pub fn load_balancers(node: &Node) -> impl Iterator<Item = &NetworkAttachment> {
     let attachments = node.attachments.iter();
     let old = node.attachment.iter();
     let old = old.filter(|old| node.attachments.iter().all(|it| id(it) != id(old)));
@@ -98,7 +98,7 @@ pub(super) fn is_allocated(network: &Network) -> bool {
     network.driver_state.is_some() && network.ipam.is_some()
 }
 
-/// Whether the node can join overlay networks. Docker engines can. Nodes that run processes of their host cannot.
+/// Whether the node can join overlay networks. Docker engines and native nodes can. Nodes that run processes of their host cannot.
 ///
 /// A node without a description has never been connected.
 pub(super) fn can_join(node: &Node) -> bool {

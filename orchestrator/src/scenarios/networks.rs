@@ -492,8 +492,8 @@ fn a_node_without_the_overlay_driver_gets_no_task_that_needs_it() {
     world.rest();
     assert_eq!(
         world.tasks()[0].status().err,
-        "no suitable node (missing plugin on 1 node): no available node has the network driver overlay; Docker \
-         engines that are members of the swarm have it, and other nodes publish ports with mode=host"
+        "no suitable node (missing plugin on 1 node): no available node has the network driver overlay; nodes \
+         that run containers as root have it, and other nodes publish ports with mode=host"
     );
     world.create(node("engine"));
     world.rest();

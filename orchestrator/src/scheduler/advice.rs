@@ -12,7 +12,7 @@ use super::{
     node_info::NodeInfo,
     plugins,
 };
-use crate::networks;
+use crate::networks::{self, native};
 
 /// The largest number of nodes or values in a list.
 const MAX_LISTED: usize = 3;
@@ -22,6 +22,7 @@ pub(super) fn explain(reason: String, needs: &Needs, nodes: &[NodeInfo]) -> Stri
     let facts = [
         missing_resources(needs, nodes),
         missing_plugin(needs, nodes),
+        missing_overlay(needs, nodes),
         missing_constraints(needs, nodes),
         missing_platform(needs, nodes),
         missing_affinity(needs, nodes),
@@ -88,11 +89,16 @@ fn missing_plugin(needs: &Needs, nodes: &[NodeInfo]) -> Option<String> {
     let nodes = almost(Filter::Plugin, needs, nodes);
     // Report a driver only if it is the sole obstacle on at least one node.
     nodes.clone().next()?;
-    let (kind, name) = needs.plugins.missing(nodes)?;
+    let (kind, name) = needs.plugins.missing(nodes.clone())?;
+    if name == networks::OVERLAY
+        && let Some(reason) = native::unavailable(nodes.map(|info| &*info.node))
+    {
+        return Some(reason);
+    }
     let kind = kind.to_lowercase();
     let help = match name {
         networks::OVERLAY => {
-            "; Docker engines that are members of the swarm have it, and other nodes publish ports with mode=host"
+            "; nodes that run containers as root have it, and other nodes publish ports with mode=host"
         }
         plugins::BRIDGE => "; nodes without a Docker engine need the program nft for it",
         _ => "",
@@ -100,6 +106,15 @@ fn missing_plugin(needs: &Needs, nodes: &[NodeInfo]) -> Option<String> {
     Some(format!(
         "no available node has the {kind} driver {name}{help}"
     ))
+}
+
+/// Tells why a node with overlay networks cannot have those of the task.
+fn missing_overlay(needs: &Needs, nodes: &[NodeInfo]) -> Option<String> {
+    let nodes = almost(Filter::Overlay, needs, nodes);
+    let reasons: BTreeSet<_> = nodes
+        .filter_map(|info| needs.overlay_obstacle(&info.node))
+        .collect();
+    (!reasons.is_empty()).then(|| Vec::from_iter(reasons).join("; "))
 }
 
 /// Names a constraint that no available node meets, and the values that the nodes have.

@@ -18,6 +18,7 @@ use super::{
 use crate::{
     constraint::{self, Constraint, Subject, go_architecture},
     ids::ServiceId,
+    networks::{native, sides::Home},
 };
 
 /// The reasons why a node cannot run a task, in the order in which they are checked.
@@ -30,13 +31,14 @@ pub(super) enum Filter {
     Executor,
     Constraint,
     Platform,
+    Overlay,
     HostPort,
     MaxReplicas,
     Affinity,
 }
 
 impl Filter {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Available,
         Self::Ready,
         Self::Resource,
@@ -44,6 +46,7 @@ impl Filter {
         Self::Executor,
         Self::Constraint,
         Self::Platform,
+        Self::Overlay,
         Self::HostPort,
         Self::MaxReplicas,
         Self::Affinity,
@@ -64,6 +67,7 @@ impl Filter {
             Self::Executor => on("no executor for the image"),
             Self::Constraint => on("scheduling constraints not satisfied"),
             Self::Platform => on("unsupported platform"),
+            Self::Overlay => on("overlay network not available"),
             Self::HostPort => on("host-mode port already in use"),
             Self::MaxReplicas => "max replicas per node limit exceed".to_owned(),
             Self::Affinity => on("affinities not satisfied"),
@@ -111,6 +115,9 @@ pub(super) struct Needs {
     /// The ID of the task's service, and the largest number of its tasks on a node.
     max_replicas: Option<(ServiceId, u64)>,
     pub label_rules: LabelRules,
+    /// The reason why native nodes cannot give the task its networks.
+    not_native: Option<&'static str>,
+    home: Home,
 }
 
 /// The meaning of a task's image.
@@ -136,6 +143,7 @@ impl Needs {
     /// Returns what the spec of the task needs.
     pub fn of(task: &Task) -> Self {
         let placement = task.spec().placement.as_ref();
+        let endpoint = task.endpoint.as_ref().and_then(|it| it.spec.as_ref());
         let most = placement.map_or(0, |placement| placement.max_replicas);
         Self {
             spread: spread::labels(task),
@@ -150,7 +158,20 @@ impl Needs {
             host_ports: host_ports(task).collect(),
             max_replicas: (most > 0).then(|| (ServiceId::of_task(task).clone(), most)),
             label_rules: LabelRules::default(),
+            not_native: native::obstacle(task.spec(), endpoint, native::of_task(task)),
+            home: Home::Anywhere,
         }
+    }
+
+    /// Restricts the task to the kind of node that has its networks.
+    pub fn at(self, home: Home) -> Self {
+        Self { home, ..self }
+    }
+
+    /// Returns the reason why a node with overlay networks cannot have those of the task.
+    pub fn overlay_obstacle(&self, node: &Node) -> Option<&'static str> {
+        let not_native = self.not_native.filter(|_| native::is_native(node));
+        not_native.or_else(|| self.home.obstacle(node))
     }
 
     /// Whether the tasks publish ports of their node.
@@ -195,6 +216,7 @@ impl Needs {
                     && rules.all(|rule| rule.holds(&info.node))
             }
             Filter::Platform => self.platforms.is_empty() || self.supports_platform(info),
+            Filter::Overlay => self.overlay_obstacle(&info.node).is_none(),
             Filter::HostPort => info.has_ports(&self.host_ports),
             Filter::MaxReplicas => {
                 let most = self.max_replicas.as_ref();

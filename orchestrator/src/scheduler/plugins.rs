@@ -9,6 +9,7 @@ use skep_proto::{
 };
 
 use super::node_info::NodeInfo;
+use crate::networks::{OVERLAY, native::is_native};
 
 const VOLUME: &str = "Volume";
 const NETWORK: &str = "Network";
@@ -125,6 +126,7 @@ fn is_on(node: &Node, kind: &str, name: &str) -> bool {
         return true;
     }
     plugins.any(|plugin| is_called(plugin, name))
+        || ((kind, name) == (NETWORK, OVERLAY) && is_native(node))
 }
 
 /// Returns the driver of a mounted volume. `None` for the local driver, which every node has.

@@ -12,6 +12,7 @@ use crate::{
     dirty,
     facts::node_of,
     labels::Settings,
+    networks::sides::Sides,
     time::{Time, duration_or},
 };
 
@@ -25,6 +26,7 @@ pub(super) struct Context<'a> {
     pub cluster: Option<&'a Cluster>,
     pub service: &'a Service,
     pub settings: Settings,
+    pub sides: &'a Sides,
     pub now: Time,
 }
 

@@ -48,6 +48,7 @@ pub fn service(snapshot: &Snapshot, service: &Service, now: Time) -> Waits {
         cluster: facts::cluster(snapshot),
         service,
         settings: Settings::of(service),
+        sides: &Default::default(),
         now,
     };
     let iteration = context.job_iteration();

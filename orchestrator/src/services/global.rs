@@ -1,13 +1,16 @@
 //! The slots of global services: one on each suitable node.
 
-use skep_proto::v1::{Network, Node, TaskState, node_spec::Availability, port_config::PublishMode};
+use skep_proto::v1::{Node, TaskState, node_spec::Availability};
 
 use super::{context::Context, demand::Demand, slots::Slot};
 use crate::{
     constraint::{self, Constraint},
     facts::{is_invalid, state},
     ids::NodeId,
-    networks::{self, OVERLAY, is_node_local},
+    networks::{
+        OVERLAY, native,
+        sides::{Home, Side},
+    },
     scheduler::{Image, has_network_driver},
     slot_id::SlotId,
 };
@@ -55,6 +58,8 @@ pub(super) struct Requirements {
     constraints: Vec<Constraint>,
     image: Image,
     needs_overlay: bool,
+    excludes_native: bool,
+    side: Option<Side>,
 }
 
 impl Requirements {
@@ -63,11 +68,32 @@ impl Requirements {
         // The constraints were checked when the service was created. SwarmKit ignores those that it cannot parse.
         let constraints = spec.placement.as_ref();
         let constraints = constraints.and_then(|it| constraint::parse(&it.constraints).ok());
-        Self {
+        let endpoint = context.service.spec().endpoint.as_ref();
+        let mut ports = endpoint.into_iter().flat_map(|endpoint| &endpoint.ports);
+        let networks = native::of_service(context.snapshot, context.service);
+        let mut requirements = Self {
             constraints: constraints.unwrap_or_default(),
             image: Image::of(spec),
-            needs_overlay: needs_overlay(context),
-        }
+            needs_overlay: !networks.is_empty() || ports.any(native::is_in_mesh),
+            excludes_native: native::obstacle(spec, endpoint, networks.into_iter()).is_some(),
+            side: None,
+        };
+        let side = match context.sides.of_service(context.snapshot, context.service) {
+            Home::On(side) => Some(side),
+            Home::Undecided => Some(Side::Engines),
+            Home::Anywhere | Home::Nowhere => None,
+        };
+        // Without a suitable node there, the other side gets the tasks. The scheduler starts them or says why not.
+        requirements.side = side.filter(|side| {
+            let mut nodes = side.nodes(context.snapshot);
+            nodes.any(|node| requirements.are_met_by(node))
+        });
+        requirements
+    }
+
+    /// Whether the networks of the service are on the other kind of node.
+    pub fn is_on_other_side(&self, node: &Node) -> bool {
+        self.side.is_some_and(|side| side != Side::of(node))
     }
 
     /// Whether a task may be on the node.
@@ -76,19 +102,9 @@ impl Requirements {
             && self.constraints.iter().all(|it| it.matches(node))
             && self.image.runs_on(node)
             && (!self.needs_overlay || has_network_driver(node, OVERLAY))
+            && !(self.excludes_native && native::is_native(node))
+            && !self.is_on_other_side(node)
     }
-}
-
-/// Whether the tasks of the service use overlay networks. A port of the routing mesh is reached through one.
-fn needs_overlay(context: &Context<'_>) -> bool {
-    let spec = context.service.spec();
-    let mut ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
-    let mut networks = networks::requested(spec.task(), Some(context.service)).iter();
-    ports.any(|port| port.publish_mode() == PublishMode::Ingress)
-        || networks.any(|attachment| {
-            let network = context.snapshot.get::<Network>(&attachment.target);
-            network.is_some_and(|network| !is_node_local(network))
-        })
 }
 
 /// Returns the node of a slot, if it exists. `None` for numbered slots.

@@ -3,7 +3,12 @@
 use skep_proto::v1::{Node, ReplicatedJob, node_spec::Availability, node_status};
 
 use super::{context::Context, demand::Demand, global::Requirements, slots::Slot};
-use crate::{facts::is_invalid, ids::NodeId, slot_id::SlotId, time::Time};
+use crate::{
+    facts::{is_invalid, node_of},
+    ids::NodeId,
+    slot_id::SlotId,
+    time::Time,
+};
 
 /// Returns the slots of a replicated job: one for each completion, numbered from 0. At most
 /// `max_concurrent` of them are live at the same time.
@@ -21,8 +26,10 @@ pub(super) fn global<'a, 'b>(context: &Context<'_>, held: Vec<&'b Slot<'a>>) -> 
     let requirements = Requirements::of(context);
     let (leaving, staying): (Vec<_>, Vec<_>) = held.into_iter().partition(|slot| {
         // Tasks that have ended stay as the result of the job.
-        slot.live()
-            .any(|task| is_invalid(context.snapshot.get::<Node>(&task.node_id).map(|n| &**n)))
+        slot.live().any(|task| {
+            let node = node_of(context.snapshot, task);
+            is_invalid(node) || node.is_some_and(|node| requirements.is_on_other_side(node))
+        })
     });
     let started = started(context);
     let suitable = context.snapshot.all::<Node>().filter(|node| {

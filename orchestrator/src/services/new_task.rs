@@ -75,6 +75,7 @@ mod tests {
             cluster,
             service,
             settings: Settings::default(),
+            sides: &Default::default(),
             now,
         };
         new_task(&context, slot, TaskState::Ready)

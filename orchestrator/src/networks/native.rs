@@ -1,0 +1,135 @@
+//! The overlay networks of Skep's own ("native") nodes: which nodes have them, and what they cannot do.
+
+use skep_proto::{
+    overlay,
+    v1::{
+        Endpoint, EndpointSpec, Network, Node, PortConfig, Service, Task, TaskSpec,
+        port_config::{Protocol, PublishMode},
+    },
+};
+use skep_store::{By, Object, Snapshot};
+
+use super::{ipam, is_ingress, is_node_local, requested, vni};
+use crate::scheduler::Image;
+
+/// The UDP port for VXLAN if the cluster names none (RFC 7348).
+const DEFAULT_PORT: u32 = 4789;
+
+/// The length at which a text from a node is cut. It is copied into each task that waits.
+const MAX_REASON_CHARS: usize = 400;
+
+/// Whether the node has Skep's overlay networks.
+pub fn is_native(node: &Node) -> bool {
+    has_plugin(node, "Network", overlay::PLUGIN)
+}
+
+/// Whether the node reports a plugin.
+pub fn has_plugin(node: &Node, kind: &str, name: &str) -> bool {
+    let engine = node.description.iter().flat_map(|it| &it.engine);
+    let mut plugins = engine.flat_map(|engine| &engine.plugins);
+    plugins.any(|plugin| plugin.r#type == kind && plugin.name == name)
+}
+
+/// Tells why some of the nodes have no overlay networks although they run containers, with the remedy.
+pub(crate) fn unavailable<'a>(nodes: impl Iterator<Item = &'a Node> + Clone) -> Option<String> {
+    let reason = |node| label(node, overlay::UNAVAILABLE);
+    let first = nodes.clone().filter_map(reason).min()?;
+    let nodes = names(nodes.filter(|node| reason(node) == Some(first)))?;
+    let shown = first.chars().filter(|it| !it.is_control());
+    let shown: String = shown.take(MAX_REASON_CHARS).collect();
+    Some(format!("no overlay networks on {nodes}: {shown}"))
+}
+
+/// Returns the host names of a few of the nodes. `None` if there are no nodes.
+pub(super) fn names<'a>(nodes: impl Iterator<Item = &'a Node>) -> Option<String> {
+    let mut names: Vec<_> = nodes.map(Object::name).collect();
+    names.sort_unstable();
+    match names.len() {
+        0 => None,
+        1..=3 => Some(names.join(", ")),
+        all => Some(format!(
+            "{} and {} other nodes",
+            names[..2].join(", "),
+            all - 2
+        )),
+    }
+}
+
+/// Returns the node's UDP port for VXLAN. `of_cluster` is 0 if the cluster names none.
+pub fn port(node: &Node, of_cluster: u32) -> u32 {
+    let own = label(node, overlay::PORT).and_then(|port| port.parse::<u16>().ok());
+    let mut ports = own.map(u32::from).into_iter().chain([of_cluster]);
+    ports.find(|port| *port != 0).unwrap_or(DEFAULT_PORT)
+}
+
+fn label<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
+    let engine = node.description.as_ref()?.engine.as_ref()?;
+    engine.labels.get(name).map(String::as_str)
+}
+
+/// Returns the VNI and the IPv4 subnets of an allocated network that native nodes can have.
+pub fn allocation(network: &Network) -> Option<(u32, Vec<String>)> {
+    let vni = *vni::of(network.driver_state.as_ref()).ok()?.first()?;
+    let subnets = ipam::subnets(network).filter(|subnet| subnet.addr().is_ipv4());
+    (!is_node_local(network) && !is_encrypted(network))
+        .then(|| (vni, subnets.map(|subnet| subnet.to_string()).collect()))
+}
+
+/// Engines encrypt a network that has the option, whatever its value is.
+fn is_encrypted(network: &Network) -> bool {
+    let drivers = [&network.driver_state, &network.spec().driver_config];
+    let mut drivers = drivers.into_iter().flatten();
+    drivers.any(|driver| driver.options.contains_key("encrypted"))
+}
+
+/// Returns the allocated ports that native nodes publish in the routing mesh.
+pub fn mesh_ports(endpoint: Option<&Endpoint>) -> Vec<PortConfig> {
+    let ports = endpoint.into_iter().flat_map(|endpoint| &endpoint.ports);
+    let ports = ports.filter(|port| is_in_mesh(port) && port.protocol() != Protocol::Sctp);
+    ports.cloned().collect()
+}
+
+pub(crate) fn is_in_mesh(port: &PortConfig) -> bool {
+    port.publish_mode() == PublishMode::Ingress
+}
+
+/// Returns the overlay networks of an allocated task.
+pub(crate) fn of_task(task: &Task) -> impl Iterator<Item = &Network> {
+    let networks = task.networks.iter().flat_map(|it| &it.network);
+    networks.filter(|network| !is_node_local(network))
+}
+
+/// Returns the overlay networks that new tasks of the service get.
+pub(crate) fn of_service<'a>(snapshot: &'a Snapshot, service: &Service) -> Vec<&'a Network> {
+    let spec = service.spec();
+    let mut ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+    let ingress = ports.any(is_in_mesh).then(|| {
+        // The usual name spares a search through all networks.
+        let likely = snapshot.find::<Network>(By::name("ingress"));
+        likely.chain(snapshot.all()).find(|it| is_ingress(it))
+    });
+    let named = requested(spec.task(), Some(service)).iter();
+    let named = named.filter_map(|it| snapshot.get::<Network>(&it.target));
+    let all = named.chain(ingress.flatten()).map(|network| &**network);
+    all.filter(|network| !is_node_local(network)).collect()
+}
+
+/// Returns the reason why native nodes cannot run a task with these overlay networks.
+pub(crate) fn obstacle<'a>(
+    spec: &TaskSpec,
+    endpoint: Option<&EndpointSpec>,
+    networks: impl Iterator<Item = &'a Network>,
+) -> Option<&'static str> {
+    let mut networks = networks.peekable();
+    networks.peek()?;
+    let mut ports = endpoint.into_iter().flat_map(|endpoint| &endpoint.ports);
+    if Image::of(spec) == Image::Process {
+        Some("a process of the host cannot join overlay networks; publish its ports with mode=host")
+    } else if networks.any(is_encrypted) {
+        Some("only Docker engines that are members of the swarm have encrypted networks")
+    } else if ports.any(|port| is_in_mesh(port) && port.protocol() == Protocol::Sctp) {
+        Some("only Docker engines that are members of the swarm have SCTP in the routing mesh")
+    } else {
+        None
+    }
+}
