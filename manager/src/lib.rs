@@ -34,6 +34,7 @@ mod metrics;
 mod networks;
 pub mod node_commands;
 pub mod observer;
+mod overlays;
 mod reconcile;
 mod resource_allocator;
 mod roles;

@@ -31,6 +31,7 @@ use crate::{
     logbroker::LogBroker,
     node_commands::CommandBroker,
     observer::Observer,
+    overlays::Overlays,
     secret_drivers::SecretDrivers,
     server::{RaftStatusService, WebLogin},
     task_group::TaskGroup,
@@ -149,11 +150,18 @@ impl Manager {
         let raft = opened.start_raft(&config, &store).await?;
         let (members, follow_members) = follow_members(raft.status());
         let parts = Parts::new(&config, store, raft, members);
-        let apis = Apis::new(&parts);
+        let (overlays, feed_tables) = Overlays::new(
+            parts.store.clone(),
+            &parts.raft,
+            parts.tls.clone(),
+            parts.cancel.clone(),
+        );
+        let apis = Apis::new(&parts, overlays);
         let (target_sender, target) = watch::channel(None);
 
         let mut tasks = TaskGroup::new(parts.cancel.clone());
         tasks.spawn("member list", follow_members);
+        tasks.spawn("tables of endpoints", feed_tables);
         if let Some(own_addresses) = config.gossip_relay {
             let relay = GossipRelay {
                 store: parts.store.clone(),

@@ -5,8 +5,8 @@ use skep_proto::{
     skep::{
         checkpoints_server::CheckpointsServer, explain_server::ExplainServer,
         forecast_server::ForecastServer, node_commands_server::NodeCommandsServer,
-        node_server::NodeServer, raft_status_server::RaftStatusServer,
-        takeover_server::TakeoverServer,
+        node_server::NodeServer, overlays_server::OverlaysServer,
+        raft_status_server::RaftStatusServer, takeover_server::TakeoverServer,
     },
     v1::{
         ca_server::CaServer, control_server::ControlServer, dispatcher_server::DispatcherServer,
@@ -30,6 +30,7 @@ use super::Parts;
 use crate::{
     ca::{Ca, MAX_REQUEST_BYTES},
     control::Control,
+    overlays::{MAX_REPORT_BYTES, Overlays},
     resource_allocator::ResourceAllocator,
     server::{
         Health, RaftStatusService, Unlocked, WebLogin,
@@ -59,7 +60,7 @@ pub(super) struct Apis {
 }
 
 impl Apis {
-    pub(super) fn new(parts: &Parts) -> Self {
+    pub(super) fn new(parts: &Parts, overlays: Overlays) -> Self {
         let Parts {
             raft,
             store,
@@ -91,6 +92,7 @@ impl Apis {
             .add_service(ForecastServer::new(control.clone()))
             .add_service(TakeoverServer::new(control.clone()))
             .add_service(RaftStatusServer::new(raft_status))
+            .add_service(OverlaysServer::new(overlays).max_decoding_message_size(MAX_REPORT_BYTES))
             .add_service(CaServer::new(ca.clone()))
             .add_service(NodeCaServer::new(ca).max_decoding_message_size(MAX_REQUEST_BYTES));
         Self {

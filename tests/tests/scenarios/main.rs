@@ -16,6 +16,7 @@ mod leaving;
 mod logs;
 mod membership;
 mod modes;
+mod overlays;
 mod promotion;
 mod quorum;
 mod recovery;
