@@ -6,6 +6,7 @@ import re
 import socket
 from dataclasses import dataclass
 from typing import Any, Self
+from urllib.parse import quote
 
 from host import Host
 from servers import REGISTRY, Bed, Server
@@ -47,7 +48,7 @@ class Node(Server):
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(DEADLINE)
             connection.connect(str(self.path(address or self.api_socket)))
-            return request(connection, f"/v1.41/{path}")
+            return request(connection, quote(f"/v1.41/{path}", safe="/?=&"))
 
     def start_engine(self) -> None:
         if self.kind != "oci":
@@ -156,7 +157,7 @@ class Cluster:
             node = nodes[task["NodeID"]]
             proc = node.path(f"/proc/{task['Status']['ContainerStatus']['PID']}")
             name = f"{service}.{task.get('Slot') or task['NodeID']}.{task['ID']}"
-            attached = task.get("NetworksAttachments", [])
+            attached = [it for it in task.get("NetworksAttachments", []) if it.get("Addresses")]
             addresses = {it["Network"]["Spec"]["Name"]: it["Addresses"][0].split("/")[0] for it in attached}
             tasks.append(Task(proc, task["ID"], name, node, addresses))
         return sorted(tasks, key=lambda task: task.node.number)

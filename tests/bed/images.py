@@ -12,6 +12,7 @@ from pathlib import Path
 from host import SYSTEM_PATH, execute
 
 HERE = Path(__file__).resolve().parent
+SHOP = HERE.parents[1] / "examples/shop"
 CACHE = HERE.parents[1] / "target/bed"
 MEDIA = "application/vnd.docker."
 ACCOUNTS = {
@@ -38,7 +39,7 @@ def _layer(patterns: str, texts: dict[str, str] | None = None) -> bytes:
     for pattern in ["bin/busybox", "bin/getent", *patterns.split()]:
         matches = {str(it) for it in Path("/usr").glob(pattern) if it.is_file()}
         assert matches, f"/usr/{pattern} is missing; run .ci/shop --install"
-        files |= {it for it in matches if not re.search("/(config-[^/]*|test|man)/", it)}
+        files |= {it for it in matches if "/man/" not in it}
     programs = [it for it in files if "bin/" in it or it.endswith(".so")]
     files |= set(re.findall(r"(/\S+) \(0x", execute(["ldd", *programs], check=False)))
     archive = io.BytesIO()
@@ -88,17 +89,18 @@ def _store(storage: Path, image: str, layer: bytes, command: list[str], stop_sig
     blob(media, json.dumps(manifest).encode(), ("_manifests/revisions/sha256/{}", f"_manifests/tags/{tag}/current"))
 
 
-def _build(storage: Path) -> None:
-    _store(storage, "python:3-alpine", _layer("bin/python3 lib/python3.*/**/*"), ["python3"])
-    # Each cluster pulls the probe, so its image has only the modules that it imports.
-    listing = f"import sys; sys.path += ['{HERE}']; import probe, encodings.idna; print(sys.modules)"
+def _python(program: Path) -> str:
+    """Returns the patterns of Python with only the modules that a program imports. Small images start sooner."""
+    listing = f"import sys; sys.path += ['{program.parent}']; import {program.stem}, encodings.idna; print(sys.modules)"
     modules = map(Path, re.findall("from '/usr/(lib/.*?)'", execute(["python3", "-BSc", listing])))
     # Python finds its home by os.py and by the directory lib-dynload.
-    patterns = " ".join(f"{it.parent}/**/{it.stem}.*" for it in modules)
-    probe = _layer(
-        f"bin/python3 lib/python3.*/os.py lib/python3.*/lib-dynload/resource.* {patterns}",
-        {"probe.py": (HERE / "probe.py").read_text()},
-    )
+    home = "bin/python3 lib/python3.*/os.py lib/python3.*/lib-dynload/resource.*"
+    return " ".join([home, *(f"{it.parent}/**/{it.stem}.*" for it in modules)])
+
+
+def _build(storage: Path) -> None:
+    _store(storage, "python:3-alpine", _layer(_python(SHOP / "app.py")), ["python3"])
+    probe = _layer(_python(HERE / "probe.py"), {"probe.py": (HERE / "probe.py").read_text()})
     _store(storage, "probe:1", probe, ["python3", "-S", "/probe.py"])
     nginx = _layer("sbin/nginx", {"var/lib/nginx/.keep": "", "run/.keep": ""})
     _store(storage, "nginx:1.28-alpine", nginx, ["nginx", "-g", "daemon off;"], "SIGQUIT")
@@ -113,7 +115,7 @@ def _build(storage: Path) -> None:
 
 def registry_storage() -> Path:
     """Returns the directory of a registry with all images. Builds them if their recipes have changed."""
-    recipes = Path(__file__).read_bytes() + (HERE / "probe.py").read_bytes()
+    recipes = b"".join(it.read_bytes() for it in [Path(__file__), HERE / "probe.py", SHOP / "app.py"])
     storage = CACHE / hashlib.sha256(recipes).hexdigest()[:12]
     if not storage.exists():
         CACHE.mkdir(parents=True, exist_ok=True)

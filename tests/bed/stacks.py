@@ -6,7 +6,7 @@ from typing import Any
 
 from cluster import PROBE_IMAGE, Cluster, Task, request
 from host import PROBE, Answer
-from images import HERE
+from images import SHOP
 from servers import Server
 from waiting import DEADLINE, wait
 
@@ -79,7 +79,7 @@ class Lab:
 class Shop:
     """The example, deployed as its README says. The first node has the databases."""
 
-    file = HERE.parents[1] / "examples/shop/compose.yaml"
+    file = SHOP / "compose.yaml"
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
