@@ -41,7 +41,7 @@ def execute(command: list[str], check: bool = True) -> str:
         command, env={"PATH": SYSTEM_PATH}, input="", capture_output=True, text=True, timeout=DEADLINE, check=False
     )
     if check and done.returncode:
-        raise ChildProcessError(f"`{command[-1]}` exited with {done.returncode}: {done.stdout}{done.stderr}")
+        raise ChildProcessError(f"`{shlex.join(command)}` exited with {done.returncode}: {done.stdout}{done.stderr}")
     return (done.stdout if check else done.stdout + done.stderr).strip()
 
 

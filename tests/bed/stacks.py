@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from cluster import PROBE_IMAGE, Cluster, Task, request
+from cluster import PROBE_IMAGE, Cluster, Task, lines_with, request
 from host import PROBE, Answer
 from images import SHOP
 from servers import Server
@@ -30,6 +30,18 @@ def create_probe(cluster: Cluster, name: str, options: str, check: bool = True) 
     return cluster.docker(
         f"service create -d --name {name} -e 'TASK={{{{.Task.ID}}}}' {options} {PROBE_IMAGE} 2>&1", check
     )
+
+
+def wait_warning(cluster: Cluster, options: str, *words: str) -> None:
+    """Creates and removes a service until it causes a warning. A node may report its problems only after it is ready."""
+
+    def is_warned() -> bool:
+        output = create_probe(cluster, "warned", options)
+        cluster.docker("service rm warned")
+        assert lines_with(output, *words), output
+        return True
+
+    wait(f"a warning with {words}", is_warned, pause=1)
 
 
 def responders(ask: Callable[[], Answer]) -> set[str]:

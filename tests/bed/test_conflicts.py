@@ -3,9 +3,9 @@
 from functools import partial
 
 import pytest
-from cluster import Cluster, lines_with
+from cluster import Cluster
 from servers import SWITCH
-from stacks import create_probe, probe, wait_served
+from stacks import create_probe, probe, wait_served, wait_warning
 from waiting import wait
 
 
@@ -35,7 +35,7 @@ def test_a_program_of_the_host_keeps_its_port(cluster: Cluster) -> None:
 
 
 def test_a_taken_port_causes_a_warning(cluster: Cluster) -> None:
-    assert lines_with(create_probe(cluster, "ssh", "-p 22:7000"), "node2", "22")
+    wait_warning(cluster, "-p 22:7000", "node2", "22")
 
 
 def test_the_host_keeps_its_route(cluster: Cluster) -> None:
@@ -46,7 +46,7 @@ def test_the_host_keeps_its_route(cluster: Cluster) -> None:
 
 def test_a_colliding_subnet_causes_a_warning(cluster: Cluster) -> None:
     cluster.docker("network create --driver overlay --subnet 10.77.1.0/24 colliding")
-    assert lines_with(create_probe(cluster, "colliding", "--network colliding"), "node2", "10.77.1.0/24")
+    wait_warning(cluster, "--network colliding", "node2", "10.77.1.0/24")
 
 
 def test_the_cluster_keeps_its_ports(cluster: Cluster) -> None:

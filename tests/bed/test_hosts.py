@@ -5,10 +5,10 @@ import re
 from functools import partial
 
 import pytest
-from cluster import Cluster, Node, lines_with
+from cluster import Cluster, Node
 from host import exchange
 from servers import SWITCH, Bed, Server
-from stacks import create_probe, probe, wait_served
+from stacks import create_probe, probe, wait_served, wait_warning
 from waiting import FULL, wait
 
 
@@ -78,9 +78,9 @@ def test_a_node_without_nft_says_so(bed: Bed, kind: str) -> None:
     # Each server has its own view of this directory.
     cluster.manager.run("mv /usr/sbin/nft /usr/sbin/nft.off")
     cluster.start().docker("network create --driver overlay needy")
-    output = create_probe(cluster, "needy", "--network needy")
+    create_probe(cluster, "needy", "--network needy")
     wait("the finding", lambda: cluster.findings("node1", "nft(ables)?"), pause=1)
-    assert lines_with(output, "node1", "nftables")
+    wait_warning(cluster, "--network needy", "node1", "nftables")
 
 
 def inventory(node: Node) -> set[str]:
