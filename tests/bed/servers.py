@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import ClassVar, Self
 
 from host import PROBE, SYSTEM_PATH, Host
-from images import HERE, registry_storage
+from registry import HERE, registry_storage
 from waiting import DEADLINE, wait
 
 # The switch is also the default gateway, the registry and the upstream DNS server.

@@ -6,7 +6,7 @@ from typing import Any
 
 from cluster import PROBE_IMAGE, Cluster, Task, lines_with, request
 from host import PROBE, Answer
-from images import SHOP
+from registry import SHOP
 from servers import Server
 from waiting import DEADLINE, wait
 
