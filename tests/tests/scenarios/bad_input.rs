@@ -26,6 +26,7 @@ fn config(dir: &std::path::Path, join: Option<(&str, &str)>) -> Config {
         web_login: None,
         hostname: "stranger".to_owned(),
         executor: Arc::new(NullExecutor),
+        vxlan_port: None,
         generic_resources: Vec::new(),
         availability: Availability::Active,
         on_stop: OnStop::Keep,

@@ -78,6 +78,7 @@ async fn a_second_manager_recovers_from_a_crash_during_its_join() {
         web_login: None,
         hostname: "manager-2".to_owned(),
         executor: Arc::new(NullExecutor),
+        vxlan_port: None,
         generic_resources: Vec::new(),
         availability: Availability::Active,
         on_stop: OnStop::Keep,
