@@ -1,7 +1,10 @@
 //! Builds the configuration of a container for its runtime. Everything here is a pure function of the task, its image
 //! and the node.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::HashMap,
+    path::{Path, PathBuf},
+};
 
 use oci_spec::OciSpecError;
 use oci_spec::runtime::{
@@ -48,6 +51,11 @@ const READ_ONLY: [&str; 5] = [
     "/proc/sys",
     "/proc/sysrq-trigger",
 ];
+/// Docker lets every user bind low ports and ping in a container's own network, and images rely on that.
+const NETWORK_SYSCTLS: [(&str, &str); 2] = [
+    ("net.ipv4.ip_unprivileged_port_start", "0"),
+    ("net.ipv4.ping_group_range", "0 2147483647"),
+];
 
 /// The properties of the image and the node that the configuration of a container depends on.
 #[derive(Clone, Copy, Debug)]
@@ -83,7 +91,7 @@ pub(super) fn build(setup: &ContainerSetup, around: &ConfigInputs<'_>) -> Result
     let spec = setup.spec();
     let invalid = |error: OciSpecError| error.to_string();
     let granted = capabilities::of(spec, around.capabilities)?;
-    let mut mounts = mounts::system()?;
+    let mut mounts = Vec::new();
     for name in ["hosts", "resolv.conf", "hostname"] {
         mounts.push(mounts::of_generated(
             &format!("/etc/{name}"),
@@ -94,6 +102,9 @@ pub(super) fn build(setup: &ContainerSetup, around: &ConfigInputs<'_>) -> Result
     for file in around.files {
         mounts.push(mounts::of_file(file)?);
     }
+    // Runtimes mount in this order, so a later parent would cover its children. Their data would then be lost.
+    mounts.sort_by_key(mounts::depth);
+    mounts.splice(..0, mounts::system()?);
     let root = RootBuilder::default()
         .path(around.root)
         .readonly(spec.read_only)
@@ -234,18 +245,18 @@ fn linux(setup: &ContainerSetup, bundle: &Path, granted: &Capabilities) -> Resul
         .resources(resources(setup)?)
         .masked_paths(texts(&MASKED))
         .readonly_paths(texts(&READ_ONLY))
-        .sysctl(
-            setup
-                .spec()
-                .sysctls
-                .clone()
-                .into_iter()
-                .collect::<std::collections::HashMap<_, _>>(),
-        );
+        .sysctl(sysctls(setup));
     if setup.seccomp {
         linux = linux.seccomp(seccomp::for_runtimes(granted).map_err(invalid)?);
     }
     linux.build().map_err(invalid)
+}
+
+fn sysctls(setup: &ContainerSetup) -> HashMap<String, String> {
+    let defaults = NETWORK_SYSCTLS.iter();
+    let defaults = defaults.filter(|_| setup.network != Network::Host);
+    let defaults = defaults.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    defaults.chain(setup.spec().sysctls.clone()).collect()
 }
 
 fn resources(setup: &ContainerSetup) -> Result<LinuxResources, String> {

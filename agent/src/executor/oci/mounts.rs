@@ -148,6 +148,16 @@ pub(super) fn system() -> Result<Vec<Mount>, String> {
     mounts.collect()
 }
 
+/// Returns the number of directories that lead to the target of a mount.
+pub(super) fn depth(mount: &Mount) -> usize {
+    let parts = mount.destination().components();
+    parts.fold(0, |depth, part| match part {
+        Component::Normal(_) => depth + 1,
+        Component::ParentDir => depth.saturating_sub(1),
+        _ => depth,
+    })
+}
+
 /// Returns the read-only mount of a file.
 pub(super) fn of_file(file: &FileMount) -> Result<Mount, String> {
     let options = ["bind", "ro", "nosuid", "noexec", "nodev"].map(str::to_owned);
