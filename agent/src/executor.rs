@@ -31,7 +31,7 @@ pub use crate::{
     task_store::{RecordWriter, TaskRecord},
 };
 
-mod container;
+pub(crate) mod container;
 pub mod docker;
 pub(crate) mod local;
 mod memory_dir;

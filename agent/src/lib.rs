@@ -45,6 +45,7 @@ mod overlays;
 mod remotes;
 mod reporter;
 mod session;
+pub mod survivors;
 mod task;
 mod task_store;
 #[doc(hidden)]

@@ -186,12 +186,13 @@ pub struct Run {
     )]
     pub generic_resource: Vec<String>,
     /// Unix socket of the Docker engine. It runs tasks, and answers those calls of the Docker API that do not concern
-    /// the cluster.
+    /// the cluster [default: DOCKER_HOST if that names an engine, else unix:///var/run/docker.sock].
     #[arg(
         long,
         value_name = "unix:///PATH",
         env = "SWARM_DOCKER_HOST",
-        default_value = skep_agent::executor::docker::DEFAULT_HOST
+        default_value = "",
+        hide_default_value = true
     )]
     pub docker_host: String,
     /// Make the Docker engine of this host a worker of the cluster, too. Containers then run on the engine, which has

@@ -407,6 +407,9 @@ impl Daemon {
     /// Returns the state of a node that has left its cluster.
     fn left(&mut self) -> anyhow::Result<State> {
         control_socket::remove(&self.config.listen_control_api);
+        if let Some(path) = crate::state_dir::volumes(&self.config.state_dir) {
+            info!(path = %path.display(), "the volumes of this node stay");
+        }
         if !self.can_be_idle {
             return Ok(State::Ended);
         }

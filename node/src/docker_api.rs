@@ -25,7 +25,7 @@ use crate::args::Run;
 pub(crate) use local_node::LocalNode;
 
 /// The name of the socket beside the control socket. The name `docker.sock` would collide with an engine's socket.
-const SOCKET: &str = "swarmd-docker.sock";
+pub(crate) const SOCKET: &str = "swarmd-docker.sock";
 
 /// The value that turns the API off.
 const OFF: &str = "none";

@@ -1,9 +1,14 @@
 //! Chooses the executor for the tasks of this node.
 
+mod engine;
 mod memory;
 
 use std::{
-    fs::DirBuilder, os::unix::fs::DirBuilderExt as _, path::PathBuf, sync::Arc, time::Duration,
+    fs::DirBuilder,
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
 };
 
 use anyhow::{Context as _, bail};
@@ -15,12 +20,19 @@ use skep_agent::executor::{
     oci::{self, OciExecutor},
     process::{Launcher, ProcessExecutor},
 };
+use skep_agent::survivors::{self, Place, Survivors};
 use skep_images::Store;
 use tokio::time::timeout;
 use tracing::info;
 
-pub(crate) use self::memory::{Automatic, save};
-use crate::args;
+pub(crate) use self::{
+    engine::docker_host,
+    memory::{Automatic, save},
+};
+use crate::{
+    args,
+    state_dir::{self, StateDir},
+};
 
 /// The time limit for an engine to answer if the user has not chosen one. The engine may still be
 /// starting.
@@ -37,15 +49,28 @@ pub(crate) struct Chosen {
 /// member, because a member runs the tasks of its own managers. The second choice is `oci`, if this process may create
 /// containers. The last choice is `process`. Later starts keep the choice. With `--join-engine`, the engine will be a
 /// member, so this node runs processes.
+///
+/// # Errors
+/// When the executor cannot be used, or cannot take over a task that still runs.
 pub(crate) async fn choose(args: &args::Run) -> anyhow::Result<Chosen> {
-    // A configuration file may contain the option with an empty value.
-    let docker_host = match args.docker_host.as_str() {
-        "" => DEFAULT_HOST,
-        host => host,
+    let is_automatic = args.executor == args::Executor::Auto && !args.join_engine;
+    let earlier = match is_automatic {
+        true => memory::load(&args.state_dir)?,
+        false => None,
     };
-    let executor: Arc<dyn Executor> = match args.executor {
-        args::Executor::Process => Arc::new(processes()),
-        args::Executor::Null => Arc::new(NullExecutor),
+    // An engine that is starting answers nobody until the driver of its networks does.
+    let needs_plugin =
+        args.executor == args::Executor::Docker || earlier == Some(Automatic::Docker);
+    let early = needs_plugin.then(|| plugin(args)).transpose()?;
+    let survivors = find_survivors(args).await?;
+    let (choice, engine) = match args.executor {
+        args::Executor::Null => {
+            check_survivors(&survivors, &[])?;
+            return Ok(Chosen {
+                executor: Arc::new(NullExecutor),
+                automatic: None,
+            });
+        }
         args::Executor::Docker if args.join_engine => bail!(
             "with --join-engine, the Docker engine receives its own tasks from the managers; leave out --executor \
              docker"
@@ -54,27 +79,104 @@ pub(crate) async fn choose(args: &args::Run) -> anyhow::Result<Chosen> {
             info!(
                 "tasks run as processes of this host, or on its docker engine, which joins the cluster itself"
             );
-            Arc::new(processes())
+            (Automatic::Process, None)
         }
-        args::Executor::Docker => {
-            let plugin = plugin(args)?;
-            let engine = Engine::connect(docker_host).await?;
+        args::Executor::Docker => (
+            Automatic::Docker,
+            Some(Engine::connect(&args.docker_host).await?),
+        ),
+        args::Executor::Process => (Automatic::Process, None),
+        args::Executor::Oci => (Automatic::Oci, None),
+        args::Executor::Auto => automatic(&args.docker_host, in_use(earlier, &survivors)).await?,
+    };
+    let executor: Arc<dyn Executor> = match (engine, choice) {
+        (Some(engine), _) => {
+            let host = &args.docker_host;
+            check_survivors(&survivors, &[Place::Engine(host.clone())])?;
+            memory::save_engine(
+                &args.state_dir,
+                Some(&**host).filter(|it| *it != DEFAULT_HOST),
+            )?;
+            let plugin = early.map_or_else(|| plugin(args), Ok)?;
             Arc::new(DockerExecutor::new(engine).await?.with_overlays(plugin))
         }
-        args::Executor::Oci => containers(args).await?,
-        args::Executor::Auto => return automatic(args, docker_host).await,
+        (None, Automatic::Oci) => {
+            check_survivors(&survivors, &[Place::Oci, Place::Process])?;
+            containers(args).await?
+        }
+        (None, _) => {
+            check_survivors(&survivors, &[Place::Process])?;
+            Arc::new(processes())
+        }
     };
     Ok(Chosen {
         executor,
-        automatic: None,
+        automatic: is_automatic.then_some(choice),
     })
 }
 
-async fn automatic(args: &args::Run, docker_host: &str) -> anyhow::Result<Chosen> {
-    let earlier = memory::load(&args.state_dir)?;
-    let early = (earlier == Some(Automatic::Docker))
-        .then(|| plugin(args))
-        .transpose()?;
+async fn find_survivors(args: &args::Run) -> anyhow::Result<Survivors> {
+    if !state_dir::is_member(&args.state_dir) {
+        return Ok(Survivors::default());
+    }
+    let locked = StateDir::open(&args.state_dir)?;
+    let engines = engine::candidates(locked.path(), Some(args.docker_host.clone()));
+    let found = survivors::find(locked.path(), &engines).await;
+    found.with_context(|| format!("cannot read the tasks in {}", locked.path().display()))
+}
+
+/// Fails if a task runs in another place than these.
+fn check_survivors(survivors: &Survivors, places: &[Place]) -> anyhow::Result<()> {
+    match survivors
+        .running
+        .iter()
+        .find(|it| !places.contains(&it.place))
+    {
+        None => Ok(()),
+        Some(task) => bail!(
+            "task {} still runs {}, and with these options swarmd could not control it; to change the executor, start \
+             swarmd with the earlier options and --on-stop stop, and then stop it",
+            task.name,
+            task.place
+        ),
+    }
+}
+
+/// Stops the containers that a node which does not run has in a Docker engine. The state directory must be locked.
+pub(crate) async fn stop_containers(state_dir: &Path) -> anyhow::Result<()> {
+    let engines = engine::candidates(state_dir, None);
+    let found = survivors::find(state_dir, &engines).await;
+    for task in found
+        .context("cannot read the tasks of this node; repair its disk")?
+        .running
+    {
+        if let Err(error) = task.stop_in_engine().await {
+            bail!(
+                "cannot stop task {}: {error}; stop its container with `docker stop`",
+                task.name
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Returns the executor that a node has used. Its tasks say more than its file, which explicit options do not change.
+fn in_use(earlier: Option<Automatic>, survivors: &Survivors) -> Option<Automatic> {
+    let mut places = survivors.running.iter().map(|it| &it.place);
+    match (places.clone().find(|it| **it != Place::Process), earlier) {
+        (Some(Place::Oci), _) => Some(Automatic::Oci),
+        (Some(_), _) => Some(Automatic::Docker),
+        (None, Some(Automatic::Oci)) => earlier,
+        (None, _) if places.next().is_some() => Some(Automatic::Process),
+        (None, Some(Automatic::Unknown)) if survivors.has_used_engine => Some(Automatic::Docker),
+        (None, _) => earlier,
+    }
+}
+
+async fn automatic(
+    docker_host: &str,
+    earlier: Option<Automatic>,
+) -> anyhow::Result<(Automatic, Option<Engine>)> {
     let engine = match earlier {
         None | Some(Automatic::Docker | Automatic::Unknown) => {
             let engine = timeout(TIMEOUT, free_engine(docker_host)).await;
@@ -87,46 +189,27 @@ async fn automatic(args: &args::Run, docker_host: &str) -> anyhow::Result<Chosen
     let (choice, reason) = match (earlier, engine) {
         (_, Ok(engine)) => {
             info!(docker_host, "tasks run as containers of the docker engine");
-            return Ok(Chosen {
-                executor: Arc::new(
-                    DockerExecutor::new(engine)
-                        .await?
-                        .with_overlays(early.map_or_else(|| plugin(args), Ok)?),
-                ),
-                automatic: Some(Automatic::Docker),
-            });
+            return Ok((Automatic::Docker, Some(engine)));
         }
         (Some(Automatic::Docker), Err(reason)) => bail!(
             "this node runs its tasks with the docker engine at {docker_host}, which cannot be used: {reason}; start it, \
              or choose another executor with --executor"
         ),
-        (Some(Automatic::Oci), Err(reason)) => (Automatic::Oci, reason),
-        // This node ran processes under an earlier version, which could not create containers itself.
-        (Some(Automatic::Process | Automatic::Unknown), Err(reason)) => {
-            (Automatic::Process, reason)
-        }
+        // `Unknown` is not stored, because the engine of such a node may only be down at this start.
+        (Some(earlier), Err(reason)) => (earlier, reason),
         (None, Err(reason)) => match oci::check() {
             Ok(()) => (Automatic::Oci, reason),
             Err(why) => (Automatic::Process, format!("{reason}; {why}")),
         },
     };
-    let executor: Arc<dyn Executor> = match choice {
-        Automatic::Oci => {
-            info!(
-                reason,
-                "tasks run as containers without an engine, or as processes of this host"
-            );
-            containers(args).await?
-        }
-        _ => {
-            info!(reason, "tasks run as processes of this host");
-            Arc::new(processes())
-        }
-    };
-    Ok(Chosen {
-        executor,
-        automatic: Some(choice),
-    })
+    match choice {
+        Automatic::Oci => info!(
+            reason,
+            "tasks run as containers without an engine, or as processes of this host"
+        ),
+        _ => info!(reason, "tasks run as processes of this host"),
+    }
+    Ok((choice, None))
 }
 
 async fn containers(args: &args::Run) -> anyhow::Result<Arc<dyn Executor>> {
@@ -276,10 +359,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_of_an_earlier_version_still_runs_processes() {
+    async fn a_node_of_the_first_release_does_not_give_up_an_engine_that_is_down() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("certificates")).unwrap();
         let chosen = choose(&args(dir.path(), &[])).await.unwrap();
-        assert_eq!(chosen.automatic, Some(Automatic::Process));
+        assert_eq!(chosen.automatic, Some(Automatic::Unknown));
     }
 }

@@ -11,10 +11,10 @@ use skep_agent::end_leftovers;
 use skep_proto::skep::{LeaveRequest, local_client::LocalClient};
 use tokio::{net::UnixStream, runtime::Handle};
 use tonic::transport::Endpoint;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::{
-    args, local_engine,
+    args, executor, local_engine,
     state_dir::{self, StateDir},
 };
 
@@ -36,7 +36,12 @@ pub async fn run(args: args::Leave) -> anyhow::Result<()> {
         }
         tell(&path, args.force).await?;
     } else {
+        let path = path.clone();
         tokio::task::spawn_blocking(move || clear(&path, args.force)).await??;
+    }
+    if let Some(volumes) = state_dir::volumes(&path) {
+        let volumes = volumes.display();
+        writeln!(io::stderr(), "The volumes of this node stay in {volumes}.")?;
     }
     Ok(writeln!(io::stdout(), "Node left the swarm.")?)
 }
@@ -73,6 +78,12 @@ pub(crate) fn clear(path: &Path, force: bool) -> anyhow::Result<()> {
         );
     }
     // This thread is for blocking work.
+    let stopped = Handle::current().block_on(executor::stop_containers(state_dir.path()));
+    match stopped {
+        Err(error) if force => warn!("{error:#}"),
+        Err(error) => bail!("{error:#}, or leave with --force"),
+        Ok(()) => {}
+    }
     Handle::current().block_on(local_engine::leave(state_dir.path()));
     end_leftovers(state_dir.path())?;
     state_dir.wipe()?;

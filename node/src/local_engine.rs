@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 use skep_agent::{
-    executor::docker::{DEFAULT_HOST, Engine, Membership},
+    executor::docker::{Engine, Membership},
     known_managers,
 };
 use skep_client::Client;
@@ -47,11 +47,7 @@ impl LocalEngine {
     /// Returns the engine if the user wants it to join.
     pub(crate) fn new(args: &Run) -> Option<Self> {
         args.join_engine.then(|| Self {
-            // A configuration file may contain the option with an empty value.
-            host: match &*args.docker_host {
-                "" => DEFAULT_HOST.to_owned(),
-                host => host.to_owned(),
-            },
+            host: args.docker_host.clone(),
             state_dir: args.state_dir.clone(),
             control_socket: args.listen_control_api.clone(),
         })

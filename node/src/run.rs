@@ -25,7 +25,7 @@ use crate::{
 const MAX_WAITING: usize = 8;
 
 /// Runs a node with these options until SIGTERM or SIGINT, or until it has left its cluster for good.
-pub async fn run(args: Run) -> anyhow::Result<()> {
+pub async fn run(mut args: Run) -> anyhow::Result<()> {
     if args.exit_with_parent {
         rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
             .context("cannot watch for the exit of the parent process")?;
@@ -64,6 +64,7 @@ pub async fn run(args: Run) -> anyhow::Result<()> {
         }
         None => None,
     };
+    args.docker_host = executor::docker_host(&args, std::env::var("DOCKER_HOST").ok()).await?;
     let (sender, requests) = mpsc::channel(MAX_WAITING);
     let (status, observed) = watch::channel(Status::Starting);
     // Clients that come early wait for the node.

@@ -7,6 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use skep_agent::executor::oci;
+
 /// A state directory. It is locked until this value is dropped.
 #[derive(Debug)]
 pub struct StateDir {
@@ -108,20 +110,15 @@ impl StateDir {
         local_socket(&self.path)
     }
 
-    /// Deletes everything except the lock file.
+    /// Deletes everything except the lock file and the named volumes, which have the data of users.
     pub fn wipe(&self) -> Result<(), Error> {
         let wiped = || {
             // The Raft log is deleted before the certificate that it needs. If this is interrupted,
             // the next start reports the problem.
             remove(&self.raft())?;
             remove(&self.certificates())?;
-            for entry in fs::read_dir(&self.path)? {
-                let path = entry?.path();
-                if path != lock_path(&self.path) {
-                    remove(&path)?;
-                }
-            }
-            Ok(())
+            let kept = [Some(lock_path(&self.path)), volumes(&self.path)];
+            remove_except(&self.path, &Vec::from_iter(kept.into_iter().flatten()))
         };
         wiped().map_err(|source| Error::Unusable {
             path: self.path.clone(),
@@ -182,6 +179,27 @@ pub fn local_socket(path: &Path) -> PathBuf {
     path.join("local.sock")
 }
 
+/// Returns the directory of the named volumes in the state directory at `path`, if it has any.
+pub fn volumes(path: &Path) -> Option<PathBuf> {
+    let dir = oci::volumes_dir(path);
+    // A directory that cannot be read may have some.
+    let is_empty = fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_none());
+    (dir.symlink_metadata().is_ok() && !is_empty).then_some(dir)
+}
+
+/// Deletes the content of a directory, except these paths and their parents.
+fn remove_except(dir: &Path, kept: &[PathBuf]) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        if !kept.iter().any(|it| it.starts_with(&path)) {
+            remove(&path)?;
+        } else if !kept.contains(&path) {
+            remove_except(&path, kept)?;
+        }
+    }
+    Ok(())
+}
+
 /// Deletes a file or directory, if it exists.
 fn remove(path: &Path) -> io::Result<()> {
     let removed = match fs::symlink_metadata(path) {
@@ -226,6 +244,22 @@ mod tests {
         drop(first);
         assert_eq!(owner(&path), None);
         StateDir::open(&path).unwrap();
+    }
+
+    #[test]
+    fn a_wipe_keeps_only_the_volumes() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = StateDir::open(dir.path()).unwrap();
+        let files = ["worker/volumes/db/row", "worker/tasks/t1/log", "raft/log"];
+        for file in files.map(|file| dir.path().join(file)) {
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, "1").unwrap();
+        }
+        state.wipe().unwrap();
+        assert_eq!(
+            files.map(|file| dir.path().join(file).exists()),
+            [true, false, false]
+        );
     }
 
     #[test]

@@ -40,9 +40,9 @@ use skep_proto::{
     v1::{self, task_spec},
 };
 
-pub(crate) use self::leftovers::end_leftovers;
-pub use self::monitor::monitor;
+pub(crate) use self::leftovers::{end_leftovers, has_container};
 use self::{backend::OciBackend, host::Host, sealed_program::SealedProgram, setup::ContainerSetup};
+pub use self::{monitor::monitor, volumes::volumes_dir};
 use super::{
     Controller, Executor, Failure, LogLine, TaskContext,
     local::{LocalController, cgroup::Cgroups, launcher::Launcher},

@@ -16,7 +16,10 @@ fn row(arg: &Arg) -> String {
         names += &format!("<br>`{}`", variable.display());
     }
     let mut meaning = arg.get_help().unwrap().to_string();
-    if arg.get_action().takes_values() && !arg.get_default_values().is_empty() {
+    if arg.get_action().takes_values()
+        && !arg.get_default_values().is_empty()
+        && !arg.is_hide_default_value_set()
+    {
         let values = arg.get_default_values().iter();
         let values: Vec<_> = values.map(|value| value.to_string_lossy()).collect();
         meaning += &format!(" [default: `{}`]", values.join(" "));

@@ -1,7 +1,7 @@
 //! Remembers the executor that `--executor auto` has chosen. The choice must not change between starts, because the
 //! node's tasks and placement constraints depend on it.
 
-use std::{fs, io, path::Path};
+use std::{fs, io, os::unix::fs::DirBuilderExt as _, path::Path};
 
 use anyhow::{Context as _, bail};
 
@@ -17,6 +17,8 @@ pub(crate) enum Automatic {
 
 /// The name of the file with the choice.
 const FILE: &str = "executor";
+/// The name of the file with the address of the engine that has last run the tasks.
+const ENGINE_FILE: &str = "docker-host";
 
 /// Returns the earlier choice of the node with this state directory, or `None` if it has not run before.
 pub(super) fn load(state_dir: &Path) -> anyhow::Result<Option<Automatic>> {
@@ -49,4 +51,22 @@ pub(crate) fn save(state_dir: &Path, choice: Automatic) -> anyhow::Result<()> {
     };
     let path = state_dir.join(FILE);
     fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Returns the address of the engine that has last run the tasks of this node.
+pub(super) fn load_engine(state_dir: &Path) -> Option<String> {
+    fs::read_to_string(state_dir.join(ENGINE_FILE)).ok()
+}
+
+/// Stores the address of an engine. The default one needs no file.
+pub(super) fn save_engine(state_dir: &Path, host: Option<&str>) -> anyhow::Result<()> {
+    let path = state_dir.join(ENGINE_FILE);
+    let saved = match host {
+        Some(host) => (fs::DirBuilder::new().recursive(true).mode(0o700))
+            .create(state_dir)
+            .and_then(|()| fs::write(&path, host)),
+        None if path.exists() => fs::remove_file(&path),
+        None => Ok(()),
+    };
+    saved.with_context(|| format!("cannot write {}", path.display()))
 }

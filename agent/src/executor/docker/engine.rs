@@ -22,7 +22,13 @@ use super::{
     ports::published,
     request::{Attachment, Reference},
 };
-use crate::{error::Error, executor::Failure};
+use crate::{
+    error::Error,
+    executor::{
+        Failure,
+        container::{LABEL_NODE, LABEL_TASK},
+    },
+};
 
 /// The timeout of a call in seconds, until the first byte of the answer.
 const CALL_TIMEOUT: u64 = 120;
@@ -74,6 +80,24 @@ impl Engine {
         let docker = docker.negotiate_version().await;
         let docker = docker.map_err(|why| error(text(&why)))?;
         Ok(Self { docker })
+    }
+
+    /// Whether the socket belongs to a Skep daemon instead of an engine.
+    pub async fn is_skep(&self) -> bool {
+        let platform = self.docker.version().await.ok().and_then(|it| it.platform);
+        platform.is_some_and(|it| it.name.starts_with("Skep"))
+    }
+
+    /// Returns the IDs of the running containers of a node, by the IDs of their tasks.
+    pub(crate) async fn running(&self, node_id: &str) -> Result<HashMap<String, String>, Failure> {
+        let containers = self.labelled(LABEL_NODE, node_id).await?.into_iter();
+        let running = containers.filter(|it| {
+            let state = it.state.map(|state| state.to_string());
+            matches!(state.as_deref(), Some("running" | "paused" | "restarting"))
+        });
+        Ok(running
+            .filter_map(|it| Some((it.labels?.remove(LABEL_TASK)?, it.id?)))
+            .collect())
     }
 
     pub(super) fn api(&self) -> ClientVersion {
@@ -151,7 +175,7 @@ impl Engine {
     }
 
     /// Stops a container, and kills it `grace` seconds after the stop signal. Returns when it has ended.
-    pub(super) async fn stop(&self, id: &str, grace: i32) -> Result<(), Failure> {
+    pub(crate) async fn stop(&self, id: &str, grace: i32) -> Result<(), Failure> {
         let options = StopContainerOptionsBuilder::new().t(grace).build();
         let mut docker = self.docker.clone();
         let grace = u64::try_from(grace).unwrap_or_default();

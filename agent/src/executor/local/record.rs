@@ -73,6 +73,12 @@ impl Record {
         saved.load().map(|bytes| Self::decode(&bytes)).transpose()
     }
 
+    /// Whether the process still runs.
+    pub(crate) fn is_alive(&self) -> bool {
+        procfs::boot_id().is_ok_and(|id| id == self.boot_id)
+            && self.process.and_then(ProcessIdentity::open).is_some()
+    }
+
     pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
         Ok(serde_json::from_slice(bytes)?)
     }

@@ -94,7 +94,7 @@ impl OciBackend {
             networks,
             checkpoints: Checkpoints::new(&context.state_dir, &context.dir),
             dir: context.dir.clone(),
-            volumes: context.state_dir.join("worker").join("volumes"),
+            volumes: super::volumes_dir(&context.state_dir),
             record: context.record.clone(),
             dependencies: context.dependencies.clone(),
             prepared: Arc::default(),

@@ -33,6 +33,11 @@ pub(super) fn unknown(state_dir: &Path, known: &[String]) -> io::Result<Vec<Stri
         .collect())
 }
 
+/// Whether a task has a container that has not ended.
+pub(crate) fn has_container(state_dir: &Path, task_id: &str) -> bool {
+    Container::load(&run_dir(state_dir).join(task_id)).is_some_and(|it| it.exists())
+}
+
 /// Removes the containers of `unknown` tasks, and root directories without a container.
 pub(super) async fn remove(
     host: Arc<Host>,

@@ -17,6 +17,11 @@ use super::mounts::Source;
 /// How deep the copied directories can be.
 const MAX_DEPTH: usize = 64;
 
+/// Returns the directory of the named volumes in a state directory.
+pub fn volumes_dir(state_dir: &Path) -> PathBuf {
+    state_dir.join("worker").join("volumes")
+}
+
 /// Creates what a container mounts. `root` is its root directory. Blocks.
 pub(super) fn create(sources: &[Source], root: &Path) -> Result<(), String> {
     for source in sources {

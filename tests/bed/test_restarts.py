@@ -1,0 +1,78 @@
+"""A node's tasks and volumes when it starts with other options, or leaves."""
+
+import pytest
+from cluster import ENGINE, Cluster, Node, Task
+from servers import Bed
+from stacks import create_probe
+from waiting import wait
+
+STATE = "/var/lib/swarmd"
+
+
+def start(bed: Bed, kind: str) -> tuple[Cluster, Node, Task]:
+    """Returns a cluster of one node, whose only task has written to a volume."""
+    cluster = Cluster(bed, kind, size=1).start()
+    create_probe(cluster, "db", "--mount src=orders,dst=/data")
+    [task] = cluster.tasks("db")
+    task.run("echo honey >/data/order")
+    return cluster, cluster.manager, task
+
+
+def refusal(node: Node, options: str) -> str:
+    return node.run(f"timeout 20 swarmd --state-dir {STATE} {options}", check=False)
+
+
+def assert_in_control(cluster: Cluster, task: Task) -> None:
+    """Checks that the node has kept its task, and can still stop it."""
+    cluster.wait_ready()
+    assert cluster.tasks("db") == [task]
+    cluster.docker("service rm db")
+    wait("the end of the task", lambda: not task.proc.exists())
+
+
+def test_volumes_outlive_the_membership(bed: Bed) -> None:
+    cluster, node, _ = start(bed, "oci")
+    assert f"{STATE}/worker/volumes" in node.run(f"swarmd leave --force --state-dir {STATE} 2>&1")
+    wait("the end of the daemon", lambda: "swarmd" not in node.run("ps -e -o comm"))
+    node.run("rm /run/swarmd.id")
+    create_probe(cluster.start(), "db", "--mount src=orders,dst=/data")
+    assert cluster.tasks("db")[0].run("cat /data/order") == "honey"
+
+
+def test_another_executor_does_not_abandon_a_task(bed: Bed, kind: str) -> None:
+    cluster, node, task = start(bed, kind)
+    node.kill("swarmd")
+    for options in "--join-engine", "--executor process", *(["--executor oci"] if kind == "docker" else []):
+        said = refusal(node, options)
+        assert task.name in said and "--on-stop stop" in said, said
+
+    # This is the remedy.
+    node.start("swarmd", f"swarmd --state-dir {STATE} --on-stop stop")
+    cluster.wait_ready()
+    assert cluster.tasks("db") == [task]
+    node.kill("swarmd", "TERM")
+    assert not task.proc.exists()
+    node.start("swarmd", f"swarmd --state-dir {STATE} --executor process")
+    cluster.wait_ready()
+
+
+def test_a_stopped_node_that_leaves_ends_its_tasks(bed: Bed, kind: str) -> None:
+    _, node, task = start(bed, kind)
+    node.kill("swarmd")
+    node.run(f"swarmd leave --force --state-dir {STATE}")
+    wait("the end of the task", lambda: not task.proc.exists(), seconds=10)
+
+
+@pytest.mark.parametrize("fault", ["only DOCKER_HOST names the engine", "the engine does not answer"])
+def test_a_node_of_the_first_release_keeps_its_engine(bed: Bed, fault: str) -> None:
+    cluster, node, task = start(bed, "docker")
+    node.kill("swarmd")
+    # That release did not store its executor.
+    node.run(f"rm {STATE}/executor; mv {ENGINE} /run/elsewhere.sock")
+    if fault == "the engine does not answer":
+        assert "docker.sock" in refusal(node, "")
+        node.run(f"mv /run/elsewhere.sock {ENGINE}")
+        node.start_swarmd()
+    else:
+        node.start("swarmd", f"env DOCKER_HOST=unix:///run/elsewhere.sock swarmd --state-dir {STATE}")
+    assert_in_control(cluster, task)
