@@ -172,7 +172,7 @@ impl Leader {
                         tx.create(network)?;
                     }
                 }
-                Ok(())
+                networks::add_missing_ingress(tx, &self.identity.cluster_id)
             })
             .await
     }

@@ -1,13 +1,18 @@
 //! The networks that every cluster has: the ingress network, and those that exist on each node.
 
+use skep_orchestrator::networks::is_ingress;
 use skep_proto::{
     id,
-    v1::{Annotations, Driver, Network, NetworkSpec},
+    v1::{Annotations, Cluster, Driver, Network, NetworkSpec},
 };
+use skep_store::{By, Error, Object as _, Tx};
 
 /// The label of networks that exist on each node without the cluster. Docker engines look for it and use their own
 /// network with this name.
 pub(crate) const PREDEFINED_LABEL: &str = "com.docker.swarm.predefined";
+
+/// The label of the network `host` in a cluster that has received its ingress network in an upgrade.
+const HAD_INGRESS_LABEL: &str = "skep.had-ingress";
 
 /// The names of the predefined networks, which are also the names of their drivers.
 const PREDEFINED: [&str; 2] = ["bridge", "host"];
@@ -26,6 +31,38 @@ pub(crate) fn ingress() -> Network {
         }),
         ..Default::default()
     }
+}
+
+/// Creates the ingress network of a cluster that the first release has founded. The predefined networks must exist.
+///
+/// Such a cluster is older than its predefined networks. A label on one of them prevents that the ingress network
+/// returns after a user has removed it.
+pub(crate) fn add_missing_ingress(tx: &mut Tx, cluster_id: &str) -> Result<(), Error> {
+    let host = tx
+        .find::<Network>(By::name("host"))
+        .find(|it| is_predefined(it));
+    let (Some(host), Some(cluster)) = (host, tx.get::<Cluster>(cluster_id)) else {
+        return Ok(());
+    };
+    let [founded, completed] =
+        [cluster.meta(), host.meta()].map(|it| it.created_at.unwrap_or_default().seconds);
+    let mut host = Network::clone(host);
+    let labels = &mut host.spec_mut().annotations_mut().labels;
+    if completed <= founded + 1
+        || labels
+            .insert(HAD_INGRESS_LABEL.to_owned(), "true".to_owned())
+            .is_some()
+    {
+        return Ok(());
+    }
+    tx.update(host)?;
+    if !tx
+        .find::<Network>(By::All)
+        .any(|it| is_ingress(it) || it.name() == "ingress")
+    {
+        tx.create(ingress())?;
+    }
+    Ok(())
 }
 
 /// Creates the objects for the predefined networks, which exist on every Docker engine.
@@ -56,9 +93,50 @@ pub(crate) fn is_predefined(network: &Network) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use skep_orchestrator::networks::{is_ingress, is_node_local};
+    use std::sync::atomic::{AtomicI64, Ordering};
+
+    use skep_orchestrator::networks::is_node_local;
+    use skep_proto::Timestamp;
 
     use super::*;
+
+    #[tokio::test]
+    async fn only_an_upgraded_cluster_gets_an_ingress_network_and_only_once() {
+        static NOW: AtomicI64 = AtomicI64::new(0);
+        for (upgraded_after, expected) in [(0, [false, false]), (3600, [true, false])] {
+            let store = skep_store::testing::leading(|| Timestamp {
+                seconds: NOW.load(Ordering::Relaxed),
+                nanos: 0,
+            });
+            let cluster = Cluster {
+                id: "c".to_owned(),
+                ..Default::default()
+            };
+            store.update(|tx| tx.create(cluster)).await.unwrap();
+            NOW.fetch_add(upgraded_after, Ordering::Relaxed);
+            for network in predefined() {
+                store.update(|tx| tx.create(network)).await.unwrap();
+            }
+            for expected in expected {
+                store
+                    .update(|tx| add_missing_ingress(tx, "c"))
+                    .await
+                    .unwrap();
+                let found = store
+                    .snapshot()
+                    .all::<Network>()
+                    .find(|it| is_ingress(it))
+                    .cloned();
+                assert_eq!(found.is_some(), expected);
+                if let Some(network) = found {
+                    store
+                        .update(|tx| tx.remove::<Network>(&network.id))
+                        .await
+                        .unwrap();
+                }
+            }
+        }
+    }
 
     #[test]
     fn engines_find_their_own_networks_by_name_and_label() {
