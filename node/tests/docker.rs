@@ -98,9 +98,7 @@ fn has_client() -> bool {
         .arg("--version")
         .output();
     if version.is_err() {
-        let required = std::env::var("SKEP_REQUIRE_ALL").as_deref() == Ok("1");
-        assert!(!required, "there is no docker command line on this machine");
-        eprintln!("skipped: there is no docker command line on this machine");
+        skep_skip::skip("there is no docker command line on this machine");
     }
     version.is_ok()
 }

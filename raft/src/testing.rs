@@ -111,12 +111,8 @@ fn settle(replica: &mut Replica) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether a test can mount file systems. If not, this prints that the test is skipped, and the
-/// test should return.
-///
-/// # Panics
-/// If it cannot and `SKEP_REQUIRE_ALL=1` is set.
-pub fn may_mount(test: &str) -> bool {
+/// Whether a test can mount file systems.
+pub fn may_mount() -> bool {
     let dir = std::env::temp_dir();
     let mount = |args: &[&OsStr]| {
         let ran = Command::new(args[0]).args(&args[1..]).output();
@@ -125,13 +121,5 @@ pub fn may_mount(test: &str) -> bool {
     let dir = dir.as_os_str();
     // The mount is in a separate namespace, so it disappears with the process.
     let try_it = ["unshare", "-m", "mount", "-t", "tmpfs", "none"].map(OsStr::new);
-    let may = mount(&[&try_it[..], &[dir]].concat());
-    assert!(
-        may || std::env::var_os("SKEP_REQUIRE_ALL").is_none_or(|all| all != "1"),
-        "{test} needs root, to mount file systems"
-    );
-    if !may {
-        eprintln!("{test} is skipped: it needs root, to mount file systems");
-    }
-    may
+    mount(&[&try_it[..], &[dir]].concat())
 }

@@ -118,10 +118,7 @@ impl Disk {
                 .arg("--find")
                 .output()
                 .is_ok_and(|it| it.status.success());
-        if !may {
-            let all = std::env::var_os("SKEP_REQUIRE_ALL").is_some_and(|all| all == "1");
-            assert!(!all, "needs root and loop devices");
-            eprintln!("skipped: needs root and loop devices");
+        if !skep_skip::require(may, "it needs root and loop devices") {
             return None;
         }
         let dir = tempfile::tempdir().unwrap();

@@ -121,14 +121,7 @@ pub(crate) fn launching() -> ProcessExecutor {
 
 /// Returns `may`. If it is `false`, prints a skip notice, or panics with `SKEP_REQUIRE_ALL=1`.
 pub(crate) fn able(what: &str, may: bool) -> bool {
-    if !may {
-        assert!(
-            std::env::var_os("SKEP_REQUIRE_ALL").is_none_or(|all| all != "1"),
-            "needs {what}"
-        );
-        eprintln!("skipped: needs {what}");
-    }
-    may
+    skep_skip::require(may, &format!("it needs {what}"))
 }
 
 /// Waits until the condition holds.

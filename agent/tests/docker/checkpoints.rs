@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-use crate::support::{Bench, TIMEOUT, bench, skip};
+use crate::support::{Bench, TIMEOUT, bench};
 
 /// A container that counts in the memory of a shell, and prints each number.
 struct Counter {
@@ -27,7 +27,7 @@ impl Counter {
         let mut description = v1::NodeDescription::default();
         bench.executor.describe(&mut description);
         if let Err(why) = skep_proto::executor::checkpoints(&description) {
-            skip(why);
+            skep_skip::skip_without_criu(why);
             return None;
         }
         let mut task =

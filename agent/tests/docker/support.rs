@@ -36,14 +36,7 @@ fn busybox() -> Option<&'static str> {
     paths.find(|path| PathBuf::from(path).exists())
 }
 
-/// Prints why a test is skipped. Panics if all tests are required.
-pub(crate) fn skip(why: &str) {
-    assert!(
-        std::env::var("SKEP_REQUIRE_ALL").as_deref() != Ok("1"),
-        "{why}"
-    );
-    eprintln!("skipped: {why}");
-}
+pub(crate) use skep_skip::skip;
 
 /// Connects to the engine for tests. If there is none, this prints the reason and returns `None`.
 pub(crate) async fn bench() -> Option<Bench> {

@@ -65,21 +65,13 @@ pub(crate) async fn checkpoint_bench() -> Option<Bench> {
     match skep_proto::executor::checkpoints(&description) {
         Ok(()) => Some(bench),
         Err(why) => {
-            skip(&format!(
-                "{why}; run `.ci/criu DIR` and set SKEP_CRIU to DIR/bin"
-            ));
+            skep_skip::skip_without_criu(why);
             None
         }
     }
 }
 
-pub(crate) fn skip(why: &str) {
-    assert!(
-        std::env::var("SKEP_REQUIRE_ALL").as_deref() != Ok("1"),
-        "{why}"
-    );
-    eprintln!("skipped: {why}");
-}
+pub(crate) use skep_skip::skip;
 
 /// Returns an executor with the built-in runtime. If that is impossible, this prints the reason and returns `None`.
 pub(crate) async fn bench() -> Option<Bench> {

@@ -25,6 +25,7 @@ use bollard::{
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _};
 use skep_images::{Settings, Store};
+use skep_skip::skip;
 
 /// Files that the engine creates in each container. They are in no image.
 const OF_THE_ENGINE: &[&str] = &[
@@ -51,14 +52,6 @@ const CHANGES: &str = "
     busybox rm -r /old /etc/gone; busybox mkdir -m 750 /old; echo new > /old/new
     busybox ln /bin/busybox /bin/linked; busybox ln -s /old /link; busybox chown 7:8 /old/new
     busybox mkfifo /pipe; busybox chmod 4755 /old/new";
-
-fn skip(why: &str) {
-    assert!(
-        std::env::var("SKEP_REQUIRE_ALL").as_deref() != Ok("1"),
-        "{why}"
-    );
-    eprintln!("skipped: {why}");
-}
 
 async fn all(stream: impl Stream<Item = Result<Bytes, bollard::errors::Error>>) -> Vec<u8> {
     let chunks: Vec<Bytes> = stream.try_collect().await.unwrap();

@@ -3,19 +3,8 @@
 use std::path::Path;
 
 use skep_images::{Settings, Store};
+pub(crate) use skep_skip::require as check;
 use tempfile::TempDir;
-
-/// Returns `may`. If it is `false`, prints that the test is skipped, or fails with `SKEP_REQUIRE_ALL=1`.
-pub(crate) fn check(may: bool, why: &str) -> bool {
-    if !may {
-        assert!(
-            std::env::var("SKEP_REQUIRE_ALL").as_deref() != Ok("1"),
-            "{why}"
-        );
-        eprintln!("skipped: {why}");
-    }
-    may
-}
 
 pub(crate) fn is_root() -> bool {
     rustix::process::geteuid().is_root()

@@ -200,10 +200,7 @@ impl Cluster {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_counter_keeps_its_memory_on_its_way_through_the_cluster() {
     if let Some(why) = missing().await {
-        let required = std::env::var("SKEP_REQUIRE_ALL").as_deref() == Ok("1");
-        assert!(!required, "{why}");
-        eprintln!("skipped: {why}");
-        return;
+        return skep_skip::skip_without_criu(why);
     }
     let dir = Dir::new();
     let files = dir.path().to_str().unwrap();

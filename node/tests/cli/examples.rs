@@ -1,15 +1,10 @@
 //! The examples that need no other language: the scripts in `examples/`, and the settings for systemd.
 
+use skep_skip::skip;
+
 use super::*;
 
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples");
-
-/// Prints why an example is not tested. With `SKEP_REQUIRE_ALL=1` that is a failure.
-pub fn skip(why: &str) {
-    let required = std::env::var("SKEP_REQUIRE_ALL").as_deref() == Ok("1");
-    assert!(!required, "{why}");
-    eprintln!("skipped: {why}");
-}
 
 /// Runs a script on the cluster of `manager`. Returns its output, or `None` if there is no `swarmctl` for it.
 async fn run(manager: &Manager, script: &str, args: &[&str]) -> Option<String> {

@@ -52,8 +52,7 @@ async fn a_founder_prints_the_command_that_adds_a_worker_on_a_terminal_only() {
         .output()
         .is_err()
     {
-        assert!(std::env::var("SKEP_REQUIRE_ALL").as_deref() != Ok("1"));
-        return eprintln!("skipped: there is no `script` to give swarmd a terminal");
+        return skep_skip::skip("there is no `script` to give swarmd a terminal");
     }
     let said = said_by_founder(true).await;
     assert!(said.contains("swarmd --join-addr 127.0.0.1:"), "{said}");

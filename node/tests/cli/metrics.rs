@@ -99,11 +99,7 @@ impl Prometheus {
     fn programs() -> Option<PathBuf> {
         let programs = env::var_os("SKEP_PROMETHEUS").map(PathBuf::from);
         if programs.is_none() {
-            assert!(
-                env::var_os("SKEP_REQUIRE_ALL").is_none(),
-                "no SKEP_PROMETHEUS"
-            );
-            eprintln!("NOT TESTED: SKEP_PROMETHEUS does not say where prometheus and promtool are");
+            skep_skip::skip("SKEP_PROMETHEUS does not say where prometheus and promtool are");
         }
         programs
     }

@@ -7,7 +7,9 @@ use std::{
 
 use skep_client::{Certificates, Error};
 
-use super::{examples::skip, *};
+use skep_skip::skip;
+
+use super::*;
 
 const PAGE: &str = include_str!("../../../docs/command-line.md");
 

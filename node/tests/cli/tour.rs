@@ -33,9 +33,10 @@ fn commands(heading: &str) -> Vec<String> {
 /// Returns the engine that runs the containers. If there is none, prints the reason.
 async fn engine() -> Option<String> {
     let skip = |why: &str| {
-        let required = env::var("SKEP_REQUIRE_ALL").as_deref() == Ok("1");
-        assert!(!required, "{why}");
-        eprintln!("skipped: the containers of the tour: {why}");
+        skep_skip::excuse(
+            skep_skip::Excuse::PublicImage,
+            &format!("its containers: {why}"),
+        );
         None
     };
     let Ok(socket) = env::var("SKEP_TEST_DOCKER") else {

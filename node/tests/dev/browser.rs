@@ -41,9 +41,7 @@ impl Browser {
             .iter()
             .flat_map(|name| paths.iter().map(move |path| path.join(name)));
         let Some(program) = programs.into_iter().find(|program| program.exists()) else {
-            let required = env::var("SKEP_REQUIRE_ALL").as_deref() == Ok("1");
-            assert!(!required, "there is no chromium on this machine");
-            eprintln!("skipped: there is no chromium on this machine");
+            skep_skip::skip("there is no chromium on this machine");
             return None;
         };
         let profile = tempfile::tempdir().unwrap();

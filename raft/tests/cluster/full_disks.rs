@@ -47,7 +47,7 @@ fn mount(path: &Path, options: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn r01_a_manager_with_a_full_disk_stops_and_catches_up_once_there_is_space() {
-    if !may_mount("r01_a_manager_with_a_full_disk_stops_and_catches_up_once_there_is_space") {
+    if !skep_skip::require(may_mount(), "it needs root, to mount file systems") {
         return;
     }
     let mut cluster = Cluster::start(3).await;
@@ -94,7 +94,7 @@ async fn r01_a_manager_with_a_full_disk_stops_and_catches_up_once_there_is_space
 
 #[test]
 fn a_log_on_a_read_only_disk_is_refused_with_the_reason() {
-    if !may_mount("a_log_on_a_read_only_disk_is_refused_with_the_reason") {
+    if !skep_skip::require(may_mount(), "it needs root, to mount file systems") {
         return;
     }
     for kind in LogKind::ALL {

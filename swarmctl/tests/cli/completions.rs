@@ -25,7 +25,7 @@ fn cluster() -> Fake {
 fn shell(line: &str, fake: &Fake) -> Option<Terminal> {
     let name = line.split(' ').next().unwrap();
     if Command::new(name).args(["-c", "true"]).status().is_err() {
-        eprintln!("skipped: this machine has no {name}");
+        skep_skip::skip(&format!("this machine has no {name}"));
         return None;
     }
     let programs = PROGRAM.rsplit_once('/').unwrap().0;

@@ -68,9 +68,7 @@ impl Lab {
     pub fn open() -> Option<Self> {
         static COUNT: AtomicU8 = AtomicU8::new(0);
         if let Some(reason) = missing() {
-            let required = env::var("SKEP_REQUIRE_ALL").is_ok_and(|value| value == "1");
-            assert!(!required, "stock engines cannot be tested: {reason}");
-            eprintln!("skipped: stock engines cannot be tested: {reason}");
+            skep_skip::skip(&format!("stock engines cannot be tested: {reason}"));
             return None;
         }
         let count = COUNT.fetch_add(1, Ordering::Relaxed);

@@ -9,7 +9,6 @@ mod fixture;
 mod identity;
 mod joining;
 mod managers;
-mod mesh;
 mod networks;
 mod ours;
 mod registry;

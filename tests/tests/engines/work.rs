@@ -171,7 +171,10 @@ async fn the_containers_of_a_drained_engine_move() {
         return;
     };
     if fixture.engines.len() < 2 {
-        eprintln!("skipped: this test needs at least two engines");
+        skep_skip::excuse(
+            skep_skip::Excuse::UnstablePackage,
+            "it needs two versions of the engine",
+        );
         return;
     }
     let each = fixture.engines.len();

@@ -106,7 +106,7 @@ fn credentials() -> Credentials {
 super::of_each_kind!(what_was_acknowledged_survives_a_power_cut);
 
 fn what_was_acknowledged_survives_a_power_cut(kind: LogKind) {
-    if !may_mount("what_was_acknowledged_survives_a_power_cut") {
+    if !skep_skip::require(may_mount(), "it needs root, to mount file systems") {
         return;
     }
     let image = Image::new();
@@ -183,7 +183,7 @@ fn what_was_acknowledged_survives_a_power_cut(kind: LogKind) {
 
 #[test]
 fn saved_credentials_survive_a_power_cut() {
-    if !may_mount("saved_credentials_survive_a_power_cut") {
+    if !skep_skip::require(may_mount(), "it needs root, to mount file systems") {
         return;
     }
     let image = Image::new();
