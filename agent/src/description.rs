@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs, path::Path, thread};
 
-use skep_proto::v1;
+use skep_proto::{features, v1};
 
 use crate::executor::Executor;
 
@@ -20,6 +20,9 @@ pub(crate) fn describe(
     tls_info: v1::NodeTlsInfo,
     executor: &dyn Executor,
 ) -> v1::NodeDescription {
+    let mut labels = labels.clone();
+    labels.insert(features::VERSION.to_owned(), VERSION.to_owned());
+    labels.insert(features::FEATURES.to_owned(), features::ALL.join(","));
     let mut description = v1::NodeDescription {
         hostname: hostname.to_owned(),
         platform: Some(v1::Platform {
@@ -33,7 +36,7 @@ pub(crate) fn describe(
         }),
         engine: Some(v1::EngineDescription {
             engine_version: VERSION.to_owned(),
-            labels: labels.clone(),
+            labels,
             plugins: Vec::new(),
         }),
         tls_info: Some(tls_info),

@@ -51,6 +51,7 @@ pub struct Control {
     /// The identity of this manager for calls to external CAs.
     tls: Option<Tls>,
     secret_drivers: SecretDrivers,
+    reports: crate::overlays::Reports,
 }
 
 impl Control {
@@ -61,7 +62,13 @@ impl Control {
             raft: Arc::new(raft),
             tls: None,
             secret_drivers: SecretDrivers::default(),
+            reports: Default::default(),
         }
+    }
+
+    /// Lets the server warn about conflicts with the hosts of the nodes.
+    pub(crate) fn with_reports(self, reports: crate::overlays::Reports) -> Self {
+        Self { reports, ..self }
     }
 
     /// Changes where the server looks for secret drivers. The default is where Docker's plugins are.

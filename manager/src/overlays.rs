@@ -30,7 +30,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-pub(crate) use self::reports::{MAX_REPORT_BYTES, Reports};
+pub(crate) use self::{
+    addresses::ports as manager_ports,
+    reports::{MAX_REPORT_BYTES, Reports},
+};
 use self::{entries::Managers, freshness::Freshness, streams::Opening};
 use crate::dispatcher::caller;
 

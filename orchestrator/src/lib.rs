@@ -22,6 +22,7 @@ pub mod dirty;
 pub mod driver;
 mod enforcer;
 mod facts;
+pub mod features;
 pub mod forecast;
 pub mod heartbeat;
 pub mod ids;

@@ -4,6 +4,7 @@
 //! - [`check_vnis`] does the same for VXLAN IDs.
 //! - [`usage`] counts the addresses in use, for `network inspect`.
 
+pub mod conflicts;
 pub(crate) mod ipam;
 pub mod native;
 pub mod sides;

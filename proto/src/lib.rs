@@ -10,6 +10,7 @@
 pub mod access;
 mod codec;
 pub mod executor;
+pub mod features;
 mod hidden;
 pub mod id;
 pub mod overlay;

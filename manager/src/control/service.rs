@@ -8,8 +8,12 @@ mod status;
 
 use std::sync::Arc;
 
-use skep_proto::{id, v1::*, warnings};
-use skep_store::{Error, Tx};
+use skep_orchestrator::{
+    features::managers_without,
+    networks::conflicts::{self, Hosts},
+};
+use skep_proto::{features::MODES, id, v1::*, warnings};
+use skep_store::{By, Error, Tx};
 use tonic::Response;
 
 use super::{
@@ -17,6 +21,7 @@ use super::{
     unsupported::{self, service_networks},
     validate,
 };
+use crate::overlays;
 
 pub(crate) use status::status;
 pub(super) use status::statuses;
@@ -69,7 +74,13 @@ pub(super) async fn create(
 /// Creates a response with the warnings about a service in its metadata.
 fn with_warnings<T>(control: &Control, service: &Service, answer: T) -> Response<T> {
     let mut response = Response::new(answer);
-    let texts = skep_orchestrator::warnings(&control.store.snapshot(), service.spec());
+    let snapshot = control.store.snapshot();
+    let mut texts = skep_orchestrator::warnings(&snapshot, service.spec());
+    let hosts = || Hosts {
+        reports: control.reports.recent(),
+        manager_ports: overlays::manager_ports(&(control.raft)().members).collect(),
+    };
+    texts.extend(conflicts::warnings(&snapshot, service, hosts));
     warnings::attach(response.metadata_mut(), &texts);
     response
 }
@@ -99,6 +110,7 @@ pub(super) fn problems(tx: &Tx, service: &Service) -> Vec<ApiError> {
 
 /// Creates a service with an accepted spec.
 pub(super) fn create_in(tx: &mut Tx, mut spec: ServiceSpec) -> Result<Arc<Service>, ApiError> {
+    check_managers(tx, &spec)?;
     networks::resolve(tx, &mut spec)?;
     ports::check(tx, &spec, None)?;
     references::check(tx, &spec)?;
@@ -121,6 +133,20 @@ pub(super) fn create_in(tx: &mut Tx, mut spec: ServiceSpec) -> Result<Arc<Servic
         )),
         error => error.into(),
     })
+}
+
+/// Fails if a manager would leave the service unattended when it becomes the leader.
+fn check_managers(tx: &Tx, spec: &ServiceSpec) -> Result<(), ApiError> {
+    let is_replicated = matches!(spec.mode, None | Some(service_spec::Mode::Replicated(_)));
+    match (!is_replicated)
+        .then(|| managers_without(tx.find(By::All), MODES))
+        .flatten()
+    {
+        None => Ok(()),
+        Some(names) => Err(ApiError::FailedPrecondition(format!(
+            "the version of swarmd on {names} has no global services and jobs; upgrade all managers first"
+        ))),
+    }
 }
 
 /// An update of a service with an accepted spec.

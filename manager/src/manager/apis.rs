@@ -76,6 +76,7 @@ impl Apis {
         let seen = status.clone();
         let control = Control::new(store.clone(), move || seen.borrow().clone())
             .with_identity(tls.clone())
+            .with_reports(overlays.reports.clone())
             .with_secret_drivers(parts.secret_drivers.clone());
         let raft_status = RaftStatusService::new(status.clone(), tls.clone());
         let watch = Watch::new(store.clone(), raft.reader(), cancel.clone());

@@ -41,7 +41,7 @@ pub(crate) fn unavailable<'a>(nodes: impl Iterator<Item = &'a Node> + Clone) -> 
 }
 
 /// Returns the host names of a few of the nodes. `None` if there are no nodes.
-pub(super) fn names<'a>(nodes: impl Iterator<Item = &'a Node>) -> Option<String> {
+pub(crate) fn names<'a>(nodes: impl Iterator<Item = &'a Node>) -> Option<String> {
     let mut names: Vec<_> = nodes.map(Object::name).collect();
     names.sort_unstable();
     match names.len() {
@@ -62,7 +62,7 @@ pub fn port(node: &Node, of_cluster: u32) -> u32 {
     ports.find(|port| *port != 0).unwrap_or(DEFAULT_PORT)
 }
 
-fn label<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
+pub(crate) fn label<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
     let engine = node.description.as_ref()?.engine.as_ref()?;
     engine.labels.get(name).map(String::as_str)
 }

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use skep_proto::{
     executor,
+    features::ISOLATION,
     v1::{Node, Platform, Resources, Task, TaskSpec, task_spec::Runtime},
 };
 use skep_store::Snapshot;
@@ -17,6 +18,7 @@ use super::{
 };
 use crate::{
     constraint::{self, Constraint, Subject, go_architecture},
+    features,
     ids::ServiceId,
     networks::{native, sides::Home},
 };
@@ -32,13 +34,14 @@ pub(super) enum Filter {
     Constraint,
     Platform,
     Overlay,
+    Version,
     HostPort,
     MaxReplicas,
     Affinity,
 }
 
 impl Filter {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Available,
         Self::Ready,
         Self::Resource,
@@ -47,6 +50,7 @@ impl Filter {
         Self::Constraint,
         Self::Platform,
         Self::Overlay,
+        Self::Version,
         Self::HostPort,
         Self::MaxReplicas,
         Self::Affinity,
@@ -68,6 +72,10 @@ impl Filter {
             Self::Constraint => on("scheduling constraints not satisfied"),
             Self::Platform => on("unsupported platform"),
             Self::Overlay => on("overlay network not available"),
+            Self::Version => on(&format!(
+                "swarmd too old for the label {}",
+                executor::STOP_WHEN_ISOLATED
+            )),
             Self::HostPort => on("host-mode port already in use"),
             Self::MaxReplicas => "max replicas per node limit exceed".to_owned(),
             Self::Affinity => on("affinities not satisfied"),
@@ -118,6 +126,7 @@ pub(super) struct Needs {
     /// The reason why native nodes cannot give the task its networks.
     not_native: Option<&'static str>,
     home: Home,
+    stops_when_isolated: bool,
 }
 
 /// The meaning of a task's image.
@@ -160,6 +169,8 @@ impl Needs {
             label_rules: LabelRules::default(),
             not_native: native::obstacle(task.spec(), endpoint, native::of_task(task)),
             home: Home::Anywhere,
+            stops_when_isolated: (task.service_annotations().labels)
+                .contains_key(executor::STOP_WHEN_ISOLATED),
         }
     }
 
@@ -217,6 +228,9 @@ impl Needs {
             }
             Filter::Platform => self.platforms.is_empty() || self.supports_platform(info),
             Filter::Overlay => self.overlay_obstacle(&info.node).is_none(),
+            Filter::Version => {
+                !(self.stops_when_isolated && features::lacks(&info.node, ISOLATION))
+            }
             Filter::HostPort => info.has_ports(&self.host_ports),
             Filter::MaxReplicas => {
                 let most = self.max_replicas.as_ref();
