@@ -11,8 +11,9 @@ use std::{
 use hyper_util::rt::TokioIo;
 use skep_proto::{
     skep::{
-        GetRaftStatusRequest, GetRaftStatusResponse, checkpoints_client::CheckpointsClient,
-        node_client::NodeClient, raft_status_client::RaftStatusClient,
+        GetRaftStatusRequest, GetRaftStatusResponse, ListNetworkReportsRequest, NetworkReport,
+        checkpoints_client::CheckpointsClient, node_client::NodeClient,
+        overlays_client::OverlaysClient, raft_status_client::RaftStatusClient,
     },
     v1::{ca_client::CaClient, control_client::ControlClient, logs_client::LogsClient},
 };
@@ -167,6 +168,24 @@ impl Client {
         {
             Ok(reply) => Ok(Some(reply.into_inner())),
             Err(status) if status.code() == Code::Unimplemented => Ok(None),
+            Err(status) => Err(status.into()),
+        }
+    }
+
+    /// Returns the recent reports of Skep's nodes about their networks. There are none while the leader is a Docker
+    /// engine or has version 0.1.
+    ///
+    /// # Errors
+    /// [`Error::Disconnected`] and [`Error::Refused`]
+    pub async fn network_reports(&self) -> Result<Vec<NetworkReport>, Error> {
+        let mut client =
+            OverlaysClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
+        match client
+            .list_network_reports(ListNetworkReportsRequest {})
+            .await
+        {
+            Ok(reply) => Ok(reply.into_inner().reports),
+            Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
             Err(status) => Err(status.into()),
         }
     }

@@ -9,6 +9,7 @@ mod machine;
 mod managers;
 mod network;
 mod nodes;
+mod overlays;
 mod process;
 mod services;
 #[cfg(test)]
@@ -61,6 +62,7 @@ fn findings(facts: &Facts) -> Vec<Finding> {
     managers::check(facts, &mut findings);
     nodes::check(facts, &mut findings);
     network::check(facts, &mut findings);
+    overlays::check(facts, &mut findings);
     services::check(facts, &mut findings);
     machine::check(facts, &mut findings);
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use jiff::Timestamp;
 use skep_client::{Client, SubnetUsage, network_usage};
 use skep_proto::{
-    skep::GetRaftStatusResponse,
+    skep::{GetRaftStatusResponse, NetworkReport},
     v1::{
         Cluster, ListClustersRequest, ListNetworksRequest, ListNodesRequest,
         ListServiceStatusesRequest, ListServicesRequest, ListTasksRequest, Network, Node, Service,
@@ -39,6 +39,8 @@ pub(super) struct Facts {
     pub statuses: BTreeMap<String, ServiceStatus>,
     pub tasks: Vec<Task>,
     pub networks: Vec<(Network, Vec<SubnetUsage>)>,
+    /// The reports of Skep's nodes about their networks.
+    pub reports: Vec<NetworkReport>,
     /// The ports that do not accept connections.
     pub closed_ports: Vec<ClosedPort>,
     /// The resources of the local manager process, or the reason why they could not be read.
@@ -67,6 +69,7 @@ impl Facts {
             statuses: BTreeMap::new(),
             tasks: Vec::new(),
             networks: Vec::new(),
+            reports: Vec::new(),
             closed_ports: Vec::new(),
             process: Err("it was not read".to_owned()),
         }
@@ -146,6 +149,7 @@ async fn read_objects(client: &Client, facts: &mut Facts) -> Result<(), Error> {
             Err(_) => facts.networks.push((network, Vec::new())),
         }
     }
+    facts.reports = client.network_reports().await?;
     Ok(())
 }
 
@@ -191,10 +195,18 @@ async fn closed_ports(facts: &Facts) -> Vec<ClosedPort> {
 
 /// Whether the node is a Docker engine with an address in an overlay network.
 fn uses_gossip(node: &Node) -> bool {
-    let engine = node.description.as_ref().and_then(|it| it.engine.as_ref());
-    let has_overlay = engine.is_some_and(|engine| {
-        let mut plugins = engine.plugins.iter();
-        plugins.any(|plugin| plugin.r#type == "Network" && plugin.name == "overlay")
-    });
-    has_overlay && !node.attachments.is_empty()
+    is_engine(node) && !node.attachments.is_empty()
+}
+
+/// Whether the node is a Docker engine that has joined the cluster itself.
+pub(super) fn is_engine(node: &Node) -> bool {
+    let engine = node.description.iter().flat_map(|it| &it.engine);
+    let mut plugins = engine.flat_map(|engine| &engine.plugins);
+    plugins.any(|plugin| plugin.r#type == "Network" && plugin.name == "overlay")
+}
+
+/// Returns an engine label of a node.
+pub(super) fn label<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
+    let engine = node.description.as_ref()?.engine.as_ref()?;
+    engine.labels.get(name).map(String::as_str)
 }

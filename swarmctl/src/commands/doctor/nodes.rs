@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use skep_proto::{
-    Timestamp,
+    Timestamp, features,
     v1::{Node, TaskState, node_status::State},
 };
 
 use super::{
-    facts::Facts,
+    facts::{Facts, is_engine, label},
     finding::{Finding, Severity},
     managers::validity,
 };
@@ -26,6 +26,36 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         certificate(facts, node, findings);
     }
     clocks(facts, findings);
+    findings.extend(versions(facts));
+}
+
+/// Reports an upgrade that is not complete.
+fn versions(facts: &Facts) -> Option<Finding> {
+    let mut nodes = BTreeMap::<_, Vec<_>>::new();
+    for node in facts
+        .nodes
+        .iter()
+        .filter(|it| it.description.is_some() && !is_engine(it))
+    {
+        let version = label(node, features::VERSION).unwrap_or("0.1.0");
+        nodes.entry(version).or_default().push(node_name(node));
+    }
+    let groups = nodes.iter().map(|(version, names)| match &names[..] {
+        [first, _, _, ..] => format!("{version} on {first} and {} others", names.len() - 1),
+        names => format!("{version} on {}", names.join(" and ")),
+    });
+    (nodes.len() > 1).then(|| Finding {
+        severity: Severity::Warning,
+        check: "versions",
+        problem: format!(
+            "the nodes run different versions: {}",
+            Vec::from_iter(groups).join("; ")
+        ),
+        consequence:
+            "Newer features are refused or wait while an older node would have to provide them."
+                .to_owned(),
+        remedy: "upgrade the remaining nodes, one after the other".to_owned(),
+    })
 }
 
 fn state(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {

@@ -1,0 +1,63 @@
+//! Shows what Skep's nodes have found out about their overlay networks.
+
+use skep_proto::{overlay, v1::node_status::State};
+
+use super::{
+    facts::{Facts, label},
+    finding::{Finding, Severity},
+};
+use crate::output::node_name;
+
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+    // A node that is down has a finding already.
+    let ready = facts
+        .nodes
+        .iter()
+        .filter(|it| it.status().state() == State::Ready);
+    let name = |id: &str| ready.clone().find(|it| it.id == id).map(node_name);
+    for report in &facts.reports {
+        for problem in &report.problems {
+            let (severity, place, consequence) =
+                match (name(&report.node_id), name(&problem.peer_id)) {
+                    (Some(node), Some(peer)) => (
+                        Severity::Critical,
+                        format!("from {node} to {peer}"),
+                        "Connections between the tasks of these nodes hang.",
+                    ),
+                    (Some(node), None) if problem.peer_id.is_empty() => (
+                        Severity::Warning,
+                        format!("on {node}"),
+                        "Some traffic through this node does not reach its destination.",
+                    ),
+                    _ => continue,
+                };
+            findings.push(Finding {
+                severity,
+                check: "network",
+                problem: format!("{place}: {}", problem.text),
+                consequence: consequence.to_owned(),
+                remedy: problem.remedy.clone(),
+            });
+        }
+    }
+    // Without such a service, nothing is missing.
+    if facts.tasks.iter().all(|it| it.networks.is_empty()) {
+        return;
+    }
+    for node in ready {
+        findings.extend(label(node, overlay::UNAVAILABLE).map(|reason| {
+            Finding {
+                severity: Severity::Warning,
+                check: "network",
+                problem: format!("{} has no overlay networks: {reason}", node_name(node)),
+                consequence:
+                    "It gets no tasks with networks, and publishes no ports of the routing mesh."
+                        .to_owned(),
+                remedy: format!(
+                    "on {}: remove this cause, and restart swarmd",
+                    node_name(node)
+                ),
+            }
+        }));
+    }
+}
