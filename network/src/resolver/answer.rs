@@ -105,6 +105,17 @@ pub(super) fn is_failure(reply: &[u8]) -> bool {
     )
 }
 
+/// Whether a reply has the address of an endpoint in the ingress network.
+pub(super) fn leads_to_ingress(table: &Table, reply: &[u8]) -> bool {
+    let Some(ingress) = table.networks.values().find(|it| it.spec.ingress) else {
+        return false;
+    };
+    let mut records = Message::from_vec(reply)
+        .into_iter()
+        .flat_map(|it| it.answers);
+    records.any(|it| matches!(it.data, RData::A(address) if ingress.endpoint_at(&address.to_string()).is_some()))
+}
+
 /// Returns `None` if the question is for other servers.
 fn look_up<'a>(
     mut networks: impl Iterator<Item = &'a Network>,

@@ -17,7 +17,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::answer::{Answer, answer, is_failure};
+use super::answer::{Answer, answer, is_failure, leads_to_ingress};
 use crate::{
     Sandbox, Table, Upstream,
     bridge::Protocol,
@@ -125,9 +125,25 @@ impl Server {
         write(stream, &reply).await
     }
 
-    /// Returns the first usable answer of the upstream servers.
     async fn forward(&self, query: Vec<u8>, protocol: Protocol) -> Option<Vec<u8>> {
-        let (sockets, servers) = match &self.sandbox.read().upstream {
+        let upstream = self.sandbox.read().upstream.clone();
+        let reply = self.ask_all(&upstream, &query, protocol).await?;
+        // An engine takes the ingress network for an ordinary one. The host name of any container in it would hide the
+        // public name.
+        if upstream == Upstream::Engine && leads_to_ingress(&self.table.read(), &reply) {
+            return self.ask_all(&Upstream::Host, &query, protocol).await;
+        }
+        Some(reply)
+    }
+
+    /// Returns the first usable answer of the upstream servers.
+    async fn ask_all(
+        &self,
+        upstream: &Upstream,
+        query: &[u8],
+        protocol: Protocol,
+    ) -> Option<Vec<u8>> {
+        let (sockets, servers) = match upstream {
             Upstream::Host => (Sockets::default(), host_servers()),
             Upstream::Servers(servers) => (
                 self.sockets.clone(),
@@ -154,7 +170,7 @@ impl Server {
                     ask(
                         sockets.clone(),
                         (server, 53).into(),
-                        query.clone(),
+                        query.to_vec(),
                         protocol,
                     ),
                 ));
