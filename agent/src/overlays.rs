@@ -5,6 +5,7 @@ mod withdrawal;
 
 use std::{net::Ipv4Addr, path::Path, sync::Arc};
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ipnet::Ipv4Net;
 use skep_network::{Attachment, Networks, Settings, bridge::BridgeDriver};
 use skep_proto::{
@@ -66,15 +67,6 @@ pub(crate) fn joined(task: &v1::Task) -> Result<Vec<Joined>, String> {
         };
         let annotations = network.spec().annotations();
         let name = annotations.name.clone();
-        if network
-            .driver_state
-            .as_ref()
-            .is_some_and(|it| it.options.contains_key("encrypted"))
-        {
-            return Err(format!(
-                "network {name:?} is encrypted, which only Docker engines in the swarm support"
-            ));
-        }
         let address = attachment
             .addresses
             .iter()
@@ -144,5 +136,13 @@ pub(crate) fn describe<T>(networks: &Result<T, String>, description: &mut v1::No
                 .labels
                 .insert(overlay::UNAVAILABLE.to_owned(), why.clone()),
         ),
+    }
+}
+
+/// Returns the engine label with the node's key for encrypted networks, or with the reason why it has none.
+pub(crate) fn encryption_label(networks: &Networks) -> (String, String) {
+    match networks.public_key() {
+        Ok(key) => (overlay::PUBLIC_KEY.to_owned(), BASE64_STANDARD.encode(key)),
+        Err(why) => (overlay::NO_ENCRYPTION.to_owned(), why.clone()),
     }
 }

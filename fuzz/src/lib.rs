@@ -27,6 +27,7 @@ mod dispatcher;
 mod dns;
 mod engine;
 mod gateway;
+mod gossip;
 mod images;
 mod logs;
 mod mutate;

@@ -14,7 +14,7 @@ use skep_security::{Credentials, Identity, JoinToken, Role, RootCa, UnlockKey};
 use skep_store::{Entry, Store};
 
 use crate::{
-    Target, control, dispatcher, dns, engine, gateway, images, logs, replica, seeds, socket,
+    Target, control, dispatcher, dns, engine, gateway, gossip, images, logs, replica, seeds, socket,
 };
 
 /// All targets.
@@ -39,6 +39,7 @@ pub const TARGETS: &[Target] = &[
     target("engine_answer", engine::run, engine::seeds),
     target("docker_api_body", gateway::run, gateway::seeds),
     target("dns_query", dns::run, dns::seeds),
+    target("gossip", gossip::run, gossip::seeds),
     target("image_layer", images::layer, images::layers),
     target("image_archive", images::archive, images::archives),
     target("unlock_key", unlock_key, seeds::unlock_keys),

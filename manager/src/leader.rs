@@ -59,6 +59,8 @@ pub struct NetworkSettings {
     pub subnet_size: u32,
     /// The UDP port for the traffic between nodes.
     pub vxlan_port: u32,
+    /// Whether Skep's nodes and Docker engines share networks. Unlike the others, this setting can change later.
+    pub mixes: bool,
 }
 
 /// Runs the tasks of a leader whenever this manager leads.
@@ -184,6 +186,10 @@ impl Leader {
             cluster.default_address_pool = networks.address_pools.clone();
             cluster.subnet_size = networks.subnet_size;
             cluster.vxlanudp_port = networks.vxlan_port;
+            if networks.mixes {
+                let labels = &mut cluster.spec_mut().annotations_mut().labels;
+                labels.insert(skep_proto::overlay::MIX.to_owned(), "true".to_owned());
+            }
             tx.create(cluster)?;
             // A user may remove this network later, so no other term creates it again.
             tx.create(networks::ingress())?;

@@ -43,3 +43,6 @@ pub mod server;
 mod task_group;
 pub mod time;
 pub mod watch;
+
+#[doc(hidden)]
+pub use overlays::decode_gossip;

@@ -154,6 +154,9 @@ impl Manager {
             parts.store.clone(),
             &parts.raft,
             parts.tls.clone(),
+            config
+                .gossip_relay
+                .and(Some(config.listener.local_addr()?.ip())),
             parts.cancel.clone(),
         );
         let apis = Apis::new(&parts, overlays);

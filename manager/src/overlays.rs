@@ -1,12 +1,13 @@
 //! The service `skep.v1.Overlays`: the tables of endpoints for Skep's own nodes, and the reports of these nodes.
 //!
 //! Every manager derives the tables from its own store, because the leader can be a Docker engine. The modules
-//! `entries`, `catalog` and `tables` are pure.
+//! `entries`, `catalog` and `tables` are pure. The module `gossip` tells Docker engines about the same endpoints.
 
 mod addresses;
 mod catalog;
 mod entries;
 mod freshness;
+mod gossip;
 mod reports;
 mod streams;
 mod tables;
@@ -30,6 +31,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
+pub use self::gossip::wire::decode as decode_gossip;
 pub(crate) use self::{
     addresses::ports as manager_ports,
     reports::{MAX_REPORT_BYTES, Reports},
@@ -50,11 +52,13 @@ pub(crate) struct Overlays {
 }
 
 impl Overlays {
-    /// Returns the server, and a future that must run as long as it serves.
+    /// Returns the server, and a future that must run as long as it serves. `gossip` is the address on which the manager
+    /// may listen for engines.
     pub fn new(
         store: Store,
         raft: &Raft,
         tls: Tls,
+        gossip: Option<IpAddr>,
         cancel: CancellationToken,
     ) -> (Self, impl Future<Output = ()> + Send + use<>) {
         // Further calls wait in their own tasks.
@@ -62,8 +66,16 @@ impl Overlays {
         let peer = watch::Sender::new(None);
         let (found, managers) = watch::channel(Managers::default());
         let addresses = addresses::follow(raft.status(), peer.subscribe(), found);
-        let server = Self {
+        let announcer = gossip::Announcer {
+            node_id: tls.current().identity().node_id.clone(),
+            listen: gossip,
+            store: store.clone(),
+            status: raft.status(),
+            managers: managers.clone(),
             reports: Reports::default(),
+        };
+        let server = Self {
+            reports: announcer.reports.clone(),
             freshness: Freshness::new(raft.reader(), raft.status(), tls),
             status: raft.status(),
             openings,
@@ -71,7 +83,11 @@ impl Overlays {
             cancel,
         };
         (server, async {
-            tokio::join!(addresses, streams::run(store, managers, opened));
+            tokio::join!(
+                addresses,
+                streams::run(store, managers, opened),
+                Box::pin(announcer.run())
+            );
         })
     }
 

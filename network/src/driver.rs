@@ -20,6 +20,7 @@ use crate::{
     resolver::Resolver,
     sandbox::{Attachment, Sandbox},
     table::{Changed, Table},
+    tunnel::{self, Tunnel},
 };
 
 pub(crate) mod report;
@@ -37,6 +38,7 @@ pub(crate) struct Driver {
     connected: BTreeSet<String>,
     resolver: Resolver,
     ports: Ports,
+    tunnel: Tunnel,
     uplink: Option<Uplink>,
     /// `None` if the rules of the host are unknown.
     host_rules: Option<HostRules>,
@@ -50,6 +52,7 @@ enum Part {
     Bridge,
     HostRules,
     Resolver,
+    Tunnel,
     Network(String),
     Container(String),
 }
@@ -83,6 +86,7 @@ impl Driver {
             connected: BTreeSet::new(),
             resolver: Resolver::new(resolver, dir.join("resolver")),
             ports: Ports::open(state_dir.join("taken-ports.json")),
+            tunnel: Tunnel::new(dir.clone()),
             dir,
             uplink: None,
             path_mtu: 0,
@@ -101,8 +105,19 @@ impl Driver {
         }
         if changed.everything {
             self.path_mtu = host::path_mtu(&self.table, &self.node_id);
+            self.converge_tunnel();
         }
         self.converge(changed);
+    }
+
+    fn converge_tunnel(&mut self) {
+        let applied = match tunnel::Wanted::of(&self.table, &self.node_id, self.path_mtu) {
+            Some(wanted) => self.tunnel.apply(wanted),
+            // A container that is stopping keeps its network.
+            None if self.overlays.values().any(|it| it.layout.encrypted) => Ok(()),
+            None => self.tunnel.remove(),
+        };
+        self.note(Part::Tunnel, applied);
     }
 
     /// Restores what someone has removed, and repeats what has failed.
@@ -129,6 +144,7 @@ impl Driver {
         if !self.table.networks.is_empty() {
             self.path_mtu = host::path_mtu(&self.table, &self.node_id);
         }
+        self.converge_tunnel();
         self.overlays.values_mut().for_each(Overlay::inspect);
         self.host_rules
             .take_if(|it| !it.are_loaded(self.bridge.name()));
@@ -202,22 +218,23 @@ impl Driver {
             None => Overlay::open(self.dir.join(id), layout.clone())?,
         };
         let overlay = self.overlays.entry(id.to_owned()).or_insert(overlay);
-        let path_mtu = if network.spec.mtu == 0 {
-            self.path_mtu
-        } else {
-            network.spec.mtu
+        let path_mtu = match network.spec.mtu {
+            0 => self.path_mtu,
+            mtu if layout.encrypted => mtu.min(self.path_mtu),
+            mtu => mtu,
         };
-        let mtu = path_mtu.saturating_sub(host::overhead(layout.node));
+        let mtu = path_mtu.saturating_sub(layout.overhead());
         if ![0, mtu].contains(&overlay.mtu) {
             self.connected.clear();
             self.uplink = None;
         }
         overlay.reshape(layout.clone(), mtu)?;
         let keys = (!changed.everything).then(|| changed.keys.remove(id).unwrap_or_default());
+        let tunnel = self.tunnel.namespace();
         // After an error, the second call writes everything.
         overlay
-            .apply(&self.table, network, &self.node_id, keys)
-            .or_else(|_| overlay.apply(&self.table, network, &self.node_id, None))?;
+            .apply(&self.table, network, &self.node_id, tunnel, keys)
+            .or_else(|_| overlay.apply(&self.table, network, &self.node_id, tunnel, None))?;
         if layout.ingress && self.uplink.is_none() {
             self.uplink = Some(Uplink::ensure(&self.bridge.ensure()?, overlay)?);
         }
@@ -229,7 +246,8 @@ impl Driver {
         let Some(ingress) = self.table.networks.values().find(|it| it.spec.ingress) else {
             return Default::default();
         };
-        let vxlan = self.table.address(&self.node_id).map(|it| it.port());
+        let own = self.table.address(&self.node_id);
+        let own = own.map(|it| [it.port(), tunnel::endpoint(it).port()]);
         let ports = ingress
             .services
             .values()
@@ -239,8 +257,25 @@ impl Driver {
             .filter(|it| it.1 != 0)
             .partition(|(protocol, port)| match protocol {
                 Protocol::Tcp => ingress.spec.reserved_ports.contains(&(*port).into()),
-                Protocol::Udp => vxlan == Some(*port),
+                Protocol::Udp => own.is_some_and(|it| it.contains(port)),
             })
+    }
+
+    /// Returns the ports of the routing mesh that lead to a task on a Docker engine.
+    fn ports_of_engines(&self) -> BTreeSet<HostPort> {
+        let has_engines = self.table.nodes.values().any(|it| it.engine);
+        let ingress = self
+            .table
+            .networks
+            .values()
+            .filter(|it| has_engines && it.spec.ingress);
+        let tasks = ingress
+            .flat_map(|it| it.endpoints.values())
+            .filter(|it| self.table.is_engine(&it.node_id));
+        tasks
+            .flat_map(|it| plan::ports(&it.ports))
+            .map(|it| (it.protocol, it.published))
+            .collect()
     }
 
     fn load_host_rules(&mut self, wanted: &BTreeMap<String, Layout>) -> io::Result<()> {
@@ -263,6 +298,7 @@ impl Driver {
                     .collect(),
                 uplink: self.uplink.clone(),
                 published: self.ports.held.keys().copied().collect(),
+                relayed: self.ports_of_engines(),
             });
         if self.host_rules.as_ref() != Some(&rules) {
             rules.load(self.bridge.name(), self.host_rules.as_ref())?;

@@ -41,6 +41,8 @@ pub(crate) struct HostRules {
     pub(crate) members: BTreeSet<IpAddr>,
     pub(crate) uplink: Option<Uplink>,
     pub(crate) published: BTreeSet<HostPort>,
+    /// The published ports with a task on a Docker engine. It has no IPv6 address, so the daemon relays such clients.
+    pub(crate) relayed: BTreeSet<HostPort>,
 }
 
 /// The connection between the host and the ingress network.
@@ -119,7 +121,9 @@ impl HostRules {
             nft::apply(&nft::table(&table, &(self.filter(name) + &self.mesh())))?;
         }
         let changed = match old {
-            Some(old) if old.uplink == self.uplink => &old.published ^ &self.published,
+            Some(old) if old.uplink == self.uplink => {
+                &(&old.published ^ &self.published) | &(&old.relayed ^ &self.relayed)
+            }
             Some(old) => &old.published | &self.published,
             None => self.published.clone(),
         };
@@ -166,14 +170,20 @@ impl HostRules {
             return String::new();
         };
         let (v4, v6, subnets) = (uplink.address, ipv6(uplink.address), set(&uplink.subnets));
-        let ports = set(self
-            .published
-            .iter()
-            .map(|(protocol, port)| format!("{protocol} . {port}")));
+        let list = |ports: &BTreeSet<HostPort>| {
+            set(ports
+                .iter()
+                .map(|(protocol, port)| format!("{protocol} . {port}")))
+        };
+        let ports = list(&self.published);
+        let direct = match self.relayed.is_empty() {
+            true => String::new(),
+            false => format!("meta l4proto . th dport != {}", list(&self.relayed)),
+        };
         let published = "meta l4proto . th dport @published fib daddr type local";
         let ipv6 = uplink
             .has_ipv6
-            .then(|| format!("ip6 saddr != fe80::/10 {published} dnat ip6 to {v6}"));
+            .then(|| format!("ip6 saddr != fe80::/10 {published} {direct} dnat ip6 to {v6}"));
         let ipv6 = ipv6.unwrap_or_default();
         format!(
             "set published {{ type inet_proto . inet_service; elements = {ports}; }}
@@ -228,9 +238,4 @@ fn route_mtu(to: SocketAddr) -> io::Result<u32> {
     } else {
         sockopt::ipv6_mtu(&socket)
     }?)
-}
-
-/// Returns the bytes that VXLAN adds to a packet.
-pub(crate) fn overhead(node: SocketAddr) -> u32 {
-    if node.is_ipv4() { 50 } else { 70 }
 }

@@ -6,6 +6,7 @@ pub(crate) mod netlink;
 pub(crate) mod nft;
 pub(crate) mod routing;
 mod socket;
+pub(crate) mod wireguard;
 
 use std::{fs, io, net::IpAddr, path::Path};
 

@@ -11,6 +11,7 @@
 //! - A change costs work only for its own endpoint and service. After an error, the whole network is written again.
 //! - Rules contain only parsed numbers and addresses, never names that users chose.
 //! - A port that the host uses is never captured.
+//! - The packets of an encrypted network have no other way out than WireGuard.
 //!
 //! # Boundaries
 //! This crate knows neither the store nor the executors, and does not connect to managers.
@@ -31,6 +32,7 @@ pub mod resolver;
 mod rules;
 mod sandbox;
 mod table;
+mod tunnel;
 
 pub use files::RUN_DIR;
 pub use networks::{Networks, Settings, remove};

@@ -12,7 +12,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use skep_proto::skep::{NetworkReport, OverlayNetwork, TableChanges};
+use skep_proto::skep::{NetworkReport, OverlayNetwork, OverlayNode, TableChanges};
 use tokio::{
     sync::watch,
     task::spawn_blocking,
@@ -29,6 +29,7 @@ use crate::{
     overlay::Overlay,
     peers,
     sandbox::{Attachment, Sandbox, Upstream},
+    tunnel::{self, Tunnel},
 };
 
 /// The time between two searches for missing devices and rules.
@@ -40,6 +41,8 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(5);
 const WITHDRAW_INTERVAL: Duration = Duration::from_millis(50);
 /// The time in which a withdrawn task accepts the connections that were already on their way.
 const DRAIN: Duration = Duration::from_millis(500);
+/// The same in a network with Docker engines, which confirm nothing. They wait as long for each other.
+const DRAIN_WITH_ENGINES: Duration = Duration::from_secs(2);
 
 /// The settings of a node's overlay networks.
 pub struct Settings {
@@ -57,6 +60,7 @@ pub struct Networks(Arc<Shared>);
 
 struct Shared {
     settings: Settings,
+    public_key: Result<[u8; 32], String>,
     /// `None` while the node is not a member of a cluster.
     driver: Mutex<Option<Driver>>,
     /// The networks in the table, or `None` without a table. It is sent after each change of the kernel.
@@ -65,18 +69,28 @@ struct Shared {
 }
 
 impl Networks {
-    /// Checks the host. Nothing is changed before [`Self::run`].
+    /// Checks the host. No device or rule is changed before [`Self::run`].
     ///
     /// # Errors
     /// The reason why this host cannot have overlay networks, with the remedy.
     pub fn new(settings: Settings) -> io::Result<Self> {
         Overlay::check()?;
         Ok(Self(Arc::new(Shared {
+            public_key: tunnel::public_key(&run_dir(settings.bridge.name()))
+                .map_err(|error| error.to_string()),
             settings,
             driver: Mutex::default(),
             known: watch::Sender::default(),
             report: watch::Sender::default(),
         })))
+    }
+
+    /// Returns the node's public key for encrypted networks.
+    ///
+    /// # Errors
+    /// The reason why this host cannot encrypt, with the remedy.
+    pub fn public_key(&self) -> Result<&[u8; 32], &String> {
+        self.0.public_key.as_ref()
     }
 
     /// Takes over the networks of the last daemon, and keeps them intact until `stop` completes.
@@ -249,7 +263,18 @@ impl Networks {
                 return;
             }
         }
-        sleep(DRAIN).await;
+        let ids = Vec::from_iter(addresses.iter().map(|it| it.0.clone()));
+        let has_engines = self.with(move |driver| {
+            Ok(ids
+                .iter()
+                .any(|id| balancers(driver, id).values().any(|it| it.engine)))
+        });
+        sleep(if has_engines.await.unwrap_or(false) {
+            DRAIN_WITH_ENGINES
+        } else {
+            DRAIN
+        })
+        .await;
     }
 
     /// Asks the nodes of a network until each has confirmed or left. Fails if this node does not have the network.
@@ -261,7 +286,12 @@ impl Networks {
                 let socket = peers::bind(&overlay.namespace, overlay.layout.balancer, 0)?;
                 Ok((
                     socket,
-                    balancers(driver, &id).into_keys().collect::<BTreeSet<_>>(),
+                    BTreeSet::from_iter(
+                        balancers(driver, &id)
+                            .into_iter()
+                            .filter(|it| !it.1.engine)
+                            .map(|it| it.0),
+                    ),
                 ))
             })
             .await?;
@@ -283,17 +313,15 @@ impl Shared {
     }
 }
 
-/// Returns the load balancers of a network whose nodes are not down, with the IDs of the nodes.
-fn balancers(driver: &Driver, network_id: &str) -> BTreeMap<Ipv4Addr, String> {
-    let network = driver.table.networks.get(network_id);
+/// Returns the load balancers of a network that can answer, with their nodes.
+fn balancers(driver: &Driver, network_id: &str) -> BTreeMap<Ipv4Addr, OverlayNode> {
+    let Some(network) = driver.table.networks.get(network_id) else {
+        return BTreeMap::new();
+    };
     let nodes = driver.table.nodes.values().filter(|it| !it.down);
+    let nodes = nodes.filter(|it| !(network.spec.encrypted && it.public_key.is_empty()));
     nodes
-        .filter_map(|node| {
-            Some((
-                network?.endpoints.get(&node.id)?.address.parse().ok()?,
-                node.id.clone(),
-            ))
-        })
+        .filter_map(|node| Some((network.balancer(&node.id)?, node.clone())))
         .collect()
 }
 
@@ -307,6 +335,7 @@ pub fn remove(identity: &str) -> io::Result<()> {
     let dir = run_dir(&name);
     if dir.exists() {
         Overlay::find(&dir).try_for_each(|(_, overlay)| overlay.remove())?;
+        Tunnel::new(dir.clone()).remove()?;
         HostRules::default().load(&name, None)?;
         files::optional(fs::remove_dir_all(dir))?;
     }

@@ -88,6 +88,7 @@ impl Overlay {
                 balancer: Ipv4Addr::UNSPECIFIED,
                 node: (Ipv4Addr::UNSPECIFIED, 1).into(),
                 ingress: true,
+                encrypted: false,
             };
             Netlink::open()?
                 .create_vxlan(VXLAN, layout.vni, layout.node, &namespace)
@@ -148,12 +149,14 @@ impl Overlay {
         }
     }
 
-    /// Brings the kernel up to date. `keys` are the changed entries, and `None` means any.
+    /// Brings the kernel up to date. `keys` are the changed entries, and `None` means any. An encrypted network needs
+    /// the namespace of the `tunnel`.
     pub(crate) fn apply(
         &mut self,
         table: &Table,
         network: &Network,
         node_id: &str,
+        tunnel: Option<&File>,
         keys: Option<BTreeSet<Key>>,
     ) -> io::Result<()> {
         let is_fresh = self.applied.is_none();
@@ -164,7 +167,7 @@ impl Overlay {
         let difference = applied.plan.update(table, network, node_id, keys);
         let mut commands = rules::changes(&self.layout, &difference, &mut applied.pickers);
         if is_fresh {
-            self.create_devices()?;
+            self.create_devices(tunnel)?;
             commands.insert_str(0, &rules::tables(&self.layout));
         }
         if is_fresh || !difference.added.is_empty() || !difference.removed.is_empty() {
@@ -187,16 +190,25 @@ impl Overlay {
     }
 
     /// Creates and configures the devices. Traffic through existing ones is not disturbed.
-    fn create_devices(&self) -> io::Result<()> {
+    fn create_devices(&self, tunnel: Option<&File>) -> io::Result<()> {
         let Layout {
             vni,
             balancer,
             node,
             ..
         } = self.layout;
-        let host = Netlink::open()?;
+        let host = match self.layout.encrypted {
+            true => inside(
+                tunnel.ok_or_else(|| {
+                    io::Error::other("it is encrypted, and this node has no tunnel")
+                })?,
+                Netlink::open,
+            )?,
+            false => Netlink::open()?,
+        };
         // Other nodes accept only this source. Behind NAT, no interface has it.
         let source = match node.ip() {
+            _ if self.layout.encrypted => balancer.into(),
             ip if kernel::own_addresses().iter().any(|it| it.0 == ip) => ip,
             IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),

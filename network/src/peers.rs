@@ -13,7 +13,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::{net::UdpSocket, time::timeout};
+use tokio::{io::Interest, net::UdpSocket, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
@@ -105,4 +105,23 @@ pub(crate) async fn ask(
         }
     };
     let _ = timeout(limit, exchange).await;
+}
+
+/// Whether the load balancer of a Docker engine refuses a question of `size` bytes within `limit`. That proves the path.
+pub(crate) async fn is_refused(
+    socket: &UdpSocket,
+    balancer: Ipv4Addr,
+    size: u32,
+    limit: Duration,
+) -> bool {
+    let exchange = async {
+        socket.connect((balancer, PORT)).await?;
+        socket
+            .send(&vec![0; (size as usize).saturating_sub(HEADERS)])
+            .await?;
+        socket.ready(Interest::ERROR).await?;
+        socket.take_error()?.map_or(Ok(()), Err)
+    };
+    let answer = timeout(limit, exchange).await;
+    answer.is_ok_and(|it| it.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused))
 }

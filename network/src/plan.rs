@@ -16,6 +16,7 @@ use crate::{
     bridge::{Port, Protocol},
     kernel::netlink::Mac,
     table::{Key, Network, Table},
+    tunnel,
 };
 
 /// The properties of a network on this node that its devices are created with.
@@ -28,6 +29,7 @@ pub(crate) struct Layout {
     /// The address at which this node receives VXLAN packets.
     pub(crate) node: SocketAddr,
     pub(crate) ingress: bool,
+    pub(crate) encrypted: bool,
 }
 
 impl Layout {
@@ -41,10 +43,21 @@ impl Layout {
                 .iter()
                 .filter_map(|it| it.parse().ok())
                 .collect(),
-            balancer: network.endpoints.get(node_id)?.address.parse().ok()?,
+            balancer: network.balancer(node_id)?,
             node: table.address(node_id)?,
             ingress: network.spec.ingress,
+            encrypted: network.spec.encrypted,
         })
+    }
+
+    /// Returns the bytes that a packet gains on its way to another node.
+    pub(crate) fn overhead(&self) -> u32 {
+        const VXLAN_IN_IPV4: u32 = 50;
+        match (self.encrypted, self.node) {
+            (true, node) => VXLAN_IN_IPV4 + tunnel::overhead(node),
+            (false, SocketAddr::V4(_)) => VXLAN_IN_IPV4,
+            (false, SocketAddr::V6(_)) => VXLAN_IN_IPV4 + 20,
+        }
     }
 }
 
@@ -67,6 +80,10 @@ pub(crate) enum Item {
     Remote(Ipv4Addr, SocketAddr),
     /// Another node's load balancer in the ingress network. Replies must return to it.
     Entry(Ipv4Addr),
+    /// An address on a Docker engine in the ingress network. Engines cannot return replies to other nodes.
+    Engine(Ipv4Addr),
+    /// A published port of a task on this node, and its target. Engines expect the task to translate it.
+    Target(Ipv4Addr, Protocol, u16, u16),
     /// A task that gets new connections.
     Serving(Ipv4Addr),
     VirtualIp(Ipv4Addr),
@@ -139,13 +156,24 @@ fn of_endpoint(
     let mut items = BTreeSet::from_iter(endpoint.serving.then_some(Item::Serving(address)));
     if endpoint.node_id == node_id {
         items.extend((!is_balancer).then_some(Item::Local(address)));
+        items.extend(
+            ports(&endpoint.ports)
+                .map(|it| Item::Target(address, it.protocol, it.published, it.target)),
+        );
         return Some(items);
     }
     let node = table.address(&endpoint.node_id)?;
-    // A VXLAN device has one address family.
-    if node.is_ipv4() == table.address(node_id)?.is_ipv4() {
+    if network.spec.encrypted {
+        let inner = network.balancer(&endpoint.node_id);
+        items.extend(inner.map(|it| Item::Remote(address, (it, node.port()).into())));
+    } else if node.is_ipv4() == table.address(node_id)?.is_ipv4() {
+        // A VXLAN device has one address family.
         items.insert(Item::Remote(address, node));
     }
+    items.extend(
+        (network.spec.ingress && table.is_engine(&endpoint.node_id))
+            .then_some(Item::Engine(address)),
+    );
     items.extend((is_balancer && network.spec.ingress).then_some(Item::Entry(address)));
     Some(items)
 }
@@ -273,6 +301,25 @@ mod tests {
             )
         };
         assert_eq!(slots, [slot(0, 1, 1000), slot(1, 2, 2000)].into());
+    }
+
+    #[test]
+    fn an_encrypted_network_never_uses_the_address_of_a_host() {
+        let mut table = sample([task(1, true)]);
+        table.networks[0].encrypted = true;
+        let remotes = |table| {
+            let items = Node::default().apply(table).added.into_iter();
+            BTreeSet::from_iter(items.filter_map(|item| match item {
+                Item::Remote(_, node) => Some(node.to_string()),
+                _ => None,
+            }))
+        };
+        assert!(remotes(table.clone()).is_empty());
+        table.endpoints.push(OverlayEndpoint {
+            id: "there".into(),
+            ..task(9, false)
+        });
+        assert_eq!(remotes(table), ["10.1.0.9:4789".to_owned()].into());
     }
 
     proptest! {

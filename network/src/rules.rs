@@ -75,6 +75,8 @@ fn mesh(layout: &Layout) -> (String, String) {
         map slots { type inet_proto . inet_service . mark : ipv4_addr . inet_service; }
         map slots6 { type inet_proto . inet_service . mark : ipv6_addr . inet_service; }
         map entries { type ether_addr : mark; }
+        set engines { type ipv4_addr; }
+        map targets { type ipv4_addr . inet_proto . inet_service : ipv4_addr . inet_service; }
         map zones { typeof ether saddr : ct zone; }
         # A client can use one source port towards two nodes, which then both choose the same task.
         chain separate {
@@ -89,6 +91,7 @@ fn mesh(layout: &Layout) -> (String, String) {
         chain received {
             type nat hook prerouting priority -100;
             iifname up0 meta l4proto . th dport vmap @frontends
+            iifname br0 ip saddr @engines meta l4proto { tcp, udp } dnat ip to ip daddr . meta l4proto . th dport map @targets
         }
         chain translate {
             meta nfproto ipv4 dnat ip to meta l4proto . th dport . meta mark map @slots
@@ -102,8 +105,12 @@ fn mesh(layout: &Layout) -> (String, String) {
             ct mark != 0 accept
             oifname up0 meta nfproto ipv4 meta l4proto udp accept
         }
-        # A UDP server can also start exchanges from its published port.
-        chain source { type nat hook postrouting priority 100; oifname up0 masquerade; }";
+        chain source {
+            type nat hook postrouting priority 100;
+            # A UDP server can also start exchanges from its published port.
+            oifname up0 masquerade
+            ip daddr @engines masquerade
+        }";
     (bridge, inet.to_owned())
 }
 
@@ -168,6 +175,12 @@ fn elements(layout: &Layout, item: &Item) -> Vec<(&'static str, String, String)>
                 ("bridge skep returns", mark, mac),
             ]
         }
+        Item::Engine(address) => vec![("inet skep engines", address.to_string(), String::new())],
+        Item::Target(address, protocol, published, target) => vec![(
+            "inet skep targets",
+            format!("{address} . {protocol} . {published}"),
+            format!("{address} . {target}"),
+        )],
         Item::Slots(frontend, count) => vec![(
             "inet skep frontends",
             key(frontend),

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
 };
 
 use skep_proto::skep::{
@@ -108,6 +108,8 @@ impl Table {
             if let Some(network) = self.networks.get_mut(&endpoint.network_id) {
                 let keys = changed.keys.entry(endpoint.network_id.clone()).or_default();
                 keys.insert(Key::Endpoint(endpoint.id.clone()));
+                // The tunnel reaches all endpoints of a node at the address of its load balancer.
+                changed.everything |= network.spec.encrypted && endpoint.id == endpoint.node_id;
                 let versions = network
                     .endpoints
                     .get(&endpoint.id)
@@ -137,6 +139,10 @@ impl Table {
                 .flat_map(|it| it.endpoints.values().cloned())
                 .collect(),
         }
+    }
+
+    pub(crate) fn is_engine(&self, node_id: &str) -> bool {
+        self.nodes.get(node_id).is_some_and(|it| it.engine)
     }
 
     /// Returns the address at which a node receives VXLAN packets.
@@ -199,6 +205,11 @@ impl Network {
     pub(crate) fn keys(&self) -> impl Iterator<Item = Key> {
         let services = self.services.keys().cloned().map(Key::Service);
         services.chain(self.endpoints.keys().cloned().map(Key::Endpoint))
+    }
+
+    /// Returns the address of a node's load balancer.
+    pub(crate) fn balancer(&self, node_id: &str) -> Option<Ipv4Addr> {
+        self.endpoints.get(node_id)?.address.parse().ok()
     }
 
     /// Returns the tasks of a service that get new connections.

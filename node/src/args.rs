@@ -131,7 +131,7 @@ pub struct Run {
     pub plugin_dir: Vec<PathBuf>,
     /// Whether a manager helps Docker engines to find each other. It then listens on port 7946 while engines need it
     /// and none runs on this host. Without this, names of services resolve only if an engine runs on the host of a
-    /// manager.
+    /// manager. Networks that engines share with Skep's nodes need it too, with port 7947.
     #[arg(long, value_enum, env = "SWARM_GOSSIP_RELAY", default_value_t = GossipRelay::Auto)]
     pub gossip_relay: GossipRelay,
     /// Unix socket for swarmctl and other clients of a manager.

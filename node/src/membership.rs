@@ -91,7 +91,10 @@ fn found(
         startup: Startup::Found(Founding {
             ca,
             availability: config.availability,
-            networks,
+            networks: NetworkSettings {
+                mixes: config.gossip_relay,
+                ..networks
+            },
         }),
         is_founding: true,
     })

@@ -89,6 +89,7 @@ impl Opened {
             address_pools: found.address_pools,
             subnet_size: found.subnet_size,
             vxlan_port: found.data_path_port,
+            ..NetworkSettings::default()
         };
         self.reach(found.reach)
     }

@@ -7,6 +7,7 @@
 pub mod conflicts;
 pub(crate) mod ipam;
 pub mod native;
+pub mod policy;
 pub mod sides;
 mod usage;
 pub(crate) mod vni;

@@ -22,7 +22,7 @@ mod model;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use skep_proto::v1::{GenericResource, Node, Task, TaskState};
+use skep_proto::v1::{GenericResource, Node, Task, TaskState, task_spec::Runtime};
 use skep_store::{By, Kind, Snapshot};
 
 use self::{
@@ -49,6 +49,10 @@ use crate::{
     reconciler::{Plan, Reconciler, Trigger, View},
     time::Time,
 };
+
+/// The head start of an engine's load balancer over a container that attaches to its network. The engine receives both
+/// on different streams, and `docker run` fails if the load balancer is late.
+const ATTACHMENT_DELAY: Duration = Duration::from_millis(500);
 
 /// The number of writes at which a plan ends early. This bounds memory, and lets the first tasks of a large batch start
 /// while the others are still being placed.
@@ -78,7 +82,7 @@ impl Reconciler for Scheduler {
 
     fn watches(&self) -> &'static [Kind] {
         // Affinity rules depend on the names and labels of other services.
-        &[Kind::Task, Kind::Node, Kind::Service]
+        &[Kind::Task, Kind::Node, Kind::Service, Kind::Cluster]
     }
 
     fn plan(&mut self, view: &View<'_>) -> Plan {
@@ -122,7 +126,7 @@ impl Scheduler {
             if let Some(node) = change.object().get::<Node>() {
                 self.nodes.touch(NodeId::of(node));
             }
-            has_new |= change.object().kind() == Kind::Service;
+            has_new |= matches!(change.object().kind(), Kind::Service | Kind::Cluster);
             let Some(task) = change.object().get::<Task>() else {
                 continue;
             };
@@ -192,9 +196,16 @@ impl Scheduler {
                 waiting.insert(ById(task));
                 continue;
             };
+            let info = &self.nodes.infos()[place];
+            let is_attachment = matches!(task.spec().runtime, Some(Runtime::Attachment(_)));
+            let due = facts::status_at(&task) + ATTACHMENT_DELAY;
+            if is_attachment && now < due && Side::of(&info.node) == Side::Engines {
+                plan.wake_at(due);
+                waiting.insert(ById(task));
+                continue;
+            }
             let home = self.sides.of_task(view.snapshot, &task);
             let needs = Needs::find(&task, view.snapshot).at(home);
-            let info = &self.nodes.infos()[place];
             if let Some(filter) = needs.obstacle(info) {
                 let mut reason = filter.explain(1);
                 if filter == Filter::Overlay {

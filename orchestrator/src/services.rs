@@ -35,7 +35,7 @@ use crate::{
     facts::{self, changed, desire, is_live, state},
     ids::{NodeId, ServiceId},
     labels::Settings,
-    networks::sides::Sides,
+    networks::{policy::Policy, sides::Sides},
     reconciler::{Plan, Reconciler, Trigger, View},
     slot_id::{SlotId, has_slot_per_node},
     time::Time,
@@ -65,7 +65,7 @@ impl Reconciler for Services {
     }
 
     fn watches(&self) -> &'static [Kind] {
-        &[Kind::Service, Kind::Task, Kind::Node]
+        &[Kind::Service, Kind::Task, Kind::Node, Kind::Cluster]
     }
 
     fn plan(&mut self, view: &View<'_>) -> Plan {
@@ -119,6 +119,11 @@ impl Services {
         let mut scopes = BTreeSet::new();
         if matches!(view.trigger, Trigger::Timer) {
             return Some(scopes);
+        }
+        let policies =
+            changed::<skep_proto::v1::Cluster>(view)?.map(|it| Policy::of_spec(it.spec()));
+        if Vec::from_iter(policies).windows(2).any(|it| it[0] != it[1]) {
+            return None;
         }
         let mut add = |task: &Task| {
             let service = ServiceId::of_task(task);

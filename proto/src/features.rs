@@ -14,5 +14,8 @@ pub const MODES: &str = "modes";
 /// The node obeys [`STOP_WHEN_ISOLATED`](crate::executor::STOP_WHEN_ISOLATED).
 pub const ISOLATION: &str = "isolation";
 
+/// As a manager, the node obeys the cluster labels [`MIX`](crate::overlay::MIX) and [`ENCRYPT`](crate::overlay::ENCRYPT).
+pub const NETWORKS: &str = "networks";
+
 /// The features of this version.
-pub const ALL: &[&str] = &[MODES, ISOLATION];
+pub const ALL: &[&str] = &[MODES, ISOLATION, NETWORKS];

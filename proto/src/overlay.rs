@@ -18,3 +18,18 @@ pub const PORT: &str = "skep.data-path-port";
 
 /// The status message of a running task that its node is about to stop. Such a task gets no new connections.
 pub const STOPPING: &str = "stopping";
+
+/// The engine label with a node's public key for WireGuard, in base64.
+pub const PUBLIC_KEY: &str = "skep.wireguard-key";
+
+/// The engine label of a node that has overlay networks but cannot encrypt them. Its value is the reason, with the remedy.
+pub const NO_ENCRYPTION: &str = "skep.no-encryption";
+
+/// The node label with the IP address at which other nodes reach its overlay networks, if that is not its usual one.
+pub const ADDRESS: &str = "skep.data-path-addr";
+
+/// The cluster label that lets Skep's nodes and Docker engines share networks: `true` or `false`.
+pub const MIX: &str = "skep.mix-networks";
+
+/// The cluster label that encrypts all overlay networks: `true` or `false`.
+pub const ENCRYPT: &str = "skep.encrypt-networks";

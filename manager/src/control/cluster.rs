@@ -6,8 +6,10 @@ mod root;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use skep_orchestrator::networks::policy::Policy;
 use skep_proto::{Timestamp, v1::*};
 use skep_security::{JoinToken, RootCa};
+use skep_store::By;
 
 use super::{ApiError, Control, filter, require, stored, unsupported, validate};
 use crate::keys::settle_unlock_key;
@@ -87,6 +89,12 @@ pub(super) async fn update(
         .update(|tx| {
             let mut cluster = stored::<Cluster>(tx, &request.cluster_id)?;
             unsupported::cluster(&cluster, &spec, &rotation)?;
+            let nodes = Vec::from_iter(tx.find(By::All));
+            Policy::of_spec(&spec)
+                .check(Policy::of_spec(cluster.spec()), &nodes, |node| {
+                    tx.find(By::node(&node.id)).collect()
+                })
+                .map_err(ApiError::FailedPrecondition)?;
             cluster.meta_mut().version = Some(version);
             cluster.root_ca = Some(root_ca);
             // The CA is stored in `root_ca` now. A second copy of the key in the spec would only be

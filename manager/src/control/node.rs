@@ -65,6 +65,13 @@ pub(super) fn update_in(
 ) -> Result<Arc<Node>, ApiError> {
     let version = request.node_version.ok_or_else(ApiError::missing)?;
     let spec = request.spec.ok_or_else(ApiError::missing)?;
+    let address = spec.annotations().labels.get(skep_proto::overlay::ADDRESS);
+    if let Some(value) = address.filter(|it| it.parse::<std::net::IpAddr>().is_err()) {
+        let label = skep_proto::overlay::ADDRESS;
+        return Err(ApiError::invalid(format!(
+            "label {label}: '{value}' is not an IP address"
+        )));
+    }
     let mut node = stored::<Node>(tx, &request.node_id)?;
     let roles = (node.spec().desired_role(), spec.desired_role());
     if roles == (NodeRole::Manager, NodeRole::Worker) {

@@ -7,6 +7,7 @@ use std::{
 
 use skep_orchestrator::networks::{
     is_ingress,
+    policy::Policy,
     sides::{Claim, Side, claimed},
 };
 use skep_proto::{
@@ -58,6 +59,10 @@ impl<K: Ord, V> Maps<K, V> {
         self.0.get(owner).into_iter().flat_map(BTreeMap::keys)
     }
 
+    pub fn values(&self, owner: &str) -> impl Iterator<Item = &V> + use<'_, K, V> {
+        self.0.get(owner).into_iter().flat_map(BTreeMap::values)
+    }
+
     pub fn get(&self, owner: &str, key: &K) -> Option<&V> {
         self.0.get(owner)?.get(key)
     }
@@ -86,7 +91,7 @@ impl<K: Ord> Maps<K, isize> {
 /// The entries that follow from one snapshot.
 #[derive(Debug, Default)]
 pub(super) struct Catalog {
-    snapshot: Snapshot,
+    pub snapshot: Snapshot,
     pub managers: Managers,
     pub networks: BTreeMap<String, OverlayNetwork>,
     pub services: Maps<String, OverlayService>,
@@ -110,20 +115,25 @@ struct Outdated {
     networks: BTreeSet<String>,
 }
 
-impl Catalog {
-    pub fn new(snapshot: &Snapshot, managers: Managers) -> Self {
+impl Outdated {
+    fn all(snapshot: &Snapshot) -> Self {
         let tasks = snapshot.all::<Task>().filter(|it| !it.networks.is_empty());
-        let outdated = Outdated {
+        Self {
             nodes: snapshot.all::<Node>().map(|it| it.id.clone()).collect(),
             tasks: tasks.map(|it| it.id.clone()).collect(),
             services: snapshot.all::<Service>().map(|it| it.id.clone()).collect(),
             networks: snapshot.all::<Network>().map(|it| it.id.clone()).collect(),
-        };
+        }
+    }
+}
+
+impl Catalog {
+    pub fn new(snapshot: &Snapshot, managers: Managers) -> Self {
         let mut catalog = Self {
             managers,
             ..Self::default()
         };
-        catalog.refresh(snapshot, outdated);
+        catalog.refresh(snapshot, Outdated::all(snapshot));
         catalog
     }
 
@@ -137,7 +147,10 @@ impl Catalog {
         snapshot: &Snapshot,
         changes: impl Iterator<Item = &'a Change>,
     ) -> Vec<(Audience, Key)> {
-        let mut outdated = Outdated::default();
+        let mut outdated = match Policy::of(&self.snapshot) == Policy::of(snapshot) {
+            true => Outdated::default(),
+            false => Outdated::all(snapshot),
+        };
         for change in changes {
             let ids = match change.object() {
                 AnyObject::Node(_) => &mut outdated.nodes,
@@ -188,7 +201,7 @@ impl Catalog {
             let endpoints = [(old, -1), (new, 1)].map(|(snapshot, step)| {
                 let task = snapshot.get::<Task>(id)?;
                 let claim = Claim::of(snapshot, task)?;
-                for owner in claimed(task) {
+                for owner in claimed(Policy::of(snapshot), task) {
                     self.claims.count(owner, claim, step);
                 }
                 outdated.services.insert(task.service_id.clone());
@@ -199,7 +212,11 @@ impl Catalog {
             self.replace_endpoints(endpoints.map(Option::unwrap_or_default));
         }
         for id in &outdated.services {
-            let entries = entries::service(new, id, self.side(id) == Some(Side::Native));
+            // Without a claim, the service has no task or shares the ingress network.
+            let is_native = self
+                .side(id)
+                .map_or(Policy::of(new).mixes, |it| it == Side::Native);
+            let entries = entries::service(new, id, is_native);
             for entry in entries::service(old, id, true).iter().chain(&entries) {
                 let network = &entry.network_id;
                 let entry = entries.iter().find(|it| it.network_id == *network);

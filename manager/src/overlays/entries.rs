@@ -6,7 +6,10 @@ use std::{
     sync::Arc,
 };
 
-use skep_orchestrator::networks::{is_ingress, load_balancers, native, requested};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use skep_orchestrator::networks::{
+    is_ingress, load_balancers, native, policy::Policy, requested, sides::Side,
+};
 use skep_proto::{
     executor, overlay,
     skep::{OverlayEndpoint, OverlayNetwork, OverlayNode, OverlayService},
@@ -25,6 +28,9 @@ const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 /// The number of characters of a container's ID that an engine uses as its host name.
 const SHORT_ID: usize = 12;
 
+/// The length of a key for WireGuard.
+const KEY_BYTES: usize = 32;
+
 /// The addresses of the managers, by node ID. The store does not have them. None is a loopback address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Managers {
@@ -41,18 +47,32 @@ pub(super) fn cluster_port(snapshot: &Snapshot) -> u32 {
 
 pub(super) fn node(snapshot: &Snapshot, managers: &Managers, id: &str) -> Option<OverlayNode> {
     let node = snapshot.get::<Node>(id)?;
-    // This is the source of the node's last session. The session of a manager may not have left its host.
-    let seen = &node.status().addr;
-    let address = (managers.advertised.get(id).copied())
-        .or_else(|| seen.parse().ok().filter(is_remote))
-        .or_else(|| managers.resolved.get(id).copied());
+    let chosen = node.spec().annotations().labels.get(overlay::ADDRESS);
+    let key =
+        native::label(node, overlay::PUBLIC_KEY).and_then(|it| BASE64_STANDARD.decode(it).ok());
+    let address = chosen
+        .and_then(|it| it.parse().ok())
+        .or_else(|| address(node, managers));
     Some(OverlayNode {
         id: id.to_owned(),
         removed: false,
-        address: address.map_or_else(|| seen.clone(), |address| address.to_string()),
+        address: address.map_or_else(|| node.status().addr.clone(), |address| address.to_string()),
         port: native::port(node, cluster_port(snapshot)),
         down: node.status().state() == State::Down,
+        engine: Side::of(node) == Side::Engines,
+        public_key: key
+            .filter(|it| it.len() == KEY_BYTES)
+            .unwrap_or_default()
+            .into(),
     })
+}
+
+/// Returns the address with which a node takes part in the cluster, unless that is a loopback address.
+pub(super) fn address(node: &Node, managers: &Managers) -> Option<IpAddr> {
+    // The status has the source of the node's last session. The session of a manager may not have left its host.
+    (managers.advertised.get(&node.id).copied())
+        .or_else(|| node.status().addr.parse().ok().filter(is_remote))
+        .or_else(|| managers.resolved.get(&node.id).copied())
 }
 
 /// Whether the address can be used from another host.
@@ -81,6 +101,7 @@ pub(super) fn network(
         attachable: spec.attachable,
         mtu: mtu.unwrap_or(0),
         reserved_ports: managers.ports.iter().copied().filter(|_| ingress).collect(),
+        encrypted: Policy::of(snapshot).encrypts(network),
     })
 }
 
@@ -126,9 +147,18 @@ pub(super) fn service(snapshot: &Snapshot, id: &str, is_native: bool) -> Vec<Ove
 
 /// Returns the endpoints of a node's load balancers.
 pub(super) fn balancers(snapshot: &Snapshot, id: &str) -> Vec<OverlayEndpoint> {
-    let node = snapshot.get::<Node>(id).filter(|it| native::is_native(it));
-    let attachments = node.into_iter().flat_map(|node| load_balancers(node));
+    let Some(node) = snapshot.get::<Node>(id) else {
+        return Vec::new();
+    };
+    let attachments = load_balancers(node).filter(|it| is_reachable(snapshot, node, it));
     attachments.filter_map(|it| endpoint(id, id, it)).collect()
+}
+
+/// Whether native nodes can exchange packets with this address on this node.
+fn is_reachable(snapshot: &Snapshot, node: &Node, attachment: &NetworkAttachment) -> bool {
+    let is_shared = |network| Policy::of(snapshot).shares(network);
+    native::is_native(node)
+        || Side::of(node) == Side::Engines && attachment.network.as_ref().is_some_and(is_shared)
 }
 
 /// Returns the endpoints of a task.
@@ -136,10 +166,14 @@ pub(super) fn task(snapshot: &Snapshot, task: &Arc<Task>) -> Vec<OverlayEndpoint
     let status = task.status();
     let is_on_node = (TaskState::Assigned..=TaskState::Running).contains(&status.state());
     let node = snapshot.get::<Node>(&task.node_id);
-    let Some(node) = node.filter(|node| is_on_node && native::is_native(node)) else {
+    let Some(node) = node.filter(|_| is_on_node) else {
         return Vec::new();
     };
-    let endpoints = task.networks.iter().filter_map(|attachment| {
+    let attachments = task
+        .networks
+        .iter()
+        .filter(|it| is_reachable(snapshot, node, it));
+    let endpoints = attachments.filter_map(|attachment| {
         let mut entry = endpoint(&task.id, &node.id, attachment)?;
         entry.service_id.clone_from(&task.service_id);
         // The desired state of a job's task is COMPLETE.

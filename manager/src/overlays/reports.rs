@@ -29,6 +29,16 @@ impl Reports {
     /// Replaces the report of a node.
     pub fn insert(&self, node_id: String, mut report: NetworkReport) {
         report.node_id.clone_from(&node_id);
+        self.put(node_id, report);
+    }
+
+    /// Replaces the report of this manager about its gossip with engines.
+    pub fn insert_gossip(&self, report: NetworkReport) {
+        // No node has this ID.
+        self.put(String::new(), report);
+    }
+
+    fn put(&self, key: String, mut report: NetworkReport) {
         report.tcp_ports.truncate(MAX_PORTS);
         report.udp_ports.truncate(MAX_PORTS);
         report.routes.retain(|route| route.len() <= MAX_ROUTE_BYTES);
@@ -43,7 +53,7 @@ impl Reports {
         let received = (Instant::now(), Arc::new(report.clone()));
         let mut all = self.0.lock();
         // Nodes come and go, and perhaps nobody reads the reports.
-        if all.insert(node_id, received).is_none() && all.len().is_power_of_two() {
+        if all.insert(key, received).is_none() && all.len().is_power_of_two() {
             forget_old(&mut all);
         }
     }

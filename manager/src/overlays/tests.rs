@@ -222,7 +222,12 @@ proptest! {
                 }
                 8 if variant == 0 => world.remove::<Network>(NETWORKS[n % 3]),
                 8 => world.put(network(NETWORKS[n % 3])),
-                9 => world.put(Cluster { id: "c".to_owned(), vxlanudp_port: n.try_into().unwrap(), ..Default::default() }),
+                9 => {
+                    let mut cluster = Cluster { id: "c".to_owned(), vxlanudp_port: n.try_into().unwrap(), ..Default::default() };
+                    let labels = [(overlay::MIX, variant % 2 == 1), (overlay::ENCRYPT, variant == 3)];
+                    cluster.spec_mut().annotations_mut().labels = labels.map(|it| (it.0.to_owned(), it.1.to_string())).into();
+                    world.put(cluster);
+                }
                 _ => {
                     woken.extend(world.apply());
                     if woken.iter().any(|id| id == node_id) {

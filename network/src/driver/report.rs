@@ -60,6 +60,7 @@ impl Driver {
                 Part::Bridge => "the bridge".to_owned(),
                 Part::HostRules => "the rules of the host".to_owned(),
                 Part::Resolver => "the name server".to_owned(),
+                Part::Tunnel => "the tunnel of encrypted networks".to_owned(),
                 Part::Network(id) => format!("network {}", name(id)),
                 Part::Container(id) => format!("the network of container {id}"),
             };

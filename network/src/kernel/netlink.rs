@@ -184,6 +184,15 @@ impl Netlink {
         )
     }
 
+    /// Creates a WireGuard device in another network namespace. Its UDP socket stays in this one.
+    pub(crate) fn create_wireguard(&self, name: &str, namespace: &File) -> io::Result<()> {
+        let kind = LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Wireguard)]);
+        self.create(
+            name,
+            vec![LinkAttribute::NetNsFd(namespace.as_raw_fd()), kind],
+        )
+    }
+
     /// Activates an interface, without an automatic IPv6 address. Each new interface would announce that address to all
     /// others on its bridge.
     ///

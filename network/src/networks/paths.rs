@@ -14,7 +14,7 @@ use tokio::{net::UdpSocket, task::JoinSet};
 use super::{Networks, balancers};
 use crate::{
     driver::{Driver, report::MAX_PROBLEMS},
-    host, peers,
+    peers, tunnel,
 };
 
 /// The number of paths that a round tests, besides those that have failed.
@@ -23,16 +23,21 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// A path has a problem after this many failures in a row. Fewer can be lost packets, or the restart of a daemon.
 const FAILURES: u32 = 3;
 
-/// The paths whose last test has failed, by the ID of the other node, with the number of failures.
+/// The paths whose last test has failed, with the number of failures.
 #[derive(Default)]
-pub(super) struct Paths(BTreeMap<String, (u32, NetworkProblem)>);
+pub(super) struct Paths(BTreeMap<Path, (u32, NetworkProblem)>);
+
+/// The ID of the other node, and whether the path is encrypted.
+type Path = (String, bool);
 
 struct Probe {
-    peer_id: String,
+    path: Path,
     peer: SocketAddr,
+    is_engine: bool,
     socket: UdpSocket,
     balancer: Ipv4Addr,
     mtu: u32,
+    overhead: u32,
 }
 
 impl Paths {
@@ -54,10 +59,10 @@ impl Paths {
         let results = JoinSet::from_iter(probes.into_iter().map(Probe::run))
             .join_all()
             .await;
-        let counted = results.into_iter().flatten().map(|problem| {
-            let before = self.0.get(&problem.peer_id).filter(|it| it.1 == problem);
+        let counted = results.into_iter().flatten().map(|(path, problem)| {
+            let before = self.0.get(&path).filter(|it| it.1 == problem);
             (
-                problem.peer_id.clone(),
+                path,
                 (before.map_or(1, |it| it.0.saturating_add(1)), problem),
             )
         });
@@ -65,14 +70,15 @@ impl Paths {
     }
 }
 
-fn choose(driver: &Driver, mut chosen: BTreeSet<String>) -> io::Result<Vec<Probe>> {
+fn choose(driver: &Driver, mut chosen: BTreeSet<Path>) -> io::Result<Vec<Probe>> {
     let others = driver
         .table
         .nodes
         .keys()
         .filter(|id| **id != driver.node_id);
-    chosen.extend(others.cloned().choose_multiple(&mut rand::rng(), SAMPLE));
-    // Each node is tested in the shared network with the largest packets.
+    let others = others.choose_multiple(&mut rand::rng(), SAMPLE).into_iter();
+    chosen.extend(others.flat_map(|id| [(id.clone(), false), (id.clone(), true)]));
+    // Each path is tested in the shared network with the largest packets.
     let mut overlays: Vec<_> = driver
         .overlays
         .iter()
@@ -81,14 +87,16 @@ fn choose(driver: &Driver, mut chosen: BTreeSet<String>) -> io::Result<Vec<Probe
     overlays.sort_by_key(|it| std::cmp::Reverse(it.1.mtu));
     let mut probes = Vec::new();
     for (id, overlay) in overlays {
-        for (balancer, peer_id) in balancers(driver, id) {
-            if chosen.remove(&peer_id)
-                && let Some(peer) = driver.table.address(&peer_id)
+        for (balancer, node) in balancers(driver, id) {
+            if let Some(peer) = driver.table.address(&node.id)
+                && let Some(path) = chosen.take(&(node.id, overlay.layout.encrypted))
             {
                 let socket = peers::bind(&overlay.namespace, overlay.layout.balancer, 0)?;
                 probes.push(Probe {
-                    peer_id,
-                    peer,
+                    peer: if path.1 { tunnel::endpoint(peer) } else { peer },
+                    path,
+                    is_engine: node.engine,
+                    overhead: overlay.layout.overhead(),
                     socket,
                     balancer,
                     mtu: overlay.mtu,
@@ -101,6 +109,9 @@ fn choose(driver: &Driver, mut chosen: BTreeSet<String>) -> io::Result<Vec<Probe
 
 impl Probe {
     async fn passes(&self, size: u32) -> bool {
+        if self.is_engine {
+            return peers::is_refused(&self.socket, self.balancer, size, TIMEOUT).await;
+        }
         let mut silent = BTreeSet::from([self.balancer]);
         peers::ask(
             &self.socket,
@@ -113,12 +124,12 @@ impl Probe {
         silent.is_empty()
     }
 
-    async fn run(self) -> Option<NetworkProblem> {
+    async fn run(self) -> Option<(Path, NetworkProblem)> {
         let (ip, port) = (self.peer.ip(), self.peer.port());
         let (text, remedy) = if self.passes(self.mtu).await {
             return None;
         } else if self.passes(0).await {
-            let size = self.mtu + host::overhead(self.peer);
+            let size = self.mtu + self.overhead;
             (
                 format!("the MTU of the path is too small: packets of {size} bytes are lost, and small ones arrive"),
                 "set the real MTU on the interfaces or routes of both nodes; the networks follow by themselves".to_owned(),
@@ -131,10 +142,14 @@ impl Probe {
                 ),
             )
         };
-        Some(NetworkProblem {
-            peer_id: self.peer_id,
-            text,
-            remedy,
-        })
+        let peer_id = self.path.0.clone();
+        Some((
+            self.path,
+            NetworkProblem {
+                peer_id,
+                text,
+                remedy,
+            },
+        ))
     }
 }

@@ -50,11 +50,12 @@ const SETTINGS: [&str; 15] = [
 /// Returns a free UDP port for the VXLAN packets of a node. The nodes share a host, so each needs its own.
 ///
 /// The kernel opens the port only with the first network. So it is below those that the kernel and the routing mesh
-/// give out.
+/// give out. The next port is for WireGuard.
 fn vxlan_port() -> anyhow::Result<u16> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let next = |_| {
-        20_000 + ((std::process::id() * 61 + NEXT.fetch_add(1, Ordering::Relaxed)) % 10_000) as u16
+        20_000
+            + 2 * ((std::process::id() * 61 + NEXT.fetch_add(1, Ordering::Relaxed)) % 5_000) as u16
     };
     let free = (0..1000)
         .map(next)

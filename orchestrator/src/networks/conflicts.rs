@@ -54,7 +54,7 @@ pub fn warnings(
         let (is_own, taken) = match port.protocol() {
             Protocol::Sctp => continue,
             _ if is_udp => (
-                number == vxlan_port,
+                [vxlan_port, vxlan_port + 1].contains(&number),
                 nodes(&|it| it.udp_ports.contains(&number)),
             ),
             _ => (

@@ -3,14 +3,13 @@
 use skep_proto::{
     overlay,
     v1::{
-        Endpoint, EndpointSpec, Network, Node, PortConfig, Service, Task, TaskSpec,
+        Endpoint, Network, Node, PortConfig, Service, Task,
         port_config::{Protocol, PublishMode},
     },
 };
 use skep_store::{By, Object, Snapshot};
 
 use super::{ipam, is_ingress, is_node_local, requested, vni};
-use crate::scheduler::Image;
 
 /// The UDP port for VXLAN if the cluster names none (RFC 7348).
 const DEFAULT_PORT: u32 = 4789;
@@ -35,9 +34,13 @@ pub(crate) fn unavailable<'a>(nodes: impl Iterator<Item = &'a Node> + Clone) -> 
     let reason = |node| label(node, overlay::UNAVAILABLE);
     let first = nodes.clone().filter_map(reason).min()?;
     let nodes = names(nodes.filter(|node| reason(node) == Some(first)))?;
-    let shown = first.chars().filter(|it| !it.is_control());
-    let shown: String = shown.take(MAX_REASON_CHARS).collect();
-    Some(format!("no overlay networks on {nodes}: {shown}"))
+    Some(format!("no overlay networks on {nodes}: {}", shown(first)))
+}
+
+/// Returns a text from a node as a short line.
+pub(super) fn shown(text: &str) -> String {
+    let shown = text.chars().filter(|it| !it.is_control());
+    shown.take(MAX_REASON_CHARS).collect()
 }
 
 /// Returns the host names of a few of the nodes. `None` if there are no nodes.
@@ -62,7 +65,8 @@ pub fn port(node: &Node, of_cluster: u32) -> u32 {
     ports.find(|port| *port != 0).unwrap_or(DEFAULT_PORT)
 }
 
-pub(crate) fn label<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
+/// Returns an engine label of a node.
+pub fn label<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
     let engine = node.description.as_ref()?.engine.as_ref()?;
     engine.labels.get(name).map(String::as_str)
 }
@@ -71,15 +75,7 @@ pub(crate) fn label<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
 pub fn allocation(network: &Network) -> Option<(u32, Vec<String>)> {
     let vni = *vni::of(network.driver_state.as_ref()).ok()?.first()?;
     let subnets = ipam::subnets(network).filter(|subnet| subnet.addr().is_ipv4());
-    (!is_node_local(network) && !is_encrypted(network))
-        .then(|| (vni, subnets.map(|subnet| subnet.to_string()).collect()))
-}
-
-/// Engines encrypt a network that has the option, whatever its value is.
-fn is_encrypted(network: &Network) -> bool {
-    let drivers = [&network.driver_state, &network.spec().driver_config];
-    let mut drivers = drivers.into_iter().flatten();
-    drivers.any(|driver| driver.options.contains_key("encrypted"))
+    (!is_node_local(network)).then(|| (vni, subnets.map(|subnet| subnet.to_string()).collect()))
 }
 
 /// Returns the allocated ports that native nodes publish in the routing mesh.
@@ -112,24 +108,4 @@ pub(crate) fn of_service<'a>(snapshot: &'a Snapshot, service: &Service) -> Vec<&
     let named = named.filter_map(|it| snapshot.get::<Network>(&it.target));
     let all = named.chain(ingress.flatten()).map(|network| &**network);
     all.filter(|network| !is_node_local(network)).collect()
-}
-
-/// Returns the reason why native nodes cannot run a task with these overlay networks.
-pub(crate) fn obstacle<'a>(
-    spec: &TaskSpec,
-    endpoint: Option<&EndpointSpec>,
-    networks: impl Iterator<Item = &'a Network>,
-) -> Option<&'static str> {
-    let mut networks = networks.peekable();
-    networks.peek()?;
-    let mut ports = endpoint.into_iter().flat_map(|endpoint| &endpoint.ports);
-    if Image::of(spec) == Image::Process {
-        Some("a process of the host cannot join overlay networks; publish its ports with mode=host")
-    } else if networks.any(is_encrypted) {
-        Some("only Docker engines that are members of the swarm have encrypted networks")
-    } else if ports.any(|port| is_in_mesh(port) && port.protocol() == Protocol::Sctp) {
-        Some("only Docker engines that are members of the swarm have SCTP in the routing mesh")
-    } else {
-        None
-    }
 }

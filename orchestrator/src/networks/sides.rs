@@ -1,4 +1,4 @@
-//! Keeps each overlay network on one kind of node, because native nodes and Docker engines cannot reach each other.
+//! Keeps an overlay network on one kind of node if native nodes and Docker engines cannot [share](Policy::shares) it.
 //!
 //! - A network is on the side of its newest active task. The ingress network counts separately for each service.
 //! - Without an active task, it follows the networks that services link it to, and then the newest task that has ended.
@@ -15,7 +15,7 @@ use skep_proto::{
 };
 use skep_store::{By, Snapshot};
 
-use super::{OVERLAY, is_ingress, native};
+use super::{OVERLAY, is_ingress, native, policy::Policy};
 use crate::{
     facts::{created_at, is_drained, is_live, is_on_node, is_over},
     time::Time,
@@ -32,7 +32,7 @@ pub enum Side {
 
 impl Side {
     /// Returns the side of a node, even if it has lost its overlay networks.
-    pub(crate) fn of(node: &Node) -> Self {
+    pub fn of(node: &Node) -> Self {
         match native::has_plugin(node, "Network", OVERLAY) {
             true => Self::Engines,
             false => Self::Native,
@@ -76,20 +76,22 @@ impl Claim {
 }
 
 /// Returns the IDs that a task claims: those of its networks, with that of its service for the ingress network.
-pub fn claimed(task: &Task) -> impl Iterator<Item = &str> {
-    native::of_task(task).map(|network| key(network, &task.service_id))
+pub fn claimed(policy: Policy, task: &Task) -> impl Iterator<Item = &str> {
+    native::of_task(task).filter_map(move |network| key(policy, network, &task.service_id))
 }
 
-fn key<'a>(network: &'a Network, service_id: &'a str) -> &'a str {
-    match is_ingress(network) {
+fn key<'a>(policy: Policy, network: &'a Network, service_id: &'a str) -> Option<&'a str> {
+    (!policy.shares(network)).then_some(match is_ingress(network) {
         true => service_id,
         false => &network.id,
-    }
+    })
 }
 
 fn keys<'a>(snapshot: &'a Snapshot, service: &'a Service) -> impl Iterator<Item = &'a str> {
-    let networks = native::of_service(snapshot, service).into_iter();
-    networks.map(|network| key(network, &service.id))
+    let (policy, networks) = (Policy::of(snapshot), native::of_service(snapshot, service));
+    networks
+        .into_iter()
+        .filter_map(move |network| key(policy, network, &service.id))
 }
 
 /// The side on which a task must run.
@@ -111,11 +113,13 @@ impl Home {
             Self::Anywhere | Self::Undecided => None,
             Self::On(side) if side == Side::of(node) => None,
             Self::On(Side::Engines) => Some(
-                "its networks are on Docker engines, which Skep's own nodes cannot reach; drain all engines to move them",
+                "its networks are on Docker engines, which Skep's own nodes cannot reach; `swarmctl cluster update \
+                 --mix-networks` connects those that are not encrypted",
             ),
-            Self::On(Side::Native) => {
-                Some("its networks are on Skep's own nodes, which Docker engines cannot reach")
-            }
+            Self::On(Side::Native) => Some(
+                "its networks are on Skep's own nodes, which Docker engines cannot reach; `swarmctl cluster update \
+                 --mix-networks` connects those that are not encrypted",
+            ),
             Self::Nowhere => Some(
                 "some of its networks are on Docker engines and some on Skep's own nodes, which cannot reach each other",
             ),
@@ -129,6 +133,7 @@ pub(crate) struct Sides(OnceCell<Option<Claims>>);
 
 #[derive(Clone, Debug, Default)]
 struct Claims {
+    policy: Policy,
     greatest: HashMap<String, Claim>,
     links: HashMap<String, Vec<String>>,
 }
@@ -141,7 +146,7 @@ pub(crate) fn is_mixed(snapshot: &Snapshot) -> bool {
 
 impl Sides {
     pub fn of_task(&self, snapshot: &Snapshot, task: &Task) -> Home {
-        self.home(snapshot, claimed(task).collect())
+        self.home(snapshot, claimed(Policy::of(snapshot), task).collect())
     }
 
     pub fn of_service(&self, snapshot: &Snapshot, service: &Service) -> Home {
@@ -165,7 +170,10 @@ impl Sides {
             return Home::Anywhere;
         }
         let read = || is_mixed(snapshot).then(|| Claims::read(snapshot));
-        let Some(Claims { greatest, links }) = self.0.get_or_init(read) else {
+        let Some(Claims {
+            greatest, links, ..
+        }) = self.0.get_or_init(read)
+        else {
             return Home::Anywhere;
         };
         let own = keys.iter().filter_map(|key| greatest.get(*key));
@@ -189,7 +197,10 @@ impl Sides {
 
 impl Claims {
     fn read(snapshot: &Snapshot) -> Self {
-        let mut claims = Self::default();
+        let mut claims = Self {
+            policy: Policy::of(snapshot),
+            ..Self::default()
+        };
         for task in snapshot.all::<Task>() {
             if let Some(claim) = Claim::of(snapshot, task) {
                 claims.add(task, claim);
@@ -206,7 +217,7 @@ impl Claims {
     }
 
     fn add(&mut self, task: &Task, claim: Claim) {
-        for key in claimed(task) {
+        for key in claimed(self.policy, task) {
             if self.greatest.get(key) < Some(&claim) {
                 self.greatest.insert(key.to_owned(), claim);
             }

@@ -14,10 +14,12 @@ use skep_store::By;
 
 use crate::{
     facts::{is_live, is_on_node, state},
+    networks::policy::Policy,
     world::{SERVICE, World, attach, container, network, node, service},
 };
 
-/// Adds a node. The first letter of its ID makes it an engine (`e`), native (`n`), or a node that lacks `nft`.
+/// Adds a node. The first letter of its ID makes it an engine (`e`), native (`n`), native with WireGuard (`w`), or a
+/// node that lacks `nft`.
 pub(super) fn join(world: &mut World, id: &str) {
     let mut node = node(id);
     let engine = node
@@ -34,6 +36,10 @@ pub(super) fn join(world: &mut World, id: &str) {
     match &id[..1] {
         "e" => engine.plugins = vec![plugin("Network", "overlay")],
         "n" => engine.plugins.push(plugin("Network", overlay::PLUGIN)),
+        "w" => {
+            engine.plugins.push(plugin("Network", overlay::PLUGIN));
+            engine.labels = [(overlay::PUBLIC_KEY.into(), "key".into())].into();
+        }
         _ => engine.labels = [(overlay::UNAVAILABLE.into(), "install nft".into())].into(),
     }
     world.create(node);
@@ -135,7 +141,7 @@ fn native_nodes_get_tasks_and_load_balancers() {
 }
 
 #[test]
-fn encryption_sctp_and_processes_stay_off_native_nodes() {
+fn encryption_sctp_and_processes_stay_off_nodes_without_them() {
     let world = &mut world(&["n1"]);
     world.change::<Network>("back", |network| {
         let driver = network.driver_state.as_mut().unwrap();
@@ -202,4 +208,74 @@ fn one_batch_does_not_split_a_network() {
         let nodes: BTreeSet<_> = tasks.map(|task| &task.node_id).collect();
         assert_eq!(nodes.len(), 1);
     }
+}
+
+fn turn_on(world: &mut World, label: &str) {
+    world.change::<Cluster>("cluster", |cluster| {
+        let labels = &mut cluster.spec_mut().annotations_mut().labels;
+        labels.insert(label.to_owned(), "true".to_owned());
+    });
+}
+
+#[test]
+fn a_mixed_cluster_shares_the_networks_that_are_not_encrypted() {
+    let world = &mut world(&["e1", "w1"]);
+    world.change::<Network>("back", |network| {
+        let driver = network.driver_state.as_mut().unwrap();
+        driver.options.insert("encrypted".into(), String::new());
+    });
+    assert_eq!(deploy(world, global(on("each", 0, &["front"]))), "e1");
+    assert!(deploy(world, pinned(on("a", 1, &["front"]), "w1")).contains("--mix-networks"));
+    turn_on(world, overlay::MIX);
+    assert_eq!(["each", "a"].map(|id| places(world, id)), ["e1 w1", "w1"]);
+    assert_eq!(deploy(world, pinned(on("b", 1, &["back"]), "w1")), "w1");
+    assert_eq!(deploy(world, on("c", 4, &["front", "back"])), "w1");
+}
+
+#[test]
+fn a_cluster_that_encrypts_everything_uses_only_nodes_that_can() {
+    let world = &mut world(&["e1", "n1", "w1"]);
+    turn_on(world, overlay::MIX);
+    let refusal = |world: &World| {
+        let snapshot = world.snapshot();
+        let old = Policy::of(&snapshot);
+        let tasks = |node: &Node| {
+            snapshot
+                .all::<Task>()
+                .filter(|it| it.node_id == node.id)
+                .collect()
+        };
+        Policy {
+            encrypts_all: true,
+            ..old
+        }
+        .check(old, &Vec::from_iter(snapshot.all()), tasks)
+        .err()
+    };
+    assert_eq!(deploy(world, on("a", 3, &["front"])), "e1 n1 w1");
+    assert!(refusal(world).unwrap().contains("drain these nodes"));
+    world.remove::<Service>("a");
+    assert_eq!(deploy(world, pinned(on("b", 1, &["front"]), "w1")), "w1");
+    assert_eq!(refusal(world), None);
+    turn_on(world, overlay::ENCRYPT);
+    assert_eq!(deploy(world, on("c", 3, &["back"])), "w1");
+    assert_eq!(deploy(world, global(on("d", 0, &["front"]))), "w1");
+}
+
+#[test]
+fn an_engine_has_its_load_balancer_before_a_container_attaches() {
+    let world = &mut world(&["e1"]);
+    let mut task = Task { id: "guest".to_owned(), node_id: "e1".to_owned(), ..Default::default() };
+    task.set_desired_state(TaskState::Running);
+    task.spec_mut().runtime = Some(skep_proto::v1::task_spec::Runtime::Attachment(Default::default()));
+    task.spec_mut().networks = attach(&["front"]);
+    world.create(task);
+    let progress = |world: &World| {
+        let snapshot = world.snapshot();
+        (snapshot.get::<Node>("e1").unwrap().attachments.len(), is_on_node(snapshot.get::<Task>("guest").unwrap()))
+    };
+    world.settle();
+    assert_eq!(progress(world), (2, false));
+    world.rest();
+    assert_eq!(progress(world), (2, true));
 }

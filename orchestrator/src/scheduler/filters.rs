@@ -20,7 +20,10 @@ use crate::{
     constraint::{self, Constraint, Subject, go_architecture},
     features,
     ids::ServiceId,
-    networks::{native, sides::Home},
+    networks::{
+        policy::{Demands, Policy},
+        sides::Home,
+    },
 };
 
 /// The reasons why a node cannot run a task, in the order in which they are checked.
@@ -123,8 +126,7 @@ pub(super) struct Needs {
     /// The ID of the task's service, and the largest number of its tasks on a node.
     max_replicas: Option<(ServiceId, u64)>,
     pub label_rules: LabelRules,
-    /// The reason why native nodes cannot give the task its networks.
-    not_native: Option<&'static str>,
+    networks: Demands,
     home: Home,
     stops_when_isolated: bool,
 }
@@ -145,6 +147,7 @@ impl Needs {
     pub fn find(task: &Task, snapshot: &Snapshot) -> Self {
         Self {
             label_rules: LabelRules::of(task, snapshot),
+            networks: Demands::of_task(Policy::of(snapshot), task),
             ..Self::of(task)
         }
     }
@@ -152,7 +155,6 @@ impl Needs {
     /// Returns what the spec of the task needs.
     pub fn of(task: &Task) -> Self {
         let placement = task.spec().placement.as_ref();
-        let endpoint = task.endpoint.as_ref().and_then(|it| it.spec.as_ref());
         let most = placement.map_or(0, |placement| placement.max_replicas);
         Self {
             spread: spread::labels(task),
@@ -167,7 +169,7 @@ impl Needs {
             host_ports: host_ports(task).collect(),
             max_replicas: (most > 0).then(|| (ServiceId::of_task(task).clone(), most)),
             label_rules: LabelRules::default(),
-            not_native: native::obstacle(task.spec(), endpoint, native::of_task(task)),
+            networks: Demands::default(),
             home: Home::Anywhere,
             stops_when_isolated: (task.service_annotations().labels)
                 .contains_key(executor::STOP_WHEN_ISOLATED),
@@ -181,8 +183,9 @@ impl Needs {
 
     /// Returns the reason why a node with overlay networks cannot have those of the task.
     pub fn overlay_obstacle(&self, node: &Node) -> Option<&'static str> {
-        let not_native = self.not_native.filter(|_| native::is_native(node));
-        not_native.or_else(|| self.home.obstacle(node))
+        self.networks
+            .obstacle(node)
+            .or_else(|| self.home.obstacle(node))
     }
 
     /// Whether the tasks publish ports of their node.

@@ -9,6 +9,7 @@ use crate::{
     ids::NodeId,
     networks::{
         OVERLAY, native,
+        policy::{Demands, Policy},
         sides::{Home, Side},
     },
     scheduler::{Image, has_network_driver},
@@ -58,7 +59,7 @@ pub(super) struct Requirements {
     constraints: Vec<Constraint>,
     image: Image,
     needs_overlay: bool,
-    excludes_native: bool,
+    networks: Demands,
     side: Option<Side>,
 }
 
@@ -75,7 +76,7 @@ impl Requirements {
             constraints: constraints.unwrap_or_default(),
             image: Image::of(spec),
             needs_overlay: !networks.is_empty() || ports.any(native::is_in_mesh),
-            excludes_native: native::obstacle(spec, endpoint, networks.into_iter()).is_some(),
+            networks: Demands::new(Policy::of(context.snapshot), spec, endpoint, &networks),
             side: None,
         };
         let side = match context.sides.of_service(context.snapshot, context.service) {
@@ -102,7 +103,7 @@ impl Requirements {
             && self.constraints.iter().all(|it| it.matches(node))
             && self.image.runs_on(node)
             && (!self.needs_overlay || has_network_driver(node, OVERLAY))
-            && !(self.excludes_native && native::is_native(node))
+            && self.networks.obstacle(node).is_none()
             && !self.is_on_other_side(node)
     }
 }

@@ -1,6 +1,6 @@
 //! Validation of cluster specs.
 
-use skep_proto::v1::ClusterSpec;
+use skep_proto::{overlay, v1::ClusterSpec};
 use skep_raft::Ticks;
 
 use super::{nanos, placement};
@@ -19,6 +19,18 @@ pub fn check(spec: &ClusterSpec) -> Result<(), ApiError> {
         ));
     }
     placement::check_cluster_labels(spec)?;
+    for name in [overlay::MIX, overlay::ENCRYPT] {
+        if let Some(value) = spec
+            .annotations()
+            .labels
+            .get(name)
+            .filter(|it| it.parse::<bool>().is_err())
+        {
+            return Err(ApiError::invalid(format!(
+                "label {name}: '{value}' is not true or false"
+            )));
+        }
+    }
     let ca = spec.ca_config();
     if ca.node_cert_expiry.is_some() && nanos(ca.node_cert_expiry.as_ref()) < MIN_NODE_CERT_EXPIRY {
         return Err(ApiError::invalid(

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, ValueEnum, builder::NonEmptyStringValueParser, value_parser};
 use skep_client::lookup;
 use skep_proto::{
+    overlay,
     placement::STRATEGY,
     v1::{Cluster, ClusterSpec, KeyRotation},
 };
@@ -23,7 +24,7 @@ use crate::{
 #[command(group(ArgGroup::new("change").required(true).multiple(true).args([
     "autolock", "cert_expiry", "dispatcher_heartbeat", "task_history_limit", "snapshot_interval",
     "max_snapshots", "log_entries_for_slow_followers", "heartbeat_tick", "election_tick",
-    "log_driver", "log_options", "rotate_join_token", "strategy",
+    "log_driver", "log_options", "rotate_join_token", "strategy", "mix_networks", "encrypt_networks",
 ])))]
 pub(crate) struct Update {
     /// Require the unlock key after a restart of a manager. Enabling this prints the key
@@ -48,6 +49,12 @@ pub(crate) struct Update {
     /// Placement strategy for services that do not set one
     #[arg(long, value_name = "NAME", value_parser = STRATEGIES)]
     strategy: Option<String>,
+    /// Let Skep's own nodes and Docker engines in the swarm share overlay networks
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    mix_networks: Option<bool>,
+    /// Encrypt all overlay networks with WireGuard, including the routing mesh
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    encrypt_networks: Option<bool>,
     /// Number of Raft log entries between two snapshots
     #[arg(long, value_name = "N")]
     snapshot_interval: Option<u64>,
@@ -130,6 +137,13 @@ impl Update {
             let labels = &mut spec.annotations_mut().labels;
             labels.insert(STRATEGY.to_owned(), strategy.clone());
         }
+        for (label, value) in [
+            (overlay::MIX, self.mix_networks),
+            (overlay::ENCRYPT, self.encrypt_networks),
+        ] {
+            let labels = &mut spec.annotations_mut().labels;
+            labels.extend(value.map(|it| (label.to_owned(), it.to_string())));
+        }
         let raft = spec.raft_mut();
         for (place, said) in [
             (&mut raft.snapshot_interval, self.snapshot_interval),
@@ -205,7 +219,7 @@ mod tests {
         let line = "update --cert-expiry=720h --dispatcher-heartbeat=10s --task-history-limit=-1 \
                     --snapshot-interval=5 --max-snapshots=1 --log-entries-for-slow-followers=6 \
                     --heartbeat-tick=2 --election-tick=20 --log-driver=syslog --log-opt=a=b \
-                    --strategy=binpack";
+                    --strategy=binpack --mix-networks=false --encrypt-networks";
         let update = Line::try_parse_from(line.split_whitespace())
             .unwrap()
             .update;
@@ -221,6 +235,8 @@ mod tests {
         assert_eq!(seconds(spec.dispatcher().heartbeat_period), 10);
         assert_eq!(spec.orchestration().task_history_retention_limit, -1);
         assert_eq!(spec.annotations().labels[STRATEGY], "binpack");
+        let labels = [overlay::MIX, overlay::ENCRYPT].map(|it| &spec.annotations().labels[it]);
+        assert_eq!(labels, ["false", "true"]);
         let raft = spec.raft();
         assert_eq!((raft.snapshot_interval, raft.keep_old_snapshots), (5, 1));
         assert_eq!(raft.log_entries_for_slow_followers, 6);

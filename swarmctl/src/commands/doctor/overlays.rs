@@ -44,7 +44,30 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     if facts.tasks.iter().all(|it| it.networks.is_empty()) {
         return;
     }
+    let encrypts_all = facts
+        .cluster
+        .spec()
+        .annotations()
+        .labels
+        .get(overlay::ENCRYPT)
+        .is_some_and(|it| it == "true");
+    let mut drivers = facts.networks.iter().flat_map(|it| &it.0.driver_state);
+    let encrypts = encrypts_all || drivers.any(|it| it.options.contains_key("encrypted"));
     for node in ready {
+        findings.extend(
+            label(node, overlay::NO_ENCRYPTION)
+                .filter(|_| encrypts)
+                .map(|reason| Finding {
+                    severity: Severity::Warning,
+                    check: "network",
+                    problem: format!("{} cannot encrypt networks: {reason}", node_name(node)),
+                    consequence: "It gets no tasks with encrypted networks.".to_owned(),
+                    remedy: format!(
+                        "on {}: remove this cause, and restart swarmd",
+                        node_name(node)
+                    ),
+                }),
+        );
         findings.extend(label(node, overlay::UNAVAILABLE).map(|reason| {
             Finding {
                 severity: Severity::Warning,
