@@ -52,7 +52,9 @@ class Node(Server):
 
     def start_engine(self) -> None:
         if self.kind != "oci":
-            self.start("dockerd", f"dockerd --log-level warn --insecure-registry {REGISTRY}")
+            # Tests read in the log what a member knows about the others.
+            level = "info" if self.kind == "stock" else "warn"
+            self.start("dockerd", f"dockerd --log-level {level} --insecure-registry {REGISTRY}")
 
     def start_swarmd(self) -> None:
         """Starts swarmd when the engine is ready, as the systemd unit does."""
@@ -80,11 +82,15 @@ class Task(Host):
 
 
 class Cluster:
-    """Booted nodes, which a test can prepare before it calls `start`. The first nodes are the managers."""
+    """Booted nodes, which a test can prepare before it calls `start`. The first nodes are the managers.
+
+    The kind is that of all nodes, or one for each, such as `oci+stock`.
+    """
 
     def __init__(self, bed: Bed, kind: str, size: int = 3) -> None:
         self.bed, self.client, self.kind = bed, bed.client, kind
-        self.nodes = [Node(bed, number + 1, kind).boot() for number in range(size)]
+        kinds = kind.split("+") if "+" in kind else [kind] * size
+        self.nodes = [Node(bed, number, it).boot() for number, it in enumerate(kinds, 1)]
         self.manager = self.nodes[0]
         self.api = self.manager.api
 
@@ -92,15 +98,16 @@ class Cluster:
         for node in self.nodes:
             node.start_engine()
         self.manager.start_swarmd()
-        if self.kind == "stock":
+        port = 2377 if self.manager.kind == "stock" else 4242
+        if self.manager.kind == "stock":
             self.docker(f"swarm init --advertise-addr {self.manager.address}")
         tokens = wait("the manager", lambda: self.api("swarm"))["JoinTokens"]
         for node in self.nodes[1:]:
             token = tokens["Manager" if node.number <= managers else "Worker"]
-            node.settings |= {"SWARM_JOIN_ADDR": self.manager.address, "SWARM_JOIN_TOKEN": token}
+            node.settings |= {"SWARM_JOIN_ADDR": f"{self.manager.address}:{port}", "SWARM_JOIN_TOKEN": token}
             node.start_swarmd()
-            if self.kind == "stock":
-                node.run(f"docker swarm join --token {token} {self.manager.address}")
+            if node.kind == "stock":
+                node.run(f"docker swarm join --token {token} {self.manager.address}:{port}")
         self.wait_ready()
         return self
 

@@ -5,6 +5,7 @@ import json
 import shlex
 import socket
 import subprocess
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -86,14 +87,17 @@ class Host:
         """Looks a name up as the programs of this host do."""
         return {line.split()[0] for line in self.run(f"getent ahosts {name}").splitlines()}
 
-    def open(self, protocol: str, family: int = socket.AF_INET, timeout: float = 10) -> socket.socket:
-        """Returns a new socket in the network of this host."""
+    def inside(self, create: Callable[[], socket.socket]) -> socket.socket:
+        """Creates a socket in the network of this host."""
         with open("/proc/thread-self/ns/net") as own, open(self.proc / "ns/net") as other:
             try:
                 _set_namespace(other.fileno())
-                opened = socket.socket(family, PROTOCOLS[protocol])
+                return create()
             finally:
                 _set_namespace(own.fileno())
+
+    def open(self, protocol: str, family: int = socket.AF_INET, timeout: float = 10) -> socket.socket:
+        opened = self.inside(lambda: socket.socket(family, PROTOCOLS[protocol]))
         opened.settimeout(timeout)
         return opened
 

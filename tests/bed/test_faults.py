@@ -107,11 +107,13 @@ def test_a_node_mends_its_namespaces(cluster: Cluster, lab: Lab, damage: str) ->
         node.run("; ".join(f"nsenter --net={it} {damage}" for it in overlays))
 
 
-def test_a_node_mends_its_link_to_the_mesh(cluster: Cluster, lab: Lab) -> None:
+def test_a_node_mends_the_links_of_its_host(cluster: Cluster, lab: Lab) -> None:
     with mending(cluster, lab) as node:
         links = json.loads(node.run("ip -json link show type veth"))
-        [link] = (it["ifname"] for it in links if it["ifname"].startswith("sk") and "master" not in it)
-        node.run(f"ip link delete {link}")
+        own = [it["ifname"] for it in links if it["ifname"].startswith("sk")]
+        assert own
+        node.run("; ".join(f"ip link delete {it}" for it in own))
+    wait("the way out", partial(lab.single.reaches, SWITCH), MENDING_SECONDS)
 
 
 # This test is the last one, because a Docker engine does not restore its own rules.

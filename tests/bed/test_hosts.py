@@ -99,7 +99,7 @@ def test_removed_stacks_leave_nothing_behind(bed: Bed, kind: str) -> None:
 
     def is_clean(node: Node) -> bool:
         # The node's bridge and tables stay, but the tables must not grow.
-        assert not {it for it in inventory(node) - pristine if not re.search(r"skep-\w{8}|^table ", it)}
+        assert not {it for it in inventory(node) - pristine if not re.search(r"skep-\w{8}|sk\w{8}-\+|^table ", it)}
         rules = node.run("nft --stateless list ruleset")
         assert not re.search(r"\b80\d\d\b", rules), rules
         assert len(rules.split()) <= sizes.setdefault(node.name, len(rules.split())), rules

@@ -1,6 +1,5 @@
 """A node's tasks and volumes when it starts with other options, or leaves."""
 
-import pytest
 from cluster import ENGINE, Cluster, Node, Task
 from servers import Bed
 from stacks import create_probe
@@ -63,16 +62,28 @@ def test_a_stopped_node_that_leaves_ends_its_tasks(bed: Bed, kind: str) -> None:
     wait("the end of the task", lambda: not task.proc.exists(), seconds=10)
 
 
-@pytest.mark.parametrize("fault", ["only DOCKER_HOST names the engine", "the engine does not answer"])
-def test_a_node_of_the_first_release_keeps_its_engine(bed: Bed, fault: str) -> None:
+def test_a_node_that_has_not_stored_its_executor_waits_for_its_engine(bed: Bed) -> None:
     cluster, node, task = start(bed, "docker")
     node.kill("swarmd")
-    # That release did not store its executor.
-    node.run(f"rm {STATE}/executor; mv {ENGINE} /run/elsewhere.sock")
-    if fault == "the engine does not answer":
-        assert "docker.sock" in refusal(node, "")
-        node.run(f"mv /run/elsewhere.sock {ENGINE}")
-        node.start_swarmd()
-    else:
-        node.start("swarmd", f"env DOCKER_HOST=unix:///run/elsewhere.sock swarmd --state-dir {STATE}")
+    node.run(f"rm {STATE}/executor; mv {ENGINE} /run/away.sock")
+    assert "docker.sock" in refusal(node, "")
+    node.run(f"mv /run/away.sock {ENGINE}")
+    node.start_swarmd()
+    assert_in_control(cluster, task)
+
+
+def test_a_node_keeps_the_engine_that_docker_host_names(bed: Bed) -> None:
+    cluster = Cluster(bed, "docker", size=1)
+    node = cluster.manager
+    node.start_engine()
+    wait("the engine", lambda: node.api("info", ENGINE))
+    node.run(f"mv {ENGINE} /run/elsewhere.sock")
+    command = f"env DOCKER_HOST=unix:///run/elsewhere.sock swarmd --state-dir {STATE}"
+    node.start("swarmd", command)
+    cluster.wait_ready()
+    create_probe(cluster, "db", "")
+    [task] = cluster.tasks("db")
+    assert node.api("containers/json", "/run/elsewhere.sock")
+    node.kill("swarmd")
+    node.start("swarmd", command)
     assert_in_control(cluster, task)

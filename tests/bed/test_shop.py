@@ -1,4 +1,4 @@
-"""The shop of examples/shop, on three managers."""
+"""The shop of examples/shop, on three managers. With several kinds of node, only the first one is a manager."""
 
 from functools import partial
 
@@ -12,7 +12,7 @@ UPDATES, REQUESTS = (20, 50_000) if FULL else (2, 1000)
 
 @pytest.fixture(scope="module")
 def cluster(booted: Cluster) -> Cluster:
-    return booted.start(managers=3)
+    return booted.start(managers=1 if "+" in booted.kind else 3)
 
 
 @pytest.fixture(scope="module")
