@@ -35,14 +35,8 @@ def prove_password(greeting: bytes, challenge: bytes) -> bytes:
     salted = hashlib.pbkdf2_hmac("sha256", password, b64decode(salt), int(rounds))
     key = hmac.digest(salted, b"Client Key", "sha256")
     final = b"c=biws,r=" + nonce
-    signature = hmac.digest(
-        hashlib.sha256(key).digest(), b",".join([greeting, challenge, final]), "sha256"
-    )
-    return (
-        final
-        + b",p="
-        + b64encode(bytes(a ^ b for a, b in zip(key, signature, strict=True)))
-    )
+    signature = hmac.digest(hashlib.sha256(key).digest(), b",".join([greeting, challenge, final]), "sha256")
+    return final + b",p=" + b64encode(bytes(a ^ b for a, b in zip(key, signature, strict=True)))
 
 
 def query(statement: str) -> object:
@@ -65,13 +59,9 @@ def query(statement: str) -> object:
         exchange(b"", b"\0\3\0\0user\0postgres\0\0", b"R")
         greeting = b"n=,r=" + secrets.token_hex().encode()
         first = b"n,," + greeting
-        challenge = exchange(
-            b"p", b"SCRAM-SHA-256\0" + len(first).to_bytes(4) + first, b"R"
-        )[b"R"][4:]
+        challenge = exchange(b"p", b"SCRAM-SHA-256\0" + len(first).to_bytes(4) + first, b"R")[b"R"][4:]
         exchange(b"p", prove_password(greeting, challenge), b"Z")
-        return json.loads(
-            exchange(b"Q", f"{SCHEMA}; {statement}\0".encode(), b"Z")[b"D"][6:]
-        )
+        return json.loads(exchange(b"Q", f"{SCHEMA}; {statement}\0".encode(), b"Z")[b"D"][6:])
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -84,18 +74,14 @@ class Handler(BaseHTTPRequestHandler):
             case "GET", "/":
                 return 200, {"visits": count_visit(), "served_by": socket.gethostname()}
             case "GET", "/orders":
-                return 200, query(
-                    "SELECT coalesce(json_agg(orders ORDER BY id), '[]') FROM orders"
-                )
+                return 200, query("SELECT coalesce(json_agg(orders ORDER BY id), '[]') FROM orders")
             case "POST", "/orders":
                 length = int(self.headers.get("Content-Length", 0))
                 if not 0 < length <= MAX_ITEM:
                     return 400, f"an item has 1 to {MAX_ITEM} bytes"
                 # Hexadecimal digits cannot inject SQL.
                 item = f"convert_from(decode('{self.rfile.read(length).hex()}', 'hex'), 'UTF8')"
-                return 201, query(
-                    f"INSERT INTO orders (item) VALUES ({item}) RETURNING to_json(orders)"
-                )
+                return 201, query(f"INSERT INTO orders (item) VALUES ({item}) RETURNING to_json(orders)")
         return 404, "not found"
 
     def do_GET(self) -> None:
