@@ -55,7 +55,7 @@ pub(crate) fn is_overlay(attachment: &v1::NetworkAttachment) -> bool {
         .network
         .as_ref()
         .and_then(|it| it.driver_state.as_ref());
-    driver.is_some_and(|it| it.name == "overlay")
+    driver.is_some_and(|it| matches!(&*it.name, "overlay" | ""))
 }
 
 /// Returns the overlay networks of a task. The ingress network is the last, so that `eth0` leads to other services.

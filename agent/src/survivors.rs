@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::{
     executor::{Failure, container, docker::Engine, local::record::Record, oci},
-    task_store::{self, TaskStore},
+    task_store,
 };
 
 /// The time limit for an engine to list its containers.
@@ -86,22 +86,20 @@ pub fn has_database(state_dir: &Path) -> bool {
     task_store::file(state_dir).exists()
 }
 
-/// Searches on this host and in the engines at these addresses. No agent may use the state directory meanwhile.
+/// Searches on this host and in the engines at these addresses. Changes no file. No agent may use the state directory
+/// meanwhile.
 ///
 /// # Errors
 /// When the stored tasks cannot be read.
 pub async fn find(state_dir: &Path, engines: &[String]) -> io::Result<Survivors> {
     let mut found = Survivors::default();
-    if !state_dir.join("worker").exists() {
-        return Ok(found);
-    }
     let dir = state_dir.to_owned();
-    let (store, stored) = tokio::task::spawn_blocking(move || TaskStore::open(&dir)).await??;
+    let stored = tokio::task::spawn_blocking(move || task_store::peek(&dir)).await??;
     let mut in_engines = None;
-    for task in stored.into_iter().filter_map(|it| it.task) {
+    for (task, record) in stored {
         let status = docker_status(&task);
         found.has_used_engine |= status.is_some();
-        let record = Record::load(&store.record(&task.id)).ok().flatten();
+        let record = record.and_then(|it| Record::decode(&it).ok());
         let (place, container_id) = if oci::has_container(state_dir, &task.id) {
             (Place::Oci, String::new())
         } else if record.is_some_and(|it| it.is_alive()) {
@@ -126,7 +124,6 @@ pub async fn find(state_dir: &Path, engines: &[String]) -> io::Result<Survivors>
             container_id,
         });
     }
-    store.close();
     Ok(found)
 }
 

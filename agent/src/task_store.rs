@@ -57,6 +57,25 @@ pub(crate) fn file(state_dir: &Path) -> PathBuf {
     state_dir.join("worker").join("tasks.db")
 }
 
+/// Returns the stored tasks that are not damaged, with their records. Changes no file. Blocks.
+pub(crate) fn peek(state_dir: &Path) -> io::Result<Vec<(v1::Task, Option<Vec<u8>>)>> {
+    let root = state_dir.join("worker").join("tasks");
+    if !root.exists() {
+        return Ok(Vec::new());
+    }
+    let mut contents = File::peek(&file(state_dir))?;
+    let (_, old) = old_files::find(&root, &contents)?;
+    contents.extend(
+        old.into_iter()
+            .filter_map(|(key, value)| Some((key, value?))),
+    );
+    let (stored, mut records) = read(&root, contents)?;
+    Ok(stored
+        .into_iter()
+        .filter_map(|it| Some((it.task?, records.remove(&it.id))))
+        .collect())
+}
+
 /// The stored tasks of a node. Clones share the same database.
 #[derive(Clone, Debug)]
 pub(crate) struct TaskStore {

@@ -14,7 +14,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use redb::{ReadableDatabase as _, ReadableTable as _, TableDefinition, backends::FileBackend};
+use redb::{
+    ReadableDatabase as _, ReadableTable as _, StorageBackend as _, TableDefinition,
+    backends::{FileBackend, InMemoryBackend},
+};
 
 use super::Change;
 use crate::disk;
@@ -52,6 +55,21 @@ impl File {
             database: Some(database),
         };
         Ok((file, contents))
+    }
+
+    /// Reads a copy of a file, because opening it would change it. A missing or damaged file has no entries.
+    pub(crate) fn peek(path: &Path) -> io::Result<Contents> {
+        let bytes = match fs::read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Contents::new()),
+            bytes => bytes?,
+        };
+        let copy = InMemoryBackend::new();
+        copy.set_len(bytes.len() as u64)?;
+        copy.write(0, &bytes)?;
+        match unless_panicked(|| read(&redb::Builder::new().create_with_backend(copy)?)) {
+            Err(error) if is_damage(&error) => Ok(Contents::new()),
+            contents => contents.map_err(into_io),
+        }
     }
 
     /// Commits all changes or none. They are durable when this returns.

@@ -1,10 +1,13 @@
 //! Reads the files in which earlier versions stored each task: `tasks/<id>/{task.pb,status.pb,process.json}`.
 
-use std::{fs, io, path::Path};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 use super::{Part, is_safe};
 use crate::{
-    database::{Contents, File},
+    database::{Change, Contents, File},
     disk,
 };
 
@@ -18,11 +21,8 @@ const FILES: [(&str, Part); 3] = [
     ("process.json", Part::Record),
 ];
 
-/// Moves the tasks of an earlier version into the database and removes their files.
-///
-/// After a power cut, removed files can exist again. So the files of a task that is already in the database are only
-/// removed.
-pub(super) fn take_over(root: &Path, file: &mut File, contents: &mut Contents) -> io::Result<()> {
+/// Returns the directories with such files, and the entries that `contents` lacks.
+pub(super) fn find(root: &Path, contents: &Contents) -> io::Result<(Vec<PathBuf>, Vec<Change>)> {
     let mut dirs = Vec::new();
     let mut changes = Vec::new();
     for entry in fs::read_dir(root)? {
@@ -48,6 +48,15 @@ pub(super) fn take_over(root: &Path, file: &mut File, contents: &mut Contents) -
             dirs.push(dir);
         }
     }
+    Ok((dirs, changes))
+}
+
+/// Moves the tasks of an earlier version into the database and removes their files.
+///
+/// After a power cut, removed files can exist again. So the files of a task that is already in the database are only
+/// removed.
+pub(super) fn take_over(root: &Path, file: &mut File, contents: &mut Contents) -> io::Result<()> {
+    let (dirs, changes) = find(root, contents)?;
     if dirs.is_empty() {
         return Ok(());
     }

@@ -334,7 +334,10 @@ fn networks_are_the_engines_own() {
 
     for driver in ["overlay", ""] {
         let why = refused(|task, _| task.networks = vec![attachment("net", driver, false)]);
-        assert!(why.contains("\"net\" is an overlay"), "{why}");
+        assert!(
+            why.contains("no IPv4 address in the overlay network \"net\""),
+            "{why}"
+        );
     }
 }
 
