@@ -272,7 +272,7 @@ impl Overlay {
                 .try_for_each(|ip| kernel.set_neighbour(bridge, ip, mac))
         };
         let remote = |address, node: Option<SocketAddr>| {
-            kernel.set_tunnel(vxlan, mac(address), node)?;
+            kernel.set_tunnel(vxlan, mac(address), node.map(without_shortcut))?;
             kernel.set_behind(vxlan, mac(address), node.is_some())?;
             // The VXLAN device answers ARP requests from this entry.
             kernel.set_neighbour(vxlan, address.into(), node.map(|_| mac(address)))?;
@@ -374,6 +374,17 @@ impl Overlay {
         self.remove_links(&[VXLAN, UPLINK])?;
         files::optional(namespace::remove(&self.path))?;
         files::optional(fs::remove_file(self.path.with_extension("json")))
+    }
+}
+
+/// Returns the destination for packets to a node. The nodes of `swarmd dev` share the loopback address.
+///
+/// The kernel hands packets for a local address directly to the other VXLAN device, with the route and the connection of
+/// the first namespace, and then drops them. It does not do that for the broadcast address.
+fn without_shortcut(node: SocketAddr) -> SocketAddr {
+    match node.ip() {
+        IpAddr::V4(ip) if ip.is_loopback() => ([127, 255, 255, 255], node.port()).into(),
+        _ => node,
     }
 }
 
