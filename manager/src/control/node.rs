@@ -3,9 +3,9 @@
 mod demotion;
 mod removal;
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
-use skep_proto::v1::*;
+use skep_proto::{overlay, v1::*};
 use skep_raft::Status as RaftStatus;
 use skep_store::Tx;
 
@@ -65,12 +65,15 @@ pub(super) fn update_in(
 ) -> Result<Arc<Node>, ApiError> {
     let version = request.node_version.ok_or_else(ApiError::missing)?;
     let spec = request.spec.ok_or_else(ApiError::missing)?;
-    let address = spec.annotations().labels.get(skep_proto::overlay::ADDRESS);
-    if let Some(value) = address.filter(|it| it.parse::<std::net::IpAddr>().is_err()) {
-        let label = skep_proto::overlay::ADDRESS;
-        return Err(ApiError::invalid(format!(
-            "label {label}: '{value}' is not an IP address"
-        )));
+    if let Some(value) = spec.annotations().labels.get(overlay::ADDRESS) {
+        let is_usable =
+            |it: IpAddr| !(it.is_loopback() || it.is_unspecified() || it.is_multicast());
+        if !value.parse().is_ok_and(is_usable) {
+            return Err(ApiError::invalid(format!(
+                "label {}: '{value}' is not an IP address at which other hosts can reach a node",
+                overlay::ADDRESS
+            )));
+        }
     }
     let mut node = stored::<Node>(tx, &request.node_id)?;
     let roles = (node.spec().desired_role(), spec.desired_role());

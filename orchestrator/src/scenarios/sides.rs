@@ -265,14 +265,23 @@ fn a_cluster_that_encrypts_everything_uses_only_nodes_that_can() {
 #[test]
 fn an_engine_has_its_load_balancer_before_a_container_attaches() {
     let world = &mut world(&["e1"]);
-    let mut task = Task { id: "guest".to_owned(), node_id: "e1".to_owned(), ..Default::default() };
+    let mut task = Task {
+        id: "guest".to_owned(),
+        node_id: "e1".to_owned(),
+        ..Default::default()
+    };
     task.set_desired_state(TaskState::Running);
-    task.spec_mut().runtime = Some(skep_proto::v1::task_spec::Runtime::Attachment(Default::default()));
+    task.spec_mut().runtime = Some(skep_proto::v1::task_spec::Runtime::Attachment(
+        Default::default(),
+    ));
     task.spec_mut().networks = attach(&["front"]);
     world.create(task);
     let progress = |world: &World| {
         let snapshot = world.snapshot();
-        (snapshot.get::<Node>("e1").unwrap().attachments.len(), is_on_node(snapshot.get::<Task>("guest").unwrap()))
+        (
+            snapshot.get::<Node>("e1").unwrap().attachments.len(),
+            is_on_node(snapshot.get::<Task>("guest").unwrap()),
+        )
     };
     world.settle();
     assert_eq!(progress(world), (2, false));

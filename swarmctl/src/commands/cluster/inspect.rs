@@ -92,6 +92,11 @@ fn fields(cluster: &Cluster) -> Fields {
                 spec.orchestration().task_history_retention_limit,
             );
         })
+        .section("Networks", |section| {
+            let label = |name| spec.annotations().labels.get(name);
+            section.maybe("Mixed with engines", label(skep_proto::overlay::MIX));
+            section.maybe("All encrypted", label(skep_proto::overlay::ENCRYPT));
+        })
         .section("Dispatcher", |section| {
             section.maybe(
                 "Heartbeat",
