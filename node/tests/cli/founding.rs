@@ -35,6 +35,12 @@ async fn said_by_founder(on_terminal: bool) -> String {
     };
     if on_terminal {
         timeout(TIMEOUT, read).await.unwrap();
+        // The daemon is a child of `script`, and would outlive it.
+        let pid = fs::read_to_string(manager.dir.join("swarmd.lock")).unwrap();
+        let pid = rustix::process::Pid::from_raw(pid.parse().unwrap()).unwrap();
+        rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+        let mut script = manager.child;
+        timeout(TIMEOUT, script.wait()).await.unwrap().unwrap();
     } else {
         manager.stop().await;
         timeout(TIMEOUT, read).await.unwrap();

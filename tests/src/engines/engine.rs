@@ -237,8 +237,11 @@ impl Drop for Engine {
             let _ = self.try_docker(&remove);
         }
         self.stop();
-        let _ = Command::new("ip")
-            .args(["netns", "delete", &self.name])
-            .status();
+        // A leftover mount can keep the namespace alive, and with it this interface.
+        for kind in ["link", "netns"] {
+            let _ = Command::new("ip")
+                .args([kind, "delete", &self.name])
+                .status();
+        }
     }
 }

@@ -74,4 +74,7 @@ async fn one_service_runs_on_engines_and_on_a_worker_without_one() {
     .await;
     let runs = |pid: &i32| std::path::Path::new("/proc").join(pid.to_string()).exists();
     assert!(!pids.iter().any(runs));
+    // The bridge belongs to this directory, not to that of the node.
+    fixture.cluster.kill("worker-1").await;
+    skep_agent::end_leftovers(dir.path()).unwrap();
 }
