@@ -1,6 +1,7 @@
 """Options and fixtures. The tests of one module share a cluster."""
 
 import signal
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -25,7 +26,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "kind" in metafunc.fixturenames:
-        metafunc.parametrize("kind", metafunc.config.option.kinds.split(","), indirect=True, scope="module")
+        # pytest keeps a fixture only while its parameter is the identical object.
+        kinds = map(sys.intern, metafunc.config.option.kinds.split(","))
+        metafunc.parametrize("kind", list(kinds), indirect=True, scope="module")
 
 
 @pytest.hookimpl(tryfirst=True)

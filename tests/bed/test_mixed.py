@@ -64,10 +64,14 @@ def test_virtual_ips_and_ports_of_skep_lead_to_the_engine(cluster: Cluster, task
 
 
 @pytest.mark.emulated
-@protocols
-def test_virtual_ips_and_ports_of_the_engine_lead_to_skep(cluster: Cluster, tasks: list[Task], protocol: str) -> None:
-    wait_served(partial(tasks[-1].ask, cluster.virtual_ip("mix_echo", "mix_front"), PROBE, protocol), tasks)
-    wait_served(partial(cluster.client.ask, cluster.nodes[3].address, ECHO, protocol), tasks)
+def test_virtual_ips_and_ports_of_the_engine_lead_to_skep(bed: Bed) -> None:
+    # The emulated machine is too slow for a larger cluster.
+    cluster = Cluster(bed, "oci+stock").start()
+    cluster.deploy("mix", {"echo": probe(port=ECHO, networks=["front"])}, {"front": {}})
+    _, caller = tasks = wait_connected(cluster)
+    for protocol in "tcp", "udp":
+        wait_served(partial(caller.ask, cluster.virtual_ip("mix_echo", "mix_front"), PROBE, protocol), tasks)
+        wait_served(partial(cluster.client.ask, caller.node.address, ECHO, protocol), tasks)
 
 
 def test_docker_run_on_the_engine_reaches_a_native_task(cluster: Cluster) -> None:
