@@ -14,7 +14,7 @@ use std::{
     fmt,
     fs::File,
     io,
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr},
     path::{Path, PathBuf},
 };
 
@@ -320,11 +320,19 @@ pub(crate) fn remove(name: &str) -> io::Result<()> {
         let _lock = lock()?;
         // The interface comes last. If the rules cannot be removed, the next call finds it again.
         firewall::remove(name)?;
-        let needs_forwarding =
-            |it: &String| it != name && (it.starts_with("skep-") || it.starts_with("docker"));
-        if !kernel.links()?.keys().any(needs_forwarding) {
-            forwarding::IPV4.undo()?;
-            forwarding::IPV6.undo()?;
+        let links = kernel.links()?;
+        if !links.keys().any(|it| it != name && it.starts_with("skep-")) {
+            // A Docker engine relies on the forwarding that it has found turned on. Few of them use IPv6.
+            let is_docker = |it: &String| it.starts_with("docker") || it.starts_with("br-");
+            let has_ipv6 = |(ip, link): &(IpAddr, String)| {
+                is_docker(link) && matches!(ip, IpAddr::V6(ip) if !ip.is_unicast_link_local())
+            };
+            if !links.keys().any(is_docker) {
+                forwarding::IPV4.undo()?;
+            }
+            if !crate::kernel::own_addresses().iter().any(has_ipv6) {
+                forwarding::IPV6.undo()?;
+            }
         }
         kernel.remove(name)?;
     }

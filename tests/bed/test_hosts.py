@@ -114,4 +114,9 @@ def test_removed_stacks_leave_nothing_behind(bed: Bed, kind: str) -> None:
 
     worker = cluster.nodes[1]
     worker.run("swarmd leave --state-dir /var/lib/swarmd")
-    wait("a pristine host", lambda: inventory(worker) == pristine)
+
+    def is_pristine() -> bool:
+        assert inventory(worker) == pristine
+        return True
+
+    wait("a pristine host", is_pristine)
