@@ -244,7 +244,7 @@ pub(super) fn frame_length([first, length @ ..]: [u8; 5]) -> Option<u32> {
         .filter(|it| first == kind::ENCRYPTED && *it as usize <= MAX_BYTES)
 }
 
-/// Returns the messages in a decrypted datagram or frame. Others than those of [`Message`] are left out.
+/// Returns the messages in a decrypted datagram or frame. Those that a passive member does not need are left out.
 pub fn decode(bytes: &[u8]) -> Vec<Message> {
     let mut decoder = Decoder {
         found: Vec::new(),
