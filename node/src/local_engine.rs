@@ -211,7 +211,9 @@ async fn take_out(record: &Record) -> anyhow::Result<()> {
     for _ in 0..LEAVE_ATTEMPTS {
         // A user may have taken it out already, and it may even be in another swarm.
         let membership = engine.membership().await?;
-        if membership.is_none_or(|it| it.node_id != record.node_id) {
+        // After a failed attempt, the engine can still be a member without naming its node.
+        let is_half_out = |it: &Membership| result.is_err() && it.node_id.is_empty();
+        if membership.is_none_or(|it| it.node_id != record.node_id && !is_half_out(&it)) {
             return Ok(());
         }
         result = engine.leave_swarm().await;
