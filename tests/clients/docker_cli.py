@@ -53,6 +53,8 @@ VALUES = [
     (r'"PID": ?\d+', '"PID":N'),
     (r'"CertIssuer(Subject|PublicKey)": ?"[\w+/=]+"', r'"CertIssuer\1":"…"'),
     (r"Issuer (Subject|Public Key):(\s+)\S+", r"Issuer \1:\2…"),
+    # A new cluster of Skep has this setting in a label.
+    (r'"Labels":\{"skep.mix-networks":"true"\}', '"Labels":{}'),
     # Containers of the machine that answers.
     (r'"Containers": ?(null|\{\})', '"Containers": none'),
     # Engines give out the addresses of a network in any order.
