@@ -190,7 +190,7 @@ impl Run {
         let recovery = healed.elapsed();
         let stored = self.stored().await;
         let mut wrong = std::mem::take(&mut self.counts.wrong);
-        wrong.extend(agreed.err().map(|err| err.to_string()));
+        wrong.extend(agreed.err().map(|err| format!("{err:#}")));
         let mut found = Vec::new();
         match (early, stored) {
             (Ok(early), Ok(stored)) => {

@@ -94,12 +94,13 @@ pub async fn run(args: Child) -> anyhow::Result<ExitCode> {
         on_stop: OnStop::Keep,
         dialer: Arc::new(ProxyDialer(args.via.into_iter().collect())),
     };
-    let mut requests = BufReader::new(tokio::io::stdin()).lines();
+    let mut input = BufReader::new(tokio::io::stdin());
     let mut node = tokio::select! {
         node = Box::pin(Node::start(config)) => node?,
-        // The parent sends no requests before the start is complete. So this branch runs only if the parent has exited.
-        _ = requests.next_line() => return Ok(ExitCode::SUCCESS),
+        // The parent has exited. A request that arrives during the start stays in the buffer.
+        Ok([]) = input.fill_buf() => return Ok(ExitCode::SUCCESS),
     };
+    let mut requests = input.lines();
     println!("{STARTED}");
     loop {
         let request = tokio::select! {

@@ -5,6 +5,7 @@ mod autolock;
 mod bad_input;
 mod behind_nat;
 mod callers;
+mod chaos;
 mod control_api;
 mod docker_api;
 mod failover;
