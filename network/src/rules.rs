@@ -17,6 +17,9 @@ pub(crate) const RETURN_MARK: u32 = 1 << 30;
 /// The destination of such a reply, until a rule replaces it with the address of that node.
 pub(crate) const RETURN_MAC: Mac = [2, 0, 0, 0, 0, 1];
 
+/// The lowest port that a caller has in a TCP connection that its node translates. Linux chooses ports from here.
+const CALLER_PORTS: u16 = 32768;
+
 pub(crate) fn mac_text(mac: Mac) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
@@ -40,19 +43,29 @@ pub(crate) fn tables(layout: &Layout) -> String {
 fn virtual_ips(layout: &Layout) -> (String, String) {
     let (own, subnets) = (mac_text(mac(layout.balancer)), set(&layout.subnets));
     let bridge = format!(
-        "# Tasks see the address of their caller, so their replies would bypass the translation unless all is routed.
+        "set locals {{ type ipv4_addr; }}
+        # Tasks see the address of their caller, so their replies would bypass the translation unless they are routed.
+        # The node of a TCP server has nothing to translate. It saves that time, except for fragments.
         chain received {{
             type filter hook prerouting priority -300;
+            tcp dport < {CALLER_PORTS} ip saddr != @locals ip frag-off & 0x3fff == 0 accept
+            tcp sport < {CALLER_PORTS} ip daddr != @locals ip frag-off & 0x3fff == 0 accept
             meta pkttype other ip daddr {subnets} meta pkttype set host ether daddr set {own}
         }}"
     );
-    let inet = "map frontends { type ipv4_addr : verdict; }
-        map slots { type ipv4_addr . mark : ipv4_addr; }
-        set own_calls { type ipv4_addr . ipv4_addr; }
-        chain received { type nat hook prerouting priority -100; ip daddr vmap @frontends; }
-        chain translate { dnat ip to ip daddr . meta mark map @slots; }
-        chain source { type nat hook postrouting priority 100; ip saddr . ip daddr @own_calls masquerade; }";
-    (bridge, inet.to_owned())
+    let inet = format!(
+        "map frontends {{ type ipv4_addr : verdict; }}
+        map slots {{ type ipv4_addr . mark : ipv4_addr; }}
+        set own_calls {{ type ipv4_addr . ipv4_addr; }}
+        chain received {{ type nat hook prerouting priority -100; ip daddr vmap @frontends; }}
+        chain translate {{ dnat ip to ip daddr . meta mark map @slots; }}
+        chain source {{
+            type nat hook postrouting priority 100;
+            ip saddr . ip daddr @own_calls masquerade
+            meta l4proto tcp snat ip to ip saddr : {CALLER_PORTS}-65535
+        }}"
+    );
+    (bridge, inet)
 }
 
 fn mesh(layout: &Layout) -> (String, String) {
@@ -153,11 +166,11 @@ fn elements(layout: &Layout, item: &Item) -> Vec<(&'static str, String, String)>
     };
     match *item {
         Item::Local(address) if !layout.ingress => {
-            vec![(
-                "inet skep own_calls",
-                format!("{address} . {address}"),
-                String::new(),
-            )]
+            let pair = format!("{address} . {address}");
+            vec![
+                ("inet skep own_calls", pair, String::new()),
+                ("bridge skep locals", address.to_string(), String::new()),
+            ]
         }
         Item::Entry(address) => {
             let (mac, mark) = (

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from functools import partial
 
 import pytest
-from cluster import PROBE_IMAGE, Cluster
-from host import PROBE, Host, exchange
+from cluster import PROBE_IMAGE, Cluster, Node, lines_with
+from host import PROBE, Answer, Host, exchange
 from servers import SWITCH
 from stacks import ECHO, IPV4_ONLY, SINGLE, Lab, probe, wait_served
 from waiting import wait
@@ -79,6 +79,38 @@ def test_virtual_ip_balances_and_keeps_the_address(lab: Lab, protocol: str) -> N
     ask = partial(lab.single.ask, lab.echo_ip, PROBE, protocol)
     wait_served(ask, lab.echo)
     assert {ask().client for _ in range(30)} == {lab.single.addresses["lab_front"]}
+
+
+def test_callers_can_choose_their_source_port(lab: Lab) -> None:
+    def ask(source_port: int, address: str) -> Answer:
+        connection = sockets.enter_context(lab.single.open("tcp"))
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        connection.bind(("0.0.0.0", source_port))
+        connection.connect((address, PROBE))
+        return exchange(connection)
+
+    wait_served(partial(lab.single.ask, lab.echo_ip), lab.echo)
+    # The second connection of each port has the same ends as the first one after its translation.
+    with contextlib.ExitStack() as sockets:
+        for port in *range(700, 730), *range(32750, 32780), 65535:
+            first = ask(port, lab.echo_ip)
+            [task] = [it for it in lab.echo if it.id == first.task]
+            assert ask(port, task.addresses["lab_front"]) == first == (task.id, lab.single.addresses["lab_front"])
+
+
+def test_only_the_node_of_a_caller_tracks_its_connections(cluster: Cluster, lab: Lab) -> None:
+    caller, network = lab.echo[0], cluster.api("networks/lab_front")["Id"]
+
+    def is_tracked(node: Node) -> bool:
+        [namespace] = [it for it in node.namespaces() if it.endswith(network)]
+        flows = node.run(f"nsenter --net={namespace} cat /proc/net/nf_conntrack")
+        return bool(lines_with(flows, f"src={caller.addresses['lab_front']}", f"sport={port}"))
+
+    with caller.connect(lab.single_ip) as connection:
+        exchange(connection)
+        port = connection.getsockname()[1]
+        assert is_tracked(caller.node)
+        assert not is_tracked(lab.single.node)
 
 
 def test_virtual_ip_on_an_internal_network(cluster: Cluster, lab: Lab) -> None:
