@@ -34,9 +34,6 @@ use self::mode::{RelayMode, mode, order};
 pub(crate) use self::mode::{is_engine, joining_message};
 use crate::time;
 
-/// The port on which engines exchange their state.
-pub(crate) const PORT: u16 = 7946;
-
 /// The interval at which the relay reads the addresses of this host again, and retries a port that was in use.
 const RECHECK: Duration = Duration::from_secs(30);
 
@@ -57,7 +54,7 @@ pub(crate) struct GossipRelay {
     pub(crate) store: Store,
     /// The address on which the manager listens for nodes.
     pub(crate) listen: IpAddr,
-    /// The port of the relay and of all engines: [`PORT`], except in tests.
+    /// The port of the relay and of all engines: 7946, except in tests.
     pub(crate) port: u16,
     /// Returns the addresses of this host.
     pub(crate) own_addresses: fn() -> Vec<IpAddr>,

@@ -25,7 +25,7 @@ pub use self::startup::Startup;
 use crate::{
     ca::trust,
     dispatcher::Dispatcher,
-    gossip_relay::{self, GossipRelay},
+    gossip_relay::GossipRelay,
     keys::KeyManager,
     leader::{Founding, Leader},
     logbroker::LogBroker,
@@ -169,7 +169,7 @@ impl Manager {
             let relay = GossipRelay {
                 store: parts.store.clone(),
                 listen: config.listener.local_addr()?.ip(),
-                port: gossip_relay::PORT,
+                port: skep_proto::overlay::ENGINE_GOSSIP,
                 own_addresses,
             };
             tasks.spawn("gossip relay", relay.run());

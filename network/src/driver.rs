@@ -7,7 +7,10 @@ use std::{
     sync::Arc,
 };
 
-use skep_proto::skep::TableChanges;
+use skep_proto::{
+    overlay::{ENGINE_GOSSIP, MANAGER_GOSSIP},
+    skep::TableChanges,
+};
 
 use crate::{
     bridge::{BridgeDriver, Protocol},
@@ -243,9 +246,12 @@ impl Driver {
 
     /// Returns the ports of the routing mesh: those that the cluster itself uses, and the others.
     fn mesh_ports(&self) -> (BTreeSet<HostPort>, BTreeSet<HostPort>) {
-        let Some(ingress) = self.table.networks.values().find(|it| it.spec.ingress) else {
+        let ingress = self.table.networks.values().find(|it| it.spec.ingress);
+        let has_tunnel = self.tunnel.namespace().is_some();
+        let Some(ingress) = ingress.filter(|it| has_tunnel || !it.spec.encrypted) else {
             return Default::default();
         };
+        let has_engines = self.table.nodes.values().any(|it| it.engine);
         let own = self.table.address(&self.node_id);
         let own = own.map(|it| [it.port(), tunnel::endpoint(it).port()]);
         let ports = ingress
@@ -256,6 +262,7 @@ impl Driver {
             .map(|it| (it.protocol, it.published))
             .filter(|it| it.1 != 0)
             .partition(|(protocol, port)| match protocol {
+                _ if has_engines && [ENGINE_GOSSIP, MANAGER_GOSSIP].contains(port) => true,
                 Protocol::Tcp => ingress.spec.reserved_ports.contains(&(*port).into()),
                 Protocol::Udp => own.is_some_and(|it| it.contains(port)),
             })
@@ -294,7 +301,8 @@ impl Driver {
                     .table
                     .nodes
                     .values()
-                    .filter_map(|it| it.address.parse().ok())
+                    .flat_map(|it| [&it.address, &it.other_address])
+                    .filter_map(|it| it.parse().ok())
                     .collect(),
                 uplink: self.uplink.clone(),
                 published: self.ports.held.keys().copied().collect(),

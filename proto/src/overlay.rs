@@ -33,3 +33,9 @@ pub const MIX: &str = "skep.mix-networks";
 
 /// The cluster label that encrypts all overlay networks: `true` or `false`.
 pub const ENCRYPT: &str = "skep.encrypt-networks";
+
+/// The TCP and UDP port on which Docker engines gossip.
+pub const ENGINE_GOSSIP: u16 = 7946;
+
+/// The TCP and UDP port on which a manager takes part in that gossip. An engine may run on the same host.
+pub const MANAGER_GOSSIP: u16 = 7947;

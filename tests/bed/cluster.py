@@ -94,7 +94,7 @@ class Cluster:
         self.manager = self.nodes[0]
         self.api = self.manager.api
 
-    def start(self, managers: int = 1) -> Self:
+    def start(self, managers: int = 1, join_options: str = "") -> Self:
         for node in self.nodes:
             node.start_engine()
         self.manager.start_swarmd()
@@ -107,7 +107,7 @@ class Cluster:
             node.settings |= {"SWARM_JOIN_ADDR": f"{self.manager.address}:{port}", "SWARM_JOIN_TOKEN": token}
             node.start_swarmd()
             if node.kind == "stock":
-                node.run(f"docker swarm join --token {token} {self.manager.address}:{port}")
+                node.run(f"docker swarm join {join_options} --token {token} {self.manager.address}:{port}")
         self.wait_ready()
         return self
 

@@ -5,7 +5,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from cluster import PROBE_IMAGE, Cluster, Task
+from cluster import PROBE_IMAGE, Cluster, Task, lines_with
 from host import PROBE, exchange
 from servers import Bed
 from stacks import ECHO, create_probe, probe, wait_served
@@ -97,6 +97,17 @@ def test_doctor_finds_a_blocked_port(cluster: Cluster, tasks: list[Task], port: 
     wait("the end of the finding", lambda: not cluster.findings("node4", str(port)), pause=1)
 
 
+def test_the_ports_of_the_gossip_are_not_published(cluster: Cluster) -> None:
+    output = create_probe(cluster, "gossip", "-p 7947:7000 -p 7946:7000/udp -p 7948:7000")
+    # Only one manager listens on port 7947, but any other may have to take over.
+    other = next(it for it in cluster.nodes[:3] if not it.reaches(it.address, 7947))
+    wait_served(partial(cluster.client.ask, other.address, 7948), cluster.tasks("gossip"))
+    is_published = cluster.client.reaches(other.address, 7947)
+    cluster.docker("service rm gossip")
+    assert not is_published
+    assert lines_with(output, "7947/tcp", "cluster") and lines_with(output, "7946/udp", "cluster")
+
+
 def test_another_manager_takes_over_before_the_engine_forgets(cluster: Cluster, tasks: list[Task]) -> None:
     [leader] = (it for it in cluster.nodes if it.reaches(it.address, 7947))
     addresses = {it.addresses["mix_front"] for it in tasks}
@@ -155,3 +166,14 @@ def test_networks_follow_changes_while_an_engine_leads(bed: Bed) -> None:
     for task in others:
         wait("the connection", partial(task.ask, native.addresses["led_default"], timeout=1))
     assert leader() != "node1"
+
+
+def test_an_engine_with_another_data_path_needs_a_label(bed: Bed) -> None:
+    cluster, second = Cluster(bed, "oci+stock"), "198.51.100.52"
+    cluster.nodes[1].run(f"ip address add {second}/24 dev eth0")
+    cluster.start(join_options=f"--data-path-addr {second}")
+    cluster.deploy("mix", {"echo": probe(networks=["front"])}, {"front": {}})
+    wait("the finding", lambda: cluster.findings(second), pause=1)
+    wait("the label", lambda: cluster.docker(f"node update --label-add skep.data-path-addr={second} node2"))
+    wait_connected(cluster)
+    wait("the end of the finding", lambda: not cluster.findings(second), pause=1)

@@ -50,13 +50,14 @@ pub(super) fn node(snapshot: &Snapshot, managers: &Managers, id: &str) -> Option
     let chosen = node.spec().annotations().labels.get(overlay::ADDRESS);
     let key =
         native::label(node, overlay::PUBLIC_KEY).and_then(|it| BASE64_STANDARD.decode(it).ok());
-    let address = chosen
-        .and_then(|it| it.parse().ok())
-        .or_else(|| address(node, managers));
+    let usual = address(node, managers);
+    let address = chosen.and_then(|it| it.parse().ok()).or(usual);
+    let other = usual.filter(|_| usual != address);
     Some(OverlayNode {
         id: id.to_owned(),
         removed: false,
         address: address.map_or_else(|| node.status().addr.clone(), |address| address.to_string()),
+        other_address: other.map(|it| it.to_string()).unwrap_or_default(),
         port: native::port(node, cluster_port(snapshot)),
         down: node.status().state() == State::Down,
         engine: Side::of(node) == Side::Engines,

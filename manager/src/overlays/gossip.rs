@@ -24,7 +24,7 @@ use skep_orchestrator::{
 };
 use skep_proto::{
     features::NETWORKS,
-    overlay,
+    overlay::{self, MANAGER_GOSSIP as PORT},
     skep::{NetworkProblem, NetworkReport},
     v1::{Cluster, Node, node_status::State},
 };
@@ -46,8 +46,6 @@ use super::{
     streams::KINDS,
 };
 
-/// The TCP and UDP port of the member. An engine on the same host needs 7946.
-const PORT: u16 = 7947;
 /// The time between two reports, and between two attempts to start.
 const INTERVAL: Duration = Duration::from_secs(5);
 

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use skep_proto::{
+    overlay::{ENGINE_GOSSIP, MANAGER_GOSSIP},
     skep::NetworkReport,
     v1::{Node, PortConfig, Service, port_config::Protocol},
 };
 use skep_store::{Object as _, Snapshot};
 
-use super::{ipam, is_ingress, native};
+use super::{ipam, is_ingress, native, sides::Side};
 use crate::facts::{self, is_drained};
 
 /// The facts about hosts that the store does not have.
@@ -62,7 +63,15 @@ pub fn warnings(
                 nodes(&|it| it.tcp_ports.contains(&number)),
             ),
         };
-        if is_own {
+        let is_gossip = [ENGINE_GOSSIP, MANAGER_GOSSIP]
+            .map(u32::from)
+            .contains(&number);
+        if is_own
+            || is_gossip
+                && snapshot
+                    .all::<Node>()
+                    .any(|it| Side::of(it) == Side::Engines)
+        {
             texts.push(format!(
                 "port {name} cannot be published, because the cluster uses it; choose another"
             ));

@@ -11,6 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use prost::Message as _;
+use skep_proto::overlay::ENGINE_GOSSIP as ENGINE_PORT;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream, UdpSocket},
@@ -23,7 +24,6 @@ use super::{
     ledger::{Ledger, PREFIX},
     wire::{self, DELETE, Keys, Message, PEERS, PeerRecord, Sync},
 };
-use crate::gossip_relay::PORT as ENGINE_PORT;
 
 /// The time between two complete exchanges with an engine. Engines use the same interval.
 const SYNC_INTERVAL: Duration = Duration::from_secs(30);
