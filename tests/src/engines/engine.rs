@@ -7,7 +7,7 @@
 use std::{
     env, fs,
     fs::File,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     thread,
     time::{Duration, Instant},
@@ -237,7 +237,12 @@ impl Drop for Engine {
             let _ = self.try_docker(&remove);
         }
         self.stop();
-        // A leftover mount can keep the namespace alive, and with it this interface.
+        // An engine leaves the namespaces of its networks mounted if it could not leave its swarm.
+        let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+        let targets = mounts.lines().filter_map(|it| it.split(' ').nth(1));
+        for target in targets.filter(|it| Path::new(it).starts_with(&self.dir)) {
+            let _ = Command::new("umount").args(["--lazy", target]).status();
+        }
         for kind in ["link", "netns"] {
             let _ = Command::new("ip")
                 .args([kind, "delete", &self.name])
