@@ -1,6 +1,7 @@
 //! The overlay networks of Skep's own ("native") nodes: which nodes have them, and what they cannot do.
 
 use skep_proto::{
+    features::NETWORKS,
     overlay,
     v1::{
         Endpoint, Network, Node, PortConfig, Service, Task,
@@ -10,6 +11,7 @@ use skep_proto::{
 use skep_store::{By, Object, Snapshot};
 
 use super::{ipam, is_ingress, is_node_local, requested, vni};
+use crate::features;
 
 /// The UDP port for VXLAN if the cluster names none (RFC 7348).
 const DEFAULT_PORT: u32 = 4789;
@@ -31,7 +33,11 @@ pub fn has_plugin(node: &Node, kind: &str, name: &str) -> bool {
 
 /// Tells why some of the nodes have no overlay networks although they run containers, with the remedy.
 pub(crate) fn unavailable<'a>(nodes: impl Iterator<Item = &'a Node> + Clone) -> Option<String> {
-    let reason = |node| label(node, overlay::UNAVAILABLE);
+    let reason = |node| {
+        // Every executor of the earlier releases has this driver for logs.
+        let is_old = has_plugin(node, "Log", "local") && features::lacks(node, NETWORKS);
+        label(node, overlay::UNAVAILABLE).or(is_old.then_some("swarmd is too old; upgrade it"))
+    };
     let first = nodes.clone().filter_map(reason).min()?;
     let nodes = names(nodes.filter(|node| reason(node) == Some(first)))?;
     Some(format!("no overlay networks on {nodes}: {}", shown(first)))
