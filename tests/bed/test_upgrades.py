@@ -1,0 +1,106 @@
+"""Upgrades from the real programs of earlier releases."""
+
+from functools import partial
+
+import pytest
+from cluster import PROBE_IMAGE, Cluster, Node, lines_with
+from registry import HERE
+from servers import REGISTRY, Bed
+from stacks import create_probe, probe, wait_served
+from waiting import wait
+
+pytestmark = pytest.mark.releases
+
+RELEASES = HERE.parent.parent / "target/releases"
+FIRST, SECOND = "e78420b", "09ecdaa"
+
+
+def install(node: Node, release: str) -> None:
+    assert (RELEASES / release / "swarmd").exists(), "run .ci/releases first"
+    node.settings["PATH"] = f"{RELEASES / release}:{node.bed.search_path}"
+
+
+def upgrade(node: Node) -> None:
+    node.kill("swarmd", "TERM")
+    del node.settings["PATH"]
+    node.start_swarmd()
+
+
+@pytest.mark.parametrize("is_engine_down", [False, True])
+def test_the_first_release_keeps_its_engine_and_gets_a_mesh(bed: Bed, is_engine_down: bool) -> None:
+    cluster, host = Cluster(bed, "oci", size=1), "unix:///run/other.sock"
+    node = cluster.manager
+
+    def start_engine() -> None:
+        node.start("dockerd", f"dockerd --live-restore --host {host} --insecure-registry {REGISTRY}")
+        wait("the engine", lambda: node.run(f"docker --host {host} info"))
+
+    def containers() -> str:
+        return node.run(f"docker --host {host} ps --quiet --filter name=kept")
+
+    start_engine()
+    install(node, FIRST)
+    node.settings["DOCKER_HOST"] = host
+    node.start_swarmd()
+    create = f"{RELEASES / FIRST}/swarmctl service create --detach --name kept --image {PROBE_IMAGE}"
+    wait("the service", lambda: node.run(create))
+    container = wait("the container", containers)
+
+    if is_engine_down:
+        node.kill("dockerd", "TERM")
+    upgrade(node)
+    if is_engine_down:
+        wait("the refusal", lambda: not node.path(f"/proc/{node.run('cat /run/swarmd.id')}").exists())
+        assert host in (node.directory / "swarmd.log").read_text().splitlines()[-1]
+        start_engine()
+        node.start_swarmd()
+    cluster.wait_ready()
+    cluster.deploy("new", {"probe": probe(port=8000)})
+    wait_served(partial(cluster.client.ask, node.address, 8000), cluster.tasks("new_probe"))
+    assert containers() == container
+    cluster.docker("service rm kept")
+    wait("the end of the container", lambda: not containers())
+
+
+def test_older_nodes_get_only_what_they_know(bed: Bed) -> None:
+    cluster = Cluster(bed, "oci+docker+oci")
+    manager, first, second = cluster.nodes
+    install(first, FIRST)
+    first.settings["DOCKER_HOST"] = "unix:///run/docker.sock"
+    install(second, SECOND)
+    cluster.start()
+    assert cluster.findings("versions", "node2", "node3")
+
+    create_probe(cluster, "isolated", "--constraint node.hostname==node2 --label skep.isolated-node.stop-after=1m")
+    wait("the reason", lambda: "too old" in cluster.docker("service ps --no-trunc isolated"))
+    cluster.deploy("net", {"probe": probe("node3")})
+    wait("the reason", lambda: "node3: swarmd is too old" in cluster.docker("service ps --no-trunc net_probe"))
+
+    wait("the promotion", lambda: cluster.docker("node promote node2"))
+    wait("the second manager", lambda: lines_with(cluster.docker("node ls"), "node2", "Reachable"))
+    assert "upgrade all managers" in create_probe(cluster, "each", "--mode global", check=False)
+    assert "upgrade all managers" in manager.run("swarmctl cluster update --encrypt-networks", check=False)
+
+    for node in first, second:
+        upgrade(node)
+    wait("the service", lambda: create_probe(cluster, "each", "--mode global"))
+    for service in "isolated", "net_probe", "each":
+        cluster.tasks(service)
+    assert not cluster.findings("versions")
+
+
+def test_a_waiting_stack_starts_when_its_managers_are_upgraded(bed: Bed) -> None:
+    cluster = Cluster(bed, "oci")
+    for node in cluster.nodes:
+        install(node, SECOND)
+    cluster.start(managers=3)
+    create_probe(cluster, "kept", "--mode global")
+    kept = cluster.tasks("kept")
+    cluster.deploy("old", {"probe": probe(port=8000)})
+    for node in reversed(cluster.nodes):
+        upgrade(node)
+        cluster.wait_ready()
+    tasks = cluster.tasks("old_probe")
+    for node in cluster.nodes:
+        wait_served(partial(cluster.client.ask, node.address, 8000), tasks)
+    assert cluster.tasks("kept") == kept
