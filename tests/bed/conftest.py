@@ -20,14 +20,15 @@ done
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--programs", type=Path, help="directory with swarmd and swarmctl")
-    parser.addoption("--kinds", default="oci,docker", help="kinds of node, of oci, docker and stock")
+    parser.addoption("--kinds", help="kinds of node, of oci, docker and stock; by default those of each module")
     parser.addoption("--keep", action="store_true", help="after a failure, keep the servers running until Ctrl-C")
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "kind" in metafunc.fixturenames:
+        names = metafunc.config.option.kinds or getattr(metafunc.module, "KINDS", "oci,docker")
         # pytest keeps a fixture only while its parameter is the identical object.
-        kinds = map(sys.intern, metafunc.config.option.kinds.split(","))
+        kinds = map(sys.intern, names.split(","))
         metafunc.parametrize("kind", list(kinds), indirect=True, scope="module")
 
 

@@ -1,5 +1,7 @@
 """The shop, and stacks whose services run probe.py."""
 
+import json
+import os
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -12,6 +14,14 @@ from waiting import DEADLINE, wait
 
 # The published ports of the stack `lab`.
 ECHO, SINGLE, IPV4_ONLY = 8000, 8001, 8002
+
+# Changes to the shop for kernels without IPVS. The engine on the third node then runs a task but balances nothing.
+WITHOUT_IPVS = {
+    "web": {"deploy": {"placement": {"constraints": ["node.hostname != node3"]}}},
+    "app": {"deploy": {"placement": {"constraints": ["node.hostname != node2"]}}},
+    "db": {"deploy": {"endpoint_mode": "dnsrr"}},
+    "cache": {"deploy": {"endpoint_mode": "dnsrr"}},
+}
 
 
 def probe(node: str | None = None, port: int | None = None, **settings: object) -> dict[str, Any]:
@@ -94,11 +104,14 @@ class Shop:
     file = SHOP / "compose.yaml"
 
     def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
+        self.cluster, self.entrances, files = cluster, cluster.nodes, f"-c '{self.file}'"
+        if cluster.nodes[-1].kind == "stock" and not os.getenv("SKEP_BED_EMULATED"):
+            cluster.manager.path("/run/more.yaml").write_text(json.dumps({"version": "3.8", "services": WITHOUT_IPVS}))
+            self.entrances, files = cluster.nodes[:-1], f"{files} -c /run/more.yaml"
         # The request fails if the manager changes the node at the same time.
         wait("the label", lambda: cluster.docker("node update --label-add shop=data node1"))
         cluster.manager.run("echo beeswax | docker secret create shop_db_password -")
-        cluster.docker(f"stack deploy -c '{self.file}' shop")
+        cluster.docker(f"stack deploy {files} shop")
         self.wait_open()
 
     def call(self, node: Server, path: str = "/", body: str | None = None) -> Any:
@@ -106,7 +119,7 @@ class Shop:
         return request(self.cluster.client.connect(node.address, 8080), path, body)
 
     def wait_open(self) -> None:
-        calls = [(node, path) for node in self.cluster.nodes for path in ["/", "/orders"]] * 4
+        calls = [(node, path) for node in self.entrances for path in ["/", "/orders"]] * 4
         wait("the shop", lambda: [self.call(*it) for it in calls], 2 * DEADLINE, pause=0.5)
         for service in "web", "app", "db", "cache":
             self.cluster.tasks(f"shop_{service}")

@@ -93,7 +93,7 @@ def inventory(node: Node) -> set[str]:
 def test_removed_stacks_leave_nothing_behind(bed: Bed, kind: str) -> None:
     cluster = Cluster(bed, kind, size=2)
     pristine = inventory(cluster.manager)
-    cluster.start()
+    own = [it for it in cluster.start().nodes if it.kind != "stock"]
 
     sizes: dict[str, int] = {}
 
@@ -108,9 +108,9 @@ def test_removed_stacks_leave_nothing_behind(bed: Bed, kind: str) -> None:
     for port in range(8000, 8100 if FULL else 8003):
         cluster.deploy("round", {"probe": probe(port=port, networks=["a", "b"])}, {"a": {}, "b": {"internal": True}})
         wait_served(partial(bed.client.ask, cluster.manager.address, port), cluster.tasks("round_probe"))
-        assert all(node.namespaces() for node in cluster.nodes)
+        assert all(node.namespaces() for node in own)
         cluster.remove("round")
-        wait("the clean-up", lambda: all(map(is_clean, cluster.nodes)))
+        wait("the clean-up", lambda: all(map(is_clean, own)))
 
     worker = cluster.nodes[1]
     worker.run("swarmd leave --state-dir /var/lib/swarmd")

@@ -7,6 +7,7 @@ from cluster import Cluster, lines_with
 from stacks import Shop
 from waiting import FULL, Load, wait
 
+KINDS = "oci,docker,oci+docker+stock"
 UPDATES, REQUESTS = (20, 50_000) if FULL else (2, 1000)
 
 
@@ -21,18 +22,18 @@ def shop(cluster: Cluster) -> Shop:
 
 
 def test_orders_arrive_through_each_node(cluster: Cluster, shop: Shop) -> None:
-    orders = [shop.call(node, "/orders", f"{node}'s honey") for node in cluster.nodes]
-    assert [order["item"] for order in orders] == [f"{node}'s honey" for node in cluster.nodes]
-    assert shop.call(cluster.manager, "/orders")[-3:] == orders
+    orders = [shop.call(node, "/orders", f"{node}'s honey") for node in shop.entrances]
+    assert [order["item"] for order in orders] == [f"{node}'s honey" for node in shop.entrances]
+    assert shop.call(cluster.manager, "/orders")[-len(orders) :] == orders
 
 
 def test_nginx_logs_the_address_of_the_client(cluster: Cluster, shop: Shop) -> None:
     def logged() -> list[str]:
         return lines_with(cluster.docker("service logs --raw shop_web"), "POST")
 
-    for node in cluster.nodes:
+    for node in shop.entrances:
         shop.call(node, "/orders", "wax")
-    wait("the log", lambda: len(logged()) >= len(cluster.nodes))
+    wait("the log", lambda: len(logged()) >= len(shop.entrances))
     assert {line.split()[0] for line in logged()} == {cluster.client.address}
 
 
@@ -52,16 +53,16 @@ def test_a_drain_and_updates_lose_no_request(cluster: Cluster, shop: Shop) -> No
         return [sum(task.node is node for task in cluster.tasks(service)) for service in services]
 
     # A drain stops tasks before their replacements run. So each service needs a replica on another node.
-    drained = max(cluster.nodes[1:], key=lambda node: sum(tasks_on(node)))
+    drained = max(cluster.nodes[1:], key=lambda node: (node.kind == "stock", sum(tasks_on(node))))
     assert max(tasks_on(drained)) == 1
-    with Load(*(partial(shop.call, node) for node in cluster.nodes), pause=0.005 if FULL else 0.03) as load:
+    with Load(*(partial(shop.call, node) for node in shop.entrances), pause=0.005 if FULL else 0.03) as load:
         load.advance(10)
         wait("the drain", lambda: cluster.docker(f"node update --availability drain {drained}"))
         wait("the moved tasks", lambda: not any(tasks_on(drained)))
         wait("the activation", lambda: cluster.docker(f"node update --availability active {drained}"))
         for service in services * (UPDATES // 2):
             cluster.update(service)
-        for _ in range(load.count, REQUESTS, 100 * len(cluster.nodes)):
+        for _ in range(load.count, REQUESTS, 100 * len(shop.entrances)):
             load.advance(100)
     print(f"0 of {load.count} requests failed")
 
@@ -70,4 +71,4 @@ def test_the_shop_returns_after_a_power_cut(cluster: Cluster, shop: Shop) -> Non
     order = shop.call(cluster.manager, "/orders", "candle")
     cluster.power_cycle()
     shop.wait_open()
-    assert order in shop.call(cluster.nodes[2], "/orders")
+    assert order in shop.call(shop.entrances[-1], "/orders")
