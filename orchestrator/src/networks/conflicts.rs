@@ -48,6 +48,8 @@ pub fn warnings(
         &Node::default(),
         facts::cluster(snapshot).map_or(0, |it| it.vxlanudp_port),
     );
+    let gossip_ports = [ENGINE_GOSSIP, MANAGER_GOSSIP].map(u32::from);
+    let is_engine = |node: &Arc<Node>| Side::of(node) == Side::Engines;
     let mut texts = Vec::new();
     for port in ports {
         let (number, is_udp) = (port.published_port, port.protocol() == Protocol::Udp);
@@ -63,15 +65,7 @@ pub fn warnings(
                 nodes(&|it| it.tcp_ports.contains(&number)),
             ),
         };
-        let is_gossip = [ENGINE_GOSSIP, MANAGER_GOSSIP]
-            .map(u32::from)
-            .contains(&number);
-        if is_own
-            || is_gossip
-                && snapshot
-                    .all::<Node>()
-                    .any(|it| Side::of(it) == Side::Engines)
-        {
+        if is_own || gossip_ports.contains(&number) && snapshot.all::<Node>().any(is_engine) {
             texts.push(format!(
                 "port {name} cannot be published, because the cluster uses it; choose another"
             ));
