@@ -122,6 +122,6 @@ def test_a_node_without_wireguard_says_so(bed: Bed) -> None:
     wait("the reason", lambda: "WireGuard" in cluster.docker("service ps --no-trunc secret"))
     assert cluster.findings("node1", "encrypt")
     # Without a task that uses a network, the setting is accepted. The node must then leave the routing mesh.
-    cluster.docker("service update --detach --replicas 0 open")
+    wait("the update", lambda: cluster.docker("service update --detach --replicas 0 open"))
     wait("the setting", lambda: node.run("swarmctl cluster update --encrypt-networks"))
     wait("the free port", lambda: not node.run("ss -Hltn sport 8000"))

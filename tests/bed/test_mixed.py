@@ -97,7 +97,7 @@ def test_doctor_finds_a_blocked_port(cluster: Cluster, tasks: list[Task], port: 
     wait("the end of the finding", lambda: not cluster.findings("node4", str(port)), pause=1)
 
 
-def test_the_ports_of_the_gossip_are_not_published(cluster: Cluster) -> None:
+def test_the_ports_of_the_gossip_are_not_published(cluster: Cluster, tasks: list[Task]) -> None:
     output = create_probe(cluster, "gossip", "-p 7947:7000 -p 7946:7000/udp -p 7948:7000")
     # Only one manager listens on port 7947, but any other may have to take over.
     other = next(it for it in cluster.nodes[:3] if not it.reaches(it.address, 7947))

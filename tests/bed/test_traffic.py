@@ -92,7 +92,8 @@ def test_callers_can_choose_their_source_port(lab: Lab) -> None:
     wait_served(partial(lab.single.ask, lab.echo_ip), lab.echo)
     # The second connection of each port has the same ends as the first one after its translation.
     with contextlib.ExitStack() as sockets:
-        for port in *range(700, 730), *range(32750, 32780), 65535:
+        # Earlier connections may still hold any port from 32768 to 60999.
+        for port in *range(700, 730), *range(32738, 32768), *range(65506, 65536):
             first = ask(port, lab.echo_ip)
             [task] = [it for it in lab.echo if it.id == first.task]
             assert ask(port, task.addresses["lab_front"]) == first == (task.id, lab.single.addresses["lab_front"])
