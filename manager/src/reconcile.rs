@@ -3,13 +3,13 @@
 use futures_util::future::join_all;
 use skep_orchestrator::{
     driver::Driver,
-    reconciler::{Reconciler, Write},
+    reconciler::{Reconciler, Write, apply_all, batches},
 };
 use skep_store::{Error, Route, Store};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-use crate::{batch::split, metrics::COUNTERS, time};
+use crate::{metrics::COUNTERS, time};
 
 /// Runs a reconciler until this manager stops leading, and then returns [`Error::LostLeadership`].
 pub async fn drive(reconciler: impl Reconciler, store: Store) -> Error {
@@ -60,24 +60,11 @@ pub async fn drive(reconciler: impl Reconciler, store: Store) -> Error {
 /// Commits writes in batches. Each batch fits into a transaction and does not wait for the previous
 /// one.
 ///
-/// A write fails alone if somebody else changed its object, or if it is too large for any
+/// A write or a group fails alone if somebody else changed its object, or if it is too large for any
 /// transaction. All other writes are committed, and the error is returned at the end.
 async fn commit(store: &Store, writes: Vec<Write>) -> Result<(), Error> {
-    let lengths: Vec<_> = split(&writes, Write::size)
-        .into_iter()
-        .map(<[Write]>::len)
-        .collect();
-    let mut writes = writes.into_iter();
-    let transactions = lengths.into_iter().map(|length| {
-        let batch: Vec<_> = writes.by_ref().take(length).collect();
-        store.update(move |tx| {
-            let conflict = batch
-                .into_iter()
-                .filter_map(|write| write.apply(tx).err())
-                .last();
-            Ok::<_, Error>(conflict)
-        })
-    });
+    let batches = batches(writes).into_iter();
+    let transactions = batches.map(|batch| store.update(|tx| Ok::<_, Error>(apply_all(batch, tx))));
     let mut failed = None;
     for committed in join_all(transactions).await {
         match committed {

@@ -116,6 +116,7 @@ impl SecretDrivers {
             if is_file && let Ok(file) = File::open(&spec).await {
                 let mut text = String::new();
                 let read = file.take(MAX_ADDRESS_BYTES).read_to_string(&mut text).await;
+                let text = text.trim_start_matches('\u{feff}');
                 read.map_err(|error| format!("{name}.spec cannot be read: {error}"))?;
                 return Address::parse(text.trim());
             }

@@ -1,24 +1,36 @@
 //! Comparison of a task with the spec of its service.
 
-use skep_proto::v1::{Node, Service, Task, TaskSpec, TaskState, task_spec::Runtime};
+use skep_proto::v1::{EndpointSpec, Node, Service, Task, TaskSpec, TaskState, task_spec::Runtime};
 
-use crate::{constraint, facts::state};
+use crate::{constraint, facts::state, forms::canonical};
 
 /// Whether the task must be replaced to match the spec of its service. `node` is the task's node.
 pub fn is_dirty(service: &Service, task: &Task, node: Option<&Node>) -> bool {
     if has_version(service, task) {
         return false;
     }
-    let endpoint = task.endpoint.as_ref();
-    if endpoint.is_some_and(|endpoint| endpoint.spec != service.spec().endpoint) {
+    let endpoint = |spec: &Option<EndpointSpec>| {
+        spec.as_ref()
+            .filter(|it| **it != EndpointSpec::default())
+            .cloned()
+    };
+    let wanted = &service.spec().endpoint;
+    if task
+        .endpoint
+        .as_ref()
+        .is_some_and(|it| it.spec != *wanted && endpoint(&it.spec) != endpoint(wanted))
+    {
         return true;
     }
     let (wanted, present) = (service.spec().task(), task.spec());
     if wanted == present {
         return false;
     }
+    if wanted.force_update != present.force_update || image(wanted) != image(present) {
+        return true;
+    }
     // Differences that do not affect a running task are removed before the comparison.
-    let mut wanted = wanted.clone();
+    let (mut wanted, present) = (canonical(wanted), canonical(present));
     if wanted.placement != present.placement && allows(&wanted, node) {
         wanted.placement.clone_from(&present.placement);
     }
@@ -28,7 +40,14 @@ pub fn is_dirty(service: &Service, task: &Task, node: Option<&Node>) -> bool {
     {
         wanted.pull_options.clone_from(&present.pull_options);
     }
-    wanted != *present
+    wanted != present
+}
+
+fn image(spec: &TaskSpec) -> Option<&str> {
+    match &spec.runtime {
+        Some(Runtime::Container(container)) => Some(&container.image),
+        _ => None,
+    }
 }
 
 /// Whether the task was created from the current version of the service's spec.
@@ -93,6 +112,13 @@ mod tests {
     fn the_endpoint_counts() {
         let (mut service, task) = pair();
         service.spec_mut().endpoint = Some(EndpointSpec::default());
+        assert!(!is_dirty(&service, &task, None));
+        service
+            .spec_mut()
+            .endpoint
+            .get_or_insert_default()
+            .ports
+            .push(Default::default());
         assert!(is_dirty(&service, &task, None));
     }
 
@@ -120,7 +146,9 @@ mod tests {
     fn pull_options_do_not_matter_once_the_image_is_there() {
         let (mut service, mut task) = pair();
         if let Some(Runtime::Container(container)) = &mut service.spec_mut().task_mut().runtime {
-            container.pull_options = Some(PullOptions::default());
+            container.pull_options = Some(PullOptions {
+                registry_auth: "new".to_owned(),
+            });
         }
         task.status_mut().set_state(TaskState::Preparing);
         assert!(is_dirty(&service, &task, None));

@@ -83,10 +83,9 @@ impl<R: Reconciler> Driver<R> {
             .wake_at
             .filter(|_| matches!(trigger, Trigger::Changes(_)));
         self.wake_at = due.into_iter().chain(plan.wake_at).min();
-        let written = plan.writes.iter();
-        self.written = written
-            .filter_map(|write| write.present(snapshot))
-            .collect();
+        for write in &plan.writes {
+            write.present(snapshot, &mut self.written);
+        }
         plan.writes
     }
 

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use skep_proto::v1::{
-    Cluster, Node, Task, TaskState, TaskStatus, node_spec::Availability, node_status,
+    Cluster, Node, Service, Task, TaskState, TaskStatus, node_spec::Availability, node_status,
+    restart_policy::RestartCondition, update_status::UpdateState,
 };
 use skep_store::{Change, Object, Snapshot};
 
@@ -29,6 +30,44 @@ pub(super) fn is_live(task: &Task) -> bool {
 /// Whether the task has ended, successfully or not.
 pub(super) fn is_over(task: &Task) -> bool {
     state(task) > TaskState::Running
+}
+
+/// Whether the task has ended although it should run.
+pub(super) fn has_failed(task: &Task) -> bool {
+    match state(task) {
+        TaskState::Failed | TaskState::Rejected => true,
+        TaskState::Complete => !may_complete(task),
+        _ => false,
+    }
+}
+
+/// Whether the task is meant to end, so that its end is a success.
+pub(super) fn may_complete(task: &Task) -> bool {
+    let policy = task.spec().restart.as_ref();
+    policy.is_some_and(|policy| policy.condition() != RestartCondition::Any)
+}
+
+/// Whether a rollback runs, is paused or was the last change.
+pub(super) fn is_rollback(service: &Service) -> bool {
+    matches!(
+        service.update_status.as_ref().map(|status| status.state()),
+        Some(
+            UpdateState::RollbackStarted
+                | UpdateState::RollbackPaused
+                | UpdateState::RollbackCompleted
+        )
+    )
+}
+
+/// Whether the task was created since the last change of the service's spec.
+///
+/// A rollback returns to a version that older tasks have too, so only then does the time matter. Otherwise it would
+/// mislead, because the clocks of leaders differ.
+pub(super) fn is_of_update(service: &Service, task: &Task) -> bool {
+    let status = service.update_status.as_ref();
+    let started = status.and_then(|it| it.started_at).map(Time::from);
+    task.spec_version == service.spec_version
+        && !(is_rollback(service) && Some(created_at(task)) < started)
 }
 
 /// Whether a node may still be running the task: it was assigned and has not ended.

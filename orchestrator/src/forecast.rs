@@ -22,6 +22,9 @@ const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
 /// The number of steps after which a forecast ends. It bounds the work for huge services.
 const MAX_STEPS: usize = 20_000;
 
+/// The memory of new tasks after which a forecast ends. That is enough for about 40,000 ordinary ones.
+const MAX_BYTES: usize = 64 << 20;
+
 /// The effect of a change of a service.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Forecast {
@@ -137,6 +140,9 @@ pub fn forecast_node<E: From<Error>>(
 /// Runs the simulation until nothing changes any more. Returns `false` if it reaches a limit first.
 fn run(simulation: &mut Simulation, end: Time) -> bool {
     for _ in 0..MAX_STEPS {
+        if simulation.created_bytes > MAX_BYTES {
+            break;
+        }
         let has_decided = simulation.decide();
         let has_acted = simulation.act();
         if has_decided || has_acted {

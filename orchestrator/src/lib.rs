@@ -5,6 +5,8 @@
 //! # Rules
 //! - A decision depends only on the stored objects and the time. A change of leader therefore loses nothing. For
 //!   example, the delay of a restart is a time in a task and not a timer.
+//! - Each write of a plan can lose a conflict alone. Writes that depend on each other are a group, or belong to
+//!   two plans.
 //! - A cache changes the speed of a reconciler and never its decisions.
 //! - If a reconciler cannot proceed, it stores the reason where users can see it.
 //! - The usage of resources and ports is derived from the tasks on a node. It is not stored separately.
@@ -24,6 +26,7 @@ mod enforcer;
 mod facts;
 pub mod features;
 pub mod forecast;
+pub mod forms;
 pub mod heartbeat;
 pub mod ids;
 pub mod labels;

@@ -82,6 +82,14 @@ pub fn check(annotations: &Annotations) -> Result<(), BadLabel> {
     Rules::read(annotations).map(drop)
 }
 
+/// Returns why a label cannot be read, if it is about placement.
+pub(crate) fn problem(label: &str, value: &str) -> Option<String> {
+    let reason = label
+        .starts_with(PREFIX)
+        .then(|| Rules::default().add(label, value));
+    Some(format!("label {label}: {}", reason?.err()?))
+}
+
 /// Returns the first label with a placement rule.
 pub fn first_label(annotations: &Annotations) -> Option<&str> {
     let (label, _) = rules(annotations).next()?;
@@ -96,9 +104,14 @@ fn rules(annotations: &Annotations) -> impl Iterator<Item = (&String, &String)> 
 }
 
 impl Rules {
-    /// Returns the rules of labels that were checked when they were stored.
+    /// Returns the rules of stored labels. One that cannot be read counts as absent. The API refuses it, but a Docker
+    /// manager may have stored it.
     pub fn of(annotations: &Annotations) -> Self {
-        Self::read(annotations).unwrap_or_default()
+        let mut all = Self::default();
+        for (label, value) in rules(annotations) {
+            all.add(label, value).ok();
+        }
+        all
     }
 
     fn read(annotations: &Annotations) -> Result<Self, BadLabel> {

@@ -9,7 +9,9 @@ use std::{
 use skep_proto::v1::{Cluster, Node, Service, Task, TaskState, update_status::UpdateState};
 use skep_store::{By, Index, Kind, Snapshot};
 
-use super::facts::{self, changed, created_at, is_live, is_on_node, is_over, state};
+use super::facts::{
+    self, changed, created_at, has_failed, is_live, is_of_update, is_on_node, is_over, state,
+};
 use crate::{
     ids::ServiceId,
     reconciler::{Plan, Reconciler, View},
@@ -198,13 +200,19 @@ fn indexes_to_keep(service: &Service, tasks: &[&Arc<Task>]) -> Vec<usize> {
         .iter()
         .position(|task| is_live(task) && state(task) < TaskState::Running);
     kept.extend(held.and_then(|held| held.checked_sub(1)));
-    // The progress of an update is derived from the last task with an older spec and its successor.
+    // The progress of an update is derived from the last task with an older spec, the first new one, and the
+    // first failure.
     let update = service.update_status.as_ref().map(|status| status.state());
     if let Some(UpdateState::Updating | UpdateState::RollbackStarted) = update {
         let older = |task: &&Arc<Task>| task.spec_version != service.spec_version;
-        if let Some(last) = tasks.iter().rposition(older) {
-            kept.extend([last, last + 1]);
-        }
+        let is_new = |task: &&Arc<Task>| is_of_update(service, task);
+        kept.extend(tasks.iter().rposition(older));
+        kept.extend(tasks.iter().position(is_new));
+        kept.extend(
+            tasks
+                .iter()
+                .position(|task| is_new(task) && has_failed(task)),
+        );
     }
     kept
 }

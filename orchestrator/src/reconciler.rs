@@ -7,9 +7,12 @@
 use std::sync::Arc;
 
 use prost::Message as _;
-use skep_store::{AnyObject, Change, Error, Kind, Object, Snapshot, Tx};
+use skep_store::{AnyObject, Change, Error, Kind, MAX_PROPOSAL_BYTES, Object, Snapshot, Tx};
 
 use crate::time::Time;
+
+/// The largest size of a group in bytes. The remainder of a transaction is for what the store adds to each object.
+const MAX_GROUP_BYTES: usize = MAX_PROPOSAL_BYTES / 8 * 7;
 
 macro_rules! each_kind {
     ($any:expr, $object:ident => $body:expr) => {
@@ -81,14 +84,17 @@ impl Reconciler for Box<dyn Reconciler> {
 /// The writes that a reconciler proposes, and when it must run again.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// The writes. They are committed in this order, in one or more transactions.
+    /// The writes. They are committed in this order, in one or more transactions. Each can fail alone.
+    ///
+    /// So a decision must not rely on another write of the plan. Either both are in [a group](Self::together), or the
+    /// decision waits for the next plan, which sees the result.
     pub writes: Vec<Write>,
     /// The time of the next run if nothing changes before.
     pub wake_at: Option<Time>,
 }
 
 /// A write. It fails if the object was changed after the snapshot on which the reconciler decided.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Write {
     /// Creates an object.
     Create(AnyObject),
@@ -96,6 +102,10 @@ pub enum Write {
     Update(AnyObject),
     /// Removes an object.
     Remove(AnyObject),
+    /// Writes nothing, but fails if the object was changed. That is useful in a group.
+    Expect(AnyObject),
+    /// Commits all of these writes, or none of them.
+    Group(Vec<Write>),
 }
 
 impl Plan {
@@ -114,6 +124,25 @@ impl Plan {
         self.writes.push(Write::Remove(object.clone().wrap()));
     }
 
+    /// Makes the current group depend on an object of the snapshot.
+    pub fn expect<T: Object>(&mut self, object: &Arc<T>) {
+        self.writes.push(Write::Expect(object.clone().wrap()));
+    }
+
+    /// Makes a group of the writes that `decide` adds.
+    ///
+    /// Writes that are too large for one transaction stay separate, because their group could never be committed.
+    pub fn together<T>(&mut self, decide: impl FnOnce(&mut Self) -> T) -> T {
+        let start = self.writes.len();
+        let result = decide(self);
+        let added = &self.writes[start..];
+        if added.len() > 1 && added.iter().map(Write::size).sum::<usize>() <= MAX_GROUP_BYTES {
+            let group = self.writes.split_off(start);
+            self.writes.push(Write::Group(group));
+        }
+        result
+    }
+
     /// Requests the next run no later than `at`.
     pub fn wake_at(&mut self, at: Time) {
         self.wake_at = Some(self.wake_at.map_or(at, |earlier| earlier.min(at)));
@@ -121,30 +150,47 @@ impl Plan {
 }
 
 impl Write {
-    /// Returns a no-op change for the target of this write: both its old and new state come from the snapshot. `None`
-    /// if the write creates the object.
-    pub(crate) fn present(&self, snapshot: &Snapshot) -> Option<Change> {
+    /// Returns the writes of a group, or this write itself.
+    pub fn parts(&self) -> Vec<&Self> {
+        match self {
+            Self::Group(writes) => writes.iter().flat_map(Self::parts).collect(),
+            write => vec![write],
+        }
+    }
+
+    /// Adds a no-op change for each stored object that this write changes: both its old and new state come from the
+    /// snapshot.
+    pub(crate) fn present(&self, snapshot: &Snapshot, changes: &mut Vec<Change>) {
         fn stored<T: Object>(snapshot: &Snapshot, object: &Arc<T>) -> Option<AnyObject> {
             snapshot
                 .get::<T>(object.id())
                 .map(|stored| stored.clone().wrap())
         }
-        let any = match self {
-            Self::Create(_) => return None,
-            Self::Update(any) | Self::Remove(any) => any,
-        };
-        let old = each_kind!(any, object => stored(snapshot, object))?;
-        let new = old.clone();
-        Some(Change::Update { old, new })
+        match self {
+            Self::Create(_) => {}
+            Self::Update(any) | Self::Remove(any) | Self::Expect(any) => {
+                let old = each_kind!(any, object => stored(snapshot, object));
+                changes.extend(old.map(|old| Change::Update {
+                    new: old.clone(),
+                    old,
+                }));
+            }
+            Self::Group(writes) => writes.iter().for_each(|it| it.present(snapshot, changes)),
+        }
     }
 
-    /// Returns the size in bytes of the object in a transaction.
+    /// Returns the size in bytes of the objects in a transaction.
     pub fn size(&self) -> usize {
-        let (Self::Create(any) | Self::Update(any) | Self::Remove(any)) = self;
-        each_kind!(any, object => object.encoded_len())
+        match self {
+            Self::Create(any) | Self::Update(any) | Self::Remove(any) => {
+                each_kind!(any, object => object.encoded_len())
+            }
+            Self::Expect(_) => 0,
+            Self::Group(writes) => writes.iter().map(Self::size).sum(),
+        }
     }
 
-    /// Adds the write to a transaction. Fails if the object was changed since the snapshot. The other
+    /// Adds the write to a transaction. Fails if an object was changed since the snapshot. The other
     /// writes of the transaction are not affected.
     pub fn apply(self, tx: &mut Tx) -> Result<(), Error> {
         match self {
@@ -155,13 +201,42 @@ impl Write {
                 each_kind!(any, object => tx.update(Arc::unwrap_or_clone(object)).map(drop))
             }
             Self::Remove(any) => each_kind!(any, object => remove(tx, &object)),
+            Self::Expect(any) => each_kind!(any, object => expect(tx, &object)),
+            Self::Group(writes) => {
+                tx.all_or_none(|tx| writes.into_iter().try_for_each(|write| write.apply(tx)))
+            }
         }
     }
 }
 
+/// Divides the writes of a plan into batches that fit into a transaction each.
+pub fn batches(writes: Vec<Write>) -> Vec<Vec<Write>> {
+    let parts = skep_store::split(&writes, Write::size);
+    let lengths: Vec<_> = parts.into_iter().map(<[Write]>::len).collect();
+    let mut writes = writes.into_iter();
+    let batches = lengths.into_iter();
+    batches
+        .map(|length| writes.by_ref().take(length).collect())
+        .collect()
+}
+
+/// Adds those writes to a transaction that do not fail. Returns the last error of the others.
+pub fn apply_all(batch: Vec<Write>, tx: &mut Tx) -> Option<Error> {
+    batch
+        .into_iter()
+        .filter_map(|write| write.apply(tx).err())
+        .last()
+}
+
 fn remove<T: Object>(tx: &mut Tx, object: &Arc<T>) -> Result<(), Error> {
-    match tx.get::<T>(object.id()) {
-        Some(stored) if stored.version() != object.version() => Err(Error::OutOfSequence),
-        _ => tx.remove::<T>(object.id()).map(drop),
+    expect(tx, object)?;
+    tx.remove::<T>(object.id()).map(drop)
+}
+
+fn expect<T: Object>(tx: &Tx, object: &Arc<T>) -> Result<(), Error> {
+    let stored = tx.get::<T>(object.id()).ok_or(Error::NotFound)?;
+    match stored.version() == object.version() {
+        true => Ok(()),
+        false => Err(Error::OutOfSequence),
     }
 }

@@ -1,5 +1,7 @@
 //! Scenarios: ordinary cases, and situations in which other orchestrators had bugs.
 
+mod conflicts;
+mod endings;
 mod live_moves;
 mod modes;
 mod moves;
@@ -313,12 +315,16 @@ fn of_a_service_at_rest_only_the_slots_are_looked_at_in_which_something_has_chan
         new: world.tasks()[n].clone().wrap(),
     };
     let slots = |plan: Plan| -> Vec<_> {
-        let writes = plan.writes.iter().map(|write| match write {
-            Write::Create(AnyObject::Task(task)) | Write::Update(AnyObject::Task(task)) => {
-                task.slot
-            }
-            other => panic!("{other:?}"),
-        });
+        let writes = plan
+            .writes
+            .iter()
+            .flat_map(Write::parts)
+            .map(|write| match write {
+                Write::Create(AnyObject::Task(task)) | Write::Update(AnyObject::Task(task)) => {
+                    task.slot
+                }
+                other => panic!("{other:?}"),
+            });
         writes.collect()
     };
     assert_eq!(
@@ -342,4 +348,22 @@ fn many_replicas_come_in_portions() {
     world.scale(1001);
     world.rest();
     assert_eq!(world.running().len(), 1001);
+}
+
+#[test]
+fn tasks_that_no_node_can_take_are_limited_in_number_and_size() {
+    let mut world = World::with_nodes(0);
+    let mut service = service(1_000_000);
+    let labels = &mut service.spec_mut().annotations_mut().labels;
+    labels.insert("large".to_owned(), "x".repeat(100_000));
+    world.create(service);
+    for _ in 0..3 {
+        world.decide();
+    }
+    let waiting = world.tasks().len();
+    assert!((100..200).contains(&waiting), "{waiting}");
+    world.scale(200);
+    world.create(super::world::node("n0"));
+    world.rest();
+    assert_eq!(world.running().len(), 200);
 }

@@ -211,6 +211,7 @@ impl Scheduler {
                 if filter == Filter::Overlay {
                     reason = advice::explain(reason, &needs, std::slice::from_ref(info));
                 }
+                reason.extend(advice::remedy(&task, &needs, view.snapshot, &self.nodes));
                 refuse(&task, &reason, now, plan);
                 waiting.insert(ById(task));
                 continue;
@@ -355,7 +356,13 @@ impl Scheduler {
                 "" => "no suitable node".to_owned(),
                 texts => format!("no suitable node ({texts})"),
             };
-            let text = advice::explain(text, &candidates.needs, self.nodes.infos());
+            let mut text = advice::explain(text, &candidates.needs, self.nodes.infos());
+            text.extend(advice::remedy(
+                first,
+                &candidates.needs,
+                view.snapshot,
+                &self.nodes,
+            ));
             for ById(task) in &waiting.tasks {
                 refuse(task, &text, now, plan);
             }

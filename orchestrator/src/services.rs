@@ -6,6 +6,7 @@
 
 mod context;
 mod demand;
+mod exchange;
 pub mod explain;
 mod global;
 mod jobs;
@@ -30,7 +31,10 @@ use skep_store::{By, Kind, Object as _, Snapshot};
 
 pub use warnings::warnings;
 
-use self::{context::Context, new_task::new_task, progress::Progress, slots::Slot, update::Update};
+use self::{
+    context::Context, exchange::Allowance, new_task::new_task, progress::Progress, slots::Slot,
+    update::Update,
+};
 use crate::{
     facts::{self, changed, desire, is_live, state},
     ids::{NodeId, ServiceId},
@@ -91,7 +95,7 @@ impl Reconciler for Services {
                 snapshot: view.snapshot,
                 cluster,
                 service,
-                settings: Settings::of(service),
+                settings: Settings::of(service.spec()),
                 sides: &sides,
                 now: view.now,
             });
@@ -207,7 +211,11 @@ impl Services {
             };
             match held {
                 Some(slot) if is_needed => {
-                    plan_slot(context, slot, false, &mut plan);
+                    let mut allowance = Allowance {
+                        is_on_trial: false,
+                        stops: 1,
+                    };
+                    plan_slot(context, slot, &mut allowance, &mut plan);
                     let is_outdated = matches!(Progress::of(context, slot), Progress::Outdated);
                     let is_leaving = slot.live().any(|task| restart::is_leaving(context, task));
                     (!is_outdated && !is_leaving).then(|| (scope.clone(), plan))
@@ -279,6 +287,10 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
     {
         remove(task, plan);
     }
+    // Until that is committed, such a task may still get a node and start beside a new one.
+    if !plan.writes.is_empty() {
+        return false;
+    }
 
     let slots = slots::group(tasks.into_iter(), has_slot_per_node(context.service));
     let (held, dead): (Vec<&Slot<'_>>, Vec<_>) =
@@ -286,38 +298,39 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
     let demand = modes::demand(context, held);
     let dead = dead.iter().filter(|slot| !demand.new.contains(&slot.id));
     for slot in demand.leaving.iter().chain(dead) {
-        end(context, slot, plan);
+        plan.together(|plan| end(context, slot, plan));
     }
     for id in &demand.new {
-        let desired = if restart::is_occupied(context, id) {
-            TaskState::Ready
-        } else {
+        let desired = if restart::occupants(context, id).is_empty() {
             context.goal()
+        } else {
+            TaskState::Ready
         };
         plan.create(new_task(context, id, desired));
     }
-    let has_its_slots = plan.writes.is_empty();
+    let has_its_slots = plan.writes.is_empty() && !demand.is_deferred;
 
     let update = Update::of(context, &demand.staying);
-    // A failed update must be recorded before anything is restarted with the new spec.
-    if let Some(service) = update.fail(context) {
+    // No task gets the new spec before the start of an update is committed. Otherwise nobody would react to its
+    // failure. Likewise, a failure is committed before anything is restarted with that spec.
+    if let Some(service) = update.start(context).or_else(|| update.fail(context)) {
         plan.update(service);
         return false;
     }
-    let mut taken = BTreeSet::new();
+    let (mut taken, mut allowance) = (BTreeSet::new(), update.allowance(context));
     for slot in &demand.staying {
-        if plan_slot(context, slot, update.is_on_trial(context), plan) {
+        if plan_slot(context, slot, &mut allowance, plan) {
             taken.insert(&slot.id);
         }
     }
     let is_free = |slot: &SlotId| !taken.contains(slot);
-    let (busy, writes) = (update.busy(), plan.writes.len());
+    let writes = plan.writes.len();
     let is_updated = update.plan(context, is_free, plan);
     if plan.writes.len() > writes {
-        // Updates and moves share the parallelism, and `busy` does not count the slots that were just replaced.
+        // Updates and moves share the parallelism, and `update` does not count the slots that were just replaced.
         return false;
     }
-    let has_moved = moves::plan(context, &demand.staying, busy, is_free, plan);
+    let has_moved = moves::plan(context, &demand.staying, &update, is_free, plan);
     is_updated && has_moved && has_its_slots && iteration.is_none()
 }
 
@@ -329,7 +342,7 @@ fn end(context: &Context<'_>, slot: &Slot<'_>, plan: &mut Plan) {
         if !has_history {
             remove(task, plan);
         } else if is_live(task) {
-            desire(plan, task, TaskState::Shutdown);
+            restart::shut_down(context, task, plan);
         }
     }
 }
@@ -338,10 +351,12 @@ fn end(context: &Context<'_>, slot: &Slot<'_>, plan: &mut Plan) {
 fn plan_slot(
     context: &Context<'_>,
     slot: &Slot<'_>,
-    is_update_on_trial: bool,
+    allowance: &mut Allowance,
     plan: &mut Plan,
 ) -> bool {
-    restart::plan(context, slot, plan)
-        || update::finish(context, slot, is_update_on_trial, plan)
-        || restart::release(context, slot, plan)
+    plan.together(|plan| {
+        restart::plan(context, slot, plan)
+            || exchange::finish(context, slot, allowance, plan)
+            || restart::release(context, slot, plan)
+    })
 }

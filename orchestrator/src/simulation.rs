@@ -24,12 +24,12 @@ use super::facts::{is_on_node, node_of, state};
 use crate::{
     agents::{Agents, regression},
     driver::Driver,
-    reconciler::{Reconciler, Write},
+    reconciler::{Reconciler, Write, apply_all, batches},
     time::Time,
 };
 
-/// The number of writes in a transaction. It is far below the limit of the store.
-const BATCH: usize = 200;
+/// The memory in bytes that a stored object needs in addition to its encoded size, roughly.
+const OBJECT_BYTES: usize = 1000;
 
 /// A reconciler with its driver and its events.
 struct ReconcilerLoop {
@@ -61,6 +61,8 @@ pub(crate) struct Simulation {
     pub agents: Agents,
     /// Whether agents report between a plan and its commit, which causes conflicts.
     pub is_hurried: bool,
+    /// The memory of all objects that the reconcilers have created.
+    pub created_bytes: usize,
 }
 
 impl Simulation {
@@ -84,6 +86,7 @@ impl Simulation {
             active: on_nodes.map(|task| task.id.clone()).collect(),
             agents: Agents::default(),
             is_hurried: false,
+            created_bytes: 0,
         };
         simulation.change_leader();
         simulation
@@ -193,14 +196,12 @@ impl Simulation {
     }
 
     fn commit(&mut self, writes: Vec<Write>) -> Result<(), Error> {
-        let mut writes = writes.into_iter().peekable();
+        let parts = writes.iter().flat_map(Write::parts);
+        let created = parts.filter(|write| matches!(write, Write::Create(_)));
+        self.created_bytes += created.map(|it| it.size() + OBJECT_BYTES).sum::<usize>();
         let mut result = Ok(());
-        while writes.peek().is_some() {
-            let batch: Vec<_> = writes.by_ref().take(BATCH).collect();
-            let conflict = self.update(|tx| {
-                let failed = batch.into_iter().filter_map(|write| write.apply(tx).err());
-                Ok::<_, Error>(failed.last())
-            })?;
+        for batch in batches(writes) {
+            let conflict = self.update(|tx| Ok::<_, Error>(apply_all(batch, tx)))?;
             result = conflict.map_or(result, Err);
         }
         result

@@ -17,5 +17,8 @@ pub const ISOLATION: &str = "isolation";
 /// As a manager, the node obeys the cluster labels [`MIX`](crate::overlay::MIX) and [`ENCRYPT`](crate::overlay::ENCRYPT).
 pub const NETWORKS: &str = "networks";
 
+/// The node knows that the tmpfs options `null`, which engines store, mean none.
+pub const NULL_OPTIONS: &str = "null-options";
+
 /// The features of this version.
-pub const ALL: &[&str] = &[MODES, ISOLATION, NETWORKS];
+pub const ALL: &[&str] = &[MODES, ISOLATION, NETWORKS, NULL_OPTIONS];

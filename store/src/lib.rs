@@ -27,6 +27,7 @@
 //! Replication drives it through [`Store::lead`], [`Store::follow`], [`Store::apply`] and
 //! [`Store::restore`].
 
+mod batch;
 mod by;
 mod change;
 mod error;
@@ -44,6 +45,7 @@ mod tx;
 mod watch;
 mod wire;
 
+pub use batch::split;
 pub use by::{By, Index};
 pub use change::{AnyObject, Change};
 pub use error::Error;

@@ -41,10 +41,23 @@ impl Tx {
 
     /// Returns the tables without the changes since the last [`Self::keep`].
     pub(crate) fn revert(&mut self) -> Tables {
-        while let Some(change) = self.changes.pop() {
+        self.revert_to(0);
+        std::mem::take(&mut self.tables)
+    }
+
+    fn revert_to(&mut self, length: usize) {
+        for change in self.changes.drain(length..).rev() {
             change.revert(&mut self.tables);
         }
-        std::mem::take(&mut self.tables)
+    }
+
+    /// Runs `writes`, and reverts them if they fail. The transaction can go on in both cases.
+    pub fn all_or_none<E>(
+        &mut self,
+        writes: impl FnOnce(&mut Self) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let length = self.changes.len();
+        writes(self).inspect_err(|_| self.revert_to(length))
     }
 
     /// Returns the time of this transaction. Its writes carry it as `updated_at`.

@@ -1,8 +1,10 @@
 //! Allocation of tasks: an address in each network.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
-use skep_proto::v1::{Network, NetworkAttachment, NetworkAttachmentConfig, Service, Task};
+use skep_proto::v1::{
+    Endpoint, Network, NetworkAttachment, NetworkAttachmentConfig, PortConfig, Service, Task,
+};
 
 use super::{
     context::Context,
@@ -12,7 +14,10 @@ use super::{
     queue::Queue,
     services,
 };
-use crate::networks::{is_node_local, requested};
+use crate::{
+    dirty::has_version,
+    networks::{is_node_local, requested},
+};
 
 /// Returns the task with its endpoint and its addresses. The ingress network comes first, then those of the spec.
 ///
@@ -35,8 +40,8 @@ pub(super) fn allocate(
             let obstacle = services.obstacle(&stored.id).cloned();
             return Err(obstacle.map_or(Wait::Soon, Wait::Blocked));
         }
-        if stored.endpoint.is_some() {
-            allocated.endpoint.clone_from(&stored.endpoint);
+        if let Some(endpoint) = &stored.endpoint {
+            allocated.endpoint = Some(endpoint_of(task, stored, endpoint));
         }
         service = Some(&**stored);
     }
@@ -54,6 +59,28 @@ pub(super) fn allocate(
         allocated.networks.push(attachment);
     }
     Ok(allocated)
+}
+
+/// Returns the endpoint of a task. A task with an older spec keeps the host ports of that spec, like the tasks beside
+/// it. The routing mesh sends it only those ports of the service that it listens on.
+fn endpoint_of(task: &Task, service: &Service, current: &Endpoint) -> Endpoint {
+    let own = task.endpoint.as_ref();
+    let Some(own) = own.filter(|own| own.spec != current.spec && !has_version(service, task))
+    else {
+        return current.clone();
+    };
+    let requested = own.spec.iter().flat_map(|spec| &spec.ports);
+    let (mesh, host): (Vec<_>, Vec<_>) = requested.partition(|port| ports::is_ingress(port));
+    let target = |port: &PortConfig| (port.protocol, port.target_port);
+    let targets: BTreeSet<_> = mesh.into_iter().map(target).collect();
+    let published = current.ports.iter();
+    let published =
+        published.filter(|port| ports::is_ingress(port) && targets.contains(&target(port)));
+    Endpoint {
+        spec: own.spec.clone(),
+        ports: published.chain(host).cloned().collect(),
+        virtual_ips: current.virtual_ips.clone(),
+    }
 }
 
 fn attach(

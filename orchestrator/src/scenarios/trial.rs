@@ -75,7 +75,7 @@ fn after_the_trial_an_update_runs_at_full_speed() {
 }
 
 #[test]
-fn an_update_that_ignores_failures_still_leaves_most_replicas_alone() {
+fn an_update_that_ignores_failures_goes_on_one_monitor_period_after_each() {
     let config = UpdateConfig {
         parallelism: 2,
         failure_action: FailureAction::Continue.into(),
@@ -84,11 +84,10 @@ fn an_update_that_ignores_failures_still_leaves_most_replicas_alone() {
     let mut world = configured(6, config);
     world.agents.crashes.insert("bad".to_owned(), SECOND);
     world.set_image("bad");
-    world.pass(300 * SECOND);
+    world.pass(5 * SECOND);
     assert_eq!(old_ones(&world), 4);
-    world.agents.crashes.clear();
-    world.rest();
-    assert_eq!(images(&world), ["bad"; 6]);
+    world.pass(60 * SECOND);
+    assert_eq!(old_ones(&world), 0);
     assert_eq!(world.update_state(), UpdateState::Completed);
 }
 

@@ -452,7 +452,7 @@ fn an_old_task_that_ends_while_its_heir_starts_gets_no_second_heir() {
     world.settle();
     let old = world.running()[0].id.clone();
     world.set_image("v2");
-    world.decide();
+    world.plan_only();
     assert_eq!(world.tasks().len(), 2);
     world.report(&old, TaskState::Failed).unwrap();
     world.rest();

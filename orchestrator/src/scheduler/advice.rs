@@ -5,14 +5,21 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use skep_proto::v1::{Platform, node_spec::Availability, node_status};
+use skep_proto::v1::{Platform, Task, node_spec::Availability, node_status};
+use skep_store::{By, Snapshot};
 
 use super::{
     filters::{Filter, Needs},
     node_info::NodeInfo,
+    nodes::Nodes,
     plugins,
 };
-use crate::networks::{self, native};
+use crate::{
+    facts::{is_live, is_on_node},
+    ids::{NodeId, ServiceId},
+    networks::{self, native},
+    slot_id::SlotId,
+};
 
 /// The largest number of nodes or values in a list.
 const MAX_LISTED: usize = 3;
@@ -34,6 +41,31 @@ pub(super) fn explain(reason: String, needs: &Needs, nodes: &[NodeInfo]) -> Stri
     } else {
         format!("{reason}: {}", facts.join("; "))
     }
+}
+
+/// Returns the advice for a task that waits for the place of the task that it replaces. With the order start-first,
+/// each of the two waits for the other.
+pub(super) fn remedy(
+    task: &Task,
+    needs: &Needs,
+    snapshot: &Snapshot,
+    nodes: &Nodes,
+) -> Option<String> {
+    let service = ServiceId::of_task(task).find(snapshot)?;
+    let slot = SlotId::of(snapshot, task);
+    let others = snapshot.find::<Task>(match &slot {
+        SlotId::Number(number) => By::slot(&task.service_id, *number),
+        SlotId::Node(node) => By::node(node.as_str()),
+    });
+    let mut others = others.filter(|it| it.service_id == task.service_id && it.id != task.id);
+    let old = others.find(|it| is_live(it) && is_on_node(it))?;
+    let info = &nodes.infos()[nodes.place(NodeId::of_task(old))?];
+    let is_full = matches!(
+        needs.obstacle(info)?,
+        Filter::Resource | Filter::HostPort | Filter::MaxReplicas
+    );
+    let name = &service.spec().annotations().name;
+    is_full.then(|| format!("; the old task stays until this one runs. To stop it first: service update --update-order stop-first {name}"))
 }
 
 /// Returns the nodes that fail only this filter.

@@ -305,7 +305,9 @@ impl Tested {
         let (after, now) = (world.snapshot(), world.now());
         prop_assert!(decide(&after, now).values().all(Option::is_none));
         for task in after.find::<Task>(By::task_state(TaskState::Pending)) {
-            prop_assert_eq!(&task.status().err, &reason(&after, task, now));
+            // The tasks of this model share their slots, which has the look of an update.
+            let stored = task.status().err.split("; the old task stays").next();
+            prop_assert_eq!(stored, Some(&*reason(&after, task, now)));
         }
         Ok(())
     }

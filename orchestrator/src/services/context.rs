@@ -3,14 +3,16 @@
 use std::{sync::LazyLock, time::Duration};
 
 use skep_proto::v1::{
-    Cluster, Service, Task, TaskState, UpdateConfig, Version, service_spec::Mode,
-    update_config::FailureAction, update_status::UpdateState,
+    Cluster, Service, Task, TaskState, UpdateConfig, Version,
+    service_spec::Mode,
+    update_config::{FailureAction, UpdateOrder},
+    update_status::UpdateState,
 };
 use skep_store::Snapshot;
 
 use crate::{
     dirty,
-    facts::node_of,
+    facts::{is_rollback, node_of},
     labels::Settings,
     networks::sides::Sides,
     time::{Time, duration_or},
@@ -74,16 +76,6 @@ impl<'a> Context<'a> {
         )
     }
 
-    /// Returns the start time of the service's update, or the earliest possible time if there was
-    /// none.
-    pub fn update_started(&self) -> Time {
-        let status = self.service.update_status.as_ref();
-        status
-            .and_then(|status| status.started_at)
-            .map(Time::from)
-            .unwrap_or_default()
-    }
-
     /// Returns the update settings. During a rollback, these are the rollback settings.
     pub fn update(&self) -> &'a UpdateConfig {
         static DEFAULT: LazyLock<UpdateConfig> = LazyLock::new(|| UpdateConfig {
@@ -92,13 +84,16 @@ impl<'a> Context<'a> {
             ..UpdateConfig::default()
         });
         let spec = self.service.spec();
-        let config = match self.update_state() {
-            UpdateState::RollbackStarted
-            | UpdateState::RollbackPaused
-            | UpdateState::RollbackCompleted => &spec.rollback,
-            _ => &spec.update,
+        let config = match is_rollback(self.service) {
+            true => &spec.rollback,
+            false => &spec.update,
         };
         config.as_ref().unwrap_or(&DEFAULT)
+    }
+
+    /// Whether a new task starts before the old one stops.
+    pub fn starts_first(&self) -> bool {
+        self.update().order() == UpdateOrder::StartFirst
     }
 
     /// Returns the number of slots that an update may replace at the same time.

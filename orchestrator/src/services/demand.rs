@@ -2,12 +2,22 @@
 
 use std::collections::{BTreeSet, HashSet};
 
+use prost::Message as _;
+use skep_proto::v1::{ServiceSpec, TaskState};
+
 use super::slots::Slot;
-use crate::slot_id::SlotId;
+use crate::{facts::state, slot_id::SlotId};
 
 /// The largest number of slots that one plan creates for a service. Their commit triggers the next
 /// plan, which creates more. This keeps plans small, however many replicas are requested.
 const MAX_NEW: usize = 1000;
+
+/// The largest number of tasks of a service that have not started yet. Further slots are created as these start. So
+/// replicas that no node can take cost no memory.
+const MAX_STARTING: usize = 10_000;
+
+/// The largest size of the specs of these tasks in bytes. Each task has a copy of the labels and ports.
+const MAX_STARTING_BYTES: usize = 16 << 20;
 
 /// The slots that a service needs.
 #[derive(Debug)]
@@ -18,6 +28,8 @@ pub(super) struct Demand<'a, 'b> {
     pub leaving: Vec<&'b Slot<'a>>,
     /// The slots that it needs in addition.
     pub new: BTreeSet<SlotId>,
+    /// Whether it needs more slots when some of its tasks have started.
+    pub is_deferred: bool,
 }
 
 impl<'a, 'b> Demand<'a, 'b> {
@@ -40,6 +52,21 @@ impl<'a, 'b> Demand<'a, 'b> {
             staying,
             leaving,
             new,
+            is_deferred: false,
         }
+    }
+
+    /// Defers the new slots for which too many tasks have not started yet.
+    pub fn paced(mut self, spec: &ServiceSpec) -> Self {
+        if self.new.is_empty() {
+            return self;
+        }
+        let most = MAX_STARTING.min(MAX_STARTING_BYTES / spec.encoded_len().max(1));
+        let tasks = self.staying.iter().flat_map(|slot| slot.live());
+        let starting = tasks.filter(|task| state(task) < TaskState::Running);
+        let room = most.saturating_sub(starting.count());
+        self.is_deferred = self.new.len() > room;
+        self.new = self.new.into_iter().take(room).collect();
+        self
     }
 }

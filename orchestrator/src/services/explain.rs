@@ -13,6 +13,7 @@ use super::{
     modes, moves, restart, slots,
     update::Update,
     wait::{name, name_of},
+    warnings,
 };
 use crate::{
     facts::{self, is_live, is_on_node},
@@ -35,7 +36,7 @@ pub struct TaskWait {
 /// Everything that a service waits for.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Waits {
-    /// The reasons why the update or rollback waits. Empty if none is in progress.
+    /// The reasons why the update, the rollback or the run of a job waits. Empty if none is in progress.
     pub update: Vec<Wait>,
     /// The reasons why tasks wait. A task without a node has its reason in its status instead.
     pub tasks: Vec<TaskWait>,
@@ -47,7 +48,7 @@ pub fn service(snapshot: &Snapshot, service: &Service, now: Time) -> Waits {
         snapshot,
         cluster: facts::cluster(snapshot),
         service,
-        settings: Settings::of(service),
+        settings: Settings::of(service.spec()),
         sides: &Default::default(),
         now,
     };
@@ -58,7 +59,7 @@ pub fn service(snapshot: &Snapshot, service: &Service, now: Time) -> Waits {
     let held = slots.iter().filter(|slot| !slot.holders().is_empty());
     let staying = modes::demand(&context, held.collect()).staying;
     let update = Update::of(&context, &staying);
-    let mut tasks = moves::waits(&context, &staying, update.busy());
+    let mut tasks = moves::waits(&context, &staying, &update);
     for slot in &staying {
         tasks.extend(restart::waits(&context, slot));
     }
@@ -67,8 +68,10 @@ pub fn service(snapshot: &Snapshot, service: &Service, now: Time) -> Waits {
         task: task.clone(),
         wait,
     });
+    let stalled = warnings::concurrency(service.spec());
+    let stalled = stalled.map(|text| Wait::new(format!("a higher limit, because {text}"), None));
     Waits {
-        update: update.waits(&context),
+        update: update.waits(&context).into_iter().chain(stalled).collect(),
         tasks: tasks.collect(),
     }
 }

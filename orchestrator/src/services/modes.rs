@@ -6,10 +6,11 @@ use super::{context::Context, demand::Demand, global, jobs, replicated, slots::S
 
 /// Determines what a service needs. `held` are its present slots, without dead ones.
 pub(super) fn demand<'a, 'b>(context: &Context<'_>, held: Vec<&'b Slot<'a>>) -> Demand<'a, 'b> {
-    match &context.service.spec().mode {
-        Some(Mode::Replicated(service)) => replicated::demand(held, service.replicas),
+    let spec = context.service.spec();
+    match &spec.mode {
+        Some(Mode::Replicated(service)) => replicated::demand(held, service.replicas).paced(spec),
         Some(Mode::Global(_)) => global::demand(context, held),
-        Some(Mode::ReplicatedJob(job)) => jobs::replicated(job, held),
+        Some(Mode::ReplicatedJob(job)) => jobs::replicated(job, held).paced(spec),
         Some(Mode::GlobalJob(_)) => jobs::global(context, held),
         // The API refuses services without a mode.
         None => Demand::new(held, Vec::new(), std::iter::empty(), 0),

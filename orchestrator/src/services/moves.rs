@@ -11,10 +11,11 @@ use skep_proto::v1::{Node, Task, TaskState};
 
 use super::{
     context::Context,
+    exchange,
     global::Requirements,
     restart::{self, is_leaving},
     slots::Slot,
-    update,
+    update::Update,
     wait::{self, Wait},
 };
 use crate::{
@@ -46,23 +47,15 @@ impl<'a, 'b> Moves<'a, 'b> {
         }
         Self { waiting, moving }
     }
-
-    /// Returns the number of slots that may begin to move now.
-    fn next(&self, context: &Context<'_>, busy: usize) -> usize {
-        context
-            .parallelism()
-            .saturating_sub(busy + self.moving.len())
-    }
 }
 
-/// Plans the next moves. `busy` is the number of slots that an update has replaced and that are not running
-/// yet. `is_free` tells for each slot whether no other decision has claimed it.
+/// Plans the next moves. `is_free` tells for each slot whether no other decision has claimed it.
 ///
 /// Returns whether no move is due.
 pub(super) fn plan(
     context: &Context<'_>,
     slots: &[&Slot<'_>],
-    busy: usize,
+    update: &Update<'_, '_>,
     is_free: impl Fn(&SlotId) -> bool,
     plan: &mut Plan,
 ) -> bool {
@@ -73,23 +66,23 @@ pub(super) fn plan(
     if moves.waiting.is_empty() && context.settings.rebalance {
         moves.waiting.extend(crowded(context, slots));
     }
-    let next = moves.next(context, busy);
+    let next = update.room(context, moves.moving.len());
     for (slot, task) in moves.waiting.into_iter().take(next) {
         if is_free(&slot.id) {
-            update::exchange(context, slot, restart::successor(context, slot, task), plan);
+            exchange::begin(context, slot, restart::successor(context, slot, task), plan);
         }
     }
     is_done
 }
 
-/// Returns what the tasks that must leave a drained node wait for. `busy` is the same number as for [`plan`].
+/// Returns what the tasks that must leave a drained node wait for.
 pub(super) fn waits<'a, 'b>(
     context: &Context<'_>,
     slots: &[&'b Slot<'a>],
-    busy: usize,
+    update: &Update<'_, '_>,
 ) -> Vec<(&'b Slot<'a>, &'a Arc<Task>, Wait)> {
     let moves = Moves::of(context, slots);
-    let next = moves.next(context, busy);
+    let next = update.room(context, moves.moving.len());
     let turn = match moves.moving.first() {
         Some(slot) => wait::start_of(context, slot),
         None => "the update of its service".to_owned(),

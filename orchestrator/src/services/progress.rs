@@ -1,14 +1,14 @@
 //! The progress of an update in each slot. It follows from the stored tasks.
 //!
 //! In a replaced slot, tasks with an old spec are followed by tasks with the current one. The first of
-//! these is the one that the update created. The reaper keeps the last task with an old spec while an
-//! update is in progress.
+//! these is the one that the update created. While an update is in progress, the reaper keeps it, the
+//! task before it, and the first one that has failed.
 
-use skep_proto::v1::{Task, TaskState, restart_policy::RestartCondition};
+use skep_proto::v1::{Task, TaskState};
 
-use super::{context::Context, slots::Slot};
+use super::{context::Context, restart, slots::Slot};
 use crate::{
-    facts::{created_at, is_live, is_over, state, status_at},
+    facts::{created_at, has_failed, is_live, is_of_update, may_complete, state, status_at},
     time::Time,
 };
 
@@ -29,9 +29,11 @@ pub(super) enum Progress<'a> {
         at: Time,
         /// The time since which a task with the current spec has been running. `None` if the slot is down.
         ///
-        /// For a task that completed as intended, this is the earliest possible time. For a failed task that will not
-        /// be restarted, it is the time of the failure.
+        /// For a task that completed as intended, this is the earliest possible time.
         up_since: Option<Time>,
+        /// When a task with the current spec first failed, or was lost without a prompt restart. An update that
+        /// tolerates this waits for one more monitor period at most. Otherwise it could wait for ever.
+        failed_at: Option<Time>,
     },
 }
 
@@ -51,14 +53,9 @@ impl<'a> Progress<'a> {
         // the clocks of leaders differ.
         let holders = slot.holders();
         let holds = |task: &Task| holders.iter().any(|holder| holder.id == task.id);
-        let version = context.service.spec_version;
-        let started = context.update_started();
         let tasks: Vec<_> = clean
             .into_iter()
-            .filter(|task| {
-                let of_update = task.spec_version == version && created_at(task) >= started;
-                of_update || holds(task)
-            })
+            .filter(|task| is_of_update(context.service, task) || holds(task))
             .collect();
         let Some(first) = tasks.first().copied() else {
             return Self::Outdated;
@@ -66,18 +63,22 @@ impl<'a> Progress<'a> {
         if dirty.is_empty() {
             return Self::Unconcerned;
         }
+        let failed = tasks.iter().filter(|task| has_failed(task));
+        let failed = failed.map(|task| status_at(task));
+        let failed_at = failed.chain(given_up(context, &tasks, slot)).min();
         let settled = tasks
             .iter()
-            .filter(|task| state(task) >= TaskState::Running)
-            .map(|task| status_at(task))
-            .min();
-        match settled {
+            .filter(|task| state(task) >= TaskState::Running);
+        match settled.map(|task| status_at(task)).min().or(failed_at) {
             Some(at) => Self::Settled {
                 first,
                 at,
-                up_since: up_since(&tasks).or_else(|| ended_for_good(&tasks, slot)),
+                up_since: up_since(&tasks),
+                failed_at,
             },
-            None => Self::InFlight,
+            None if tasks.iter().any(|task| holds(task)) => Self::InFlight,
+            // The new task was lost before it started, and the old one is still there.
+            None => Self::Outdated,
         }
     }
 }
@@ -93,17 +94,13 @@ fn up_since(tasks: &[&Task]) -> Option<Time> {
     running.min().or_else(|| has_completed.then(Time::default))
 }
 
-/// Returns when the last task ended, if it is not restarted any more. An update that tolerates its failure must
-/// not wait for it, because it would wait for ever.
-fn ended_for_good(tasks: &[&Task], slot: &Slot<'_>) -> Option<Time> {
+/// Returns since when the slot has been down, if no task will start in it soon.
+fn given_up(context: &Context<'_>, tasks: &[&Task], slot: &Slot<'_>) -> Option<Time> {
     let last = tasks.last()?;
-    (is_over(last) && !slot.may_restart(last)).then(|| status_at(last))
-}
-
-/// Whether the task is meant to end, so that its end is a success.
-fn may_complete(task: &Task) -> bool {
-    let policy = task.spec().restart.as_ref();
-    policy.is_some_and(|policy| policy.condition() != RestartCondition::Any)
+    if !is_live(last) {
+        return (!slot.may_restart(last)).then(|| status_at(last));
+    }
+    restart::is_long_delayed(context, slot, last).then(|| created_at(last))
 }
 
 /// Returns the tasks of the update that ended although they should run. The last one comes first.
@@ -115,10 +112,9 @@ pub(super) fn failures<'a>(
     context: &Context<'_>,
     progress: impl Iterator<Item = Progress<'a>>,
 ) -> Vec<&'a Task> {
-    let started = context.update_started();
     let mut firsts: Vec<_> = progress
         .filter_map(|progress| match progress {
-            Progress::Settled { first, .. } if created_at(first) >= started => Some(first),
+            Progress::Settled { first, .. } if is_of_update(context.service, first) => Some(first),
             _ => None,
         })
         .collect();
@@ -131,12 +127,7 @@ pub(super) fn failures<'a>(
         .filter(|&(n, task)| {
             let later = n.checked_add(parallelism).and_then(|n| firsts.get(n));
             let in_watch = later.is_none_or(|later| status_at(task) <= created_at(later) + watched);
-            in_watch
-                && match state(task) {
-                    TaskState::Failed | TaskState::Rejected => true,
-                    TaskState::Complete => !may_complete(task),
-                    _ => false,
-                }
+            in_watch && has_failed(task)
         })
         .map(|(_, task)| *task)
         .collect();

@@ -6,9 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skep_proto::v1::{
-    Node, Task, TaskState, update_config::UpdateOrder, update_status::UpdateState,
-};
+use skep_proto::v1::{Node, Task, TaskState, update_status::UpdateState};
 
 use super::{
     context::Context,
@@ -32,6 +30,9 @@ pub(super) const DEFAULT_DELAY: Duration = Duration::from_secs(5);
 
 /// The longest delay before a restart, unless the restart policy has a longer one.
 const MAX_DELAY: Duration = Duration::from_secs(5 * 60);
+
+/// The shortest delay after two failures in a row. Without it, a delay of zero would never grow.
+const MIN_BACK_OFF: Duration = Duration::from_millis(100);
 
 /// A task that has run for this long is stable. If it fails then, the delay before its restart is short
 /// again.
@@ -73,16 +74,26 @@ pub(super) fn plan(context: &Context<'_>, slot: &Slot<'_>, plan: &mut Plan) -> b
                 return is_newer && !context.is_paused() && slot.may_restart(other);
             }
             // While an update is paused, a failed new task is not replaced if the old task is still live.
-            let stays = !context.is_dirty(other) && !is_leaving(context, other);
+            let is_as_new = context.is_dirty(task) || !context.is_dirty(other);
+            let stays = is_as_new && !is_leaving(context, other);
             stays || context.is_paused()
         });
         if !done && !is_replaced && slot.may_restart(task) {
             plan.create(successor(context, slot, task));
         }
-        desire(plan, task, TaskState::Shutdown);
+        shut_down(context, task, plan);
         done = true;
     }
     done
+}
+
+/// Gives up a task. If the reason is a node that is down, its return before the commit saves the task.
+pub(super) fn shut_down(context: &Context<'_>, task: &Arc<Task>, plan: &mut Plan) {
+    let node = context.snapshot.get::<Node>(&task.node_id);
+    if let Some(node) = node.filter(|node| is_down(Some(node))) {
+        plan.expect(node);
+    }
+    desire(plan, task, TaskState::Shutdown);
 }
 
 /// Returns a waiting successor that a job no longer needs. This happens if a task completes after it was asked to stop.
@@ -90,7 +101,7 @@ fn needless_successor<'a>(slot: &Slot<'a>) -> Option<&'a Arc<Task>> {
     let mut tasks = slot.tasks.iter();
     tasks.find(|task| task.job_iteration.is_some() && state(task) == TaskState::Complete)?;
     slot.live()
-        .find(|task| task.desired_state() == TaskState::Ready)
+        .find(|task| task.desired_state() == TaskState::Ready || state(task) < TaskState::Assigned)
 }
 
 /// Creates the task that replaces one that has ended or must leave its node.
@@ -166,11 +177,18 @@ fn grace_end(context: &Context<'_>, node: Option<&Node>) -> Option<Time> {
     (end > context.now).then_some(end)
 }
 
-/// Whether an old task of the slot may still be running, so that a new task must wait. This includes tasks that a
-/// scale-down removed, and tasks of earlier job runs.
-pub(super) fn is_occupied(context: &Context<'_>, slot: &SlotId) -> bool {
-    let tasks = tasks_in(context.snapshot, ServiceId::of(context.service), slot);
-    tasks.into_iter().any(|task| may_run(context, task))
+/// Returns the old tasks of the slot that may still be running, so that a new task must wait. This includes tasks that
+/// a scale-down removed, and tasks of earlier job runs.
+pub(super) fn occupants<'a>(context: &'a Context<'_>, slot: &'a SlotId) -> Vec<&'a Arc<Task>> {
+    let mut tasks = tasks_in(context.snapshot, ServiceId::of(context.service), slot);
+    tasks.retain(|task| may_run(context, task));
+    tasks
+}
+
+/// Whether the task waits longer for its restart than any task waits for its predecessor.
+pub(super) fn is_long_delayed(context: &Context<'_>, slot: &Slot<'_>, task: &Task) -> bool {
+    task.desired_state() == TaskState::Ready
+        && delay(context, older(slot, task), task) > STOP_TIMEOUT
 }
 
 fn may_run(context: &Context<'_>, task: &Task) -> bool {
@@ -197,7 +215,7 @@ fn older<'a, 'b>(slot: &'b Slot<'a>, task: &Task) -> &'b [&'a Arc<Task>] {
 
 /// Whether another task must stop before the next one of the slot may start.
 fn is_blocked(context: &Context<'_>, slot: &Slot<'_>, older: &[&Arc<Task>]) -> bool {
-    let stop_first = context.update().order() == UpdateOrder::StopFirst;
+    let stop_first = !context.starts_first();
     let mut older = older.iter();
     if older.any(|older| (stop_first || !is_live(older)) && may_run(context, older)) {
         return true;
@@ -221,11 +239,20 @@ fn delay(context: &Context<'_>, older: &[&Arc<Task>], task: &Task) -> Duration {
         };
     };
     let node = node_of(context.snapshot, predecessor);
-    // This is an update of a running task and not a restart, so there is no delay.
-    let updates = predecessor.spec_version != task.spec_version
-        && (!is_over(predecessor) || status_at(predecessor) >= created_at(task))
-        && (predecessor.node_id.is_empty() || !is_down(node));
-    if is_drained(node) || updates {
+    // An update or a move is not a restart, so it has no delay.
+    let has_new_version = predecessor.spec_version != task.spec_version;
+    let is_updated = has_new_version && context.is_dirty(predecessor) && !context.is_dirty(task);
+    let was_stopped = !is_over(predecessor)
+        || (status_at(predecessor) >= created_at(task)
+            && (has_new_version || state(predecessor) == TaskState::Shutdown));
+    let is_lost = !predecessor.node_id.is_empty() && is_down(node);
+    // A start-first update whose new task was lost with its node tries again at once.
+    let is_retried = is_lost
+        && !is_over(predecessor)
+        && older
+            .iter()
+            .any(|it| is_live(it) && it.id != predecessor.id);
+    if is_drained(node) || is_updated || is_retried || (was_stopped && !is_lost) {
         Duration::ZERO
     } else {
         back_off(older, restart_delay(predecessor))
@@ -246,7 +273,7 @@ fn back_off(tasks: &[&Arc<Task>], delay: Duration) -> Duration {
         next = match next {
             _ if !has_failed || ran >= STABLE => None,
             None => Some(delay),
-            Some(last) => Some(last.saturating_mul(2).min(longest)),
+            Some(last) => Some(last.saturating_mul(2).clamp(MIN_BACK_OFF, longest)),
         };
     }
     next.unwrap_or(delay)

@@ -5,7 +5,9 @@
 //!   new tasks have run through the monitor period. A task that may end has passed when it ends with
 //!   success.
 //! - No further slot is touched while the tasks of `parallelism` replaced slots are not running.
-//! - With start-first, the old task keeps running until the new task has passed the trial.
+//! - With start-first, the old task keeps running until the new task has passed the trial. At most `parallelism` slots
+//!   have two tasks.
+//! - A failure that the update tolerates delays it by one monitor period at most.
 //!
 //! SwarmKit has none of these rules. It is slow enough to notice most failures before it has replaced
 //! everything.
@@ -13,27 +15,20 @@
 use std::time::Duration;
 
 use skep_proto::v1::{
-    Service, Task, TaskState, UpdateStatus,
-    update_config::{FailureAction, UpdateOrder},
-    update_status::UpdateState,
+    Service, TaskState, UpdateStatus, update_config::FailureAction, update_status::UpdateState,
 };
 use tracing::warn;
 
 use super::{
     context::Context,
+    exchange::{self, Allowance},
     global,
     new_task::new_task,
     progress::{self, Progress},
-    restart::{is_leaving, is_lost, is_occupied},
     slots::Slot,
     wait::{self, Wait},
 };
-use crate::{
-    facts::{desire, state, status_at},
-    reconciler::Plan,
-    slot_id::SlotId,
-    time::Time,
-};
+use crate::{reconciler::Plan, slot_id::SlotId, time::Time};
 
 /// The largest number of tasks that an explanation names.
 const MAX_LISTED: usize = 5;
@@ -50,6 +45,10 @@ pub(super) struct Update<'a, 'b> {
     in_flight: usize,
     /// The number of replaced slots that have no running task, or whose update delay is not over.
     busy: usize,
+    /// The number of busy slots without a running task.
+    down: usize,
+    /// The number of slots with two live tasks, without those in which the update has tolerated a failure.
+    doubled: usize,
     /// The number of replaced slots whose new task has passed the monitor period.
     passed: usize,
     /// The next time at which a pause or a monitor period ends.
@@ -70,6 +69,14 @@ impl<'a, 'b> Update<'a, 'b> {
     fn add(&mut self, context: &Context<'_>, slot: &'b Slot<'a>) {
         let progress = Progress::of(context, slot);
         self.progress.push((slot, progress));
+        let has_failed = matches!(
+            progress,
+            Progress::Settled {
+                failed_at: Some(_),
+                ..
+            }
+        );
+        self.doubled += usize::from(is_doubled(slot) && !has_failed);
         match progress {
             Progress::Unconcerned => return,
             Progress::Outdated => {
@@ -81,18 +88,27 @@ impl<'a, 'b> Update<'a, 'b> {
             Progress::InFlight => {
                 self.in_flight += 1;
                 self.busy += 1;
+                self.down += usize::from(!slot.is_running());
             }
-            Progress::Settled { at, up_since, .. } => {
+            Progress::Settled {
+                at,
+                up_since,
+                failed_at,
+                ..
+            } => {
                 self.last_settled = self.last_settled.max(Some(at));
                 let pause = at + context.update_delay();
-                if pause > context.now || up_since.is_none() {
+                let [monitored, tolerated] = [up_since, failed_at]
+                    .map(|since| since.map(|it| it + context.update_monitor()));
+                let is_past = |at: Option<Time>| at.is_some_and(|at| at <= context.now);
+                if pause > context.now || (up_since.is_none() && !is_past(tolerated)) {
                     self.busy += 1;
+                    self.down += usize::from(!slot.is_running());
                 }
-                let monitored = up_since.map(|since| since + context.update_monitor());
-                if monitored.is_some_and(|until| until <= context.now) {
+                if is_past(monitored) || is_past(tolerated) {
                     self.passed += 1;
                 }
-                let ahead = [Some(pause), monitored].into_iter().flatten();
+                let ahead = [Some(pause), monitored, tolerated].into_iter().flatten();
                 self.changes_at = ahead
                     .filter(|at| *at > context.now)
                     .chain(self.changes_at)
@@ -102,13 +118,22 @@ impl<'a, 'b> Update<'a, 'b> {
         self.replaced += 1;
     }
 
-    /// Returns the number of replaced slots that are not running yet, or whose pause is not over.
-    pub fn busy(&self) -> usize {
-        self.busy
+    /// Returns the number of slots that may begin to move, if `moving` slots have begun already.
+    pub fn room(&self, context: &Context<'_>, moving: usize) -> usize {
+        let taken = self.doubled.max(self.busy + moving);
+        context.parallelism().saturating_sub(taken)
+    }
+
+    /// Returns what the update allows in slots that have a new task already.
+    pub fn allowance(&self, context: &Context<'_>) -> Allowance {
+        Allowance {
+            is_on_trial: self.is_on_trial(context),
+            stops: context.parallelism().saturating_sub(self.down),
+        }
     }
 
     /// Whether the update is still in the trial on its first slots.
-    pub fn is_on_trial(&self, context: &Context<'_>) -> bool {
+    fn is_on_trial(&self, context: &Context<'_>) -> bool {
         // Further slots are replaced only after the trial. So a new leader can tell from the number of replaced slots
         // that the trial is over.
         let first = self.first(context);
@@ -127,11 +152,15 @@ impl<'a, 'b> Update<'a, 'b> {
     /// Returns whether no update is due. Then only a change of the service, or of a slot with an old
     /// spec, can require one.
     pub fn plan(
-        mut self,
+        &self,
         context: &Context<'_>,
         is_free: impl Fn(&SlotId) -> bool,
         plan: &mut Plan,
     ) -> bool {
+        // Moves wait for these times too, also while the update is paused.
+        if let Some(at) = self.changes_at {
+            plan.wake_at(at);
+        }
         let is_on_trial = self.is_on_trial(context);
         if context.is_paused() {
             return !is_on_trial;
@@ -144,24 +173,21 @@ impl<'a, 'b> Update<'a, 'b> {
             }
             return !is_running;
         }
-        if update == UpdateState::Unknown {
-            start(context, plan);
-        }
-        if let Some(at) = self.changes_at {
-            plan.wake_at(at);
-        }
         // Slots that are not running are replaced first, because that causes no interruption.
-        self.outdated
-            .sort_by_key(|slot| (slot.is_running(), slot.id.clone()));
+        let mut outdated = self.outdated.clone();
+        outdated.sort_by_key(|slot| (slot.is_running(), !is_doubled(slot), slot.id.clone()));
         let next = if is_on_trial {
             self.first(context) - self.replaced
         } else {
             context.parallelism().saturating_sub(self.busy)
         };
-        for slot in self.outdated.iter().take(next) {
-            if is_free(&slot.id) {
+        let mut room = context.parallelism().saturating_sub(self.doubled);
+        for slot in outdated.into_iter().take(next) {
+            let doubles = !is_doubled(slot) && exchange::kept(context, slot).is_some();
+            if is_free(&slot.id) && (room > 0 || !doubles) {
+                room -= usize::from(doubles);
                 let task = new_task(context, &slot.id, TaskState::Running);
-                exchange(context, slot, task, plan);
+                exchange::begin(context, slot, task, plan);
             }
         }
         false
@@ -198,8 +224,14 @@ impl<'a, 'b> Update<'a, 'b> {
             match *progress {
                 Progress::Unconcerned | Progress::Outdated => None,
                 Progress::InFlight => Some(Wait::new(wait::start_of(context, slot), None)),
-                Progress::Settled { up_since: None, .. } => {
-                    Some(Wait::new(format!("{name} to run again"), None))
+                Progress::Settled {
+                    up_since: None,
+                    failed_at,
+                    ..
+                } => {
+                    let until = failed_at.map(|at| at + context.update_monitor());
+                    let is_awaited = until.is_none_or(|until| until > context.now);
+                    is_awaited.then(|| Wait::new(format!("{name} to run again"), until))
                 }
                 Progress::Settled {
                     at,
@@ -245,6 +277,23 @@ impl<'a, 'b> Update<'a, 'b> {
         plan.update(service);
     }
 
+    /// Starts an update if a task must be replaced. Returns the changed service.
+    pub fn start(&self, context: &Context<'_>) -> Option<Service> {
+        // Each change of the spec removes the status, also while a new task starts beside an old one.
+        let mut replaced = self.progress.iter().filter(|(slot, _)| is_doubled(slot));
+        let is_due = !self.outdated.is_empty()
+            || replaced.any(|(slot, _)| slot.live().any(|task| context.is_dirty(task)));
+        (is_due && context.update_state() == UpdateState::Unknown).then(|| Service {
+            update_status: Some(UpdateStatus {
+                state: UpdateState::Updating.into(),
+                message: "update in progress".to_owned(),
+                started_at: Some(context.now.into()),
+                completed_at: None,
+            }),
+            ..context.service.clone()
+        })
+    }
+
     /// Applies the failure action if too many tasks of the update have failed. Returns the changed
     /// service.
     pub fn fail(&self, context: &Context<'_>) -> Option<Service> {
@@ -272,6 +321,7 @@ impl<'a, 'b> Update<'a, 'b> {
                 service.spec_version = service.previous_spec_version.take();
                 let status = service.update_status.get_or_insert_default();
                 status.set_state(UpdateState::RollbackStarted);
+                status.started_at = Some(context.now.into());
                 status.message = format!("update rolled back {cause}");
                 return Some(service);
             }
@@ -296,76 +346,6 @@ impl<'a, 'b> Update<'a, 'b> {
     }
 }
 
-/// Ends the old tasks of a slot after a task with the current spec has replaced them. Returns
-/// whether there were any.
-pub(super) fn finish(
-    context: &Context<'_>,
-    slot: &Slot<'_>,
-    is_on_trial: bool,
-    plan: &mut Plan,
-) -> bool {
-    let live: Vec<_> = slot.live().collect();
-    let start_first = context.update().order() == UpdateOrder::StartFirst;
-    let mut heirs: Vec<_> = live.iter().filter(|task| !is_lost(context, task)).collect();
-    // While an update is paused, there can be several tasks with older specs. Only one of them stays.
-    if heirs.iter().any(|task| !context.is_dirty(task)) {
-        heirs.retain(|task| !context.is_dirty(task));
-    }
-    // A task on a drained node is the last choice.
-    if heirs.iter().any(|task| !is_leaving(context, task)) {
-        heirs.retain(|task| !is_leaving(context, task));
-    }
-    let heir = if start_first {
-        heirs.pop()
-    } else {
-        let heirs = heirs.into_iter();
-        heirs.max_by_key(|task| (state(task) == TaskState::Running, task.desired_state()))
-    };
-    let Some(heir) = heir else {
-        return false;
-    };
-    if start_first {
-        if state(heir) != TaskState::Running {
-            return false;
-        }
-        let passed = status_at(heir) + context.update_monitor();
-        if is_on_trial && passed > context.now && live.len() > 1 {
-            plan.wake_at(passed);
-            return false;
-        }
-    }
-    let others = live.iter().filter(|task| task.id != heir.id);
-    others.fold(false, |_, task| {
-        desire(plan, task, TaskState::Shutdown);
-        true
-    })
-}
-
-/// Replaces the current task of a slot with `task`, in the update order of the service.
-pub(super) fn exchange(context: &Context<'_>, slot: &Slot<'_>, mut task: Task, plan: &mut Plan) {
-    let stop_first = context.update().order() == UpdateOrder::StopFirst;
-    task.set_desired_state(if stop_first && is_occupied(context, &slot.id) {
-        TaskState::Ready
-    } else {
-        TaskState::Running
-    });
-    plan.create(task);
-    for task in slot.live() {
-        // An unassigned old task is always stopped. Otherwise it could later take the resources that the new task
-        // needs.
-        if stop_first || state(task) < TaskState::Assigned {
-            desire(plan, task, TaskState::Shutdown);
-        }
-    }
-}
-
-fn start(context: &Context<'_>, plan: &mut Plan) {
-    let mut service = context.service.clone();
-    service.update_status = Some(UpdateStatus {
-        state: UpdateState::Updating.into(),
-        message: "update in progress".to_owned(),
-        started_at: Some(context.now.into()),
-        completed_at: None,
-    });
-    plan.update(service);
+fn is_doubled(slot: &Slot<'_>) -> bool {
+    slot.live().nth(1).is_some()
 }

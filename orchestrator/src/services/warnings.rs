@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use skep_proto::v1::{
-    ContainerSpec, Endpoint, RestartPolicy, ServiceSpec, Task, UpdateConfig,
+    Endpoint, RestartPolicy, ServiceSpec, Task, UpdateConfig,
     restart_policy::RestartCondition,
     service_spec::Mode,
     task_spec::Runtime,
@@ -13,7 +13,7 @@ use skep_proto::v1::{
 };
 use skep_store::Snapshot;
 
-use super::{context::DEFAULT_MONITOR, restart::DEFAULT_DELAY};
+use super::restart::DEFAULT_DELAY;
 use crate::{
     facts, heartbeat,
     labels::{self, Settings},
@@ -35,13 +35,14 @@ pub fn warnings(snapshot: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
     let restart = spec.task().restart.unwrap_or_default();
     let warnings = [
         placement(snapshot, spec, update.as_ref()),
-        update.and_then(|update| monitor(spec, &update)),
+        concurrency(spec),
         rebalance(snapshot, spec),
         attempts(&restart),
         update.and_then(|update| failures(&restart, &update)),
         isolation(snapshot, spec, &restart),
     ];
-    warnings.into_iter().flatten().collect()
+    let warnings = warnings.into_iter().flatten();
+    warnings.chain(labels::warnings(spec)).collect()
 }
 
 /// Returns a task with all parts of the spec that the scheduler reads.
@@ -59,8 +60,7 @@ fn task_of(spec: &ServiceSpec) -> Task {
 
 /// Warns about a request to rebalance tasks that are not spread evenly.
 fn rebalance(snapshot: &Snapshot, spec: &ServiceSpec) -> Option<String> {
-    let settings = Settings::parse(&spec.annotations().labels).ok()?;
-    (settings.rebalance && !spreads_evenly(snapshot, &task_of(spec))).then(|| {
+    (Settings::of(spec).rebalance && !spreads_evenly(snapshot, &task_of(spec))).then(|| {
         format!(
             "the label {} has no effect: it needs the strategy spread and no placement preferences",
             labels::REBALANCE
@@ -118,24 +118,15 @@ fn placement(
     })
 }
 
-/// Warns if the monitor period of updates is shorter than the start period of the health check.
-fn monitor(spec: &ServiceSpec, update: &UpdateConfig) -> Option<String> {
-    let Some(Runtime::Container(ContainerSpec {
-        healthcheck: Some(health),
-        ..
-    })) = &spec.task().runtime
-    else {
+/// Warns about a job that may run no task at a time. Clients set that for a job that they create with 0 replicas, and
+/// leave it when they scale the job.
+pub(super) fn concurrency(spec: &ServiceSpec) -> Option<String> {
+    let Some(Mode::ReplicatedJob(job)) = &spec.mode else {
         return None;
     };
-    let is_disabled = health.test.first().is_some_and(|test| test == "NONE");
-    let start = duration_or(health.start_period, Duration::ZERO);
-    let monitor = duration_or(update.monitor, DEFAULT_MONITOR);
-    (monitor < start && !is_disabled).then(|| {
-        let (start, monitor) = (text(start), text(monitor));
-        format!(
-            "the health check allows {start} for the start of a task, but updates monitor a new task for \
-             only {monitor}: one that fails later does not stop the update"
-        )
+    let (name, total) = (&spec.annotations().name, job.total_completions);
+    (job.max_concurrent == 0 && total > 0).then(|| {
+        format!("the job may run 0 tasks at a time. To run it: swarmctl service update --max-concurrent {total} {name}")
     })
 }
 
@@ -167,7 +158,7 @@ fn failures(restart: &RestartPolicy, update: &UpdateConfig) -> Option<String> {
 
 /// Warns if a task on an isolated node can still be running when its replacement starts.
 fn isolation(snapshot: &Snapshot, spec: &ServiceSpec, restart: &RestartPolicy) -> Option<String> {
-    let settings = Settings::parse(&spec.annotations().labels).ok()?;
+    let settings = Settings::of(spec);
     let stop_after = settings.stop_when_isolated?;
     let grace = match &spec.task().runtime {
         Some(Runtime::Container(container)) => container.stop_grace_period,
@@ -293,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn times_that_contradict_each_other_are_named() {
+    fn a_start_period_is_no_problem_because_monitoring_begins_when_a_task_is_healthy() {
         let health = of(|spec| {
             if let Some(Runtime::Container(container)) = &mut spec.task_mut().runtime {
                 container.healthcheck = Some(HealthConfig {
@@ -302,10 +293,22 @@ mod tests {
                 });
             }
         });
-        assert!(
-            health.contains("allows 1m") && health.contains("only 5s"),
-            "{health}"
-        );
+        assert_eq!(health, "");
+    }
+
+    #[test]
+    fn a_job_that_may_run_no_task_names_the_command_that_starts_it() {
+        let text = of(|spec| {
+            spec.mode = Some(Mode::ReplicatedJob(skep_proto::v1::ReplicatedJob {
+                max_concurrent: 0,
+                total_completions: 2,
+            }));
+        });
+        assert!(text.ends_with("--max-concurrent 2 web"), "{text}");
+    }
+
+    #[test]
+    fn times_that_contradict_each_other_are_named() {
         let restarts = |window| {
             of(|spec| {
                 spec.task_mut().restart = Some(RestartPolicy {
