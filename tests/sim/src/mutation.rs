@@ -58,6 +58,12 @@ pub enum Mutation {
     CrowdJob,
     /// A new leader repeats job tasks that have already succeeded.
     RepeatJob,
+    /// Each write of a group can lose its conflict alone.
+    SplitGroups,
+    /// An update replaces a task although its status is not stored.
+    LoseStatus,
+    /// The tasks of an update that another one has overtaken all stay.
+    KeepSurplus,
 }
 
 impl Mutation {

@@ -60,17 +60,17 @@ fn wrong_decisions_about_services_are_found() {
     let decisions = [
         (
             Mutation::ForgetCanary,
-            3,
+            1,
             "an update stops no more tasks at a time than its parallelism",
         ),
-        (Mutation::NeverComplete, 1, end),
-        (Mutation::IgnoreDrain, 1, end),
+        (Mutation::NeverComplete, 8, end),
+        (Mutation::IgnoreDrain, 3, end),
         (
             Mutation::DrainAtOnce,
-            9,
+            30,
             "a drain stops no more tasks at a time than the parallelism",
         ),
-        (Mutation::StartEarly, 3, "a slot has one running task"),
+        (Mutation::StartEarly, 10, "a slot has one running task"),
         (
             Mutation::StopEarly,
             1,
@@ -83,7 +83,7 @@ fn wrong_decisions_about_services_are_found() {
         ),
         (
             Mutation::RestartForever,
-            4,
+            3,
             "a task restarts no more often than its policy allows",
         ),
         (
@@ -93,7 +93,7 @@ fn wrong_decisions_about_services_are_found() {
         ),
         (
             Mutation::Overcommit,
-            6,
+            4,
             "reservations never exceed the node",
         ),
         (
@@ -103,7 +103,7 @@ fn wrong_decisions_about_services_are_found() {
         ),
         (
             Mutation::SharePublishedPort,
-            3,
+            1,
             "a published port belongs to one service",
         ),
         (
@@ -129,8 +129,23 @@ fn wrong_decisions_about_services_are_found() {
         ),
         (
             Mutation::RepeatJob,
-            1,
+            7,
             "a job repeats no task that has succeeded",
+        ),
+        (
+            Mutation::SplitGroups,
+            231,
+            "a job runs no more tasks at a time than requested",
+        ),
+        (
+            Mutation::LoseStatus,
+            1,
+            "an update has a status before it replaces a task",
+        ),
+        (
+            Mutation::KeepSurplus,
+            33,
+            "a service has no more tasks than its replicas and its parallelism",
         ),
     ];
     std::thread::scope(|scope| {

@@ -1,22 +1,25 @@
 //! The rules for each decision about a task. They compare it with the snapshot on which the reconciler has
 //! decided. So neither delays nor failures can excuse a broken rule.
 
+use std::collections::BTreeMap;
+
 use skep_orchestrator::{reconciler::Write, time::Time};
 use skep_proto::v1::{Node, Service, Task, TaskState};
 use skep_store::{AnyObject, By, Snapshot};
 
 use super::{
     facts::{
-        created_at, has_failed, has_slot_per_node, is_allowed, is_available, is_down, is_drained,
-        is_job, is_on_node, is_start_first, is_wanted, max_attempts, restart_delay, settings, slot,
-        sort, state,
+        Slot, created_at, has_failed, has_slot_per_node, is_allowed, is_available, is_down,
+        is_drained, is_job, is_on_node, is_start_first, is_wanted, max_attempts, restart_delay,
+        settings, slot, sort, state,
     },
+    specs::LONG_DELAY,
     text::line,
 };
 use crate::{Violation, broken};
 
 /// Checks the writes of a reconciler.
-pub(super) fn check(writes: &[Write], snapshot: &Snapshot, now: Time) -> Result<(), Violation> {
+pub(super) fn check(writes: &[&Write], snapshot: &Snapshot, now: Time) -> Result<(), Violation> {
     for write in writes {
         let (old, new) = match write {
             Write::Create(AnyObject::Task(new)) => (None, new),
@@ -37,6 +40,7 @@ pub(super) fn check(writes: &[Write], snapshot: &Snapshot, now: Time) -> Result<
         decision.check_node()?;
         decision.check_restart()?;
         decision.check_stop()?;
+        decision.check_surplus(writes)?;
     }
     Ok(())
 }
@@ -124,6 +128,57 @@ impl<'a> Decision<'a> {
         let is_free = self.node(failed).is_some_and(is_drained);
         match starts && !is_free && since + restart_delay(failed) > self.now {
             true => broken("a failed task restarts after its delay", line(self.new)),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks that updates and moves add no more tasks to a service than its parallelism, and one to each slot.
+    fn check_surplus(&self, writes: &[&Write]) -> Result<(), Violation> {
+        if self.old.is_some() {
+            return Ok(());
+        }
+        let stored = self.snapshot.find::<Task>(By::service(&self.service.id));
+        let mut after: Vec<&Task> = stored.map(|task| &**task).collect();
+        for write in writes {
+            match write {
+                Write::Create(AnyObject::Task(task)) => after.push(task),
+                Write::Update(AnyObject::Task(task)) => {
+                    after.retain(|it| it.id != task.id);
+                    after.push(task);
+                }
+                _ => {}
+            }
+        }
+        let mut slots = BTreeMap::<Slot, Vec<&Task>>::new();
+        for task in after {
+            if task.service_id == self.service.id && task.job_iteration == self.new.job_iteration {
+                let place = slot(self.service, task);
+                slots.entry(place).or_default().push(task);
+            }
+        }
+        let wanted = |tasks: &[&Task]| tasks.iter().filter(|it| is_wanted(it)).count();
+        let own = wanted(&slots[&slot(self.service, self.new)]);
+        // An update that tolerates a failure keeps the old task of that slot, and goes on.
+        let has_failed = |task: &&Task| {
+            let is_delayed =
+                task.desired_state() == TaskState::Ready && restart_delay(task) == LONG_DELAY;
+            let has_ended = has_failed(task) || state(task) == TaskState::Complete;
+            (has_ended || is_delayed) && task.spec().runtime == self.service.spec().task().runtime
+        };
+        let doubled = slots
+            .values()
+            .filter(|it| wanted(it) > 1 && !it.iter().any(has_failed));
+        let doubled = doubled.count() as u64;
+        let parallelism = settings(self.service).map_or(1, |it| it.parallelism);
+        let has_grown = own > wanted(&self.others()).max(1);
+        match own > 2 || (has_grown && (1..doubled).contains(&parallelism)) {
+            true => broken(
+                "a service has no more tasks than its replicas and its parallelism",
+                format!(
+                    "{own} in the slot of {}, {doubled} slots with two",
+                    line(self.new)
+                ),
+            ),
             false => Ok(()),
         }
     }

@@ -90,6 +90,9 @@ impl Judge {
             if matches!(change, Change::Remove(_)) && is_on_node(task) {
                 return broken("a task is deleted after it has stopped", line(task));
             }
+            if matches!(change, Change::Create(_)) {
+                check_status(task, changes, objects)?;
+            }
             let is_stopped = old
                 .is_some_and(|old| state(old) == TaskState::Running && is_wanted(old))
                 && task.desired_state() == TaskState::Shutdown
@@ -230,7 +233,11 @@ impl Judge {
             // A task that waits for a paused node does not count against the parallelism.
             let is_stuck =
                 !is_on_node(new) && get::<Node>(objects, &new.node_id).is_some_and(is_paused);
-            let is_current = new.spec_version == service.spec_version;
+            // A global service needs no task on a node that was lost or drained in the meantime.
+            let node = get::<Node>(objects, &new.node_id);
+            let is_needless =
+                has_slot_per_node(service) && node.is_none_or(|it| is_down(it) || is_drained(it));
+            let is_current = new.spec_version == service.spec_version && !is_needless;
             if !is_starting || is_stuck || !is_current || !self.stopped.contains(&old.id) {
                 continue;
             }
@@ -260,6 +267,33 @@ impl Judge {
             }
         }
         Ok(())
+    }
+}
+
+/// Checks that a new task replaces one with another image only during an update. Otherwise nothing would pause the
+/// update or roll it back.
+fn check_status(new: &Task, changes: &[Change], objects: &Objects) -> Result<(), Violation> {
+    let service = get::<Service>(objects, &new.service_id);
+    let Some(service) = service.filter(|service| {
+        service.update_status.is_none()
+            && service.spec_version == new.spec_version
+            && !is_job(service)
+    }) else {
+        return Ok(());
+    };
+    let before = changes.iter().filter_map(|it| it.old()?.get::<Task>());
+    let mut tasks = all::<Task>(objects).chain(before.map(|it| &**it));
+    match tasks.find(|old| {
+        old.service_id == new.service_id
+            && slot(service, old) == slot(service, new)
+            && is_wanted(old)
+            && old.spec().runtime != new.spec().runtime
+    }) {
+        Some(old) => broken(
+            "an update has a status before it replaces a task",
+            format!("{} replaces {}", line(new), line(old)),
+        ),
+        None => Ok(()),
     }
 }
 

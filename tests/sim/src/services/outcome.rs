@@ -1,6 +1,9 @@
 //! The state that a cluster must reach after the last fault and the last operation.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use skep_orchestrator::{
     agents::image,
@@ -9,18 +12,18 @@ use skep_orchestrator::{
     time::Time,
 };
 use skep_proto::v1::{
-    Node, Service, Task, TaskState, node_spec::Availability, service_spec::Mode,
-    update_config::FailureAction, update_status::UpdateState,
+    Node, Service, Task, TaskSpec, TaskState, node_spec::Availability, service_spec::Mode,
+    update_status::UpdateState,
 };
 use skep_store::{By, Snapshot};
 
 use super::{
     facts::{
         Room, Slot, has_slot_per_node, is_allowed, is_available, is_down, is_drained, is_job,
-        is_on_node, is_over, is_wanted, max_attempts, settings, slot, state, update_state,
+        is_on_node, is_over, is_wanted, max_attempts, restart_delay, slot, state, update_state,
     },
     machine::Machine,
-    specs::is_good,
+    specs::{LONG_DELAY, is_good},
     text::line,
 };
 use crate::summary::Summary;
@@ -73,6 +76,11 @@ fn given_up(slots: &Slots<'_>) -> u64 {
     slots.values().filter(is_given_up).count() as u64
 }
 
+/// Whether the task waits for a restart that comes after the end of the run.
+fn is_delayed(task: &Task) -> bool {
+    task.desired_state() == TaskState::Ready && restart_delay(task) == LONG_DELAY
+}
+
 /// Counts the results of updates.
 pub(super) fn count(snapshot: &Snapshot, counts: &mut Summary) {
     for service in snapshot.all::<Service>() {
@@ -110,22 +118,20 @@ impl<'a> FinalState<'a> {
     }
 
     /// Whether another node could run the task.
-    fn has_other_place(&self, service: &Service, task: &Task) -> bool {
+    fn has_other_place(&self, spec: &TaskSpec, task: &Task) -> bool {
         self.snapshot.all::<Node>().any(|node| {
-            node.id != task.node_id
-                && is_allowed(service.spec().task(), node)
-                && self.can_take(node, task)
+            node.id != task.node_id && is_allowed(spec, node) && self.can_take(node, task)
         })
     }
 
     /// Whether a task is pending because no node has enough free resources.
-    fn waits_for_room(&self, service: &Service, task: &Task) -> bool {
+    fn waits_for_room(&self, task: &Task) -> bool {
         if state(task) >= TaskState::Assigned {
             return false;
         }
         match self.node(&task.node_id) {
             Some(node) => !self.can_take(node, task),
-            None => !self.has_other_place(service, task),
+            None => !self.has_other_place(task.spec(), task),
         }
     }
 
@@ -134,22 +140,16 @@ impl<'a> FinalState<'a> {
         let tasks = slots.values().flatten().copied();
         let wanted: Vec<_> = tasks.filter(|task| is_wanted(task)).collect();
         let mut waiting = wanted.iter();
-        let is_stuck = waiting.any(|task| self.waits_for_room(service, task));
+        let is_stuck = waiting.any(|task| self.waits_for_room(task));
         let works = is_good(&image_of(service));
         let update = update_state(service);
         let is_paused = matches!(update, UpdateState::Paused | UpdateState::RollbackPaused);
-        if matches!(update, UpdateState::Updating | UpdateState::RollbackStarted) {
-            let action = settings(service).map(|settings| settings.failure_action());
-            // An update that tolerates all failures never ends if the new tasks never run.
-            if !is_stuck && (works || action != Some(FailureAction::Continue)) {
-                let tasks = wanted
-                    .iter()
-                    .map(|it| format!("{} {}", line(it), it.status().err));
-                return Err(format!(
-                    "{update:?} does not end: {:#?}",
-                    Vec::from_iter(tasks)
-                ));
-            }
+        // SwarmKit ends every update whose tasks find a node, also if they fail or wait for a restart.
+        if matches!(update, UpdateState::Updating | UpdateState::RollbackStarted) && !is_stuck {
+            let tasks = wanted.iter();
+            let tasks = tasks.map(|it| format!("{} {}", line(it), it.status().err));
+            let tasks = Vec::from_iter(tasks);
+            return Err(format!("{update:?} does not end: {tasks:#?}"));
         }
         let message = service.update_status.as_ref().map_or("", |it| &it.message);
         if is_paused && !message.contains("paused due to failure") {
@@ -170,7 +170,11 @@ impl<'a> FinalState<'a> {
             present += u64::from(!wanted.is_empty());
             // If no node can take the new task, the old task must keep running.
             let is_waiting = wanted.iter().any(|task| state(task) == TaskState::Pending);
-            if wanted.len() > 1 && !is_waiting {
+            // It also stays beside a new task that keeps failing, if the update tolerates that.
+            let is_failing = wanted
+                .iter()
+                .any(|it| !is_good(image(it)) || is_delayed(it));
+            if wanted.len() > 1 && !is_waiting && !is_failing {
                 let tasks: Vec<_> = wanted.iter().map(|task| line(task)).collect();
                 return Err(format!("slot {slot:?} has {}", tasks.join(" and ")));
             }
@@ -205,7 +209,7 @@ impl<'a> FinalState<'a> {
         if !may_be_old && is_dirty(service, task, node) {
             return Err(format!("{} has an old spec", line(task)));
         }
-        if !is_good(image(task)) || self.waits_for_room(service, task) {
+        if !is_good(image(task)) || is_delayed(task) || self.waits_for_room(task) {
             return Ok(());
         }
         let Some(node) = node.filter(|_| state(task) == TaskState::Running) else {
@@ -227,11 +231,25 @@ impl<'a> FinalState<'a> {
         }
         // Moves and updates share the parallelism. A new task that fits on no node blocks the other slots.
         let mut others = self.snapshot.find::<Task>(By::service(&service.id));
-        let is_held_up = others.any(|it| is_wanted(it) && self.waits_for_room(service, it));
-        if is_drained(node) && !is_held_up && self.has_other_place(service, task) {
+        let is_held_up = others.any(|it| is_wanted(it) && self.waits_for_room(it));
+        // So does a move whose new task fails, because the drain would otherwise take the service down.
+        let is_held_up = is_held_up
+            || self
+                .slots(service)
+                .values()
+                .any(|tasks| self.is_move_failing(tasks));
+        if is_drained(node) && !is_held_up && self.has_other_place(service.spec().task(), task) {
             return Err(format!("{} is on a drained node", line(task)));
         }
         Ok(())
+    }
+
+    /// Whether the task that must replace one on a drained node fails, or waits for its restart.
+    fn is_move_failing(&self, slot: &[&Task]) -> bool {
+        let is_failing =
+            |task: &&Task| is_wanted(task) && (!is_good(image(task)) || is_delayed(task));
+        let has_left = |task: &&Task| self.node(&task.node_id).is_some_and(|it| is_drained(it));
+        slot.iter().any(is_failing) && slot.iter().any(has_left)
     }
 
     /// Checks a service whose tasks end.
@@ -249,13 +267,14 @@ impl<'a> FinalState<'a> {
             .filter(|task| has_succeeded(task) || !self.is_lost(task))
             .collect();
         let mut waiting = tasks.iter().filter(|task| is_wanted(task));
-        if let Some(task) = waiting.find(|task| !self.waits_for_room(service, task)) {
+        if let Some(task) = waiting.find(|it| !is_delayed(it) && !self.waits_for_room(it)) {
             return Err(format!("{} has not ended", line(task)));
         }
         let is_stuck = tasks.iter().any(|task| is_wanted(task));
         if let Some(Mode::ReplicatedJob(job)) = &service.spec().mode {
             let completed = tasks.iter().filter(|task| has_succeeded(task));
-            let completed = completed.count() as u64;
+            // A task on a lost node can succeed although its successor runs already.
+            let completed = BTreeSet::from_iter(completed.map(|task| task.slot)).len() as u64;
             let ended = completed..=completed + given_up(slots);
             if !ended.contains(&job.total_completions) && !is_stuck {
                 return Err(format!(

@@ -18,12 +18,28 @@ use crate::mutation::Mutation;
 /// Injects a mutation into the plan of a reconciler. `is_first` tells whether it is the first plan of a leader.
 pub(super) fn spoil(
     mutation: Mutation,
-    writes: &mut Vec<Write>,
+    plan: &[Write],
     snapshot: &Snapshot,
     is_first: bool,
-) {
+) -> Vec<Write> {
+    let parts: Vec<_> = plan.iter().flat_map(Write::parts).cloned().collect();
+    let mut writes = parts.clone();
+    change(mutation, &mut writes, snapshot, is_first);
+    if mutation == Mutation::SplitGroups || writes.is_empty() {
+        writes
+    } else if writes == parts {
+        plan.to_vec()
+    } else {
+        // Other mutations must not also tear apart what belongs together.
+        vec![Write::Group(writes)]
+    }
+}
+
+fn change(mutation: Mutation, writes: &mut Vec<Write>, snapshot: &Snapshot, is_first: bool) {
     let stored = Stored(snapshot);
     match mutation {
+        Mutation::LoseStatus => stored.lose_status(writes),
+        Mutation::KeepSurplus => writes.retain(|write| !stored.ends_surplus(write)),
         Mutation::ForgetCanary if is_first => stored.forget_canary(writes),
         Mutation::RepeatJob if is_first => stored.repeat_job(writes),
         Mutation::NeverComplete => writes.retain(|write| !is_completion(write)),
@@ -138,6 +154,46 @@ impl<'a> Stored<'a> {
                 writes.push(replace(service, old, canary, TaskState::Ready));
             }
         }
+    }
+
+    /// Replaces a task instead of starting the update.
+    fn lose_status(&self, writes: &mut [Write]) {
+        for write in writes {
+            let Write::Update(AnyObject::Service(service)) = write else {
+                continue;
+            };
+            let stored = self.0.get::<Service>(&service.id);
+            let stored =
+                stored.filter(|it| it.update_status.is_none() && service.update_status.is_some());
+            let Some((stored, old)) =
+                stored.and_then(|it| Some((it, self.tasks(it).find(|it| runs(it))?)))
+            else {
+                continue;
+            };
+            let new = Task {
+                spec: stored.spec().task.clone().map(Into::into),
+                spec_version: stored.spec_version,
+                ..old.clone()
+            };
+            if is_stop_first(stored) {
+                *write = Write::Group(vec![
+                    replace(stored, old, &new, TaskState::Ready),
+                    stop(old),
+                ]);
+            }
+        }
+    }
+
+    /// Whether the write stops one of two outdated tasks of a slot.
+    fn ends_surplus(&self, write: &Write) -> bool {
+        let Write::Update(AnyObject::Task(task)) = write else {
+            return false;
+        };
+        let service = self.0.get::<Service>(&task.service_id);
+        let is_outdated = |it: &&Task| {
+            runs(it) && service.is_some_and(|service| service.spec_version != it.spec_version)
+        };
+        !is_wanted(task) && self.slot(task).into_iter().filter(is_outdated).count() > 1
     }
 
     fn repeat_job(&self, writes: &mut Vec<Write>) {

@@ -20,18 +20,26 @@ pub(super) const CPUS: i64 = 4;
 const CRASHES: &str = "crashes";
 /// An image that cannot be prepared.
 const REJECTED: &str = "rejected";
+/// An image whose tasks end with success at once, which is a failure for a service that runs for ever.
+const EXITS: &str = "exits";
+/// A restart delay that is longer than a run.
+pub(super) const LONG_DELAY: Duration = Duration::from_secs(3600);
 
 /// Returns the agents that know these images.
 pub(super) fn agents() -> Agents {
     Agents {
-        broken: [(REJECTED.to_owned(), TaskState::Rejected)].into(),
+        broken: [
+            (REJECTED.to_owned(), TaskState::Rejected),
+            (EXITS.to_owned(), TaskState::Complete),
+        ]
+        .into(),
         crashes: [(CRASHES.to_owned(), Duration::from_millis(200))].into(),
     }
 }
 
 /// Whether the tasks of the image can run.
 pub(super) fn is_good(image: &str) -> bool {
-    image != CRASHES && image != REJECTED
+    ![CRASHES, REJECTED, EXITS].contains(&image)
 }
 
 fn wire(millis: u64) -> Option<skep_proto::Duration> {
@@ -54,7 +62,8 @@ fn update(rng: &mut StdRng) -> UpdateConfig {
         parallelism: rng.random_range(0..4),
         delay: wire(rng.random_range(0..2) * 500),
         failure_action: rng.random_range(0..3),
-        monitor: wire([100, 500, 1500][rng.random_range(0..3)]),
+        max_failure_ratio: [0.0, 0.0, 0.0, 0.5][rng.random_range(0..4)],
+        monitor: wire([100, 500, 1500, 4000][rng.random_range(0..4)]),
         order: match rng.random_bool(0.35) {
             true => UpdateOrder::StartFirst.into(),
             false => UpdateOrder::StopFirst.into(),
@@ -114,6 +123,14 @@ fn placement(rng: &mut StdRng) -> Option<Placement> {
     })
 }
 
+fn networks(rng: &mut StdRng) -> Vec<NetworkAttachmentConfig> {
+    let attachment = rng.random_bool(0.3).then(|| NetworkAttachmentConfig {
+        target: NETWORK.to_owned(),
+        ..NetworkAttachmentConfig::default()
+    });
+    attachment.into_iter().collect()
+}
+
 /// Returns the spec of a new service. Its image works.
 pub(super) fn draw(name: String, rng: &mut StdRng) -> ServiceSpec {
     let task = TaskSpec {
@@ -121,18 +138,15 @@ pub(super) fn draw(name: String, rng: &mut StdRng) -> ServiceSpec {
         resources: resources(rng),
         restart: Some(RestartPolicy {
             condition: RestartCondition::Any.into(),
-            delay: wire(rng.random_range(0..4) * 250),
+            delay: match rng.random_bool(0.08) {
+                true => LONG_DELAY.try_into().ok(),
+                false => wire(rng.random_range(0..4) * 250),
+            },
             max_attempts: [0, 0, 0, 1, 3][rng.random_range(0..5)],
             ..RestartPolicy::default()
         }),
         placement: placement(rng),
-        networks: match rng.random_bool(0.25) {
-            true => vec![NetworkAttachmentConfig {
-                target: NETWORK.to_owned(),
-                ..NetworkAttachmentConfig::default()
-            }],
-            false => Vec::new(),
-        },
+        networks: networks(rng),
         ..TaskSpec::default()
     };
     let mut spec = ServiceSpec {
@@ -147,17 +161,20 @@ pub(super) fn draw(name: String, rng: &mut StdRng) -> ServiceSpec {
     spec
 }
 
-/// Returns a change of a spec that requires new tasks. Their image may be one that does not work.
+/// Returns a change of the image, ports, networks or other parts of a spec. The image may be one that does not work.
 pub(super) fn change(rng: &mut StdRng) -> impl FnOnce(&mut ServiceSpec) + use<> {
-    let image = match rng.random_range(0..10) {
+    let image = match rng.random_range(0..12) {
         0..2 => container(CRASHES.to_owned()),
         2 => container(REJECTED.to_owned()),
+        3 => container(EXITS.to_owned()),
         _ => good_image(rng),
     };
+    let image = rng.random_bool(0.85).then_some(image);
+    let networks = rng.random_bool(0.3).then(|| networks(rng));
     let settings = rng.random_bool(0.5).then(|| (update(rng), update(rng)));
     let resources = rng.random_bool(0.2).then(|| resources(rng));
     let placement = rng.random_bool(0.2).then(|| placement(rng));
-    let endpoint = rng.random_bool(0.2).then(|| endpoint(rng));
+    let endpoint = rng.random_bool(0.35).then(|| endpoint(rng));
     move |spec| {
         if let Some((update, rollback)) = settings {
             (spec.update, spec.rollback) = (Some(update), Some(rollback));
@@ -166,7 +183,10 @@ pub(super) fn change(rng: &mut StdRng) -> impl FnOnce(&mut ServiceSpec) + use<> 
             spec.endpoint = endpoint;
         }
         let task = spec.task_mut();
-        task.runtime = image;
+        task.runtime = image.unwrap_or(task.runtime.take());
+        if let Some(networks) = networks {
+            task.networks = networks;
+        }
         task.resources = resources.unwrap_or(task.resources.take());
         task.placement = placement.unwrap_or(task.placement.take());
     }

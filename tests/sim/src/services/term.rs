@@ -2,8 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use rand::Rng as _;
-use skep_orchestrator::{Reconciler, driver::Driver, heartbeat, reconciler::Write, time::Time};
+use rand::{Rng as _, seq::SliceRandom as _};
+use skep_orchestrator::{
+    Reconciler,
+    driver::Driver,
+    heartbeat,
+    reconciler::{Write, apply_all},
+    time::Time,
+};
 use skep_proto::v1::{Node, Task, node_status::State};
 use skep_store::{AnyObject, Error, Route, Store, Subscription, Tx};
 
@@ -40,7 +46,10 @@ pub(super) struct Term {
 struct ReconcilerLoop {
     driver: Driver<Box<dyn Reconciler>>,
     subscription: Subscription,
-    commit: Option<Transaction>,
+    /// The writes of the last plan that are not proposed yet.
+    planned: Vec<Write>,
+    /// The transactions of the last plan.
+    commits: Vec<Transaction>,
 }
 
 /// The heartbeats of a node.
@@ -60,7 +69,8 @@ impl Term {
             ReconcilerLoop {
                 driver: Driver::new(reconciler),
                 subscription,
-                commit: None,
+                planned: Vec::new(),
+                commits: Vec::new(),
             }
         });
         let mut term = Self {
@@ -110,8 +120,9 @@ impl Term {
         self.expire(scene.now);
         let now = self.now(scene);
         let mut plans = 0;
+        // The reconcilers of the product are separate tasks, so their order varies.
+        self.loops.shuffle(&mut scene.rng);
         for entry in &mut self.loops {
-            // The reconcilers of the product are separate tasks, so their order varies.
             if scene.chance(0.8) && entry.run(&self.store, now, &mut self.is_new, scene)? {
                 plans += 1;
                 self.has_proposals = true;
@@ -199,44 +210,69 @@ impl ReconcilerLoop {
         is_new: &mut bool,
         scene: &mut Scene,
     ) -> Result<bool, Violation> {
-        if let Some(commit) = &mut self.commit {
-            let Some(result) = commit.result() else {
-                return Ok(false);
-            };
-            self.commit = None;
+        if self.planned.is_empty() && self.has_ended(now) {
+            self.plan(store, now, is_new, scene)?;
+        }
+        // Others can write between a plan and its transactions, and between two transactions of a large plan.
+        if self.planned.is_empty() || scene.chance(0.3) {
+            return Ok(false);
+        }
+        let length = match scene.chance(0.2) {
+            true => scene.rng.random_range(1..=self.planned.len()),
+            false => self.planned.len(),
+        };
+        let batch: Vec<_> = self.planned.drain(..length).collect();
+        let store = store.clone();
+        self.commits.push(Transaction::begin(async move {
+            let written = store.update(|tx| Ok::<_, Error>(apply_all(batch, tx)));
+            written.await?.map_or(Ok(()), Err)
+        }));
+        Ok(true)
+    }
+
+    /// Whether all transactions of the last plan have ended. If so, the driver receives their result.
+    fn has_ended(&mut self, now: Time) -> bool {
+        let results = self.commits.iter_mut().map(Transaction::result);
+        let Some(results) = results.collect::<Option<Vec<_>>>() else {
+            return false;
+        };
+        if !std::mem::take(&mut self.commits).is_empty() {
+            let result: Result<(), Error> = results.into_iter().collect();
             self.driver.committed(result.as_ref().copied(), now);
         }
+        true
+    }
+
+    fn plan(
+        &mut self,
+        store: &Store,
+        now: Time,
+        is_new: &mut bool,
+        scene: &mut Scene,
+    ) -> Result<(), Violation> {
         let event = self.subscription.try_next();
         if event.is_none() && self.driver.wake_at().is_none_or(|at| at > now) {
-            return Ok(false);
+            return Ok(());
         }
         let snapshot = store.snapshot();
         let mut writes = self.driver.run(&snapshot, event, now);
         if let Some(mutation) = scene.mutation {
             let is_first = std::mem::take(is_new);
-            sabotage::spoil(mutation, &mut writes, &snapshot, is_first);
+            writes = sabotage::spoil(mutation, &writes, &snapshot, is_first);
         }
-        if writes.is_empty() {
-            return Ok(false);
-        }
-        decisions::check(&writes, &snapshot, now)?;
+        let parts: Vec<_> = writes.iter().flat_map(Write::parts).collect();
+        decisions::check(&parts, &snapshot, now)?;
         writes.iter_mut().for_each(|write| rename(write, scene));
-        let store = store.clone();
-        // One transaction is realistic here: a real leader would not split such a small plan either.
-        self.commit = Some(Transaction::begin(async move {
-            let written = store.update(|tx| {
-                let failed = writes.into_iter().filter_map(|write| write.apply(tx).err());
-                Ok::<_, Error>(failed.last())
-            });
-            written.await?.map_or(Ok(()), Err)
-        }));
-        Ok(true)
+        self.planned = writes;
+        Ok(())
     }
 }
 
 /// Gives a new task an ID that depends on the seed. The IDs of the product are random.
 fn rename(write: &mut Write, scene: &mut Scene) {
-    if let Write::Create(AnyObject::Task(task)) = write {
+    if let Write::Group(writes) = write {
+        writes.iter_mut().for_each(|write| rename(write, scene));
+    } else if let Write::Create(AnyObject::Task(task)) = write {
         let mut renamed = Task::clone(task);
         renamed.id = format!("t{:016x}", scene.rng.random::<u64>());
         *write = Write::Create(renamed.into());
