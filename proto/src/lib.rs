@@ -15,6 +15,7 @@ mod hidden;
 pub mod id;
 pub mod overlay;
 pub mod placement;
+pub mod rotation;
 mod shared;
 mod unknown;
 mod values;

@@ -83,6 +83,7 @@ pub(super) async fn update(
     if decided_on.meta().version() != &version {
         return Err(skep_store::Error::OutOfSequence.into());
     }
+    validate::limits::cluster(&spec, decided_on.spec())?;
     let root_ca = root::desired(control, &decided_on, &spec).await?;
     let cluster = control
         .store

@@ -1,6 +1,5 @@
 //! Calls for services.
 
-mod defaults;
 pub(super) mod networks;
 mod ports;
 mod references;
@@ -9,10 +8,16 @@ mod status;
 use std::sync::Arc;
 
 use skep_orchestrator::{
-    features::managers_without,
+    features::{lacks, managers_without},
+    forms,
     networks::conflicts::{self, Hosts},
 };
-use skep_proto::{features::MODES, id, v1::*, warnings};
+use skep_proto::{
+    features::{MODES, NULL_OPTIONS},
+    id,
+    v1::*,
+    warnings,
+};
 use skep_store::{By, Error, Tx};
 use tonic::Response;
 
@@ -32,7 +37,7 @@ pub(super) async fn get(
 ) -> Result<GetServiceResponse, ApiError> {
     let mut service = Service::clone(&*control.get(&request.service_id)?);
     if request.insert_defaults {
-        defaults::fill(service.spec_mut());
+        forms::fill(service.spec_mut());
     }
     Ok(GetServiceResponse {
         service: Some(service),
@@ -81,6 +86,7 @@ fn with_warnings<T>(control: &Control, service: &Service, answer: T) -> Response
         manager_ports: overlays::manager_ports(&(control.raft)().members).collect(),
     };
     texts.extend(conflicts::warnings(&snapshot, service, hosts));
+    texts.extend(references::warnings(service));
     warnings::attach(response.metadata_mut(), &texts);
     response
 }
@@ -102,6 +108,7 @@ pub(super) fn problems(tx: &Tx, service: &Service) -> Vec<ApiError> {
         references::check(tx, spec),
     ];
     let mut problems: Vec<_> = validate::service_problems(spec).collect();
+    problems.extend(validate::labels(spec, None).err());
     problems.extend(validate::values("ServiceSpec", spec).err());
     problems.extend(unsupported::service(spec).err());
     problems.extend(of_state.into_iter().filter_map(Result::err));
@@ -110,7 +117,9 @@ pub(super) fn problems(tx: &Tx, service: &Service) -> Vec<ApiError> {
 
 /// Creates a service with an accepted spec.
 pub(super) fn create_in(tx: &mut Tx, mut spec: ServiceSpec) -> Result<Arc<Service>, ApiError> {
+    validate::new_values(&spec, None)?;
     check_managers(tx, &spec)?;
+    as_engines_store(tx, &mut spec);
     networks::resolve(tx, &mut spec)?;
     ports::check(tx, &spec, None)?;
     references::check(tx, &spec)?;
@@ -133,6 +142,11 @@ pub(super) fn create_in(tx: &mut Tx, mut spec: ServiceSpec) -> Result<Arc<Servic
         )),
         error => error.into(),
     })
+}
+
+fn as_engines_store(tx: &Tx, spec: &mut ServiceSpec) {
+    let has_old_nodes = || tx.find::<Node>(By::All).any(|it| lacks(it, NULL_OPTIONS));
+    forms::as_engines_store(spec.task_mut(), has_old_nodes);
 }
 
 /// Fails if a manager would leave the service unattended when it becomes the leader.
@@ -188,7 +202,11 @@ pub(super) fn update_in(tx: &mut Tx, update: Update) -> Result<Arc<Service>, Api
         version, mut spec, ..
     } = update;
     let mut service = stored::<Service>(tx, &update.service_id)?;
+    validate::new_values(&spec, Some(service.spec()))?;
     networks::resolve(tx, &mut spec)?;
+    if spec.task != service.spec().task {
+        as_engines_store(tx, &mut spec);
+    }
     if spec.endpoint != service.spec().endpoint {
         ports::check(tx, &spec, Some(&service.id))?;
     }
@@ -225,8 +243,9 @@ pub(super) async fn remove(
 
 /// Fails if an update changes an immutable part of the spec.
 fn check_change(old: &ServiceSpec, new: &ServiceSpec) -> Result<(), ApiError> {
-    if service_networks(old) != service_networks(new) && old.task().networks == new.task().networks
-    {
+    // The networks of the task take priority.
+    let is_in_task = !(old.task().networks.is_empty() && new.task().networks.is_empty());
+    if service_networks(old) != service_networks(new) && !is_in_task {
         return Err(ApiError::unimplemented(
             "networks must be migrated to TaskSpec before being changed",
         ));

@@ -8,6 +8,7 @@ mod endpoint;
 mod generic;
 mod health;
 mod image;
+pub(super) mod limits;
 mod mode;
 mod mounts;
 pub(super) mod name;
@@ -42,21 +43,14 @@ pub(super) fn values(name: &str, request: &impl Message) -> Result<(), ApiError>
 type ServiceCheck = fn(&ServiceSpec) -> Result<(), ApiError>;
 
 /// The checks of a service spec, in the order in which they refuse it.
-static SERVICE: [ServiceCheck; 12] = [
+static SERVICE: [ServiceCheck; 10] = [
     |spec| name::dns(&spec.annotations().name),
-    |spec| {
-        let parsed = Settings::parse(&spec.annotations().labels);
-        parsed
-            .map(drop)
-            .map_err(|error| ApiError::invalid(error.to_string()))
-    },
     |spec| resources::check(spec.task().resources.as_ref()),
     |spec| restart::check(spec.task().restart.as_ref()),
     |spec| placement::check(spec.task().placement.as_ref()),
     |spec| references::check(spec.task()),
     |spec| runtime::check(spec.task(), spec.annotations()),
     mode::check,
-    placement::check_labels,
     |spec| update::check(spec.update.as_ref()),
     |spec| endpoint::check(spec.endpoint.as_ref()),
     process::check,
@@ -70,6 +64,28 @@ pub(super) fn service(spec: &ServiceSpec) -> Result<(), ApiError> {
 /// Returns the first problem in each part of a service spec.
 pub(super) fn service_problems(spec: &ServiceSpec) -> impl Iterator<Item = ApiError> {
     SERVICE.iter().filter_map(|check| check(spec).err())
+}
+
+/// Checks what applies only to values that the stored spec does not have yet. An engine or an older version may have
+/// stored any, and such a service must still be able to change.
+pub(super) fn new_values(spec: &ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), ApiError> {
+    labels(spec, stored)?;
+    limits::service(spec, stored)
+}
+
+/// Checks the settings in the new or changed labels of a service.
+pub(super) fn labels(spec: &ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), ApiError> {
+    let mut changed = ServiceSpec {
+        annotations: spec.annotations.clone(),
+        mode: spec.mode,
+        ..Default::default()
+    };
+    let labels = &mut changed.annotations_mut().labels;
+    labels.retain(|name, value| {
+        stored.is_none_or(|it| it.annotations().labels.get(name) != Some(value))
+    });
+    Settings::parse(labels).map_err(|error| ApiError::invalid(error.to_string()))?;
+    placement::check_labels(&changed)
 }
 
 /// Whether a path is absolute on Linux or on Windows, whose engines can be workers too.

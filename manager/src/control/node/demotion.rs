@@ -17,10 +17,9 @@ pub fn check(tx: &Tx, node: &Node, raft: &RaftStatus) -> Result<(), ApiError> {
             "attempting to demote the last manager of the swarm".to_owned(),
         ));
     }
+    // A node that was just promoted has no vote yet. If it gets one, the role manager removes it again.
     let Some(member) = raft.member_of(&node.id) else {
-        return Err(ApiError::NotFound(
-            "can't find manager in raft memberlist".to_owned(),
-        ));
+        return Ok(());
     };
     if !raft.can_remove(member.raft_id) {
         return Err(ApiError::FailedPrecondition(format!(

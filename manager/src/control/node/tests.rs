@@ -252,15 +252,6 @@ async fn r29_a_demotion_is_refused_the_same_each_time_until_the_quorum_survives_
         );
     }
     let second = swarm.put(ready("m2")).await;
-    for _ in 0..2 {
-        assert_eq!(
-            refusal(control.update_node(demote(&manager)).await),
-            (
-                Code::NotFound,
-                "can't find manager in raft memberlist".to_owned()
-            )
-        );
-    }
     let mut away = member(2, "m2");
     away.status_mut()
         .set_reachability(raft_member_status::Reachability::Unreachable);

@@ -1,6 +1,11 @@
 //! The check of a service's secrets and configs.
 
-use skep_proto::v1::{Config, Secret, ServiceSpec, task_spec::Runtime};
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::{
+    rotation::split,
+    v1::{Config, Secret, Service, ServiceSpec, task_spec::Runtime},
+};
 use skep_store::Tx;
 
 use crate::control::ApiError;
@@ -30,6 +35,53 @@ pub fn check(tx: &Tx, spec: &ServiceSpec) -> Result<(), ApiError> {
         .map(|reference| reference.config_name.as_str())
         .collect();
     all_found("config", &configs)
+}
+
+/// Returns a warning for each secret or config that an update has taken back to an earlier version. That happens when a
+/// stack is deployed from a file that does not know of a rotation.
+pub fn warnings(service: &Service) -> Vec<String> {
+    let previous = service.previous_spec.as_ref();
+    let Some(previous) = previous.filter(|_| service.update_status.is_none()) else {
+        return Vec::new();
+    };
+    let before: BTreeMap<_, _> = names(previous)
+        .map(|(kind, name)| ((kind, split(name).0), name))
+        .collect();
+    let now: BTreeSet<_> = names(service.spec()).collect();
+    let warnings = now.iter().filter_map(|&(kind, name)| {
+        let newer = *before.get(&(kind, split(name).0))?;
+        (split(newer).1 > split(name).1 && !now.contains(&(kind, newer))).then(|| {
+            format!(
+                "the service returns from the {kind} {newer} to the older {name}. To keep the newer one, declare this \
+                 {kind} in the stack file as {{name: {newer}, external: true}} and deploy again"
+            )
+        })
+    });
+    warnings.collect()
+}
+
+/// Returns the kinds and names of the secrets and configs of a service.
+fn names(spec: &ServiceSpec) -> impl Iterator<Item = (&'static str, &str)> {
+    let container = spec
+        .task()
+        .runtime
+        .iter()
+        .filter_map(|runtime| match runtime {
+            Runtime::Container(container) => Some(container),
+            _ => None,
+        });
+    container.flat_map(|container| {
+        let secrets = container
+            .secrets
+            .iter()
+            .map(|it| ("secret", &*it.secret_name));
+        secrets.chain(
+            container
+                .configs
+                .iter()
+                .map(|it| ("config", &*it.config_name)),
+        )
+    })
 }
 
 fn all_found(kind: &str, missing: &[&str]) -> Result<(), ApiError> {

@@ -457,13 +457,13 @@ async fn a_service_too_large_for_the_log_is_refused() {
     let mut spec = service_spec("web");
     spec.annotations_mut().labels =
         [("a".to_owned(), "x".repeat(skep_store::MAX_PROPOSAL_BYTES))].into();
+    let size = prost::Message::encoded_len(&spec);
     let request = CreateServiceRequest { spec: Some(spec) };
     assert_eq!(
         refusal(swarm.control.create_service(ask(request)).await),
         (
-            Code::Unknown,
-            "raft: raft message is too large and can't be sent; the limit of a write is 1572864 bytes"
-                .to_owned()
+            Code::InvalidArgument,
+            format!("{size} bytes in the spec of a service are too many; use 524288 at most")
         )
     );
 }
@@ -492,4 +492,58 @@ async fn contradictory_settings_are_accepted_with_a_warning() {
     let request = update(&service, |spec| spec.task_mut().restart = None);
     let updated = swarm.control.update_service(ask(request)).await.unwrap();
     assert!(warnings::read(updated.metadata()).is_empty());
+}
+
+#[tokio::test]
+async fn a_service_that_an_engine_has_stored_with_odd_values_can_shrink() {
+    let swarm = Swarm::new();
+    let mut spec = service_spec("web");
+    spec.mode = replicas(1 << 40);
+    let labels = &mut spec.annotations_mut().labels;
+    labels.insert("skep.rebalance".to_owned(), "perhaps".to_owned());
+    let service = Service {
+        id: "web".to_owned(),
+        spec: Some(spec),
+        ..Default::default()
+    };
+    let service = swarm.put(service).await;
+    let grow = update(&service, |spec| spec.mode = replicas(1 << 41));
+    assert!(
+        refusal(swarm.control.update_service(ask(grow)).await)
+            .1
+            .contains("too many")
+    );
+    let shrink = update(&service, |spec| spec.mode = replicas(1 << 39));
+    let answer = swarm.control.update_service(ask(shrink)).await.unwrap();
+    assert!(
+        warnings::read(answer.metadata())
+            .concat()
+            .contains("skep.rebalance")
+    );
+}
+
+#[test]
+fn a_return_to_an_older_version_of_a_secret_says_what_the_stack_file_needs() {
+    let with = |name: &str| {
+        let mut spec = ServiceSpec::default();
+        spec.task_mut().runtime = Some(task_spec::Runtime::Container(ContainerSpec {
+            secrets: vec![SecretReference {
+                secret_name: name.to_owned(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        }));
+        Some(spec)
+    };
+    let warnings = |before, after| {
+        let service = Service {
+            previous_spec: with(before),
+            spec: with(after),
+            ..Default::default()
+        };
+        super::references::warnings(&service).concat()
+    };
+    assert!(warnings("shop_pw-v2", "shop_pw").contains("{name: shop_pw-v2, external: true}"));
+    assert_eq!(warnings("shop_pw-v9", "shop_pw-v10"), "");
+    assert_eq!(warnings("shop_pw-v2", "other"), "");
 }
