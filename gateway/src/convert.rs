@@ -30,11 +30,13 @@ pub mod swarm;
 pub mod task;
 #[cfg(test)]
 mod tests;
+mod unseen;
 mod values;
 mod versions;
 pub mod volume;
 mod words;
 
+pub use unseen::keep_unseen;
 pub use versions::drop_newer_fields;
 pub use words::task_state;
 

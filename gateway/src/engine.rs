@@ -64,6 +64,9 @@ pub const OWN_SOCKET: &str = "the socket that --docker-host names is not a Docke
 /// Marks requests that a gateway has forwarded. A gateway uses this header to detect a forwarding loop.
 const FORWARDED: HeaderName = HeaderName::from_static("skep-forwarded");
 
+/// The version with which a path without one is forwarded. Scripts rely on fields that later versions have removed.
+const UNVERSIONED: ApiVersion = ApiVersion(50);
+
 /// The timeout for the gateway's own requests to the engine.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -175,7 +178,7 @@ impl Engine {
         if !ENGINE_PATHS.contains(&first) || !is_clean(path) {
             return Err(Error::no_page());
         }
-        let version = request.extensions().get().copied().unwrap_or_default();
+        let version = request.extensions().get().copied().unwrap_or(UNVERSIONED);
         let version = self.version(version).await?;
         let query = request
             .uri()

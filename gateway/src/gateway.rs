@@ -76,6 +76,9 @@ impl Gateway {
         if request.method() == Method::OPTIONS {
             return empty(StatusCode::OK);
         }
+        if path.len() < request.uri().path().len() {
+            request.extensions_mut().insert(version);
+        }
         let path = match request.uri().query() {
             Some(query) => format!("{path}?{query}"),
             None => path,
@@ -85,7 +88,6 @@ impl Gateway {
             return Error::no_page().into_response();
         };
         *request.uri_mut() = Uri::from(path);
-        request.extensions_mut().insert(version);
         match self.router.clone().oneshot(request).await {
             Ok(response) => response,
             Err(never) => match never {},

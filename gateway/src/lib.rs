@@ -37,6 +37,7 @@
 //! - Managers do not create volumes yet, and they do not keep old snapshots.
 //! - The description of a manager does not contain the network driver `overlay`, because its containers cannot use such
 //!   networks. Containers on the stock engines of a cluster can.
+//! - An update of a service keeps the fields that the client's version of the API lacks. An engine erases them.
 //! - An update of a node does not change its membership. An engine resets the membership.
 //! - The gateway does not look up image digests for clients older than API version 1.30. An engine does.
 //! - A request has at most 4 MiB. A path that is not clean, such as `/services/../nodes`, is unknown. An engine
@@ -56,6 +57,7 @@ mod gateway;
 mod guard;
 pub mod json;
 mod local;
+mod raw_targets;
 mod request;
 mod response;
 mod routes;

@@ -21,7 +21,7 @@ pub use path::{ApiVersion, is_clean, split_version};
 pub use query::Query;
 
 /// The newest version of the API that this gateway knows. The part before the dot is always 1.
-pub const MAX_VERSION: u32 = 50;
+pub const MAX_VERSION: u32 = 55;
 /// The oldest version of the API that this gateway accepts.
 pub const MIN_VERSION: u32 = 24;
 

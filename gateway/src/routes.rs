@@ -1,6 +1,7 @@
 //! The routes of the API. There is one module for each object.
 
 mod configs;
+mod disk_usage;
 mod distribution;
 mod events;
 mod logs;
@@ -61,7 +62,7 @@ pub fn router(shared: Arc<Shared>) -> Router {
         .route("/_ping", get(system::ping))
         .route("/version", get(system::version))
         .route("/info", get(system::info))
-        .route("/system/df", get(system::disk_usage))
+        .route("/system/df", get(disk_usage::show))
         .route("/events", get(events::stream))
         .route("/distribution/{*path}", get(distribution::inspect))
         .route("/swarm", get(swarm::inspect))

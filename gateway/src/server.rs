@@ -1,6 +1,12 @@
 //! The HTTP server: listeners and connections, all with limits.
 
-use std::{convert::Infallible, io, pin::pin, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    io,
+    pin::pin,
+    sync::{Arc, Once},
+    time::Duration,
+};
 
 use axum::{body::Body, extract::Request};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
@@ -16,7 +22,7 @@ use tokio_rustls::{TlsAcceptor, rustls::ServerConfig};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
-use crate::Gateway;
+use crate::{Gateway, raw_targets::RawTargets};
 
 /// The maximum number of concurrent connections. Others wait in the kernel's backlog. Clients that follow logs or
 /// events keep their connections open.
@@ -157,6 +163,16 @@ impl Server {
         let stream = match timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {
+                // Strangers must not fill the log.
+                static TOLD: Once = Once::new();
+                if let Some(cause) = skep_client::pem::explain(&error.to_string()) {
+                    TOLD.call_once(|| {
+                        warn!(
+                            cause,
+                            "the certificate of a client of the docker API was refused"
+                        )
+                    });
+                }
                 return debug!(%error, "a client of the docker API failed the TLS handshake");
             }
             Err(_) => {
@@ -180,7 +196,7 @@ impl Server {
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEAD_TIMEOUT)
                 .max_buf_size(MAX_HEAD_BYTES)
-                .serve_connection(TokioIo::new(stream), service)
+                .serve_connection(TokioIo::new(RawTargets::new(stream)), service)
                 .with_upgrades()
         );
         let ended = tokio::select! {

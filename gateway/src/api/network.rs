@@ -1,3 +1,5 @@
+use std::collections::BTreeMap;
+
 use super::{Driver, Map, Version};
 use crate::json::object;
 
@@ -72,6 +74,23 @@ object! {
         always "Containers" containers: Option<NoContainers>,
         always "Options" options: Option<Map>,
         always "Labels" labels: Option<Map>,
+        omit "Status" status: Option<NetworkStatus>,
+    }
+
+    /// The usage of a network.
+    NetworkStatus {
+        always "IPAM" ipam: IpamStatus,
+    }
+
+    /// The usage of the subnets of a network.
+    IpamStatus {
+        omit "Subnets" subnets: BTreeMap<String, SubnetStatus>,
+    }
+
+    /// The number of used and free addresses in a subnet.
+    SubnetStatus {
+        always "IPsInUse" in_use: u64,
+        always "DynamicIPsAvailable" available: u64,
     }
 
     /// The containers that are attached to a network on this manager. Always empty.

@@ -50,7 +50,7 @@ pub fn spec_to_json(spec: &v1::ServiceSpec) -> api::ServiceSpec {
         mode: mode(spec.mode.as_ref()),
         update_config: spec.update.as_ref().map(update_config),
         rollback_config: spec.rollback.as_ref().map(update_config),
-        networks: Vec::new(),
+        networks: spec.networks.iter().map(network::wish).collect(),
         endpoint_spec: spec.endpoint.as_ref().map(endpoint_spec),
     }
 }
@@ -69,7 +69,7 @@ pub fn spec_from_json(spec: api::ServiceSpec) -> Result<v1::ServiceSpec, Invalid
     let mut task_template = spec.task_template;
     if task_template.networks.is_empty() {
         // Clients before API version 1.25 put the networks in the service spec.
-        task_template.networks = spec.networks;
+        task_template.networks.clone_from(&spec.networks);
     }
     let task = task::spec_from_json(task_template)?;
     let is_plugin = matches!(task.runtime, Some(Runtime::Generic(_)));
@@ -81,7 +81,11 @@ pub fn spec_from_json(spec: api::ServiceSpec) -> Result<v1::ServiceSpec, Invalid
         task: Some(task),
         mode: Some(mode),
         update: update.transpose()?,
-        networks: Vec::new(),
+        networks: spec
+            .networks
+            .into_iter()
+            .map(network::wish_from_json)
+            .collect(),
         endpoint: spec.endpoint_spec.map(endpoint_from_json).transpose()?,
         rollback: rollback.transpose()?,
     })

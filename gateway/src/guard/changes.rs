@@ -6,7 +6,7 @@ use skep_proto::v1::{
     RemoveServiceResponse, ServiceSpec, UpdateServiceRequest, UpdateServiceResponse,
     list_volumes_request, update_service_request::Rollback,
 };
-use tonic::Status;
+use tonic::{Response, Status};
 
 use super::{Guard, NAMESPACE, denied, objects::Owned as _, spec};
 
@@ -14,18 +14,18 @@ impl Guard {
     pub(super) async fn create_service(
         &self,
         mut request: CreateServiceRequest,
-    ) -> Result<CreateServiceResponse, Status> {
+    ) -> Result<Response<CreateServiceResponse>, Status> {
         let spec = request.spec.get_or_insert_default();
         self.claim(spec.annotations_mut())?;
         self.check_spec(spec).await?;
         let mut control = self.manager.control();
-        Ok(control.create_service(request).await?.into_inner())
+        control.create_service(request).await
     }
 
     pub(super) async fn update_service(
         &self,
         mut request: UpdateServiceRequest,
-    ) -> Result<UpdateServiceResponse, Status> {
+    ) -> Result<Response<UpdateServiceResponse>, Status> {
         let spec = request.spec.get_or_insert_default();
         self.claim(spec.annotations_mut())?;
         self.check_spec(spec).await?;
@@ -55,7 +55,7 @@ impl Guard {
             })?;
         }
         let mut control = self.manager.control();
-        Ok(control.update_service(request).await?.into_inner())
+        control.update_service(request).await
     }
 
     pub(super) async fn remove_service(

@@ -21,7 +21,7 @@ macro_rules! control {
                 &self,
                 request: Request<$allowed_request>,
             ) -> Result<Response<$allowed_response>, Status> {
-                Guard::$allowed(self, request.into_inner()).await.map(Response::new)
+                Guard::$allowed(self, request.into_inner()).await.map(Response::from)
             })*
             $(async fn $refused(
                 &self,

@@ -108,9 +108,9 @@ mod tests {
         let refusal = |path| split_version(path).unwrap_err().to_string();
         assert_eq!(
             refusal("/v9.99/services"),
-            "client version 9.99 is too new. Maximum supported API version is 1.50"
+            "client version 9.99 is too new. Maximum supported API version is 1.55"
         );
-        assert!(refusal("/v1.51/x").contains("too new"));
+        assert!(refusal("/v1.56/x").contains("too new"));
         assert!(refusal("/v99999999999/x").contains("too new"));
         assert!(refusal("/v1.99999999999/x").contains("too new"));
         assert!(refusal("/v1.23/x").contains("1.23 is too old"));

@@ -20,13 +20,16 @@ use crate::{
     api, convert,
     error::Error,
     json as go,
-    request::{Filters, Query, is_clean, read},
+    request::{ApiVersion, Filters, Query, is_clean, read},
     response::{empty, json},
     shared::Shared,
 };
 
 /// Marks the networks that each engine has without the cluster.
 const PREDEFINED: &str = "com.docker.swarm.predefined";
+
+/// The first version of the API in which a network has a status.
+const WITH_STATUS: ApiVersion = ApiVersion(52);
 
 /// The scope of networks of the cluster.
 const SWARM: &str = "swarm";
@@ -245,8 +248,10 @@ async fn locate(shared: &Shared, wanted: &str, path: &str) -> Result<Owner, Erro
 ///
 /// # Errors
 /// Fails if a network does not exist. Engines do not classify this error.
+#[allow(deprecated)]
 pub async fn resolve(client: &Client, spec: &mut ServiceSpec) -> Result<(), Error> {
-    for attachment in &mut spec.task_mut().networks {
+    let of_task = spec.task.iter_mut().flat_map(|task| &mut task.networks);
+    for attachment in spec.networks.iter_mut().chain(of_task) {
         attachment.target = match find(client, &attachment.target).await {
             Ok((_, network)) => network.id,
             Err(error) if error.status() == StatusCode::NOT_FOUND => {
@@ -262,6 +267,7 @@ pub async fn resolve(client: &Client, spec: &mut ServiceSpec) -> Result<(), Erro
 pub async fn inspect(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
+    version: ApiVersion,
     query: Query,
     request: Request,
 ) -> Result<Response, Error> {
@@ -274,10 +280,30 @@ pub async fn inspect(
         Owner::Cluster(network) => {
             let mut network = convert::network::to_json(&network);
             network.containers = Some(api::NoContainers {});
+            if version >= WITH_STATUS {
+                network.status = Some(status(shared.client().await?, &network.id).await?);
+            }
             Ok(json(StatusCode::OK, &network))
         }
         Owner::Engine(error) => or_engine(&shared, request, error).await,
     }
+}
+
+/// Returns how many addresses of each subnet are in use.
+async fn status(client: &Client, id: &str) -> Result<api::NetworkStatus, Error> {
+    let (_, subnets) = skep_client::network_usage(client, id).await?;
+    let subnets = subnets.into_iter().map(|it| {
+        let status = api::SubnetStatus {
+            in_use: it.used,
+            available: it.free,
+        };
+        (format!("{}/{}", it.address, it.prefix_len), status)
+    });
+    Ok(api::NetworkStatus {
+        ipam: api::IpamStatus {
+            subnets: subnets.collect(),
+        },
+    })
 }
 
 /// Answers `POST /networks/create`. The engine creates networks that only one machine has.

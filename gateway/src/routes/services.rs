@@ -166,8 +166,9 @@ pub async fn update(
     let version =
         version.map_err(|why| Error::invalid(format!("invalid service version {why}")))?;
     let client = shared.client().await?;
-    let mut spec = accept(client, spec, api_version).await?;
+    let spec = accept(client, spec, api_version).await?;
     let service = lookup::service(client, &id).await?;
+    let mut spec = convert::keep_unseen(spec, service.spec(), api_version.0);
     let credentials = match (registry_auth(&headers), query.get("registryAuthFrom")) {
         (Some(credentials), _) => Some(credentials),
         // The client cannot read the credentials, so it cannot send them back.
@@ -178,8 +179,8 @@ pub async fn update(
         },
         (None, _) => return Err(Error::untyped("unsupported registryAuthFrom value")),
     };
-    if let Some(credentials) = credentials {
-        set_registry_auth(&mut spec, credentials);
+    if credentials != stored_registry_auth(&spec) {
+        set_registry_auth(&mut spec, credentials.unwrap_or_default());
     }
     let rollback = match query.get("rollback") {
         "" | "none" => Rollback::None,

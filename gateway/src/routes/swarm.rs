@@ -5,15 +5,16 @@ use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 use axum::{extract::State, response::Response};
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use http::StatusCode;
-use skep_client::{Client, Conflicts};
+use skep_client::{Client, Conflicts, lookup};
 use skep_proto::{
     skep::UnlockRequest,
     v1::{
         Cluster, ClusterSpec, GetUnlockKeyRequest, KeyRotation, ListClustersRequest,
         ListNodesRequest, NodeRole, UpdateClusterRequest, Version, node_spec::Availability,
+        node_status,
     },
 };
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 use crate::{
@@ -48,6 +49,10 @@ const JOINING: &str = "Timeout was reached before node joined. This node continu
 
 /// The time limit for a node to join or to start. Engines give up after the same time.
 const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long `init` waits for the first report of its node, and the pause between two looks.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
+const REGISTRATION_PAUSE: Duration = Duration::from_millis(10);
 
 /// Returns the cluster.
 async fn cluster(client: &Client) -> Result<Cluster, Error> {
@@ -182,7 +187,27 @@ pub async fn init(
         local::State::Member(node) => node.id,
         _ => String::new(),
     };
+    // The cluster exists even if this fails.
+    let _ = timeout(REGISTRATION_TIMEOUT, registered(&shared, &id)).await;
     Ok(json(StatusCode::OK, &id))
+}
+
+/// Waits until the node is ready and has its address in the ingress network. Scripts change the node next, which fails
+/// if the manager changes it at the same time.
+async fn registered(shared: &Shared, id: &str) -> Result<(), Error> {
+    let client = shared.client().await?;
+    loop {
+        let node = lookup::node(client, id).await?;
+        let engine = node.description.as_ref().and_then(|it| it.engine.as_ref());
+        let mut plugins = engine.iter().flat_map(|it| &it.plugins);
+        let needs_address = plugins.any(|it| it.name == "overlay");
+        if node.status().state() == node_status::State::Ready
+            && (!needs_address || !node.attachments.is_empty())
+        {
+            return Ok(());
+        }
+        sleep(REGISTRATION_PAUSE).await;
+    }
 }
 
 /// Checks the settings for the networks of a new cluster. They cannot change later.

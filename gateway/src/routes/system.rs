@@ -1,11 +1,8 @@
-//! The daemon itself: `_ping`, `version`, `info`, `system/df`.
+//! The daemon itself: `_ping`, `version`, `info`.
 
-use std::{collections::BTreeMap, env::consts, sync::Arc, time::Duration};
+use std::{env::consts, sync::Arc, time::Duration};
 
-use axum::{
-    extract::{Request, State},
-    response::Response,
-};
+use axum::{extract::State, response::Response};
 use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 use skep_proto::v1::{Cluster, ListClustersRequest, ListNodesRequest, Node};
@@ -198,22 +195,6 @@ async fn objects(shared: &Shared) -> Result<(Cluster, Vec<Node>), Error> {
     let cluster = cluster.ok_or_else(Error::preparing)?;
     let nodes = control.list_nodes(ListNodesRequest::default()).await?;
     Ok((cluster, nodes.into_inner().nodes))
-}
-
-/// Answers `GET /system/df`. A node without an engine has no images, containers and volumes.
-pub async fn disk_usage(State(shared): State<Arc<Shared>>, request: Request) -> Response {
-    match shared.engine.forward(request).await {
-        Ok(response) => response,
-        Err(error) if error.status() == StatusCode::NOT_IMPLEMENTED => {
-            let empty = BTreeMap::from(
-                ["Images", "Containers", "Volumes", "BuildCache"].map(|kind| (kind, json!([]))),
-            );
-            let mut body = json!(empty);
-            body["LayersSize"] = 0.into();
-            respond(StatusCode::OK, &body)
-        }
-        Err(error) => axum::response::IntoResponse::into_response(error),
-    }
 }
 
 /// Returns the architecture of this machine by Go's name, which `docker version` prints.

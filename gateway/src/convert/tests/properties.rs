@@ -12,7 +12,12 @@ use prost_reflect::{
 use skep_proto::v1;
 
 use super::{read, write};
-use crate::convert::{config, network, node, secret, service, swarm, volume};
+use crate::{
+    convert::{
+        config, drop_newer_fields, keep_unseen, network, node, secret, service, swarm, volume,
+    },
+    request::{MAX_VERSION, MIN_VERSION},
+};
 
 /// Generates messages from random bytes. When the bytes run out, the remaining fields stay empty. So proptest can
 /// shrink a message by removing bytes.
@@ -111,7 +116,8 @@ fn random<M: Message + Default>(name: &str, bytes: &[u8]) -> M {
 fn normalise_service(spec: &mut v1::ServiceSpec) {
     use v1::{service_spec::Mode, task_spec::Runtime};
     normalise_annotations(&mut spec.annotations);
-    let networks = std::mem::take(&mut spec.networks);
+    spec.networks.iter_mut().for_each(|it| it.addresses.clear());
+    let networks = spec.networks.clone();
     spec.mode
         .get_or_insert(Mode::Replicated(v1::ReplicatedService { replicas: 1 }));
     for config in [&mut spec.update, &mut spec.rollback].into_iter().flatten() {
@@ -209,6 +215,37 @@ proptest! {
         let back = service::spec_from_json(read(&echo)).unwrap();
         prop_assert_eq!(&back, &spec);
         prop_assert_eq!(write(service::spec_to_json(&back)), echo);
+    }
+
+    #[test]
+    fn a_client_of_any_version_changes_only_what_it_has_changed(
+        bytes in prop::collection::vec(any::<u8>(), 0..2000),
+        minor in MIN_VERSION..=MAX_VERSION,
+    ) {
+        let mut stored: v1::ServiceSpec = random("ServiceSpec", &bytes);
+        stored.annotations_mut();
+        if !matches!(stored.task().runtime, Some(v1::task_spec::Runtime::Container(_))) {
+            stored.task_mut().runtime = Some(v1::task_spec::Runtime::Container(Default::default()));
+        }
+        let write_back = |stored: &v1::ServiceSpec, change: fn(&mut crate::api::ServiceSpec)| {
+            let mut sent = read(&write(service::spec_to_json(stored)));
+            change(&mut sent);
+            drop_newer_fields(&mut sent, minor);
+            Some(keep_unseen(service::spec_from_json(sent).ok()?, stored, minor))
+        };
+        // The API refuses some random specs. That loses nothing.
+        if let Some(back) = write_back(&stored, |_| {}) {
+            prop_assert_eq!(&back, &stored);
+            let back = write_back(&stored, |sent| {
+                sent.labels.insert("new".to_owned(), "1".to_owned());
+                sent.task_template.container_spec.as_mut().unwrap().env.push("NEW=1".to_owned());
+            });
+            stored.annotations_mut().labels.insert("new".to_owned(), "1".to_owned());
+            if let Some(v1::task_spec::Runtime::Container(container)) = &mut stored.task_mut().runtime {
+                container.env.push("NEW=1".to_owned());
+            }
+            prop_assert_eq!(back, Some(stored));
+        }
     }
 
     #[test]
