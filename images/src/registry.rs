@@ -6,7 +6,8 @@ use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
 use reqwest::{
     Client, RequestBuilder, Response, StatusCode, Url,
-    header::{ACCEPT, AUTHORIZATION, HeaderMap, RANGE, WWW_AUTHENTICATE},
+    header::{ACCEPT, AUTHORIZATION, HeaderMap, LOCATION, RANGE, WWW_AUTHENTICATE},
+    redirect::Policy,
 };
 use rustls::{ClientConfig, RootCertStore};
 use serde::Deserialize;
@@ -20,6 +21,9 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_TOKEN: u64 = 1 << 20;
 /// How much of an error's text is read.
 const MAX_ERROR: u64 = 4096;
+
+/// The largest number of redirects of one request.
+const MAX_REDIRECTS: usize = 10;
 
 const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, \
     application/vnd.oci.image.manifest.v1+json, \
@@ -51,6 +55,8 @@ fn client_that_trusts(roots: RootCertStore) -> Result<Client, Error> {
         .with_root_certificates(roots);
     let client = Client::builder()
         .tls_backend_preconfigured(tls.with_no_client_auth())
+        // `Registry::send` follows them, because it knows who may see the credentials.
+        .redirect(Policy::none())
         .connect_timeout(CONNECT_TIMEOUT)
         .read_timeout(READ_TIMEOUT)
         .user_agent(concat!("skep/", env!("CARGO_PKG_VERSION")));
@@ -133,11 +139,13 @@ impl Registry {
             if let Some(value) = &*self.authorization.lock() {
                 built = built.header(AUTHORIZATION, value);
             }
-            let response = built.send().await.map_err(|error| self.failed(error))?;
+            let response = self.send(built).await?;
+            let is_own =
+                Url::parse(&self.base).is_ok_and(|base| is_same_server(&base, response.url()));
             match response.status() {
                 status if status.is_success() => return Ok(response),
-                // A token can also expire during a long download.
-                StatusCode::UNAUTHORIZED if !is_authorized => {
+                // A token can also expire during a long download. Another server could name any address for logins.
+                StatusCode::UNAUTHORIZED if !is_authorized && is_own => {
                     let value = self.authorize(response.headers()).await?;
                     *self.authorization.lock() = Some(value);
                     is_authorized = true;
@@ -145,6 +153,45 @@ impl Registry {
                 _ => return Err(self.refused(response).await),
             }
         }
+    }
+
+    /// Sends a request and follows redirects. Only the server that it is meant for receives its credentials.
+    async fn send(&self, request: RequestBuilder) -> Result<Response, Error> {
+        let first = request.build().map_err(|error| self.failed(error))?;
+        let mut url = first.url().clone();
+        for _ in 0..=MAX_REDIRECTS {
+            let is_same = is_same_server(first.url(), &url);
+            let Some(mut request) = first
+                .try_clone()
+                .filter(|it| is_same || it.body().is_none())
+            else {
+                return Err(Error::Denied(format!(
+                    "{}: the login leads to another server",
+                    self.host
+                )));
+            };
+            if !is_same {
+                request.headers_mut().remove(AUTHORIZATION);
+            }
+            *request.url_mut() = url;
+            let response = self
+                .client
+                .execute(request)
+                .await
+                .map_err(|error| self.failed(error))?;
+            let location = response
+                .headers()
+                .get(LOCATION)
+                .filter(|_| response.status().is_redirection());
+            match location.and_then(|it| response.url().join(it.to_str().ok()?).ok()) {
+                Some(next) => url = next,
+                None => return Ok(response),
+            }
+        }
+        Err(Error::Registry(format!(
+            "{}: more than {MAX_REDIRECTS} redirects",
+            self.host
+        )))
     }
 
     /// Answers the challenge of a registry. Returns the value of the header `Authorization`.
@@ -218,7 +265,7 @@ impl Registry {
                 }
             }
         };
-        let response = request.send().await.map_err(|error| self.failed(error))?;
+        let response = self.send(request).await?;
         if !response.status().is_success() {
             return Err(self.refused(response).await);
         }
@@ -289,6 +336,13 @@ impl Registry {
             _ => Error::Registry(text),
         }
     }
+}
+
+/// Whether `to` is on the server of `from`, perhaps with TLS instead of without.
+fn is_same_server(from: &Url, to: &Url) -> bool {
+    from.host() == to.host()
+        && from.port() == to.port()
+        && [from.scheme(), "https"].contains(&to.scheme())
 }
 
 /// Returns whether a registry is reached without TLS.

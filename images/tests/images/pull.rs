@@ -311,3 +311,23 @@ async fn a_cancelled_pull_leaves_only_its_download() {
     pull(&store, &name).await.unwrap();
     assert_eq!(registry.take_requests(&image.layers[0]), 1);
 }
+
+#[tokio::test]
+async fn a_server_that_a_registry_redirects_to_gets_no_credentials() {
+    for login in [Login::None, Login::Token] {
+        let (registry, storage) = (
+            Registry::start(Login::Token).await,
+            Registry::start(login).await,
+        );
+        let image = TestImage::new(&[Layer::new().file("a", "a").finish()], json!({}));
+        let reference = registry.push("app:1", &image);
+        storage.push("app:1", &image);
+        registry.store_blobs_in(&storage);
+        let (_directory, store) = store().await;
+        let pulled = store
+            .pull(&reference, &password("secret"), &Platform::host())
+            .await;
+        assert_eq!(storage.logins(), 0, "{login:?}");
+        assert_eq!(pulled.is_ok(), login == Login::None, "{pulled:?}");
+    }
+}

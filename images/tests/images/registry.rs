@@ -39,6 +39,10 @@ struct State {
     /// The number of requests that are answered before tokens expire.
     expires_after: Option<usize>,
     token: usize,
+    /// The address that requests for blobs are redirected to.
+    storage: Option<String>,
+    /// The number of requests with credentials.
+    logins: usize,
 }
 
 pub(crate) struct Registry {
@@ -107,6 +111,16 @@ impl Registry {
             .to_owned();
         state.manifests.insert(tag, image.manifest.clone());
         format!("{}/{name}", self.host)
+    }
+
+    /// Redirects requests for blobs to another server, which redirects them once more within itself.
+    pub(crate) fn store_blobs_in(&self, storage: &Self) {
+        self.state.lock().unwrap().storage = Some(format!("http://{}/again", storage.host));
+    }
+
+    /// Returns the number of requests that had credentials.
+    pub(crate) fn logins(&self) -> usize {
+        self.state.lock().unwrap().logins
     }
 
     pub(crate) fn set_manifest(&self, version: &str, manifest: &[u8]) {
@@ -184,6 +198,7 @@ async fn answer(
     let authorization = parts.headers.get(header::AUTHORIZATION);
     let authorization = authorization.map_or("", |value| value.to_str().unwrap());
     let password = format!("Basic {}", BASE64_STANDARD.encode("user:secret"));
+    state.lock().unwrap().logins += usize::from(!authorization.is_empty());
     if path == "/token" {
         let form = body.collect().await.unwrap().to_bytes();
         let form = String::from_utf8_lossy(&form);
@@ -237,6 +252,15 @@ async fn answer(
         answer
             .headers_mut()
             .insert(header::WWW_AUTHENTICATE, challenge);
+        return Ok(answer);
+    }
+    let storage = state.storage.as_ref().filter(|_| path.contains("/blobs/"));
+    let elsewhere = storage.map(|storage| format!("{storage}{path}"));
+    if let Some(location) = elsewhere.as_deref().or(path.strip_prefix("/again")) {
+        let mut answer = reply(StatusCode::TEMPORARY_REDIRECT, "");
+        answer
+            .headers_mut()
+            .insert(header::LOCATION, location.parse().unwrap());
         return Ok(answer);
     }
     let (kind, version) = path.rsplit_once('/').unwrap();
