@@ -28,6 +28,9 @@ pub(crate) use self::{
     transfer::{Outgoing, receive},
 };
 
+/// The newest format of checkpoints.
+const FORMAT: u64 = 1;
+
 /// The name of the checkpoint of a task that moves to another node.
 pub(crate) const MOVE: &str = "move";
 
@@ -121,6 +124,9 @@ impl TryFrom<skep::CheckpointOptions> for Options {
 /// The metadata of a checkpoint. It is stored beside its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Description {
+    /// The version of the files and of their transfer. The first release did not store it.
+    #[serde(default)]
+    pub format: u64,
     /// The name, which is unique among the checkpoints of the task.
     pub name: String,
     /// The ID of the checkpointed task.
@@ -145,8 +151,23 @@ pub struct Description {
 }
 
 impl Description {
+    /// Reads a stored or received description. A format that is too new is refused by its number.
+    fn parse(json: &[u8]) -> io::Result<Self> {
+        let value: serde_json::Value = serde_json::from_slice(json)?;
+        match value["format"].as_u64() {
+            Some(format) if format > FORMAT => Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                format!(
+                    "the checkpoint has format {format}, and this swarmd knows up to {FORMAT}; upgrade this node"
+                ),
+            )),
+            _ => Ok(serde_json::from_value(value)?),
+        }
+    }
+
     fn new(name: &str, task_id: &str, service_id: &str, options: Options) -> Self {
         Self {
+            format: FORMAT,
             name: name.to_owned(),
             task_id: task_id.to_owned(),
             service_id: service_id.to_owned(),

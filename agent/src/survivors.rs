@@ -52,6 +52,8 @@ pub struct Survivor {
     /// Where it runs.
     pub place: Place,
     container_id: String,
+    /// The seconds that it may take to stop.
+    grace: i32,
 }
 
 impl Survivor {
@@ -64,7 +66,7 @@ impl Survivor {
             Place::Engine(host) => {
                 let engine = Engine::connect(host).await;
                 let engine = engine.map_err(|error| Failure::Temporary(error.to_string()))?;
-                engine.stop(&self.container_id, DEFAULT_GRACE).await
+                engine.stop(&self.container_id, self.grace).await
             }
             Place::OtherEngine => Err(Failure::Temporary(format!("it runs {}", self.place))),
             Place::Oci | Place::Process => Ok(()),
@@ -122,6 +124,7 @@ pub async fn find(state_dir: &Path, engines: &[String]) -> io::Result<Survivors>
             name,
             place,
             container_id,
+            grace: grace(&task).unwrap_or(DEFAULT_GRACE),
         });
     }
     Ok(found)
@@ -146,6 +149,13 @@ async fn ask(engines: &[String], node_id: &str) -> HashMap<String, (Place, Strin
         }
     }
     all
+}
+
+fn grace(task: &v1::Task) -> Option<i32> {
+    let Some(v1::task_spec::Runtime::Container(spec)) = &task.spec().runtime else {
+        return None;
+    };
+    spec.stop_grace_period?.seconds.try_into().ok()
 }
 
 fn docker_status(task: &v1::Task) -> Option<&v1::ContainerStatus> {

@@ -9,6 +9,7 @@ use skep_template::{Node, Payload, expand_payload, expand_task};
 
 use crate::{
     assignments::{Chain, Changes},
+    checkpoint::{Checkpoints, MOVE, Received, receive},
     executor::local::{
         logs::{self, line, pieces},
         record::Record,
@@ -120,6 +121,40 @@ pub fn assignments(input: &[u8]) {
         if let crate::assignments::Change::Put(task) = change {
             let _ = is_safe(&task.id);
             let _ = expand_task(&Arc::new(task), &Node::default());
+        }
+    }
+}
+
+/// Takes `input` as a checkpoint that another node sends, and then as each of its stored files.
+///
+/// # Panics
+/// If a received checkpoint cannot be read again.
+pub fn checkpoint(state_dir: &Path, input: &[u8]) {
+    let (received, task_dir) = (Received::new(state_dir), state_dir.join("task"));
+    let checkpoints = Checkpoints::new(state_dir, &task_dir);
+    let check = || checkpoints.open("").and_then(|saved| saved.check());
+    let sent = receive(
+        input,
+        input.len() as u64,
+        "task",
+        &received,
+        &Default::default(),
+    );
+    if sent.is_ok_and(|it| it.error.is_empty()) && received.take("task", &task_dir).is_ok() {
+        assert_eq!(check(), Ok(()));
+    }
+    let dir = task_dir.join("checkpoints").join(MOVE);
+    let files = [
+        dir.join("files"),
+        dir.join("description.json"),
+        task_dir.join("held.json"),
+    ];
+    for (file, start) in files.into_iter().zip([0, 4, 4]) {
+        if crate::disk::create_dir(&dir)
+            .and_then(|()| std::fs::write(file, input.get(start..).unwrap_or_default()))
+            .is_ok()
+        {
+            let _ = (check(), checkpoints.held());
         }
     }
 }

@@ -265,9 +265,7 @@ fn key(path: &Path) -> io::Result<DataKey> {
 
 fn read_description(dir: &Path) -> io::Result<Option<Description>> {
     let bytes = disk::read(&dir.join(DESCRIPTION), MAX_DESCRIPTION)?;
-    Ok(bytes
-        .map(|bytes| serde_json::from_slice(&bytes))
-        .transpose()?)
+    bytes.map(|bytes| Description::parse(&bytes)).transpose()
 }
 
 pub(super) fn remove(dir: &Path) -> io::Result<()> {

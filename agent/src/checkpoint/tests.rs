@@ -149,3 +149,13 @@ fn a_sent_checkpoint_waits_for_its_task() {
     of(to.path()).hold(None).unwrap();
     assert_eq!(of(to.path()).held().unwrap(), None);
 }
+
+#[test]
+fn a_checkpoint_from_a_newer_node_is_refused_by_its_format() {
+    let dir = tempfile::tempdir().unwrap();
+    let text = br#"{"format":2,"parts":"anything"}"#;
+    let data = [&(text.len() as u32).to_le_bytes()[..], text].concat();
+    let (received, cancel) = (Received::new(dir.path()), CancellationToken::new());
+    let error = receive(&*data, data.len() as u64, "task", &received, &cancel).unwrap_err();
+    assert!(error.why.contains("format 2"), "{error}");
+}

@@ -66,7 +66,10 @@ pub(crate) fn receive(
         .take(length)
         .read_to_end(&mut text)
         .map_err(lost)?;
-    let sent: Description = serde_json::from_slice(&text).map_err(|_| damaged())?;
+    let sent = Description::parse(&text).map_err(|error| match error.kind() {
+        io::ErrorKind::Unsupported => CheckpointError::refused(error.to_string()),
+        _ => damaged(),
+    })?;
     let expected = sent
         .parts
         .iter()

@@ -61,8 +61,9 @@ pub(crate) fn environment(task: &v1::Task, spec: &v1::ContainerSpec) -> Vec<Stri
 
 /// Parses the options of a tmpfs mount. Clients of Docker send them as JSON, and others as `exec,uid=5`.
 pub(crate) fn tmpfs_options(text: &str) -> Vec<Vec<String>> {
-    if let Ok(options) = serde_json::from_str(text) {
-        return options;
+    // An engine stores `null` if there are none.
+    if let Ok(options) = serde_json::from_str::<Option<_>>(text) {
+        return options.unwrap_or_default();
     }
     let words = text.split(',').map(str::trim);
     words
@@ -80,6 +81,6 @@ mod tests {
         let expected = [vec!["exec".to_owned()], vec!["a".into(), "b".into()]];
         assert_eq!(tmpfs_options("exec, a=b"), expected);
         assert_eq!(tmpfs_options(r#"[["exec"],["a","b"]]"#), expected);
-        assert!(tmpfs_options("").is_empty());
+        assert!(tmpfs_options("").is_empty() && tmpfs_options("null").is_empty());
     }
 }

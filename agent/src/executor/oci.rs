@@ -10,6 +10,7 @@ mod backend;
 mod capabilities;
 mod checkpoint;
 mod config;
+mod confinement;
 mod criu;
 mod etc;
 mod host;
@@ -41,7 +42,10 @@ use skep_proto::{
 };
 
 pub(crate) use self::leftovers::{end_leftovers, has_container};
-use self::{backend::OciBackend, host::Host, sealed_program::SealedProgram, setup::ContainerSetup};
+use self::{
+    backend::OciBackend, confinement::Confinement, host::Host, sealed_program::SealedProgram,
+    setup::ContainerSetup,
+};
 pub use self::{monitor::monitor, volumes::volumes_dir};
 use super::{
     Controller, Executor, Failure, LogLine, TaskContext,
@@ -95,9 +99,9 @@ impl OciExecutor {
         let mut capabilities = host::capabilities()
             .map_err(|error| Failure::Fatal(format!("cannot read capabilities: {error}")))?;
         let cgroups = Cgroups::of_host();
-        if settings.runtime.is_none() && cgroups.is_unified() {
-            // With control groups of version 2, the built-in runtime cannot limit access to devices. A container that
-            // creates device files could read the disks of the host.
+        let confinement = Confinement::of_host(&cgroups, settings.runtime.is_none());
+        if confinement.lacks_device_filter {
+            // A container that creates device files could read the disks of the host.
             capabilities.remove(&Capability::Mknod);
         }
         let path = criu::search_path(settings.criu.as_deref());
@@ -125,6 +129,7 @@ impl OciExecutor {
             program: SealedProgram::new(settings.launcher),
             runtime: settings.runtime,
             capabilities,
+            confinement,
             cgroups,
             bridge,
         };

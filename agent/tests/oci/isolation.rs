@@ -184,3 +184,106 @@ async fn sysctls_ulimits_and_capabilities_apply() {
         assert_eq!(text.trim(), "4321\n123\nCapEff:\t0000000000000001");
     }
 }
+
+fn bind(source: &str, target: &str) -> v1::Mount {
+    v1::Mount {
+        r#type: Type::Bind as i32,
+        source: source.to_owned(),
+        target: target.to_owned(),
+        readonly: true,
+        ..Default::default()
+    }
+}
+
+#[tokio::test]
+async fn a_container_cannot_change_its_own_limits() {
+    for bench in benches().await {
+        let line = "for file in /sys/fs/cgroup/cgroup.procs /sys/fs/cgroup/*/cgroup.procs; do \
+                    [ -e $file ] && { (: >>$file) 2>/dev/null && echo writable $file || echo refused; }; done; true";
+        let text = bench.output(&bench.shell(line)).await;
+        assert!(
+            text.contains("refused") && !text.contains("writable"),
+            "{text}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_mounted_directory_gives_no_access_to_the_devices_in_it() {
+    for bench in benches().await {
+        // The first loop device is harmless to open, and no container has it.
+        let host = bench.dir.path().join("host");
+        std::fs::create_dir(&host).unwrap();
+        let (kind, mode) = (rustix::fs::FileType::BlockDevice, rustix::fs::Mode::RWXU);
+        let device = rustix::fs::makedev(7, 0);
+        rustix::fs::mknodat(rustix::fs::CWD, host.join("disk"), kind, mode, device).unwrap();
+        let task = bench.task(|_, spec| {
+            let line =
+                "cat /host/disk 2>&1; head -c 3 /zeros | grep -c ''; touch /host/a 2>&1; true";
+            spec.command = words(&["sh", "-c", line]);
+            spec.mounts = vec![
+                bind(host.to_str().unwrap(), "/host"),
+                bind("/dev/zero", "/zeros"),
+            ];
+        });
+        let text = bench.output(&task).await;
+        let [disk, zeros, touch] = text.lines().collect::<Vec<_>>()[..] else {
+            panic!("{text}");
+        };
+        assert!(
+            disk.ends_with("not permitted") || disk.ends_with("Permission denied"),
+            "{text}"
+        );
+        assert!(zeros != "0" && touch.contains("Read-only"), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn a_container_has_only_the_groups_of_its_user() {
+    for bench in benches().await {
+        let task = bench.task(|_, spec| {
+            spec.command = words(&["grep", "Groups", "/proc/self/status"]);
+            spec.user = "1234:1234".to_owned();
+        });
+        assert_eq!(bench.output(&task).await.trim(), "Groups:\t1234");
+    }
+}
+
+#[tokio::test]
+async fn sockets_of_the_kernel_and_the_hypervisor_are_refused() {
+    // Busybox cannot open such sockets, so the container runs Perl from the host.
+    if !skep_skip::require(
+        std::path::Path::new("/usr/bin/perl").exists(),
+        "there is no perl",
+    ) {
+        return;
+    }
+    for bench in benches().await {
+        let task = bench.task(|_, spec| {
+            let script =
+                "print socket(S, $_, $_ == 38 ? 5 : 1, 0) ? 'open ' : $! + 0 . ' ' for 2, 38, 40";
+            spec.command = words(&["/usr/bin/perl", "-e", script]);
+            let dirs = ["/usr", "/lib", "/lib64"].into_iter();
+            let dirs = dirs.filter(|it| std::path::Path::new(it).exists());
+            spec.mounts = dirs.map(|it| bind(it, it)).collect();
+        });
+        assert_eq!(bench.output(&task).await.trim(), "open 1 1");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs a kernel with AppArmor; `.ci/isolation` runs it"]
+async fn a_container_runs_under_apparmor() {
+    for bench in benches().await {
+        let task = bench.task(|_, spec| {
+            let line =
+                "cat /proc/self/attr/current; mount -t tmpfs none /tmp 2>/dev/null || echo refused";
+            spec.command = words(&["sh", "-c", line]);
+            spec.capability_add = words(&["SYS_ADMIN"]);
+        });
+        assert_eq!(
+            bench.output(&task).await,
+            "skep-default (enforce)\nrefused\n"
+        );
+    }
+}

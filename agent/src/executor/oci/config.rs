@@ -17,7 +17,9 @@ use skep_images::{ImageConfig, User};
 use skep_proto::v1;
 
 use super::{
-    capabilities, mounts, runtime, seccomp,
+    capabilities,
+    confinement::Confinement,
+    mounts, runtime, seccomp,
     setup::{ContainerSetup, Network},
 };
 use crate::executor::{
@@ -73,6 +75,7 @@ pub(super) struct ConfigInputs<'a> {
     pub(super) mounts: &'a [Mount],
     /// The capabilities that this node can give.
     pub(super) capabilities: &'a Capabilities,
+    pub(super) confinement: &'a Confinement,
 }
 
 /// Returns the host name of a container.
@@ -98,7 +101,9 @@ pub(super) fn build(setup: &ContainerSetup, around: &ConfigInputs<'_>) -> Result
             &around.bundle.join("etc").join(name),
         )?);
     }
-    mounts.extend(around.mounts.iter().cloned());
+    let mut asked = around.mounts.to_vec();
+    around.confinement.restrict(&mut asked)?;
+    mounts.extend(asked);
     for file in around.files {
         mounts.push(mounts::of_file(file)?);
     }
@@ -120,7 +125,7 @@ pub(super) fn build(setup: &ContainerSetup, around: &ConfigInputs<'_>) -> Result
         .root(root)
         .mounts(mounts)
         .process(process(setup, around, &granted)?)
-        .linux(linux(setup, around.bundle, &granted)?)
+        .linux(linux(setup, around, &granted)?)
         .annotations(labels)
         .build()
         .map_err(invalid)
@@ -155,10 +160,21 @@ fn process(
         .ambient(none())
         .build()
         .map_err(invalid)?;
+    // With an empty list, the built-in runtime would leave the groups of the daemon.
+    let others = around
+        .user
+        .groups
+        .iter()
+        .filter(|it| **it != around.user.gid);
+    let groups: Vec<_> = [&around.user.gid]
+        .into_iter()
+        .chain(others)
+        .copied()
+        .collect();
     let user = UserBuilder::default()
         .uid(around.user.uid)
         .gid(around.user.gid)
-        .additional_gids(around.user.groups.clone())
+        .additional_gids(groups)
         .umask(0o022_u32)
         .build()
         .map_err(invalid)?;
@@ -175,7 +191,11 @@ fn process(
     let limits: Vec<_> = limits.collect::<Result<_, String>>()?;
     let privileges = spec.privileges.as_ref();
     let score = setup.limits.oom_score_adj.unwrap_or_default();
-    ProcessBuilder::default()
+    let mut process = ProcessBuilder::default();
+    if let Some(profile) = around.confinement.profile(spec)? {
+        process = process.apparmor_profile(profile);
+    }
+    process
         .terminal(false)
         .user(user)
         .args(args)
@@ -217,7 +237,12 @@ fn environment(setup: &ContainerSetup, around: &ConfigInputs<'_>) -> Vec<String>
     variables
 }
 
-fn linux(setup: &ContainerSetup, bundle: &Path, granted: &Capabilities) -> Result<Linux, String> {
+fn linux(
+    setup: &ContainerSetup,
+    around: &ConfigInputs<'_>,
+    granted: &Capabilities,
+) -> Result<Linux, String> {
+    let bundle = around.bundle;
     let invalid = |error: OciSpecError| error.to_string();
     let namespace = |kind| LinuxNamespaceBuilder::default().typ(kind);
     let mut namespaces = vec![
@@ -239,12 +264,14 @@ fn linux(setup: &ContainerSetup, bundle: &Path, granted: &Capabilities) -> Resul
             .map(|path| (*path).to_owned())
             .collect::<Vec<_>>()
     };
+    let mut read_only = texts(&READ_ONLY);
+    read_only.extend(around.confinement.read_only(around.mounts));
     let mut linux = LinuxBuilder::default()
         .namespaces(namespaces)
         .cgroups_path(PathBuf::from("/skep").join(&setup.task.id))
         .resources(resources(setup)?)
         .masked_paths(texts(&MASKED))
-        .readonly_paths(texts(&READ_ONLY))
+        .readonly_paths(read_only)
         .sysctl(sysctls(setup));
     if setup.seccomp {
         linux = linux.seccomp(seccomp::for_runtimes(granted).map_err(invalid)?);

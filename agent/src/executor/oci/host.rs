@@ -16,7 +16,8 @@ use skep_images::Store;
 use skep_network::bridge::BridgeDriver;
 
 use super::{
-    monitor::Request, run_dir::run_dir, runtime::Container, sealed_program::SealedProgram,
+    confinement::Confinement, monitor::Request, run_dir::run_dir, runtime::Container,
+    sealed_program::SealedProgram,
 };
 use crate::{
     checkpoint::CheckpointError,
@@ -77,6 +78,7 @@ pub(super) struct Host {
     pub(super) runtime: Option<PathBuf>,
     /// The capabilities that containers can have.
     pub(super) capabilities: Capabilities,
+    pub(super) confinement: Confinement,
     pub(super) cgroups: Cgroups,
     /// The directories in which runtimes look for other programs.
     pub(super) path: OsString,

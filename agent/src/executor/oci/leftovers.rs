@@ -109,8 +109,12 @@ pub(crate) fn end_leftovers(state_dir: &Path) -> io::Result<()> {
         Err(error) => return Err(error),
     };
     let table = fs::read_to_string("/proc/self/mountinfo")?;
-    for path in mounts_below(&table, &state_dir) {
-        unmount(&path, UnmountFlags::DETACH)?;
+    // Other mounts belong to the operator, such as a disk for the volumes.
+    for dir in ["images", "worker/tasks"] {
+        let dir = state_dir.join(dir).canonicalize();
+        for path in dir.map_or_else(|_| Vec::new(), |dir| mounts_below(&table, &dir)) {
+            unmount(&path, UnmountFlags::DETACH)?;
+        }
     }
     skep_network::remove(&crate::disk::identity(&state_dir)?)?;
     remove_dir(&run_dir(&state_dir))
@@ -121,7 +125,7 @@ fn mounts_below(table: &str, dir: &Path) -> Vec<PathBuf> {
     let paths = table.lines().filter_map(|line| line.split(' ').nth(4));
     let mut paths: Vec<_> = paths
         .map(unescape)
-        .filter(|path| path.starts_with(dir))
+        .filter(|path| path.starts_with(dir) && path != dir)
         .collect();
     paths.reverse();
     paths
@@ -149,6 +153,7 @@ mod tests {
                      4 1 0:4 / /st rw - tmpfs t rw\nbroken\n5 1 0:4 / /my\\040dir/a rw - tmpfs t rw\n";
         let found = mounts_below(table, Path::new("/s"));
         assert_eq!(found, [Path::new("/s/a/b"), Path::new("/s/a")]);
+        assert!(mounts_below(table, Path::new("/st")).is_empty());
         let found = mounts_below(table, Path::new("/my dir"));
         assert_eq!(found, [Path::new("/my dir/a")]);
     }

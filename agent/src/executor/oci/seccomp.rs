@@ -141,8 +141,11 @@ const NAMESPACES: [u64; 7] = [
 /// The allowed arguments of personality(2). None of them weakens memory protection. They are `PER_LINUX` and
 /// `PER_LINUX32`, each with or without `UNAME26`, and the query for the current value.
 const PERSONALITIES: [u64; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
-/// The address family of sockets between virtual machines and their host. It has no namespaces.
-const AF_VSOCK: u64 = 40;
+/// The address families that no container may use. Sockets between virtual machines and their host (40) have no
+/// namespaces. The kernel's interface for cryptography (38) has let programs take over the host.
+const DENIED_FAMILIES: [u64; 2] = [38, 40];
+/// All address families have lower numbers.
+const FAMILIES: u64 = 64;
 
 /// The system calls of a container, grouped by the action of the filter.
 struct Table {
@@ -208,8 +211,11 @@ pub(super) fn for_runtimes(capabilities: &Capabilities) -> Result<LinuxSeccomp, 
         let arg = arg(0, LinuxSeccompOperator::ScmpCmpEq, value, None)?;
         calls.push(allow(vec!["personality".to_owned()], vec![arg])?);
     }
-    let other_family = arg(0, LinuxSeccompOperator::ScmpCmpNe, AF_VSOCK, None)?;
-    calls.push(allow(vec!["socket".to_owned()], vec![other_family])?);
+    // Runtimes compare 64 bits, and the kernel uses 32. So only a list of what is allowed is safe.
+    for family in (0..FAMILIES).filter(|it| !DENIED_FAMILIES.contains(it)) {
+        let arg = arg(0, LinuxSeccompOperator::ScmpCmpEq, family, None)?;
+        calls.push(allow(vec!["socket".to_owned()], vec![arg])?);
+    }
     if !table.namespaces {
         let mask = NAMESPACES.iter().sum();
         let none = arg(0, LinuxSeccompOperator::ScmpCmpMaskedEq, mask, Some(0))?;
@@ -269,8 +275,18 @@ pub(super) fn programs(
         .map(|value| SeccompCondition::new(0, SeccompCmpArgLen::Dword, SeccompCmpOp::Ne, *value));
     let others = SeccompRule::new(others.collect::<Result<_, _>>()?)?;
     denied.insert(libc::SYS_personality, vec![others]);
-    let vsock = SeccompCondition::new(0, SeccompCmpArgLen::Dword, SeccompCmpOp::Eq, AF_VSOCK)?;
-    denied.insert(libc::SYS_socket, vec![SeccompRule::new(vec![vsock])?]);
+    let families = DENIED_FAMILIES.map(|family| {
+        SeccompRule::new(vec![SeccompCondition::new(
+            0,
+            SeccompCmpArgLen::Dword,
+            SeccompCmpOp::Eq,
+            family,
+        )?])
+    });
+    denied.insert(
+        libc::SYS_socket,
+        families.into_iter().collect::<Result<_, _>>()?,
+    );
     let denied = program(denied, SeccompAction::Allow, errno(libc::EPERM))?;
     Ok([known, denied])
 }

@@ -153,6 +153,7 @@ impl OciBackend {
             files: &written,
             mounts: &asked.mounts,
             capabilities: &self.host.capabilities,
+            confinement: &self.host.confinement,
         };
         let config = config::build(setup, &around)?;
         let prepared = Prepared {

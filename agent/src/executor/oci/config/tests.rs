@@ -39,6 +39,7 @@ fn built(
         }],
         mounts: &[],
         capabilities: &all,
+        confinement: &Confinement::default(),
     };
     build(&setup, &around)
 }
