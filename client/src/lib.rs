@@ -34,6 +34,7 @@ mod error;
 mod joining;
 pub mod lookup;
 mod network_usage;
+pub mod pem;
 mod seen_lines;
 mod tls;
 

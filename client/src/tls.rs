@@ -10,7 +10,7 @@ use rustls::{
 use tokio::{io::AsyncBufRead as _, net::TcpStream};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use crate::Error;
+use crate::{Error, pem};
 
 /// The certificates and the key for mutual TLS between a client and a manager, in PEM format.
 #[derive(Clone)]
@@ -31,9 +31,10 @@ impl Certificates {
         for root in certificates(&self.ca).map_err(ca)? {
             roots.add(root).map_err(|error| ca(error.to_string()))?;
         }
-        let chain = certificates(&self.chain).map_err(unusable("certificate of this client"))?;
+        let certificate = unusable("certificate of this client");
+        let chain = certificates(&self.chain).map_err(certificate)?;
         let private_key = unusable("private key of this client");
-        let key = PrivateKeyDer::from_pem_slice(&self.key)
+        let key = PrivateKeyDer::from_pem_slice(&pem::clean(&self.key).map_err(private_key)?)
             .map_err(|error| private_key(format!("it is not valid PEM: {error}")))?;
         let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
         let mut config = builder
@@ -42,14 +43,20 @@ impl Certificates {
                 let builder = builder.with_root_certificates(roots);
                 builder.with_client_auth_cert(chain, key)
             })
-            .map_err(|error| private_key(error.to_string()))?;
+            .map_err(|error| match (error.to_string(), error) {
+                (text, rustls::Error::InvalidCertificate(_)) => {
+                    certificate(pem::explain(&text).map_or(text, str::to_owned))
+                }
+                (text, _) => private_key(text),
+            })?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Arc::new(config))
     }
 }
 
-fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let certificates = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+    let certificates =
+        CertificateDer::pem_slice_iter(&pem::clean(file)?).collect::<Result<Vec<_>, _>>();
     match certificates {
         Ok(certificates) if certificates.is_empty() => Err("it has no PEM certificate".to_owned()),
         Ok(certificates) => Ok(certificates),
@@ -116,7 +123,11 @@ fn explain(error: io::Error) -> io::Error {
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
                 "the certificate of the manager has expired".to_owned()
             }
-            problem => format!("the certificate of the manager cannot be used: {problem}"),
+            problem => {
+                let problem = problem.to_string();
+                let cause = pem::explain(&problem).unwrap_or(&problem);
+                format!("the certificate of the manager cannot be used: {cause}")
+            }
         },
         Some(Tls::AlertReceived(alert)) => match alert {
             AlertDescription::NoApplicationProtocol => {

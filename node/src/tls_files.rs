@@ -7,7 +7,8 @@ use std::{
     sync::Arc,
 };
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow};
+use skep_client::pem;
 use skep_security::{Protocol, https_server};
 use tokio_rustls::rustls::ServerConfig;
 use tracing::warn;
@@ -29,7 +30,12 @@ pub(crate) fn server(
         true => Some(read("--tlscacert", options.tlscacert.as_deref(), "ca.pem")?),
         false => None,
     };
-    Ok(https_server(protocol, &chain, &key, roots.as_deref())?)
+    https_server(protocol, &chain, &key, roots.as_deref()).map_err(|error| {
+        match pem::explain(&error.to_string()) {
+            Some(cause) => anyhow!("the file of --tlscert cannot be used: {cause}"),
+            None => error.into(),
+        }
+    })
 }
 
 /// Reads the file that an option names. The default is the file with this name in `~/.docker`.
@@ -47,10 +53,8 @@ fn read(option: &str, given: Option<&Path>, name: &str) -> anyhow::Result<Vec<u8
     if option == "--tlskey" && is_exposed {
         warn!(path = %path.display(), "all users of this machine can use the private key; run `chmod o= FILE`");
     }
-    fs::read(&path).with_context(|| {
-        format!(
-            "cannot read {}; choose another file with {option}",
-            path.display()
-        )
-    })
+    let (file, path) = (fs::read(&path), path.display());
+    let file =
+        file.with_context(|| format!("cannot read {path}; choose another file with {option}"))?;
+    pem::clean(&file).map_err(|cause| anyhow!("{option} {path}: {cause}"))
 }

@@ -9,6 +9,7 @@ mod completion;
 mod error;
 mod host;
 mod io;
+mod json_file;
 mod output;
 mod progress;
 mod spec;
@@ -20,6 +21,11 @@ pub use io::Io;
 
 /// The control socket that is used if neither `--socket` nor `SWARM_SOCKET` is set.
 pub const DEFAULT_SOCKET: &str = "/var/run/swarmd.sock";
+
+/// Returns the definition of the command line.
+pub fn command() -> clap::Command {
+    cli::command()
+}
 
 /// Prints completions for `args` and returns `true` if a shell asks for them. Panics inside an async runtime.
 pub fn complete(args: &[OsString]) -> bool {

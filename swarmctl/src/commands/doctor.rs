@@ -17,6 +17,7 @@ mod tests;
 
 use clap::Args;
 
+pub(super) use self::nodes::mixed_versions;
 use self::{
     facts::Facts,
     finding::{Finding, Severity},

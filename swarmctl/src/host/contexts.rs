@@ -12,13 +12,16 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{CertificateFiles, Host, Manager};
-use crate::Error;
+use crate::{Error, json_file};
 
 /// The name for the control socket of this machine. No context can have it.
 pub(crate) const DEFAULT_CONTEXT: &str = "default";
 
 /// The file in the configuration directory.
 const FILE: &str = "swarmctl/contexts.json";
+
+/// The version of the file. A file without one has the first.
+const FORMAT: u64 = 1;
 
 /// A named connection to a manager.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,11 +55,16 @@ impl Contexts {
 
     fn read_from(path: &Path) -> Result<Self, Error> {
         let unusable = |reason: String| Error::Contexts(format!("{}: {reason}", path.display()));
-        match fs::read(path) {
-            Ok(text) => serde_json::from_slice(&text).map_err(|error| unusable(error.to_string())),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            Err(error) => Err(unusable(error.to_string())),
+        let Some(file) = json_file::read(path).map_err(unusable)? else {
+            return Ok(Self::default());
+        };
+        if let Some(format) = file["format"].as_u64().filter(|it| *it > FORMAT) {
+            let reason = format!(
+                "it has format {format}, and this swarmctl knows up to {FORMAT}; upgrade swarmctl"
+            );
+            return Err(unusable(reason));
         }
+        serde_json::from_value(file).map_err(|error| unusable(error.to_string()))
     }
 
     /// Replaces the file. Only the user can read it.
@@ -80,7 +88,9 @@ impl Contexts {
         let mut options = fs::OpenOptions::new();
         let options = options.write(true).create(true).truncate(true).mode(0o600);
         let mut file = options.open(&new)?;
-        writeln!(file, "{}", serde_json::to_string_pretty(self)?)?;
+        let mut content = serde_json::to_value(self)?;
+        content["format"] = FORMAT.into();
+        writeln!(file, "{content:#}")?;
         file.sync_all()?;
         fs::rename(&new, path)
     }
@@ -181,5 +191,30 @@ mod tests {
         ] {
             assert_eq!(check_name(name).is_ok(), is_valid, "{name}");
         }
+    }
+
+    #[test]
+    fn an_edited_file_is_read_and_a_newer_one_is_refused_by_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("contexts.json");
+        let read = |text: &str| {
+            fs::write(&path, text).unwrap();
+            Contexts::read_from(&path)
+                .map(|it| it.current)
+                .map_err(|it| it.to_string())
+        };
+        assert_eq!(
+            read("\u{feff}{\r\n\"current\": \"a\"}\r\n"),
+            Ok(Some("a".to_owned()))
+        );
+        assert_eq!(read("\n"), Ok(None));
+        // Version 0.1.0 has written this.
+        read(r#"{"contexts": {"there": {"host": "ssh://manager.example"}}}"#).unwrap();
+        assert_eq!(Contexts::read_from(&path).unwrap().contexts.len(), 1);
+        assert!(
+            read(r#"{"format": 2, "current": []}"#)
+                .unwrap_err()
+                .contains("format 2")
+        );
     }
 }

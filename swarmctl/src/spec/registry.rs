@@ -1,7 +1,7 @@
 //! Finds the credentials for an image registry that `docker login` has stored on this machine.
 
 use std::{
-    env, fs,
+    env,
     io::{self, Write as _},
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -15,7 +15,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use skep_proto::v1::{ServiceSpec, task_spec::Runtime};
 
-use crate::Error;
+use crate::{Error, json_file};
 
 /// The name of Docker Hub in docker's configuration.
 const DOCKER_HUB: &str = "https://index.docker.io/v1/";
@@ -76,19 +76,32 @@ fn config_file() -> Option<PathBuf> {
 
 /// Returns the credentials for `registry` in the form that engines expect, or `None` if there are none.
 fn read(path: &Path, registry: &str) -> Result<Option<Value>, String> {
-    let text = match fs::read_to_string(path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error.to_string()),
+    let Some(config) = json_file::read(path)? else {
+        return Ok(None);
     };
-    let config: Value = serde_json::from_str(&text).map_err(|error| error.to_string())?;
-    let helper = config["credHelpers"][registry]
+    let helper = entry(&config["credHelpers"], registry)
         .as_str()
         .or_else(|| config["credsStore"].as_str());
     match helper.filter(|helper| !helper.is_empty()) {
         Some(helper) => ask(helper, registry),
-        None => stored(&config["auths"][registry], registry),
+        None => stored(entry(&config["auths"], registry), registry),
     }
+}
+
+/// Returns the entry of a registry. Its key can also be a URL, which older clients have written.
+fn entry<'a>(entries: &'a Value, registry: &str) -> &'a Value {
+    fn host(key: &str) -> Option<&str> {
+        key.split_once("://")
+            .map_or(key, |(_, rest)| rest)
+            .split('/')
+            .next()
+    }
+    let mut all = entries.as_object().into_iter().flatten();
+    let similar = all.find(|(key, _)| host(key) == host(registry));
+    entries
+        .get(registry)
+        .or(similar.map(|(_, entry)| entry))
+        .unwrap_or(&Value::Null)
 }
 
 /// Returns the credentials that the configuration itself contains.
@@ -96,18 +109,21 @@ fn stored(entry: &Value, registry: &str) -> Result<Option<Value>, String> {
     let wrong = || format!("the entry of {registry} in auths cannot be read; log in again");
     let text = |key: &str| entry[key].as_str().filter(|text| !text.is_empty());
     let mut auth = json!({ "serveraddress": registry });
+    for key in ["username", "password", "identitytoken", "registrytoken"] {
+        if let Some(value) = text(key) {
+            auth[key] = value.into();
+        }
+    }
     if let Some(pair) = text("auth") {
-        let pair = STANDARD.decode(pair).map_err(|_| wrong())?;
+        // The program `base64` breaks long lines.
+        let pair = STANDARD
+            .decode(pair.replace(['\r', '\n'], ""))
+            .map_err(|_| wrong())?;
         let pair = String::from_utf8(pair).map_err(|_| wrong())?;
         let (user, password) = pair.split_once(':').ok_or_else(wrong)?;
         auth["username"] = user.into();
         // Old versions of docker wrote a zero byte at the end.
         auth["password"] = password.trim_end_matches('\0').into();
-    }
-    for key in ["identitytoken", "registrytoken"] {
-        if let Some(token) = text(key) {
-            auth[key] = token.into();
-        }
     }
     let found = auth.as_object().is_some_and(|auth| auth.len() > 1);
     Ok(found.then_some(auth))
@@ -134,7 +150,11 @@ fn ask(helper: &str, registry: &str) -> Result<Option<Value>, String> {
     let output = child.wait_with_output().map_err(failed)?;
     if !output.status.success() {
         // Helpers also exit with an error if they have no credentials for the registry.
-        return Ok(None);
+        let said = String::from_utf8_lossy(&output.stdout);
+        return match said.contains("credentials not found") {
+            true => Ok(None),
+            false => Err(format!("{program} has failed: {}", said.trim())),
+        };
     }
     let answer: Value =
         serde_json::from_slice(&output.stdout).map_err(|error| format!("{program}: {error}"))?;
@@ -148,6 +168,8 @@ fn ask(helper: &str, registry: &str) -> Result<Option<Value>, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
@@ -205,5 +227,29 @@ mod tests {
             error.contains("docker-credential-skep-does-not-exist"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn credentials_are_read_as_people_and_scripts_write_them() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("config.json");
+        let found = |text: String| {
+            fs::write(&path, text).unwrap();
+            read(&path, "r.test").unwrap()
+        };
+        let expected = json!({ "serveraddress": "r.test", "username": "me", "password": "pw" });
+        for auths in [
+            json!({ "https://r.test/v1/": { "auth": "bWU6cHc=" } }),
+            json!({ "r.test": { "username": "me", "password": "pw" } }),
+            json!({ "r.test": { "auth": "bWU6\ncHc=\n" }, "https://r.test": { "auth": "eDp5" } }),
+        ] {
+            let text = json!({ "auths": auths });
+            assert_eq!(
+                found(format!("\u{feff}{text}\r\n")).as_ref(),
+                Some(&expected),
+                "{text}"
+            );
+        }
+        assert_eq!(found(String::new()), None);
     }
 }

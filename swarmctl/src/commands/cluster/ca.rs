@@ -137,5 +137,6 @@ fn read(path: &PathBuf) -> Result<Vec<u8>, Error> {
     if size > MAX_FILE_BYTES {
         return Err(unusable("larger than 64 KiB: not a PEM file".to_owned()));
     }
-    fs::read(path).map_err(|err| unusable(err.to_string()))
+    let file = fs::read(path).map_err(|err| unusable(err.to_string()))?;
+    skep_client::pem::clean(&file).map_err(unusable)
 }

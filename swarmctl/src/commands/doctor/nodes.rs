@@ -31,9 +31,21 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
 
 /// Reports an upgrade that is not complete.
 fn versions(facts: &Facts) -> Option<Finding> {
+    mixed_versions(&facts.nodes).map(|versions| Finding {
+        severity: Severity::Warning,
+        check: "versions",
+        problem: format!("the nodes run different versions: {versions}"),
+        consequence:
+            "Newer features are refused or wait while an older node would have to provide them."
+                .to_owned(),
+        remedy: "upgrade the remaining nodes, one after the other".to_owned(),
+    })
+}
+
+/// Returns which nodes run which version of Skep, if there are several.
+pub(crate) fn mixed_versions(all: &[Node]) -> Option<String> {
     let mut nodes = BTreeMap::<_, Vec<_>>::new();
-    for node in facts
-        .nodes
+    for node in all
         .iter()
         .filter(|it| it.description.is_some() && !is_engine(it))
     {
@@ -44,18 +56,7 @@ fn versions(facts: &Facts) -> Option<Finding> {
         [first, _, _, ..] => format!("{version} on {first} and {} others", names.len() - 1),
         names => format!("{version} on {}", names.join(" and ")),
     });
-    (nodes.len() > 1).then(|| Finding {
-        severity: Severity::Warning,
-        check: "versions",
-        problem: format!(
-            "the nodes run different versions: {}",
-            Vec::from_iter(groups).join("; ")
-        ),
-        consequence:
-            "Newer features are refused or wait while an older node would have to provide them."
-                .to_owned(),
-        remedy: "upgrade the remaining nodes, one after the other".to_owned(),
-    })
+    (nodes.len() > 1).then(|| Vec::from_iter(groups).join("; "))
 }
 
 fn state(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {

@@ -14,6 +14,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     for service in &facts.services {
         findings.extend(missing_tasks(facts, service));
         findings.extend(stopped_update(service));
+        findings.extend(idle_job(service));
     }
 }
 
@@ -31,7 +32,9 @@ fn missing_tasks(facts: &Facts, service: &Service) -> Option<Finding> {
             && facts.now.as_second() - created > MAX_START_SECONDS
     });
     let waiting: Vec<_> = waiting.collect();
-    if running >= desired || waiting.is_empty() {
+    // With start-first, all old tasks can run while an update waits for a new one.
+    let has_reason = waiting.iter().any(|task| !task.status().err.is_empty());
+    if waiting.is_empty() || (running >= desired && !has_reason) {
         return None;
     }
     let reason = waiting.iter().map(|task| &task.status().err);
@@ -44,11 +47,26 @@ fn missing_tasks(facts: &Facts, service: &Service) -> Option<Finding> {
         },
         check: "services",
         problem: match reason {
+            Some(reason) if running >= desired => format!("a new task of {name} waits: {reason}"),
             Some(reason) => format!("{running} of {desired} tasks of {name} run: {reason}"),
             None => format!("{running} of {desired} tasks of {name} run"),
         },
         consequence: "The other tasks wait, or fail when they start.".to_owned(),
         remedy: format!("swarmctl service ps {name}"),
+    })
+}
+
+fn idle_job(service: &Service) -> Option<Finding> {
+    let Some(Mode::ReplicatedJob(job)) = service.spec().mode else {
+        return None;
+    };
+    let (name, total) = (&service.spec().annotations().name, job.total_completions);
+    (job.max_concurrent == 0 && total > 0).then(|| Finding {
+        severity: Severity::Warning,
+        check: "services",
+        problem: format!("the job {name} may run 0 tasks at a time"),
+        consequence: "It never starts.".to_owned(),
+        remedy: format!("swarmctl service update --max-concurrent {total} {name}"),
     })
 }
 

@@ -448,6 +448,16 @@ fn services_that_do_not_run_are_found() {
         "0 of 1 tasks of web run: no suitable node",
         "service ps web",
     );
+    let waits_beside_the_old_task = |facts: &mut Facts| {
+        stuck(facts);
+        facts.statuses = [("s1".to_owned(), status(1))].into();
+    };
+    check(
+        waits_beside_the_old_task,
+        Severity::Warning,
+        "a new task of web waits: no suitable node",
+        "service ps web",
+    );
     let mut facts = healthy();
     stuck(&mut facts);
     facts.tasks[0].meta_mut().created_at = at(NOW - 3);

@@ -15,10 +15,11 @@ use crate::{
     Error,
     commands::{
         Session,
+        doctor::mixed_versions,
         list::{ListFlags, Properties, labels},
         quorum,
     },
-    output::{Table, enum_name, natural},
+    output::{Table, enum_name, natural, one_line},
 };
 
 /// The keys that `--filter` accepts.
@@ -61,7 +62,11 @@ impl Ls {
             Some(node) if !hostname(node).is_empty() => hostname(node).to_owned(),
             _ => id.to_owned(),
         };
-        session.print_note(raft.and_then(|raft| quorum::note(&raft, name)))
+        session.print_note(raft.and_then(|raft| quorum::note(&raft, name)))?;
+        let versions = mixed_versions(&all.nodes);
+        session.print_note(
+            versions.map(|it| one_line(&format!("The nodes run different versions: {it}"))),
+        )
     }
 }
 

@@ -4,8 +4,12 @@
 //! in its place. The objects `db`, `db-v2`, `db-v3` are the versions of `db`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_proto::v1::{
-    ListServicesRequest, Service, ServiceSpec, task_spec::Runtime, update_service_request::Rollback,
+use skep_proto::{
+    rotation,
+    v1::{
+        ListServicesRequest, Service, ServiceSpec, task_spec::Runtime,
+        update_service_request::Rollback,
+    },
 };
 
 use super::{Payload, create};
@@ -45,7 +49,7 @@ impl Rotate {
             return Err(Error::Usage(text));
         }
         let data = self.source.read(session.io, create::Data::Needed)?;
-        let base = base(&found.annotations().name).to_owned();
+        let base = rotation::split(&found.annotations().name).0.to_owned();
         let all = P::list(&client).await?;
         let versions: Vec<_> = all
             .iter()
@@ -107,20 +111,10 @@ impl Rotate {
     }
 }
 
-/// Returns the name without the version: `db` for `db-v2`.
-fn base(name: &str) -> &str {
-    match name.rsplit_once("-v") {
-        Some((base, number)) if !base.is_empty() && number.parse::<u64>().is_ok() => base,
-        _ => name,
-    }
-}
-
 /// Returns the version of `name` if it is a version of `base`.
 fn version(base: &str, name: &str) -> Option<u64> {
-    match name.strip_prefix(base)? {
-        "" => Some(1),
-        rest => rest.strip_prefix("-v")?.parse().ok(),
-    }
+    let (own, version) = rotation::split(name);
+    (own == base).then_some(version)
 }
 
 fn uses<P: Payload>(service: &Service, ids: &[String]) -> bool {
@@ -157,7 +151,7 @@ mod tests {
             ("-v2", "-v2"),
             ("db-vault", "db-vault"),
         ] {
-            assert_eq!(base(name), expected);
+            assert_eq!(rotation::split(name).0, expected);
         }
         let versions = ["db", "db-v2", "db-v17", "db2", "db-vault", "d"];
         let versions = versions.map(|name| version("db", name));
