@@ -108,7 +108,7 @@ pub(crate) async fn check(given: &str) -> Result<(), String> {
 pub(crate) fn default(listening: SocketAddr, peer: Option<&str>) -> Result<String, String> {
     let route = route(peer);
     if listening.ip().is_unspecified() {
-        let (own, _) = route.ok_or(
+        let own = route.map(|(own, _)| own).or_else(only_ip).ok_or(
             "cannot find a network interface that leads to other nodes; set the address of this manager \
              with --advertise-addr",
         )?;
@@ -194,6 +194,18 @@ fn choose(ips: &[IpAddr]) -> Result<Option<IpAddr>, String> {
             Err(all.join(", "))
         }
     }
+}
+
+/// Returns the address of this machine if it has only one, apart from those on the bridges of containers.
+fn only_ip() -> Option<IpAddr> {
+    let is_for_containers = |name: &str| {
+        ["docker", "br-", "skep"]
+            .iter()
+            .any(|it| name.starts_with(it))
+    };
+    let interfaces = if_addrs::get_if_addrs().ok()?.into_iter();
+    let interfaces = interfaces.filter(|it| !it.is_loopback() && !is_for_containers(&it.name));
+    choose(&Vec::from_iter(interfaces.map(|it| it.ip()))).ok()?
 }
 
 /// Returns the addresses of this machine.

@@ -47,7 +47,7 @@ pub enum Command {
         /// The file that names the newest such process.
         pid_file: PathBuf,
     },
-    /// Remove this node from its cluster permanently, and delete its state.
+    /// Remove this node from its cluster permanently, and delete its state. Volumes and images stay.
     Leave(Leave),
     /// Manage the images of the executor `oci` on this machine. This works while the node runs.
     Image(Image),
@@ -134,7 +134,7 @@ pub struct Run {
     /// manager. Networks that engines share with Skep's nodes need it too, with port 7947.
     #[arg(long, value_enum, env = "SWARM_GOSSIP_RELAY", default_value_t = GossipRelay::Auto)]
     pub gossip_relay: GossipRelay,
-    /// Unix socket for swarmctl and other clients of a manager.
+    /// Unix socket for swarmctl and other clients of a manager. Without this, SWARM_SOCKET applies if it is one path.
     #[arg(
         long,
         value_name = "PATH",
@@ -321,15 +321,10 @@ pub enum LogFormat {
 /// The options for leaving a cluster.
 #[derive(Clone, Debug, Args)]
 pub struct Leave {
-    /// State directory of the node. A running node stops its tasks first, and then exits.
-    #[arg(
-        short = 'd',
-        long,
-        value_name = "DIR",
-        env = "SWARM_STATE_DIR",
-        default_value = "./swarmkitstate"
-    )]
-    pub state_dir: PathBuf,
+    /// State directory of the node. A running node stops its tasks first, and then exits [default: ./swarmkitstate if it
+    /// has a node, else that of the node on this machine].
+    #[arg(short = 'd', long, value_name = "DIR", env = "SWARM_STATE_DIR")]
+    pub state_dir: Option<PathBuf>,
     /// Leave even if the cluster then loses its last manager or its quorum.
     #[arg(short, long)]
     pub force: bool,
@@ -338,16 +333,17 @@ pub struct Leave {
 /// The options for the images of a node.
 #[derive(Clone, Debug, Args)]
 pub struct Image {
-    /// State directory of the node.
+    /// State directory of the node [default: ./swarmkitstate if it has a node, else that of the node on this machine].
+    // Without an ID of its own, this global option would take the default of the daemon's option.
     #[arg(
+        id = "image_state_dir",
         short = 'd',
-        long,
+        long = "state-dir",
         global = true,
         value_name = "DIR",
-        env = "SWARM_STATE_DIR",
-        default_value = "./swarmkitstate"
+        env = "SWARM_STATE_DIR"
     )]
-    pub state_dir: PathBuf,
+    pub state_dir: Option<PathBuf>,
     /// The subcommand to run.
     #[command(subcommand)]
     pub command: ImageCommand,

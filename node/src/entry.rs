@@ -4,7 +4,7 @@
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::{CommandFactory as _, FromArgMatches as _, parser::ValueSource};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use skep_agent::executor::{oci, process};
 
@@ -15,7 +15,7 @@ use crate::{
 
 /// Runs `swarmd` with the arguments of this process. The process must not have other threads yet.
 pub fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = parse();
     // These must run before this process has other threads.
     match cli.command {
         Some(Command::Launch) => return process::launch(),
@@ -56,6 +56,20 @@ pub fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Reads the command line. `SWARM_SOCKET` is the older name for the control socket. Clients also accept a list there.
+fn parse() -> Cli {
+    let matches = Cli::command().get_matches();
+    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let socket = std::env::var_os("SWARM_SOCKET");
+    if let Some(socket) =
+        socket.filter(|it| !it.is_empty() && !it.as_encoded_bytes().contains(&b':'))
+        && matches.value_source("listen_control_api") == Some(ValueSource::DefaultValue)
+    {
+        cli.run.listen_control_api = socket.into();
+    }
+    cli
 }
 
 /// Raises the soft limit of open files to the hard limit. Shells and service managers often set the soft limit to 1024,

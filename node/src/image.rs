@@ -11,20 +11,24 @@ use std::{
 use anyhow::bail;
 use skep_images::{Error, Settings, Store, Summary};
 
-use crate::args::{self, ImageCommand};
+use crate::{
+    args::{self, ImageCommand},
+    find_node,
+};
 
 /// How many digits of an ID are shown.
 const SHORT_ID: usize = 12;
 
 /// Runs a command for images.
 pub async fn run(args: args::Image) -> anyhow::Result<()> {
-    let path = args.state_dir.join("images");
+    let state_dir = find_node::state_dir(args.state_dir)?;
+    let path = state_dir.join("images");
     // Images can be loaded before the first start of a node.
     let is_load = matches!(args.command, ImageCommand::Load { .. });
     if !is_load && !path.exists() {
         bail!(
             "there are no images in {}; choose another with --state-dir",
-            args.state_dir.display()
+            state_dir.display()
         );
     }
     let store = Store::open(&path, Settings::default()).await?;

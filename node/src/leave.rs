@@ -14,14 +14,14 @@ use tonic::transport::Endpoint;
 use tracing::{info, warn};
 
 use crate::{
-    args, executor, local_engine,
+    args, executor, find_node, local_engine,
     state_dir::{self, StateDir},
 };
 
 /// Tells a running node to leave its cluster. If the node does not run, deletes its state.
 pub async fn run(args: args::Leave) -> anyhow::Result<()> {
-    let path = args.state_dir;
-    if !path.exists() {
+    let path = find_node::state_dir(args.state_dir)?;
+    if !find_node::has_node(&path) {
         bail!(
             "there is no node in {}; choose another with --state-dir",
             path.display()

@@ -17,6 +17,7 @@ mod docker_api;
 mod entry;
 mod error;
 mod executor;
+mod find_node;
 mod generic_resource;
 pub mod image;
 pub mod leave;

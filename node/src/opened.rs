@@ -152,6 +152,7 @@ impl Opened {
                 }
             }
         };
+        self.state_dir.claim()?;
         let entered = Node::enter(
             self.config,
             self.state_dir,

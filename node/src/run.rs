@@ -18,6 +18,7 @@ use crate::{
     executor, generic_resource,
     local_engine::LocalEngine,
     monitoring::Endpoint,
+    state_dir,
     web_page::WebPage,
 };
 
@@ -30,6 +31,7 @@ pub async fn run(mut args: Run) -> anyhow::Result<()> {
         rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
             .context("cannot watch for the exit of the parent process")?;
     }
+    state_dir::check_format(&args.state_dir)?;
     let mut stop = Stop::new()?;
     // This check comes before the node contacts a cluster.
     if let Some(addr) = &args.advertise_addr {

@@ -9,6 +9,30 @@ use std::{
 
 use skep_agent::executor::oci;
 
+/// The version of everything in a state directory. A change that an older program would misread needs a new one.
+///
+/// Version 1 has task files, and version 2 has `tasks.db`, images and volumes. Neither has stored its number.
+const FORMAT: u64 = 3;
+const FORMAT_FILE: &str = "format";
+
+/// The files and directories that belong to the membership of a node, in the order in which they are deleted. The Raft
+/// log goes before the certificate that it needs. If that is interrupted, the next start reports the problem.
+const MEMBERSHIP: [&str; 13] = [
+    "raft",
+    "certificates",
+    "state.json",
+    "addresses.json",
+    "joining",
+    "founding",
+    "removed",
+    "executor",
+    "docker-host",
+    "docker-networks.json",
+    "engine",
+    "network",
+    "local.sock",
+];
+
 /// A state directory. It is locked until this value is dropped.
 #[derive(Debug)]
 pub struct StateDir {
@@ -41,6 +65,17 @@ pub enum Error {
         path: PathBuf,
         /// The error of the operating system.
         source: io::Error,
+    },
+    /// A newer program has written it.
+    #[error(
+        "state directory {} has format {format}, and this swarmd knows up to {FORMAT}; start the newer swarmd that has \
+         written it", path.display()
+    )]
+    TooNew {
+        /// The directory.
+        path: PathBuf,
+        /// The content of its file `format`.
+        format: String,
     },
     /// It contains a Raft log but no certificate.
     #[error(
@@ -90,6 +125,7 @@ impl StateDir {
             }
             Err(TryLockError::Error(source)) => return Err(unusable(source)),
         }
+        check_format(&path)?;
         lock.set_len(0).map_err(unusable)?;
         write!(lock, "{}", std::process::id()).map_err(unusable)?;
         Ok(Self { path, lock })
@@ -110,15 +146,41 @@ impl StateDir {
         local_socket(&self.path)
     }
 
-    /// Deletes everything except the lock file and the named volumes, which have the data of users.
+    /// Records the format of this program, so that an older one refuses the directory from now on.
+    pub fn claim(&self) -> Result<(), Error> {
+        let (file, new) = (self.path.join(FORMAT_FILE), self.path.join("format.new"));
+        let text = format!("{FORMAT}\n");
+        let write = || {
+            if fs::read_to_string(&file).is_ok_and(|it| it == text) {
+                return Ok(());
+            }
+            fs::write(&new, &text)?;
+            File::open(&new)?.sync_all()?;
+            fs::rename(&new, &file)?;
+            File::open(&self.path)?.sync_all()
+        };
+        write().map_err(|source| Error::Unusable {
+            path: self.path.clone(),
+            source,
+        })
+    }
+
+    /// Deletes what belongs to the membership of the node. Volumes and images stay, as with an engine. So does every
+    /// file that swarmd has not written.
     pub fn wipe(&self) -> Result<(), Error> {
         let wiped = || {
-            // The Raft log is deleted before the certificate that it needs. If this is interrupted,
-            // the next start reports the problem.
-            remove(&self.raft())?;
-            remove(&self.certificates())?;
-            let kept = [Some(lock_path(&self.path)), volumes(&self.path)];
-            remove_except(&self.path, &Vec::from_iter(kept.into_iter().flatten()))
+            for name in MEMBERSHIP {
+                remove(&self.path.join(name))?;
+            }
+            let volumes = volumes(&self.path);
+            match (&volumes, self.path.join("worker")) {
+                (Some(volumes), worker) => remove_except(&worker, volumes)?,
+                (None, worker) => remove(&worker)?,
+            }
+            match volumes.is_some() || self.path.join("images").exists() {
+                true => Ok(()),
+                false => remove(&self.path.join(FORMAT_FILE)),
+            }
         };
         wiped().map_err(|source| Error::Unusable {
             path: self.path.clone(),
@@ -156,6 +218,20 @@ impl StateDir {
     }
 }
 
+/// Fails if a newer program has written the state directory at `path`. Changes nothing.
+pub fn check_format(path: &Path) -> Result<(), Error> {
+    // A directory that cannot be read is reported by whoever opens it.
+    let text = fs::read_to_string(path.join(FORMAT_FILE)).unwrap_or_default();
+    match text.trim() {
+        "" => Ok(()),
+        format if format.parse::<u64>().is_ok_and(|it| it <= FORMAT) => Ok(()),
+        format => Err(Error::TooNew {
+            path: path.to_owned(),
+            format: format.escape_debug().take(20).collect(),
+        }),
+    }
+}
+
 /// Returns the ID of the process that has locked the state directory at `path`, if there is one.
 pub fn owner(path: &Path) -> Option<i32> {
     let mut lock = OpenOptions::new()
@@ -187,14 +263,12 @@ pub fn volumes(path: &Path) -> Option<PathBuf> {
     (dir.symlink_metadata().is_ok() && !is_empty).then_some(dir)
 }
 
-/// Deletes the content of a directory, except these paths and their parents.
-fn remove_except(dir: &Path, kept: &[PathBuf]) -> io::Result<()> {
+/// Deletes the content of a directory, except one entry.
+fn remove_except(dir: &Path, kept: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        if !kept.iter().any(|it| it.starts_with(&path)) {
+        if path != kept {
             remove(&path)?;
-        } else if !kept.contains(&path) {
-            remove_except(&path, kept)?;
         }
     }
     Ok(())
@@ -247,10 +321,16 @@ mod tests {
     }
 
     #[test]
-    fn a_wipe_keeps_only_the_volumes() {
+    fn a_wipe_keeps_volumes_images_and_files_of_others() {
         let dir = tempfile::tempdir().unwrap();
         let state = StateDir::open(dir.path()).unwrap();
-        let files = ["worker/volumes/db/row", "worker/tasks/t1/log", "raft/log"];
+        let files = [
+            "worker/volumes/db/row",
+            "images/a",
+            "backup.tar",
+            "worker/tasks/t1/log",
+            "raft/log",
+        ];
         for file in files.map(|file| dir.path().join(file)) {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, "1").unwrap();
@@ -258,7 +338,7 @@ mod tests {
         state.wipe().unwrap();
         assert_eq!(
             files.map(|file| dir.path().join(file).exists()),
-            [true, false, false]
+            [true, true, true, false, false]
         );
     }
 

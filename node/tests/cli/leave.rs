@@ -66,3 +66,19 @@ async fn a_node_that_does_not_run_is_cleared_away() {
     assert_eq!(again.nodes().await.len(), 1);
     again.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_that_swarmd_has_not_written_stay() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = dir.path().join("home");
+    let files = ["notes.txt", "certificates.old/key", "network/plan"].map(|it| state.join(it));
+    for file in &files {
+        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+        std::fs::write(file, "precious").unwrap();
+    }
+    refused(leave(&state, &["--force"]), &["no node in"]).await;
+    assert!(files.iter().all(|file| file.exists()));
+    Manager::start(&state).await.stop().await;
+    left(&output(leave(&state, &["--force"])).await);
+    assert!(files[..2].iter().all(|file| file.exists()));
+}
