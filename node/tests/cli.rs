@@ -18,6 +18,8 @@ mod leave;
 mod metrics;
 #[path = "cli/recovery.rs"]
 mod recovery;
+#[path = "cli/releases.rs"]
+mod releases;
 #[path = "cli/remote.rs"]
 mod remote;
 #[path = "cli/tour.rs"]
@@ -134,7 +136,7 @@ async fn refused(command: Command, parts: &[&str]) {
     }
 }
 
-/// Returns all files below `dir`, except the lock file.
+/// Returns all files below `dir`, except the lock file and the number of the format.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     let mut dirs = vec![dir.to_owned()];
@@ -143,7 +145,7 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
             let path = entry.path();
             if entry.file_type().unwrap().is_dir() {
                 dirs.push(path);
-            } else if entry.file_name() != "swarmd.lock" {
+            } else if entry.file_name() != "swarmd.lock" && entry.file_name() != "format" {
                 files.insert(path.clone(), fs::read(path).unwrap_or_default());
             }
         }

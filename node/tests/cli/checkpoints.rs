@@ -3,9 +3,8 @@
 use std::os::unix::fs::MetadataExt as _;
 
 use rustix::process::geteuid;
-use swarmctl::{Exit, Io, run_with};
 
-use super::{tour::Buffer, *};
+use super::{tour::swarmctl, *};
 
 const IMAGE: &str = "registry.invalid/skep-counter:1";
 
@@ -131,26 +130,7 @@ impl Cluster {
 
     /// Runs `swarmctl`. Returns its output, then its notes and errors.
     async fn run(&self, line: &str) -> Result<String, String> {
-        let (out, err) = (Buffer::default(), Buffer::default());
-        let mut io = Io {
-            out: Box::new(out.clone()),
-            err: Box::new(err.clone()),
-            out_is_terminal: false,
-            err_is_terminal: false,
-            columns: None,
-            colours: false,
-            input: None,
-        };
-        let socket = socket(&self.manager.dir).display().to_string();
-        let words = ["swarmctl", "--socket", &socket].into_iter();
-        let words = words.chain(line.split(' ')).map(Into::into);
-        let exit = timeout(TIMEOUT, Box::pin(run_with(words, &mut io))).await;
-        let text = out.text() + &err.text();
-        eprintln!("$ swarmctl {line}\n{text}");
-        match exit {
-            Ok(Exit::Ok) => Ok(text),
-            _ => Err(text),
-        }
+        swarmctl(&self.manager.dir, line).await
     }
 
     /// Returns the numbers that the present task has printed.

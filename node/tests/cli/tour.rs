@@ -75,6 +75,30 @@ impl Buffer {
     }
 }
 
+/// Runs `swarmctl` against the manager with this state directory. Returns its output, then its notes and errors.
+pub(super) async fn swarmctl(state: &Path, line: &str) -> Result<String, String> {
+    let (out, err) = (Buffer::default(), Buffer::default());
+    let mut io = Io {
+        out: Box::new(out.clone()),
+        err: Box::new(err.clone()),
+        out_is_terminal: false,
+        err_is_terminal: false,
+        columns: None,
+        colours: false,
+        input: None,
+    };
+    let socket = socket(state).display().to_string();
+    let words = ["swarmctl", "--socket", &socket].into_iter();
+    let words = words.chain(line.split(' ')).map(Into::into);
+    let exit = timeout(TIMEOUT, Box::pin(run_with(words, &mut io))).await;
+    let text = out.text() + &err.text();
+    eprintln!("$ swarmctl {line}\n{text}");
+    match exit {
+        Ok(Exit::Ok) => Ok(text),
+        _ => Err(text),
+    }
+}
+
 /// The machines of a reader who follows the page.
 struct Reader {
     engine: Option<String>,
