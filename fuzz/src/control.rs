@@ -215,7 +215,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 }
 
 /// The store of a leader, with a node, a service, and a cluster with a root CA.
-fn store() -> Store {
+pub(crate) fn store() -> Store {
     let store = Store::new(Timestamp::default);
     let known = seeds::identity();
     let mut cluster = v1::Cluster {

@@ -32,6 +32,7 @@ mod images;
 mod logs;
 mod mutate;
 mod replica;
+mod requests;
 mod seeds;
 mod socket;
 mod targets;

@@ -14,7 +14,8 @@ use skep_security::{Credentials, Identity, JoinToken, Role, RootCa, UnlockKey};
 use skep_store::{Entry, Store};
 
 use crate::{
-    Target, control, dispatcher, dns, engine, gateway, gossip, images, logs, replica, seeds, socket,
+    Target, control, dispatcher, dns, engine, gateway, gossip, images, logs, replica, requests,
+    seeds, socket,
 };
 
 /// All targets.
@@ -38,6 +39,13 @@ pub const TARGETS: &[Target] = &[
     target("dispatcher_calls", dispatcher::run, dispatcher::seeds),
     target("engine_answer", engine::run, engine::seeds),
     target("docker_api_body", gateway::run, gateway::seeds),
+    target(
+        "docker_api_request",
+        requests::docker,
+        requests::docker_seeds,
+    ),
+    target("web_request", requests::web, requests::web_seeds),
+    target("checkpoint", checkpoint, checkpoints),
     target("dns_query", dns::run, dns::seeds),
     target("gossip", gossip::run, gossip::seeds),
     target("image_layer", images::layer, images::layers),
@@ -60,6 +68,28 @@ pub const TARGETS: &[Target] = &[
 
 const fn target(name: &'static str, run: fn(&[u8]), seeds: fn() -> Vec<Vec<u8>>) -> Target {
     Target { name, run, seeds }
+}
+
+fn checkpoint(input: &[u8]) {
+    skep_agent::testing::checkpoint(tempfile::tempdir().unwrap().path(), input);
+}
+
+/// Checkpoints as a node sends them, with and without content.
+fn checkpoints() -> Vec<Vec<u8>> {
+    let seed = |parts: [&str; 2]| {
+        let description = serde_json::json!({
+            "format": 1, "name": "1", "task_id": "task", "service_id": "service", "created": { "secs": 1, "nanos": 0 },
+            "options": skep_agent::checkpoint::Options::default(), "image": "", "parts": parts.map(str::len), "error": "",
+        });
+        let text = description.to_string();
+        [
+            &(text.len() as u32).to_le_bytes(),
+            text.as_bytes(),
+            parts.concat().as_bytes(),
+        ]
+        .concat()
+    };
+    vec![seed(["memory", "files"]), seed(["", ""])]
 }
 
 fn raft_message(input: &[u8]) {
