@@ -21,7 +21,7 @@ def request(connection: socket.socket, path: str, body: str | None = None) -> An
     with connection:
         client = http.client.HTTPConnection("localhost")
         client.sock = connection
-        client.request("GET" if body is None else "POST", path, body)
+        client.request("GET" if body is None else "POST", path, body, {"Content-Type": "application/json"})
         response = client.getresponse()
         content = response.read()
     assert response.status < 300, f"{path}: {response.status} {content!r}"

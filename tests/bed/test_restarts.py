@@ -1,6 +1,6 @@
 """A node's tasks and volumes when it starts with other options, or leaves."""
 
-from cluster import ENGINE, Cluster, Node, Task
+from cluster import ENGINE, PROBE_IMAGE, Cluster, Node, Task
 from servers import Bed
 from stacks import create_probe
 from waiting import wait
@@ -31,7 +31,8 @@ def assert_in_control(cluster: Cluster, task: Task) -> None:
 
 def test_volumes_outlive_the_membership(bed: Bed) -> None:
     cluster, node, _ = start(bed, "oci")
-    assert f"{STATE}/worker/volumes" in node.run(f"swarmd leave --force --state-dir {STATE} 2>&1")
+    assert PROBE_IMAGE in node.run("swarmd image ls")
+    assert f"{STATE}/worker/volumes" in node.run("swarmd leave --force 2>&1")
     wait("the end of the daemon", lambda: "swarmd" not in node.run("ps -e -o comm"))
     node.run("rm /run/swarmd.id")
     create_probe(cluster.start(), "db", "--mount src=orders,dst=/data")

@@ -54,7 +54,7 @@ def test_the_first_release_keeps_its_engine_and_gets_a_mesh(bed: Bed, is_engine_
         assert host in (node.directory / "swarmd.log").read_text().splitlines()[-1]
         start_engine()
         node.start_swarmd()
-    cluster.wait_ready()
+    wait("the ingress network", lambda: cluster.api("networks/ingress"))
     cluster.deploy("new", {"probe": probe(port=8000)})
     wait_served(partial(cluster.client.ask, node.address, 8000), cluster.tasks("new_probe"))
     assert containers() == container
@@ -70,6 +70,7 @@ def test_older_nodes_get_only_what_they_know(bed: Bed) -> None:
     install(second, SECOND)
     cluster.start()
     assert cluster.findings("versions", "node2", "node3")
+    assert "0.1.0 on node2 and node3" in manager.run("swarmctl node ls 2>&1")
 
     create_probe(cluster, "isolated", "--constraint node.hostname==node2 --label skep.isolated-node.stop-after=1m")
     wait("the reason", lambda: "too old" in cluster.docker("service ps --no-trunc isolated"))
@@ -104,3 +105,31 @@ def test_a_waiting_stack_starts_when_its_managers_are_upgraded(bed: Bed) -> None
     for node in cluster.nodes:
         wait_served(partial(cluster.client.ask, node.address, 8000), tasks)
     assert cluster.tasks("kept") == kept
+
+
+def test_an_upgrade_keeps_containers_volumes_and_checkpoints(bed: Bed) -> None:
+    bed.search_path += f":{RELEASES.parent}/criu/bin"
+    cluster = Cluster(bed, "oci+oci+docker")
+    for node in cluster.nodes:
+        install(node, SECOND)
+    cluster.nodes[1].settings["SWARM_RUNTIME"] = "/usr/sbin/runc"
+    cluster.start(managers=3)
+    create_probe(cluster, "db", "--mode global --mount src=orders,dst=/data")
+    create_probe(cluster, "saved", "--constraint node.hostname==node2")
+    tasks, [saved] = cluster.tasks("db"), cluster.tasks("saved")
+    for task in tasks:
+        task.run(f"echo {task.id} >/data/order")
+    saved.run("echo before >/mark")
+    cluster.manager.run(f"{RELEASES / SECOND}/swarmctl task checkpoint --leave-running --name old saved.1")
+    saved.run("echo after >/mark")
+
+    for node in cluster.nodes:
+        upgrade(node)
+        wait("the new version", lambda node=node: "skep.version" in str(cluster.api(f"nodes/{node.name}")))
+        cluster.wait_ready()
+    # Equal tasks have the same process.
+    assert cluster.tasks("db") == tasks and cluster.tasks("saved") == [saved]
+    cluster.manager.run("swarmctl task restore saved.1 old")
+    wait("the restored file", lambda: cluster.tasks("saved")[0].run("cat /mark") == "before")
+    cluster.update("db")
+    assert [it.run("cat /data/order") for it in cluster.tasks("db")] == [it.id for it in tasks]
