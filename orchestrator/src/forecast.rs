@@ -22,7 +22,7 @@ const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
 /// The number of steps after which a forecast ends. It bounds the work for huge services.
 const MAX_STEPS: usize = 20_000;
 
-/// The memory of new tasks after which a forecast ends. That is enough for about 40,000 ordinary ones.
+/// The memory of new tasks after which a forecast ends. That is enough for about 60,000 small ones.
 const MAX_BYTES: usize = 64 << 20;
 
 /// The effect of a change of a service.

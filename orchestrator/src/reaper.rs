@@ -6,7 +6,9 @@ use std::{
     sync::Arc,
 };
 
-use skep_proto::v1::{Cluster, Node, Service, Task, TaskState, update_status::UpdateState};
+use skep_proto::v1::{
+    Cluster, Node, Service, Task, TaskSpec, TaskState, update_status::UpdateState,
+};
 use skep_store::{By, Index, Kind, Snapshot};
 
 use super::facts::{
@@ -149,19 +151,9 @@ fn orphan(task: &Arc<Task>, now: Time, plan: &mut Plan) {
 
 /// Returns the number of tasks to keep in each slot of the service. `None` means all.
 fn history_limit(snapshot: &Snapshot, service: &Service) -> Option<usize> {
-    let attempts = service
-        .spec()
-        .task()
-        .restart
-        .as_ref()
-        .map_or(0, |restart| restart.max_attempts);
-    if attempts > 0 {
-        // The number of restart attempts is counted from these tasks.
-        return Some(
-            usize::try_from(attempts)
-                .unwrap_or(usize::MAX)
-                .saturating_add(1),
-        );
+    // The number of restart attempts is counted from these tasks.
+    if let runs @ 2.. = runs(service.spec().task()) {
+        return Some(runs);
     }
     let cluster =
         facts::cluster(snapshot).and_then(|cluster| cluster.spec().orchestration.as_ref());
@@ -169,6 +161,12 @@ fn history_limit(snapshot: &Snapshot, service: &Service) -> Option<usize> {
         config.task_history_retention_limit
     });
     usize::try_from(limit).ok()
+}
+
+/// Returns the number of tasks with one spec from which its restart policy counts the attempts.
+fn runs(spec: &TaskSpec) -> usize {
+    let attempts = spec.restart.map_or(0, |restart| restart.max_attempts);
+    usize::try_from(attempts).map_or(usize::MAX, |it| it.saturating_add(1))
 }
 
 /// Deletes the oldest tasks above the limit, if they have ended or will never run.
@@ -191,15 +189,28 @@ fn prune(service: &Service, mut tasks: Vec<&Arc<Task>>, limit: usize, plan: &mut
 }
 
 /// Returns the positions in the history (oldest first) of tasks that other reconcilers still need.
-fn indexes_to_keep(service: &Service, tasks: &[&Arc<Task>]) -> Vec<usize> {
+fn indexes_to_keep(service: &Service, tasks: &[&Arc<Task>]) -> BTreeSet<usize> {
     // The last task proves that the slot has already run, even if it is not restarted.
-    let mut kept = vec![tasks.len() - 1];
+    let mut kept = BTreeSet::from([tasks.len() - 1]);
     // The delay before a restarted task may start depends on its predecessor. So does the number of tasks
     // that may leave a drained node at the same time.
     let held = tasks
         .iter()
+        .rposition(|task| task.desired_state() == TaskState::Ready);
+    let starting = tasks
+        .iter()
         .position(|task| is_live(task) && state(task) < TaskState::Running);
-    kept.extend(held.and_then(|held| held.checked_sub(1)));
+    kept.extend(
+        [held, starting]
+            .into_iter()
+            .filter_map(|it| it?.checked_sub(1)),
+    );
+    // The attempts with the newest spec are counted from its tasks. An old task beside them must not displace one.
+    let last = tasks[tasks.len() - 1];
+    let attempts = (0..tasks.len())
+        .rev()
+        .filter(|n| tasks[*n].spec_version == last.spec_version);
+    kept.extend(attempts.take(runs(last.spec())));
     // The progress of an update is derived from the last task with an older spec, the first new one, and the
     // first failure.
     let update = service.update_status.as_ref().map(|status| status.state());

@@ -361,7 +361,7 @@ fn tasks_that_no_node_can_take_are_limited_in_number_and_size() {
         world.decide();
     }
     let waiting = world.tasks().len();
-    assert!((100..200).contains(&waiting), "{waiting}");
+    assert!((20..50).contains(&waiting), "{waiting}");
     world.scale(200);
     world.create(super::world::node("n0"));
     world.rest();

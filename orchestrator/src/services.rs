@@ -281,11 +281,12 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
     let (tasks, earlier): (Vec<_>, Vec<_>) =
         tasks.partition(|task| task.job_iteration == iteration);
     // Ended tasks from earlier runs of a job are only kept as history.
-    for task in earlier
-        .iter()
-        .filter(|task| state(task) <= TaskState::Running)
-    {
-        remove(task, plan);
+    for task in earlier {
+        if state(task) <= TaskState::Running {
+            remove(task, plan);
+        } else if is_live(task) {
+            desire(plan, task, TaskState::Shutdown);
+        }
     }
     // Until that is committed, such a task may still get a node and start beside a new one.
     if !plan.writes.is_empty() {

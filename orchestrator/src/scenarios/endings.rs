@@ -291,3 +291,94 @@ fn an_update_whose_first_task_was_lost_ends_although_the_next_ones_keep_failing(
     world.pass(60 * SECOND);
     assert_eq!(world.update_state(), UpdateState::Completed);
 }
+
+#[test]
+fn failed_tasks_of_earlier_runs_of_a_job_do_not_pile_up() {
+    let mut service = service(1);
+    service.spec_mut().mode = Some(Mode::GlobalJob(skep_proto::v1::GlobalJob {}));
+    service.spec_mut().task_mut().restart = Some(RestartPolicy {
+        condition: RestartCondition::OnFailure.into(),
+        delay: HOUR.try_into().ok(),
+        ..RestartPolicy::default()
+    });
+    let mut world = World::with_nodes(1);
+    world
+        .agents
+        .broken
+        .insert("v1".to_owned(), TaskState::Rejected);
+    world.create(service);
+    for _ in 0..10 {
+        world.pass(SECOND);
+        world.update_service(|service| {
+            let status = service.job_status.get_or_insert_default();
+            status.job_iteration.get_or_insert_default().index += 1;
+        });
+    }
+    world.pass(SECOND);
+    assert_eq!(world.tasks().len(), 5);
+}
+
+#[test]
+fn the_end_of_an_old_task_gives_the_new_spec_no_extra_attempt() {
+    let mut service = service(1);
+    service.spec_mut().update = Some(config(UpdateOrder::StartFirst, FailureAction::Continue));
+    service.spec_mut().task_mut().restart = Some(RestartPolicy {
+        condition: RestartCondition::Any.into(),
+        max_attempts: 1,
+        ..RestartPolicy::default()
+    });
+    let mut world = running(1, service);
+    world
+        .agents
+        .broken
+        .insert("bad".to_owned(), TaskState::Failed);
+    world.set_image("bad");
+    world.pass(60 * SECOND);
+    let attempts = |world: &World| {
+        let tasks = world.tasks().into_iter().filter(|it| image(it) == "bad");
+        tasks.map(|it| crate::facts::created_at(&it)).max()
+    };
+    let last = attempts(&world);
+    let old = world.running().remove(0);
+    world.report(&old.id, TaskState::Failed).unwrap();
+    world.pass(60 * SECOND);
+    assert_eq!(attempts(&world), last);
+}
+
+#[test]
+fn moves_that_change_to_stop_first_take_one_slot_down_at_a_time() {
+    let mut service = service(2);
+    service.spec_mut().update = Some(UpdateConfig {
+        parallelism: 2,
+        ..config(UpdateOrder::StartFirst, FailureAction::Pause)
+    });
+    let mut world = running(1, service);
+    world.availability("n0", Availability::Drain);
+    world.rest();
+    world.update_service(|service| {
+        service.spec_mut().update = Some(config(UpdateOrder::StopFirst, FailureAction::Pause));
+    });
+    world.rest();
+    assert_eq!(world.running().len(), 1);
+}
+
+#[test]
+fn a_short_history_does_not_cancel_the_restart_delay_beside_an_old_task() {
+    let mut world = running(
+        1,
+        slow(1, config(UpdateOrder::StartFirst, FailureAction::Continue)),
+    );
+    let mut cluster = skep_proto::v1::Cluster {
+        id: "c".to_owned(),
+        ..Default::default()
+    };
+    cluster.spec_mut().orchestration = Some(Default::default());
+    world.create(cluster);
+    world
+        .agents
+        .broken
+        .insert("bad".to_owned(), TaskState::Rejected);
+    world.set_image("bad");
+    world.pass(60 * SECOND);
+    assert_eq!(count(&world, TaskState::Rejected), 2);
+}

@@ -16,8 +16,9 @@ const MAX_NEW: usize = 1000;
 /// replicas that no node can take cost no memory.
 const MAX_STARTING: usize = 10_000;
 
-/// The largest size of the specs of these tasks in bytes. Each task has a copy of the labels and ports.
-const MAX_STARTING_BYTES: usize = 16 << 20;
+/// The largest size of the specs of these tasks in bytes. Each task has a copy of the labels and ports, which can take
+/// thirty times as much in memory.
+const MAX_STARTING_BYTES: usize = 4 << 20;
 
 /// The slots that a service needs.
 #[derive(Debug)]

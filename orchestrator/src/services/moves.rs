@@ -98,7 +98,7 @@ pub(super) fn waits<'a, 'b>(
 }
 
 /// Whether the slot is down because its last task had to leave a drained node.
-fn has_left(context: &Context<'_>, slot: &Slot<'_>) -> bool {
+pub(super) fn has_left(context: &Context<'_>, slot: &Slot<'_>) -> bool {
     let mut tasks = slot.tasks.iter().rev();
     let is_starting = tasks
         .next()

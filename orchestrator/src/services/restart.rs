@@ -16,8 +16,8 @@ use super::{
 };
 use crate::{
     facts::{
-        created_at, desire, is_down, is_drained, is_live, is_on_node, is_over, node_of, state,
-        status_at,
+        created_at, desire, has_failed, is_down, is_drained, is_live, is_on_node, is_over, node_of,
+        state, status_at,
     },
     ids::ServiceId,
     reconciler::Plan,
@@ -79,7 +79,17 @@ pub(super) fn plan(context: &Context<'_>, slot: &Slot<'_>, plan: &mut Plan) -> b
             stays || context.is_paused()
         });
         if !done && !is_replaced && slot.may_restart(task) {
-            plan.create(successor(context, slot, task));
+            let next = successor(context, slot, task);
+            // The successor of an old task can get a spec that has used up its own attempts.
+            let last = slot
+                .tasks
+                .iter()
+                .rfind(|it| it.spec_version == next.spec_version);
+            if last.is_none_or(|it| {
+                it.spec_version == task.spec_version || !has_failed(it) || slot.may_restart(it)
+            }) {
+                plan.create(next);
+            }
         }
         shut_down(context, task, plan);
         done = true;

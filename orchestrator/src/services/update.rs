@@ -45,7 +45,7 @@ pub(super) struct Update<'a, 'b> {
     in_flight: usize,
     /// The number of replaced slots that have no running task, or whose update delay is not over.
     busy: usize,
-    /// The number of busy slots without a running task.
+    /// The number of busy or moving slots without a running task.
     down: usize,
     /// The number of slots with two live tasks, without those in which the update has tolerated a failure.
     doubled: usize,
@@ -77,6 +77,9 @@ impl<'a, 'b> Update<'a, 'b> {
             }
         );
         self.doubled += usize::from(is_doubled(slot) && !has_failed);
+        if matches!(progress, Progress::Unconcerned | Progress::Outdated) {
+            self.down += usize::from(!slot.is_running() && super::moves::has_left(context, slot));
+        }
         match progress {
             Progress::Unconcerned => return,
             Progress::Outdated => {

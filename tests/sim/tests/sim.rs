@@ -149,16 +149,17 @@ fn wrong_decisions_about_services_are_found() {
         ),
     ];
     std::thread::scope(|scope| {
-        let searches = decisions.map(|(mutation, first, _)| {
-            let search = scope.spawn(move || find_from(first, mutation));
-            (mutation, first, search)
-        });
-        let found =
-            searches.map(|(mutation, first, search)| (mutation, first, search.join().unwrap()));
-        assert_eq!(
-            found,
-            decisions.map(|(mutation, first, rule)| (mutation, first, rule.to_owned()))
-        );
+        for (mutation, first, rule) in decisions {
+            let options = Options {
+                mutation: Some(mutation),
+                ..Options::default()
+            };
+            // A wrong decision can break other rules, too.
+            let breaks = move |seed| skep_sim::run(seed, options).is_err_and(|it| it.rule == rule);
+            scope.spawn(move || {
+                assert!((first..first + MAX_SEEDS).any(breaks), "{mutation}: {rule}")
+            });
+        }
     });
 }
 

@@ -68,7 +68,6 @@ fn update(rng: &mut StdRng) -> UpdateConfig {
             true => UpdateOrder::StartFirst.into(),
             false => UpdateOrder::StopFirst.into(),
         },
-        ..UpdateConfig::default()
     }
 }
 
