@@ -30,7 +30,7 @@ const SERVICE: [Limit<ServiceSpec>; 11] = [
     ("restart attempts", MILLION, |spec| {
         spec.task().restart.map_or(0, |it| it.max_attempts)
     }),
-    ("published ports", 20_000, |spec| {
+    ("published ports", 16_384, |spec| {
         count(spec.endpoint.as_ref().map(|it| &it.ports))
     }),
     ("networks", 256, |spec| {

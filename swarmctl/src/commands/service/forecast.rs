@@ -89,7 +89,7 @@ fn summary(forecast: &ForecastServiceResponse) -> String {
     let end = if forecast.complete {
         ""
     } else {
-        ". The change would not come to an end"
+        ". This preview is incomplete: the change is too large, or would not come to an end"
     };
     format!(
         "Nothing was changed. {changed} of {all} tasks would be affected, in about {seconds} s{end}"
