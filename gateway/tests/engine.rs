@@ -287,7 +287,7 @@ async fn without_an_engine_the_answer_says_so() {
     assert!(answer.contains("Worker nodes can't be used"), "{answer}");
     let answer = fixture.get("/_ping").await.to_lowercase();
     for header in [
-        "api-version: 1.50",
+        "api-version: 1.55",
         "swarm: active/worker",
         "ostype: linux",
         "docker-experimental: false",

@@ -2,6 +2,7 @@
 
 import json
 import socket
+from functools import partial
 from typing import Any
 
 from cluster import PROBE_IMAGE, Cluster, Node, request
@@ -62,7 +63,7 @@ def write_back(node: Node, version: str) -> None:
     old_specs, old_tasks = specs(), tasks()
     for name, spec in old_specs.items():
         # The request fails if the leader changes the service at the same time.
-        wait("the update", lambda name=name: scale(name))
+        wait("the update", partial(scale, name))
         spec["Mode"]["Replicated"]["Replicas"] += 1
     wait("the new tasks", lambda: len(tasks()) == replicas())
     assert specs() == old_specs, f"{node} in {version}"

@@ -26,6 +26,10 @@ def upgrade(node: Node) -> None:
     node.start_swarmd()
 
 
+def is_upgraded(node: Node) -> bool:
+    return "skep.version" in node.api(f"nodes/{node.name}")["Description"]["Engine"].get("Labels", {})
+
+
 @pytest.mark.parametrize("is_engine_down", [False, True])
 def test_the_first_release_keeps_its_engine_and_gets_a_mesh(bed: Bed, is_engine_down: bool) -> None:
     cluster, host = Cluster(bed, "oci", size=1), "unix:///run/other.sock"
@@ -125,7 +129,7 @@ def test_an_upgrade_keeps_containers_volumes_and_checkpoints(bed: Bed) -> None:
 
     for node in cluster.nodes:
         upgrade(node)
-        wait("the new version", lambda node=node: "skep.version" in str(cluster.api(f"nodes/{node.name}")))
+        wait("the new version", partial(is_upgraded, node))
         cluster.wait_ready()
     # Equal tasks have the same process.
     assert cluster.tasks("db") == tasks and cluster.tasks("saved") == [saved]

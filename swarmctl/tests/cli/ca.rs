@@ -108,7 +108,7 @@ async fn what_is_asked_for_is_written_into_the_spec() {
         (own.force_rotate, &own.signing_ca_cert[..]),
         (4, pem(9).as_bytes())
     );
-    assert_eq!(own.signing_ca_key, "KEY");
+    assert_eq!(own.signing_ca_key, "KEY\n");
 
     let external = format!("protocol=cfssl,url=https://ca/sign,cacert={cert}");
     let line = format!("--rotate -d --ca-cert {cert} --external-ca {external}");

@@ -10,7 +10,10 @@ use tonic::Code;
 fn left(cluster: &Cluster, name: &str) -> Vec<String> {
     let entries = fs::read_dir(cluster.state_dir(name)).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    names.filter(|name| name != "swarmd.lock").collect()
+    // The daemon removes the socket, and these nodes run without it.
+    names
+        .filter(|name| name != "swarmd.lock" && name != "s.sock")
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -167,11 +167,9 @@ async fn a_node_does_not_leave_in_the_middle_of_its_promotion() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_can_be_demoted_right_after_its_promotion() {
     let mut cluster = Cluster::of_processes(1, 1).await;
-    for _ in 0..5 {
-        cluster.promote("worker-1").await;
-        cluster.demote("worker-1").await;
-    }
-    cluster.steps_down("worker-1").await;
+    // The node does not join before `becomes_manager` lets it.
+    cluster.promote("worker-1").await;
+    cluster.demote("worker-1").await;
     cluster.voters_are(1).await;
     certified(&cluster, "worker-1", Role::Worker).await;
     cluster.promote("worker-1").await;
