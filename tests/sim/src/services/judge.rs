@@ -33,6 +33,9 @@ pub(super) struct Judge {
     down_at: BTreeMap<String, Micros>,
     /// The tasks that the cluster has told to stop while they were running on a node that was up.
     stopped: BTreeSet<String>,
+    /// The tasks of global services whose node was lost, drained or paused before they could start. A plan from that
+    /// time need not count them, even if it is committed after the next change.
+    excused: BTreeSet<String>,
 }
 
 /// The facts about a service that later checks need.
@@ -76,6 +79,13 @@ impl Judge {
             }
             if let Some(node) = change.current::<Node>().filter(|node| is_down(node)) {
                 self.down_at.insert(node.id.clone(), now);
+            }
+            if let Some(node) = change.current::<Node>() {
+                let is_gone = is_down(node) || is_drained(node);
+                let tasks = all::<Task>(objects)
+                    .filter(|it| it.node_id == node.id && state(it) < TaskState::Running);
+                let excused = tasks.filter(|it| is_gone || (is_paused(node) && !is_on_node(it)));
+                self.excused.extend(excused.map(|it| it.id.clone()));
             }
             let task = change.object().get::<Task>();
             let Some(task) = task.filter(|task| !task.service_id.is_empty()) else {
@@ -238,7 +248,13 @@ impl Judge {
             let is_needless =
                 has_slot_per_node(service) && node.is_none_or(|it| is_down(it) || is_drained(it));
             let is_current = new.spec_version == service.spec_version && !is_needless;
-            if !is_starting || is_stuck || !is_current || !self.stopped.contains(&old.id) {
+            let is_excused = has_slot_per_node(service) && self.excused.contains(&new.id);
+            if !is_starting
+                || is_stuck
+                || is_excused
+                || !is_current
+                || !self.stopped.contains(&old.id)
+            {
                 continue;
             }
             let spec = |task: &Task| task.endpoint.as_ref().and_then(|it| it.spec.clone());

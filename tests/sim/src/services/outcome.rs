@@ -158,8 +158,13 @@ impl<'a> FinalState<'a> {
         self.check_slots(service, slots)?;
         // With start-first, old tasks also stay if the new ones cannot run.
         let may_be_old = is_paused || is_stuck || !works;
-        let mut wanted = wanted.into_iter();
-        wanted.try_for_each(|task| self.check_task(service, task, may_be_old))
+        slots.values().try_for_each(|tasks| {
+            let mut wanted = tasks.iter().filter(|task| is_wanted(task));
+            let has_delayed = wanted
+                .clone()
+                .any(|it| is_delayed(it) && it.spec_version == service.spec_version);
+            wanted.try_for_each(|task| self.check_task(service, task, may_be_old || has_delayed))
+        })
     }
 
     /// Checks that each slot has one task, and that there are as many slots as requested.
