@@ -97,8 +97,7 @@ impl FromStr for UnlockKey {
 
     /// Parses the output of `Display`. White space around it is ignored.
     fn from_str(text: &str) -> Result<Self, Error> {
-        let encoded = text
-            .trim()
+        let encoded = crate::token::trim(text)
             .strip_prefix(PREFIX)
             .ok_or(Error::InvalidUnlockKey("it does not begin with SWMKEY-1-"))?;
         let bytes = STANDARD_NO_PAD

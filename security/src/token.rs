@@ -62,11 +62,16 @@ impl JoinToken {
     }
 }
 
+/// Removes the white space around a token or key, and the byte order mark of a file that it came from.
+pub(crate) fn trim(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}').trim()
+}
+
 impl FromStr for JoinToken {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let parts: Vec<_> = text.trim().splitn(6, '-').collect();
+        let parts: Vec<_> = trim(text).splitn(6, '-').collect();
         let (fips, digest, secret) = match parts[..] {
             [PREFIX, "1", digest, secret] => (None, digest, secret),
             [PREFIX, "2", "0", digest, secret] => (Some(false), digest, secret),
@@ -179,6 +184,15 @@ mod tests {
             ..token
         };
         assert_eq!(largest.to_string().parse::<JoinToken>().unwrap(), largest);
+    }
+
+    #[test]
+    fn a_token_or_key_can_come_from_a_file_with_a_byte_order_mark() {
+        let saved = |text: String| format!("\u{feff}\r\n{text}\r\n");
+        let token = format!("SWMTKN-1-{}-{}", "0".repeat(50), "a".repeat(25));
+        saved(token).parse::<JoinToken>().unwrap();
+        let key = format!("SWMKEY-1-{}", "A".repeat(43));
+        saved(key).parse::<crate::UnlockKey>().unwrap();
     }
 
     #[test]

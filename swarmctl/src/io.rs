@@ -57,11 +57,16 @@ impl Io {
         }
     }
 
-    /// Reads one line with a secret. On a terminal, the typed text is not shown.
+    /// Reads the first line that is not blank. On a terminal, the typed text is not shown.
     pub(crate) fn read_secret(&mut self, prompt: &str) -> Result<String, Error> {
         let mut line = String::new();
         match &mut self.input {
-            Some(input) => input.take(MAX_SECRET_BYTES).read_line(&mut line).map(drop),
+            Some(input) => {
+                let mut lines = input.take(MAX_SECRET_BYTES).lines();
+                let is_blank = |it: &String| it.trim_start_matches('\u{feff}').trim().is_empty();
+                let first = lines.find(|it| !it.as_ref().is_ok_and(is_blank));
+                first.transpose().map(|it| line = it.unwrap_or_default())
+            }
             None => rpassword::prompt_password(prompt).map(|typed| line = typed),
         }
         .map_err(|error| Error::Input(error.to_string()))?;
