@@ -32,7 +32,10 @@ pub fn warnings(snapshot: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
     } else {
         Some(spec.update.unwrap_or_default())
     };
-    let restart = spec.task().restart.unwrap_or_default();
+    let restart = spec.task().restart.unwrap_or(RestartPolicy {
+        condition: RestartCondition::Any.into(),
+        ..RestartPolicy::default()
+    });
     let warnings = [
         placement(snapshot, spec, update.as_ref()),
         concurrency(spec),
@@ -333,6 +336,18 @@ mod tests {
             });
         });
         assert!(text.contains("no task is left"), "{text}");
+    }
+
+    #[test]
+    fn a_service_without_a_restart_policy_is_restarted() {
+        let text = of(|spec| {
+            spec.task_mut().restart = None;
+            spec.update = Some(UpdateConfig {
+                failure_action: FailureAction::Continue.into(),
+                ..UpdateConfig::default()
+            });
+        });
+        assert_eq!(text, "");
     }
 
     #[test]

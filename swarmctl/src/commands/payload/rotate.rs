@@ -69,6 +69,17 @@ impl Rotate {
         let request = ListServicesRequest::default();
         let services = client.control().list_services(request).await?;
         let services = services.into_inner().services;
+        // A deploy can have returned the services to an earlier version.
+        let is_used = |one: &P| {
+            services
+                .iter()
+                .any(|it| uses::<P>(it, &[one.id().to_owned()]))
+        };
+        let used = versions
+            .iter()
+            .filter(|(_, one)| is_used(one))
+            .max_by_key(|(version, _)| *version);
+        let replaced = used.map_or(latest, |(_, one)| one);
         let mut many = Many::default();
         let mut updated = Vec::new();
         // Update all services before waiting for the first one, so that they converge at the same time.
@@ -102,7 +113,7 @@ impl Rotate {
             _ => format!("{} now used by: {}", annotations.name, names.join(", ")),
         };
         let kind = P::KIND;
-        let old_name = &latest.annotations().name;
+        let old_name = &replaced.annotations().name;
         let note = format!(
             "{note}\nWhen no rollback is needed any more, remove the old one: swarmctl {kind} rm {old_name}"
         );
