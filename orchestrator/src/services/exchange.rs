@@ -15,7 +15,7 @@ use crate::{
     reconciler::Plan,
 };
 
-/// What the progress of an update allows in a single slot.
+/// The limits that the progress of an update sets for decisions in a single slot.
 #[derive(Debug)]
 pub(super) struct Allowance {
     /// Whether old tasks stay until the new ones have passed the monitor period.

@@ -20,7 +20,7 @@ const CGROUPS: &str = "/sys/fs/cgroup";
 /// The numbers of the devices that every container has: null, zero, full, random, urandom and tty.
 const HARMLESS: [(u32, u32); 6] = [(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0)];
 
-/// What the configuration of a container needs on this node, beyond what it needs everywhere.
+/// The protections that this node must add to the configuration of each container.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Confinement {
     /// Whether the runtime lets containers use any device file that they can reach. The built-in one does with control
