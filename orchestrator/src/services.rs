@@ -301,6 +301,8 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
     for slot in demand.leaving.iter().chain(dead) {
         plan.together(|plan| end(context, slot, plan));
     }
+    // `update` does not count these slots. Until they are gone, no other one may be taken down.
+    let is_shrinking = !plan.writes.is_empty();
     for id in &demand.new {
         let desired = if restart::occupants(context, id).is_empty() {
             context.goal()
@@ -324,7 +326,7 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
             taken.insert(&slot.id);
         }
     }
-    let is_free = |slot: &SlotId| !taken.contains(slot);
+    let is_free = |slot: &SlotId| !is_shrinking && !taken.contains(slot);
     let writes = plan.writes.len();
     let is_updated = update.plan(context, is_free, plan);
     if plan.writes.len() > writes {

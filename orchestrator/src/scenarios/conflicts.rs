@@ -162,3 +162,24 @@ fn the_run_of_a_job_gets_no_task_before_the_earlier_run_is_withdrawn() {
     commit(&mut world, writes);
     assert_eq!(world.tasks().len(), 1);
 }
+
+#[test]
+fn an_update_counts_a_surplus_slot_until_it_is_removed() {
+    let mut world = world(1, 3);
+    world.set_image("v2");
+    for _ in 0..2 {
+        let writes = world.fresh_writes();
+        commit(&mut world, writes);
+    }
+    let new = world.tasks().remove(1);
+    assert_eq!((new.slot, world.running().len()), (1, 2));
+    world.scale(2);
+    for _ in 0..2 {
+        let writes = world.fresh_writes();
+        world.change::<Task>(&new.id, |task| task.status_mut().message.push('.'));
+        commit(&mut world, writes);
+    }
+    assert_eq!(world.running().len(), 2);
+    world.rest();
+    assert_eq!(images(&world), ["v2", "v2"]);
+}
