@@ -211,13 +211,13 @@ fn indexes_to_keep(service: &Service, tasks: &[&Arc<Task>]) -> BTreeSet<usize> {
         .rev()
         .filter(|n| tasks[*n].spec_version == last.spec_version);
     kept.extend(attempts.take(runs(last.spec())));
-    // The progress of an update is derived from the last task with an older spec, the first new one, and the
-    // first failure.
+    // The progress of an update is derived from a task with an older spec (the live one, or else the last), the first
+    // new one, and the first failure.
     let update = service.update_status.as_ref().map(|status| status.state());
     if let Some(UpdateState::Updating | UpdateState::RollbackStarted) = update {
-        let older = |task: &&Arc<Task>| task.spec_version != service.spec_version;
+        let older = (0..tasks.len()).filter(|n| tasks[*n].spec_version != service.spec_version);
         let is_new = |task: &&Arc<Task>| is_of_update(service, task);
-        kept.extend(tasks.iter().rposition(older));
+        kept.extend(older.max_by_key(|n| is_live(tasks[*n])));
         kept.extend(tasks.iter().position(is_new));
         kept.extend(
             tasks

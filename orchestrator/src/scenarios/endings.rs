@@ -382,3 +382,24 @@ fn a_short_history_does_not_cancel_the_restart_delay_beside_an_old_task() {
     world.pass(60 * SECOND);
     assert_eq!(count(&world, TaskState::Rejected), 2);
 }
+
+#[test]
+fn failed_updates_beside_an_old_task_leave_only_their_last_attempts() {
+    let mut service = slow(1, config(UpdateOrder::StartFirst, FailureAction::Continue));
+    service.spec_mut().update.as_mut().unwrap().monitor = HOUR.try_into().ok();
+    service.spec_mut().task_mut().restart = Some(RestartPolicy {
+        condition: RestartCondition::Any.into(),
+        max_attempts: 3,
+        ..RestartPolicy::default()
+    });
+    let mut world = running(1, service);
+    for bad in ["bad", "worse"] {
+        let broken = &mut world.agents.broken;
+        broken.insert(bad.to_owned(), TaskState::Rejected);
+        world.set_image(bad);
+        world.pass(60 * SECOND);
+    }
+    assert_eq!(world.update_state(), UpdateState::Updating);
+    assert_eq!(images(&world), ["v1"]);
+    assert_eq!(count(&world, TaskState::Rejected), 4);
+}
