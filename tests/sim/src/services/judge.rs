@@ -31,7 +31,7 @@ pub(super) struct Judge {
     services: BTreeMap<String, ServiceFacts>,
     /// The last time at which each node was declared down.
     down_at: BTreeMap<String, Micros>,
-    /// The tasks that the cluster has told to stop while they were running on a node that was up.
+    /// The tasks that the cluster has replaced while they were running on a node that was up.
     stopped: BTreeSet<String>,
     /// The tasks of global services whose node was lost, drained or paused before they could start. A plan from that
     /// time need not count them, even if it is committed after the next change.
@@ -107,7 +107,8 @@ impl Judge {
                 .is_some_and(|old| state(old) == TaskState::Running && is_wanted(old))
                 && task.desired_state() == TaskState::Shutdown
                 && get::<Node>(objects, &task.node_id).is_some_and(|node| !is_down(node));
-            if is_stopped {
+            // A global task that leaves its node has no successor. A task that comes there later takes nothing down.
+            if is_stopped && has_successor(task, objects) {
                 self.stopped.insert(task.id.clone());
             }
             *services.entry(&task.service_id).or_default() |= is_stopped;
@@ -284,6 +285,15 @@ impl Judge {
         }
         Ok(())
     }
+}
+
+/// Whether the slot of a task has another one that should run.
+fn has_successor(task: &Task, objects: &Objects) -> bool {
+    get::<Service>(objects, &task.service_id).is_some_and(|service| {
+        all::<Task>(objects).any(|it| {
+            it.service_id == service.id && is_wanted(it) && slot(service, it) == slot(service, task)
+        })
+    })
 }
 
 /// Checks that a new task replaces one with another image only during an update. Otherwise nothing would pause the
