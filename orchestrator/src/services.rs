@@ -210,10 +210,11 @@ impl Services {
                 SlotId::Node(_) => global::needs(context, id),
             };
             match held {
-                Some(slot) if is_needed => {
+                // Whether one of two tasks may stop depends on the other slots.
+                Some(slot) if is_needed && slot.live().count() < 2 => {
                     let mut allowance = Allowance {
                         is_on_trial: false,
-                        stops: 1,
+                        stops: 0,
                     };
                     plan_slot(context, slot, &mut allowance, &mut plan);
                     let is_outdated = matches!(Progress::of(context, slot), Progress::Outdated);

@@ -403,3 +403,28 @@ fn failed_updates_beside_an_old_task_leave_only_their_last_attempts() {
     assert_eq!(images(&world), ["v1"]);
     assert_eq!(count(&world, TaskState::Rejected), 4);
 }
+
+#[test]
+fn a_paused_rollback_stops_no_task_for_one_that_waits() {
+    let mut service = slow(2, config(UpdateOrder::StartFirst, FailureAction::Pause));
+    service.spec_mut().update.as_mut().unwrap().parallelism = 2;
+    let mut world = running(1, service);
+    world.update_service(|service| {
+        let placement = service
+            .spec_mut()
+            .task_mut()
+            .placement
+            .insert(Placement::default());
+        placement.constraints = vec!["node.id==none".to_owned()];
+    });
+    world.rest();
+    assert_eq!(count(&world, TaskState::Pending), 2);
+    // A rollback has the default order, which is stop-first.
+    let id = world.service().id.clone();
+    world.change::<Service>(&id, |service| {
+        let status = service.update_status.as_mut().unwrap();
+        status.set_state(UpdateState::RollbackPaused);
+    });
+    world.rest();
+    assert_eq!(world.running().len(), 2);
+}

@@ -131,7 +131,10 @@ impl<'a, 'b> Update<'a, 'b> {
     pub fn allowance(&self, context: &Context<'_>) -> Allowance {
         Allowance {
             is_on_trial: self.is_on_trial(context),
-            stops: context.parallelism().saturating_sub(self.down),
+            stops: match context.is_paused() {
+                true => 0,
+                false => context.parallelism().saturating_sub(self.down),
+            },
         }
     }
 
