@@ -143,7 +143,7 @@ impl Agent {
             store: store.clone(),
             reporter: Arc::clone(&reporter),
             dependencies: Dependencies::default(),
-            node: Arc::new(skep_template::Node {
+            node: Arc::new(skep_model::template::Node {
                 id: config.node_id,
                 hostname: config.hostname.clone(),
                 os: description::OS.to_owned(),

@@ -51,7 +51,11 @@ impl Dependencies {
     }
 
     /// Returns a view for one task. Templates are expanded for `task` on `node`.
-    pub(crate) fn of_task(&self, task: Arc<v1::Task>, node: Arc<skep_template::Node>) -> Self {
+    pub(crate) fn of_task(
+        &self,
+        task: Arc<v1::Task>,
+        node: Arc<skep_model::template::Node>,
+    ) -> Self {
         Self {
             inner: Arc::clone(&self.inner),
             view: Some(Arc::new(View { task, node })),

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, fs, path::Path, thread};
 
-use skep_proto::{features, v1};
+use skep_model::features;
+use skep_proto::v1;
 
 use crate::executor::Executor;
 

@@ -72,7 +72,7 @@ impl TaskContext {
 /// Runs the tasks of a node.
 pub trait Executor: Send + Sync + 'static {
     /// Adds facts about the executor to the description of the node, such as plugins and the version of its engine.
-    /// While the executor cannot run tasks, it sets the engine label [`skep_proto::executor::UNAVAILABLE`] to the
+    /// While the executor cannot run tasks, it sets the engine label [`skep_model::executor::UNAVAILABLE`] to the
     /// reason.
     fn describe(&self, description: &mut v1::NodeDescription) {
         let _ = description;

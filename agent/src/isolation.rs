@@ -6,7 +6,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use skep_proto::{executor::STOP_WHEN_ISOLATED, v1};
+use skep_model::labels::STOP_WHEN_ISOLATED;
+use skep_proto::v1;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until, timeout_at},
@@ -67,13 +68,7 @@ impl Isolation {
 
 /// Returns how long the task may run without contact. `None` for most tasks. Managers check the label.
 fn limit(task: &v1::Task) -> Option<Duration> {
-    let value = task.service_annotations().labels.get(STOP_WHEN_ISOLATED)?;
-    let limit = humantime::parse_duration(value);
-    limit
-        .inspect_err(|error| {
-            tracing::warn!(task_id = task.id, %error, "label {STOP_WHEN_ISOLATED} is ignored");
-        })
-        .ok()
+    STOP_WHEN_ISOLATED.get(&task.service_annotations().labels)
 }
 
 #[cfg(test)]
@@ -86,7 +81,7 @@ mod tests {
             ..Default::default()
         };
         let labels = &mut task.service_annotations_mut().labels;
-        labels.insert(STOP_WHEN_ISOLATED.to_owned(), limit.to_owned());
+        labels.insert(STOP_WHEN_ISOLATED.to_string(), limit.to_owned());
         task
     }
 

@@ -7,11 +7,9 @@ use std::{net::Ipv4Addr, path::Path, sync::Arc};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ipnet::Ipv4Net;
+use skep_model::overlay;
 use skep_network::{Attachment, Networks, Settings, bridge::BridgeDriver};
-use skep_proto::{
-    overlay,
-    v1::{self, port_config::PublishMode},
-};
+use skep_proto::v1::{self, port_config::PublishMode};
 
 pub(crate) use self::session::serve;
 pub use self::withdrawal::Withdrawal;

@@ -84,7 +84,7 @@ impl Reporter {
         let Some(mut status) = status.filter(|it| it.state() == v1::TaskState::Running) else {
             return false;
         };
-        status.message = skep_proto::overlay::STOPPING.to_owned();
+        status.message = skep_model::overlay::STOPPING.to_owned();
         self.put(task_id, status);
         true
     }

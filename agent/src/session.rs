@@ -15,8 +15,9 @@ mod report;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use skep_model::executor;
 use skep_proto::{
-    INSTANCE, executor,
+    INSTANCE,
     v1::{self, dispatcher_client::DispatcherClient, node_status::State},
 };
 use skep_security::{Credentials, ServerName, Tls};

@@ -9,7 +9,7 @@ use skep_proto::v1::{self, TaskState, task_status::RuntimeStatus};
 use tokio::time::timeout;
 
 use crate::{
-    executor::{Failure, container, docker::Engine, local::record::Record, oci},
+    executor::{Failure, docker::Engine, local::record::Record, oci},
     task_store,
 };
 
@@ -119,7 +119,7 @@ pub async fn find(state_dir: &Path, engines: &[String]) -> io::Result<Survivors>
                 None => continue,
             }
         };
-        let name = container::name(&task);
+        let name = skep_model::task::name(&task);
         found.running.push(Survivor {
             name,
             place,

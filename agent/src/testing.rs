@@ -4,8 +4,8 @@ use std::{path::Path, sync::Arc};
 
 use futures_util::StreamExt as _;
 use prost::Message as _;
+use skep_model::template::{Node, Payload, expand_payload, expand_task};
 use skep_proto::v1;
-use skep_template::{Node, Payload, expand_payload, expand_task};
 
 use crate::{
     assignments::{Chain, Changes},

@@ -34,7 +34,7 @@ pub async fn look_up(
 ) -> Result<Published, Error> {
     let named = parse_reference(reference)?;
     let registry = Registry::new(run(client).await?, &named, credentials, insecure);
-    let version = named.digest().or(named.tag()).unwrap_or("latest");
+    let version = named.version();
     read(&registry, version)
         .await
         .map_err(|error| error.of(reference))

@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
 use reqwest::{
     Client, RequestBuilder, Response, StatusCode, Url,
@@ -11,6 +10,7 @@ use reqwest::{
 };
 use rustls::{ClientConfig, RootCertStore};
 use serde::Deserialize;
+use skep_model::image::{DOCKER_HUB, Reference};
 
 use crate::{Credentials, Error, digest::Digest, error::invalid, manifest::MAX_DOCUMENT};
 
@@ -79,12 +79,12 @@ pub(crate) struct Registry {
 impl Registry {
     pub(crate) fn new(
         client: Client,
-        reference: &Reference,
+        reference: &Reference<'_>,
         credentials: &Credentials,
         insecure: &[String],
     ) -> Self {
         let host = match reference.registry() {
-            "docker.io" | "index.docker.io" => "registry-1.docker.io",
+            DOCKER_HUB => "registry-1.docker.io",
             host => host,
         };
         let scheme = if is_insecure(host, insecure) {
@@ -92,7 +92,7 @@ impl Registry {
         } else {
             "https"
         };
-        let repository = reference.repository().to_owned();
+        let repository = reference.repository();
         Self {
             client,
             base: format!("{scheme}://{host}/v2/{repository}"),
@@ -391,7 +391,8 @@ mod tests {
             }
         });
         let manifest = async |client: Client| {
-            let reference = format!("lab:{port}/app:1").parse().unwrap();
+            let name = format!("lab:{port}/app:1");
+            let reference = Reference::parse(&name).unwrap();
             let mut registry = Registry::new(client, &reference, &Credentials::Anonymous, &[]);
             assert!(registry.base.starts_with("https://lab"));
             registry.base = format!("https://localhost:{port}/v2/app");

@@ -17,8 +17,8 @@ use std::{
     time::SystemTime,
 };
 
-use oci_spec::distribution::Reference;
 use rustix::fs::StatVfs;
+use skep_model::image::Reference;
 
 pub(crate) use load::read_images;
 pub use reclaim::{Reclaimed, Removed};
@@ -307,10 +307,10 @@ fn find(catalogue: &Catalogue, text: &str) -> Result<Option<Digest>, Error> {
     }
     let hex = text.strip_prefix("sha256:").unwrap_or(text);
     if let Ok(reference) = parse_reference(text) {
-        let named = match reference.digest().map(Digest::parse).transpose()? {
+        let named = match reference.digest.map(Digest::parse).transpose()? {
             // The content is the same, whatever repository it comes from.
             Some(digest) => by_digest(&digest),
-            None => catalogue.names.get(&reference.whole()).cloned(),
+            None => catalogue.names.get(&reference.to_string()).cloned(),
         };
         if named.is_some() {
             return Ok(named);
@@ -329,10 +329,10 @@ fn find(catalogue: &Catalogue, text: &str) -> Result<Option<Digest>, Error> {
     }
 }
 
-/// Parses a reference. Completes it as Docker does: `nginx` becomes `docker.io/library/nginx:latest`.
-pub(crate) fn parse_reference(text: &str) -> Result<Reference, Error> {
-    let reference = text.parse::<Reference>();
-    reference.map_err(|error| invalid!("{text:?} is not the reference of an image: {error}"))
+pub(crate) fn parse_reference(text: &str) -> Result<Reference<'_>, Error> {
+    Reference::parse(text).ok_or_else(|| {
+        invalid!("{text:?} is not the reference of an image; use [HOST/]name[:TAG][@DIGEST]")
+    })
 }
 
 pub(crate) async fn run<T: Send + 'static>(

@@ -25,7 +25,6 @@ mod task;
 pub(crate) mod testing;
 mod unsupported;
 mod usage;
-mod validate;
 mod volume;
 
 use std::{fmt, sync::Arc};
@@ -38,8 +37,6 @@ use crate::secret_drivers::SecretDrivers;
 
 pub use error::ApiError;
 pub(crate) use service::{networks::find as find_network, status as service_status};
-pub(crate) use task::name as task_name;
-pub(crate) use validate::payload::secret_size as check_secret_size;
 
 /// The server of `docker.swarmkit.v1.Control`. Clones share all state.
 ///

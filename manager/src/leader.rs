@@ -188,7 +188,7 @@ impl Leader {
             cluster.vxlanudp_port = networks.vxlan_port;
             if networks.mixes {
                 let labels = &mut cluster.spec_mut().annotations_mut().labels;
-                labels.insert(skep_proto::overlay::MIX.to_owned(), "true".to_owned());
+                labels.insert(skep_model::labels::MIX.name.to_owned(), "true".to_owned());
             }
             tx.create(cluster)?;
             // A user may remove this network later, so no other term creates it again.

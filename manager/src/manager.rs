@@ -169,7 +169,7 @@ impl Manager {
             let relay = GossipRelay {
                 store: parts.store.clone(),
                 listen: config.listener.local_addr()?.ip(),
-                port: skep_proto::overlay::ENGINE_GOSSIP,
+                port: skep_model::overlay::ENGINE_GOSSIP,
                 own_addresses,
             };
             tasks.spawn("gossip relay", relay.run());

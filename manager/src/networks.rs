@@ -1,5 +1,6 @@
 //! The networks that every cluster has: the ingress network, and those that exist on each node.
 
+use skep_model::labels::{HAD_INGRESS, PREDEFINED};
 use skep_orchestrator::networks::is_ingress;
 use skep_proto::{
     id,
@@ -7,15 +8,8 @@ use skep_proto::{
 };
 use skep_store::{By, Error, Object as _, Tx};
 
-/// The label of networks that exist on each node without the cluster. Docker engines look for it and use their own
-/// network with this name.
-pub(crate) const PREDEFINED_LABEL: &str = "com.docker.swarm.predefined";
-
-/// The label of the network `host` in a cluster that has received its ingress network in an upgrade.
-const HAD_INGRESS_LABEL: &str = "skep.had-ingress";
-
 /// The names of the predefined networks, which are also the names of their drivers.
-const PREDEFINED: [&str; 2] = ["bridge", "host"];
+const LOCAL: [&str; 2] = ["bridge", "host"];
 
 /// Creates the ingress network of a new cluster. The allocator chooses its subnet.
 pub(crate) fn ingress() -> Network {
@@ -50,7 +44,7 @@ pub(crate) fn add_missing_ingress(tx: &mut Tx, cluster_id: &str) -> Result<(), E
     let labels = &mut host.spec_mut().annotations_mut().labels;
     if completed <= founded + 1
         || labels
-            .insert(HAD_INGRESS_LABEL.to_owned(), "true".to_owned())
+            .insert(HAD_INGRESS.to_owned(), "true".to_owned())
             .is_some()
     {
         return Ok(());
@@ -67,12 +61,12 @@ pub(crate) fn add_missing_ingress(tx: &mut Tx, cluster_id: &str) -> Result<(), E
 
 /// Creates the objects for the predefined networks, which exist on every Docker engine.
 pub(crate) fn predefined() -> impl Iterator<Item = Network> {
-    PREDEFINED.into_iter().map(|name| Network {
+    LOCAL.into_iter().map(|name| Network {
         id: id::random(),
         spec: Some(NetworkSpec {
             annotations: Some(Annotations {
                 name: name.to_owned(),
-                labels: [(PREDEFINED_LABEL.to_owned(), "true".to_owned())].into(),
+                labels: [(PREDEFINED.to_owned(), "true".to_owned())].into(),
                 ..Default::default()
             }),
             driver_config: Some(Driver {
@@ -88,7 +82,7 @@ pub(crate) fn predefined() -> impl Iterator<Item = Network> {
 /// Whether the network exists on each node without the cluster.
 pub(crate) fn is_predefined(network: &Network) -> bool {
     let labels = &network.spec().annotations().labels;
-    labels.contains_key(PREDEFINED_LABEL)
+    labels.contains_key(PREDEFINED)
 }
 
 #[cfg(test)]

@@ -26,8 +26,6 @@ use tokio::{
     time::sleep,
 };
 
-use crate::control;
-
 /// The directories in which Docker looks for plugins.
 pub const PLUGIN_DIRS: [&str; 3] = [
     "/run/docker/plugins",
@@ -84,7 +82,7 @@ impl SecretDrivers {
         }
         let question = question(secret, task).to_string();
         let value = value(&address.call(GET_SECRET, question.into()).await?)?;
-        control::check_secret_size(&value).map_err(|error| error.to_string())?;
+        skep_model::validate::payload::secret_size(&value).map_err(|error| error.to_string())?;
         Ok(value)
     }
 
@@ -223,7 +221,7 @@ fn question(secret: &SecretSpec, task: &Task) -> Value {
         "ServiceName": service.name,
         "ServiceLabels": service.labels,
         "TaskID": task.id,
-        "TaskName": control::task_name(task),
+        "TaskName": skep_model::task::name(task),
         "TaskImage": container.map_or("", |container| &container.image),
         "NodeID": task.node_id,
         "ServiceEndpointSpec": endpoint.map(endpoint_spec),

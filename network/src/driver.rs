@@ -7,10 +7,8 @@ use std::{
     sync::Arc,
 };
 
-use skep_proto::{
-    overlay::{ENGINE_GOSSIP, MANAGER_GOSSIP},
-    skep::TableChanges,
-};
+use skep_model::overlay::{ENGINE_GOSSIP, MANAGER_GOSSIP};
+use skep_proto::skep::TableChanges;
 
 use crate::{
     bridge::{BridgeDriver, Protocol},

@@ -275,7 +275,7 @@ fn start_agent(
         labels: BTreeMap::from_iter(
             config
                 .vxlan_port
-                .map(|port| (skep_proto::overlay::PORT.to_owned(), port.to_string())),
+                .map(|port| (skep_model::overlay::PORT.to_owned(), port.to_string())),
         ),
         generic_resources: config.generic_resources.clone(),
         on_stop: config.on_stop,

@@ -2,26 +2,10 @@
 
 use std::sync::Arc;
 
-use skep_proto::{
-    executor,
-    features::{FEATURES, ISOLATION, MODES},
-    v1::{Node, NodeRole},
-};
+use skep_model::features::lacks;
+use skep_proto::v1::{Node, NodeRole};
 
-use crate::networks::{
-    OVERLAY,
-    native::{has_plugin, label, names},
-};
-
-/// Whether the node runs a version of Skep without this feature. That is false for Docker engines.
-pub fn lacks(node: &Node, feature: &str) -> bool {
-    match label(node, FEATURES) {
-        Some(features) => !features.split(',').any(|it| it == feature),
-        None if has_plugin(node, "Network", OVERLAY) => false,
-        None if [MODES, ISOLATION].contains(&feature) => is_first_release(node),
-        None => node.description.is_some(),
-    }
-}
+use crate::networks::native::names;
 
 /// Returns the names of the managers that lack a feature. Any of them can become the leader.
 pub fn managers_without<'a>(
@@ -34,20 +18,12 @@ pub fn managers_without<'a>(
     names(managers.filter(|it| lacks(it, feature)))
 }
 
-/// Tells the two releases without labels apart. Only the second one reports networks for processes, and whether it can
-/// have checkpoints of containers.
-fn is_first_release(node: &Node) -> bool {
-    let labels = [executor::CHECKPOINTS, executor::NO_CHECKPOINTS];
-    match has_plugin(node, executor::PLUGIN, executor::PROCESS) {
-        true => has_plugin(node, "Log", "local") && !has_plugin(node, "Network", "host"),
-        false => {
-            has_plugin(node, "Log", "local") && labels.iter().all(|it| label(node, it).is_none())
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use skep_model::{
+        executor,
+        features::{FEATURES, ISOLATION, MODES},
+    };
     use skep_proto::v1::PluginDescription;
 
     use super::*;

@@ -12,6 +12,7 @@ pub mod sides;
 mod usage;
 pub(crate) mod vni;
 
+use skep_model::overlay::{NODE_LOCAL, OVERLAY};
 use skep_proto::v1::{Network, NetworkAttachmentConfig, NetworkSpec, Service, TaskSpec};
 
 pub use self::{
@@ -20,12 +21,6 @@ pub use self::{
     vni::check_vnis,
 };
 pub use crate::allocator::holdings::load_balancers;
-
-/// The driver of networks without a driver name.
-pub const OVERLAY: &str = "overlay";
-
-/// The drivers whose networks exist separately on each node. The cluster allocates no addresses for them.
-pub const NODE_LOCAL: [&str; 5] = ["bridge", "host", "ipvlan", "macvlan", "null"];
 
 /// The label of the ingress network in old clusters, which did not have the field `ingress` yet.
 const LEGACY_INGRESS_LABEL: &str = "com.docker.swarm.internal";

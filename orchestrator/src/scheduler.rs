@@ -41,11 +41,12 @@ pub(super) use self::{
     resources::Free,
     single::{Choice, assign, choose, spreads_evenly, would_leave_for},
 };
+use skep_model::placement::Strategy;
+
 use super::facts;
 use crate::{
     ids::{NodeId, ServiceId},
     networks::sides::{self, Home, Side, Sides},
-    placement::Strategy,
     reconciler::{Plan, Reconciler, Trigger, View},
     time::Time,
 };

@@ -31,6 +31,8 @@ use skep_store::{By, Kind, Object as _, Snapshot};
 
 pub use warnings::warnings;
 
+use skep_model::labels::Settings;
+
 use self::{
     context::Context, exchange::Allowance, new_task::new_task, progress::Progress, slots::Slot,
     update::Update,
@@ -38,7 +40,6 @@ use self::{
 use crate::{
     facts::{self, changed, desire, is_live, state},
     ids::{NodeId, ServiceId},
-    labels::Settings,
     networks::{policy::Policy, sides::Sides},
     reconciler::{Plan, Reconciler, Trigger, View},
     slot_id::{SlotId, has_slot_per_node},

@@ -3,10 +3,8 @@
 //! Its tasks are then replaced on other nodes. The grace period is the same as for missed heartbeats. So a container
 //! engine can be restarted or upgraded without moving tasks.
 
-use skep_proto::{
-    executor,
-    v1::{Node, node_status::State},
-};
+use skep_model::executor;
+use skep_proto::v1::{Node, node_status::State};
 use skep_store::Kind;
 
 use super::facts::{affected_nodes, cluster};

@@ -10,12 +10,9 @@
 pub mod access;
 mod codec;
 pub mod executor;
-pub mod features;
 mod hidden;
 pub mod id;
-pub mod overlay;
 pub mod placement;
-pub mod rotation;
 mod shared;
 mod unknown;
 mod values;

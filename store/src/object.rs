@@ -157,7 +157,7 @@ index |node, add| {
     add(Index::Membership, Exact(node.spec().membership().as_str_name()));
     let engine = node.description.as_ref().and_then(|d| d.engine.as_ref());
     let plugins = engine.map_or(&[][..], |engine| &engine.plugins);
-    for name in ["overlay", skep_proto::overlay::PLUGIN] {
+    for name in ["overlay", skep_model::overlay::PLUGIN] {
         if plugins.iter().any(|plugin| plugin.r#type == "Network" && plugin.name == name) {
             add(Index::OverlayDriver, Exact(name));
         }

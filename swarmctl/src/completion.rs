@@ -223,7 +223,7 @@ async fn names(kind: Kind, manager: &Manager) -> Result<Vec<String>, Error> {
                 .into_inner()
                 .tasks
                 .iter()
-                .map(output::task_name)
+                .map(skep_model::task::short_name)
                 .collect()
         }
     })

@@ -17,7 +17,7 @@ pub(crate) use json::{Described, to_value, write_line, write_pretty};
 pub(crate) use layout::Layout;
 pub(crate) use table::Table;
 pub(crate) use tasks::{
-    NodeNames, node_name, published_port, published_ports, sort_tasks, task_name, task_table,
+    NodeNames, node_name, published_port, published_ports, sort_tasks, task_table,
 };
 pub(crate) use terminal::harmless;
-pub(crate) use text::{enum_name, image_name, natural, one_line, short_id};
+pub(crate) use text::{enum_name, natural, one_line, short_id};

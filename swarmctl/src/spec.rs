@@ -32,7 +32,7 @@ use skep_proto::v1::{ContainerSpec, TaskSpec, task_spec::Runtime};
 
 use crate::Error;
 
-pub use skep_proto::executor::PROCESS_IMAGE;
+pub use skep_model::executor::PROCESS_IMAGE;
 
 /// Returns the container of `task`. Adds one if the task has no runtime yet.
 fn container(task: &mut TaskSpec) -> Result<&mut ContainerSpec, Error> {

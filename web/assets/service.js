@@ -98,7 +98,7 @@ function actions(service, more) {
     propose(make(new FormData(event.target)));
   };
   return h("div", { class: "actions" },
-    service.mode === "replicated" && h("form", { on: { submit: submit((data) => ({
+    ["replicated", "job"].includes(service.mode) && h("form", { on: { submit: submit((data) => ({
       change: { change: "scale", service: id, replicas: Number(data.get("replicas")) },
       title: `Scale ${service.name} to ${count(Number(data.get("replicas")), "task")}`, verb: "Scale" })) } },
       h("label", { for: "replicas" }, "Tasks"),

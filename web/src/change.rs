@@ -4,6 +4,7 @@
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use skep_client::{Client, Conflicts};
+use skep_model::service::scale;
 use skep_proto::{
     skep::{
         ForecastNodeRequest, ForecastServiceRequest, TaskForecast, forecast_client::ForecastClient,
@@ -11,8 +12,7 @@ use skep_proto::{
     },
     v1::{
         GetNodeRequest, GetServiceRequest, Node, Service, UpdateNodeRequest, UpdateServiceRequest,
-        node_spec::Availability, service_spec::Mode, task_spec::Runtime,
-        update_service_request::Rollback,
+        node_spec::Availability, task_spec::Runtime, update_service_request::Rollback,
     },
     warnings,
 };
@@ -218,10 +218,7 @@ fn service_request(mut service: Service, change: &Change) -> Result<UpdateServic
     let refuse = |text: &str| Error::new(StatusCode::UNPROCESSABLE_ENTITY, text);
     let mut rollback = Rollback::None;
     match change {
-        Change::Scale { replicas, .. } => match &mut service.spec_mut().mode {
-            Some(Mode::Replicated(replicated)) => replicated.replicas = *replicas,
-            _ => return Err(refuse("Only a replicated service can be scaled.")),
-        },
+        Change::Scale { replicas, .. } => scale(service.spec_mut(), *replicas).map_err(refuse)?,
         Change::Image { image, .. } => match &mut service.spec_mut().task_mut().runtime {
             Some(Runtime::Container(container)) => image.trim().clone_into(&mut container.image),
             _ => return Err(refuse("This service has no image.")),
@@ -277,7 +274,7 @@ async fn get_node(client: &Client, id: &str) -> Result<Node, Status> {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::v1::{ContainerSpec, GlobalService, ReplicatedService};
+    use skep_proto::v1::{ContainerSpec, GlobalService, ReplicatedService, service_spec::Mode};
 
     use super::*;
 
@@ -313,6 +310,13 @@ mod tests {
             mode,
             Some(Mode::Replicated(ReplicatedService { replicas: 5 }))
         );
+        service.spec_mut().mode = Some(Mode::ReplicatedJob(Default::default()));
+        let mode = service_request(service.clone(), &scale)
+            .unwrap()
+            .spec
+            .unwrap()
+            .mode;
+        assert!(matches!(mode, Some(Mode::ReplicatedJob(job)) if job.total_completions == 5));
         service.spec_mut().mode = Some(Mode::Global(GlobalService {}));
         assert!(service_request(service, &scale).is_err());
     }

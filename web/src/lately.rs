@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use serde::Serialize;
+use skep_model::task::slot_name;
 use skep_proto::v1::{Task, TaskState};
 
 use crate::view::{NodeView, ServiceView, seconds, short};
@@ -125,11 +126,7 @@ pub fn task(task: &Task, node: &str) -> Option<Happened> {
         TaskState::Orphaned => "was lost",
         _ => return None,
     };
-    let name = &task.service_annotations().name;
-    let name = match task.slot {
-        0 => name.clone(),
-        slot => format!("{name}.{slot}"),
-    };
+    let name = slot_name(&task.service_annotations().name, task.slot, "");
     let place = match node {
         "" => String::new(),
         node => format!(" on {node}"),

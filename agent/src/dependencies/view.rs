@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use skep_model::template::{GOLANG, Payload, expand_payload};
 use skep_proto::v1::{self, Driver, config_reference, secret_reference, task_spec::Runtime};
-use skep_template::{GOLANG, Payload, expand_payload};
 
 use super::Dependencies;
 use crate::failure::Failure;
@@ -12,7 +12,7 @@ use crate::failure::Failure;
 #[derive(Clone)]
 pub(super) struct View {
     pub(super) task: Arc<v1::Task>,
-    pub(super) node: Arc<skep_template::Node>,
+    pub(super) node: Arc<skep_model::template::Node>,
 }
 
 impl View {

@@ -13,19 +13,6 @@ pub(crate) const LABEL_TASK: &str = "com.docker.swarm.task.id";
 /// The label with the ID of the node that has created the container.
 pub(crate) const LABEL_NODE: &str = "com.docker.swarm.node.id";
 
-/// Returns the name of the task, which its container gets too.
-pub(crate) fn name(task: &v1::Task) -> String {
-    let own = &task.annotations().name;
-    if !own.is_empty() {
-        return own.clone();
-    }
-    let service = &task.service_annotations().name;
-    match task.slot {
-        0 => format!("{service}.{}.{}", task.node_id, task.id),
-        slot => format!("{service}.{slot}.{}", task.id),
-    }
-}
-
 /// Returns the labels of the container. Those with the prefix `com.docker.swarm` replace labels of users, because
 /// Docker's tools and this executor rely on them.
 pub(crate) fn labels(

@@ -6,7 +6,8 @@ use futures_util::{
     future::{BoxFuture, FutureExt as _, pending, ready},
     stream::{self, BoxStream, StreamExt as _},
 };
-use skep_proto::{executor, v1};
+use skep_model::executor;
+use skep_proto::v1;
 use tokio::sync::watch;
 
 use super::{Adopted, Controller, Executor, Exit, Failure, LogLine, TaskContext};

@@ -35,11 +35,9 @@ use ipnet::Ipv4Net;
 use oci_spec::runtime::Capability;
 use rustix::process::geteuid;
 use skep_images::Store;
+use skep_model::executor;
 use skep_network::Networks;
-use skep_proto::{
-    executor,
-    v1::{self, task_spec},
-};
+use skep_proto::v1::{self, task_spec};
 
 pub(crate) use self::leftovers::{end_leftovers, has_container};
 use self::{

@@ -24,7 +24,8 @@ pub use super::local::launcher::Launcher;
 use std::path::Path;
 
 use futures_util::stream::BoxStream;
-use skep_proto::{executor, v1};
+use skep_model::executor;
+use skep_proto::v1;
 
 use self::{host::Host, spec::ProcessSpec, task::ProcessTask};
 use super::{

@@ -38,7 +38,7 @@ pub(crate) struct RunnerContext {
     pub(crate) store: TaskStore,
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) dependencies: Dependencies,
-    pub(crate) node: Arc<skep_template::Node>,
+    pub(crate) node: Arc<skep_model::template::Node>,
 }
 
 /// The origin of a task.
@@ -300,7 +300,7 @@ impl Runner {
     /// Creates the controller of the task. Returns `None` if that failed; then the task has failed too.
     async fn controller(&mut self) -> Option<Box<dyn Controller>> {
         let task = Arc::clone(&self.desired.borrow().task);
-        let task = match skep_template::expand_task(&task, &self.shared.node) {
+        let task = match skep_model::template::expand_task(&task, &self.shared.node) {
             Ok(task) => task,
             Err(error) => {
                 // After a restart of the agent, the stored status already has the error.

@@ -10,10 +10,8 @@ use skep_agent::{
         process::ProcessExecutor,
     },
 };
-use skep_proto::{
-    executor::unavailable,
-    v1::{self, TaskState, generic_resource::Resource, task_status::RuntimeStatus},
-};
+use skep_model::executor::unavailable;
+use skep_proto::v1::{self, TaskState, generic_resource::Resource, task_status::RuntimeStatus};
 use skep_security::Role;
 use tempfile::TempDir;
 use tokio::time::timeout;

@@ -141,6 +141,17 @@ async fn an_impossible_task_is_refused_before_the_start() {
 }
 
 #[tokio::test]
+async fn a_real_time_signal_stops_a_process() {
+    let dir = tempfile::tempdir().unwrap();
+    let task = with(shell("exec sleep 1000"), |spec| {
+        spec.stop_signal = "SIGRTMIN+3".to_owned();
+    });
+    let mut controller = started(&task, dir.path()).await;
+    controller.shutdown().await.unwrap();
+    assert_eq!(controller.container().unwrap().exit_code, 128 + 37);
+}
+
+#[tokio::test]
 async fn the_stop_signal_reaches_the_whole_group() {
     let dir = tempfile::tempdir().unwrap();
     let line = "trap 'echo got; exit 7' USR1; sleep 1000 & echo $! > pid; wait";

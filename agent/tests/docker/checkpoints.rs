@@ -26,7 +26,7 @@ impl Counter {
         let bench = bench().await?;
         let mut description = v1::NodeDescription::default();
         bench.executor.describe(&mut description);
-        if let Err(why) = skep_proto::executor::checkpoints(&description) {
+        if let Err(why) = skep_model::executor::checkpoints(&description) {
             skep_skip::skip_without_criu(why);
             return None;
         }

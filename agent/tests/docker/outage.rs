@@ -9,7 +9,8 @@ use std::{
 };
 
 use skep_agent::executor::{Executor as _, Failure};
-use skep_proto::{executor::unavailable, v1::NodeDescription};
+use skep_model::executor::unavailable;
+use skep_proto::v1::NodeDescription;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 

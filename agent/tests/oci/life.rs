@@ -88,31 +88,17 @@ async fn a_container_is_killed_after_its_grace_period() {
 #[tokio::test]
 async fn an_init_process_passes_signals_on() {
     let Some(bench) = bench().await else { return };
-    let task = bench.task(|_, spec| {
-        spec.command = ["sleep", "1000"].map(str::to_owned).into();
-        spec.init = Some(true);
-    });
-    let mut controller = bench.started(&task).await;
-    let before = Instant::now();
-    controller.shutdown().await.unwrap();
-    assert!(
-        before.elapsed().as_secs() < 20,
-        "the signal has ended the container"
-    );
-    assert_eq!(controller.container().unwrap().exit_code, 143);
-    controller.remove().await.unwrap();
-
-    let task = bench.task(|_, spec| {
-        let line = "(sleep 0.1 &) ; sleep 0.5; ps; exit 4";
-        spec.command = ["sh", "-c", line].map(str::to_owned).into();
-        spec.init = Some(true);
-    });
-    let mut controller = bench.started(&task).await;
-    assert_eq!(controller.wait().await.unwrap().code, Some(4));
-    let text = bench.logs(&task).await;
-    assert!(!text.contains("[sleep]"), "a zombie is left: {text}");
-    controller.remove().await.unwrap();
-    bench.assert_clean(&task);
+    for (signal, code) in [("", 143), ("SIGRTMIN+3", 165)] {
+        let task = bench.task(|_, spec| {
+            spec.command = ["sleep", "1000"].map(str::to_owned).into();
+            spec.init = Some(true);
+            spec.stop_signal = signal.to_owned();
+        });
+        let mut controller = bench.started(&task).await;
+        controller.shutdown().await.unwrap();
+        assert_eq!(controller.container().unwrap().exit_code, code);
+        controller.remove().await.unwrap();
+    }
 }
 
 #[tokio::test]

@@ -62,7 +62,7 @@ pub(crate) async fn checkpoint_bench() -> Option<Bench> {
         ..Default::default()
     };
     bench.executor.describe(&mut description);
-    match skep_proto::executor::checkpoints(&description) {
+    match skep_model::executor::checkpoints(&description) {
         Ok(()) => Some(bench),
         Err(why) => {
             skep_skip::skip_without_criu(why);

@@ -1,16 +1,14 @@
 //! Container specs.
 
-use skep_proto::{
-    executor::PROCESS_IMAGE,
-    v1::{
-        self, Privileges, config_reference, container_spec,
-        container_spec::{DnsConfig, Isolation},
-        privileges::{
-            AppArmorOpts, CredentialSpec, SeLinuxContext, SeccompOpts,
-            app_armor_opts::AppArmorMode, credential_spec::Source, seccomp_opts::SeccompMode,
-        },
-        secret_reference,
+use skep_model::executor::PROCESS_IMAGE;
+use skep_proto::v1::{
+    self, Privileges, config_reference,
+    container_spec::{self, DnsConfig, Isolation},
+    privileges::{
+        AppArmorOpts, CredentialSpec, SeLinuxContext, SeccompOpts, app_armor_opts::AppArmorMode,
+        credential_spec::Source, seccomp_opts::SeccompMode,
     },
+    secret_reference,
 };
 
 use super::{Invalid, mount, values, words};

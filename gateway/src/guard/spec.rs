@@ -3,17 +3,15 @@
 //! All functions destructure every field of a message. So a new field causes a compile error until it is allowed or
 //! refused here.
 
-use skep_proto::{
-    executor::PROCESS_IMAGE,
-    v1::{
-        ConfigSpec, ContainerSpec, Driver, EndpointSpec, IpamOptions, Mount,
-        NetworkAttachmentConfig, NetworkSpec, PortConfig, Privileges, ResourceRequirements,
-        Resources, SecretSpec, ServiceSpec, TaskSpec,
-        container_spec::Isolation,
-        mount::{Type, VolumeOptions},
-        privileges::{AppArmorOpts, SeLinuxContext, SeccompOpts},
-        task_spec::Runtime,
-    },
+use skep_model::executor::PROCESS_IMAGE;
+use skep_proto::v1::{
+    ConfigSpec, ContainerSpec, Driver, EndpointSpec, IpamOptions, Mount, NetworkAttachmentConfig,
+    NetworkSpec, PortConfig, Privileges, ResourceRequirements, Resources, SecretSpec, ServiceSpec,
+    TaskSpec,
+    container_spec::Isolation,
+    mount::{Type, VolumeOptions},
+    privileges::{AppArmorOpts, SeLinuxContext, SeccompOpts},
+    task_spec::Runtime,
 };
 
 use super::NAMESPACE;

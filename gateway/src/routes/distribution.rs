@@ -8,7 +8,7 @@ use axum::{
 };
 use http::StatusCode;
 use skep_images::{Credentials, look_up};
-use skep_proto::executor::PROCESS_IMAGE;
+use skep_model::executor::PROCESS_IMAGE;
 
 use super::services::registry_auth;
 use crate::{error::Error, response::json, shared::Shared};

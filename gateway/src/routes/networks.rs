@@ -10,6 +10,7 @@ use axum::{
 use http::StatusCode;
 use serde_json::Value;
 use skep_client::Client;
+use skep_model::labels::PREDEFINED;
 use skep_proto::v1::{
     CreateNetworkRequest, GetNetworkRequest, ListNetworksRequest, Network, RemoveNetworkRequest,
     ServiceSpec, list_networks_request,
@@ -24,9 +25,6 @@ use crate::{
     response::{empty, json},
     shared::Shared,
 };
-
-/// Marks the networks that each engine has without the cluster.
-const PREDEFINED: &str = "com.docker.swarm.predefined";
 
 /// The first version of the API in which a network has a status.
 const WITH_STATUS: ApiVersion = ApiVersion(52);
@@ -64,7 +62,7 @@ pub async fn list(
 
 /// Whether a network of the engine is its own, and does not stand for one of the cluster.
 fn is_local(network: &Value) -> bool {
-    network["Scope"] != SWARM && network["Driver"] != skep_proto::overlay::DRIVER
+    network["Scope"] != SWARM && network["Driver"] != skep_model::overlay::DRIVER
 }
 
 fn check_filters(filters: &Filters) -> Result<(), Error> {

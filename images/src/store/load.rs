@@ -371,7 +371,7 @@ fn blob_name(digest: &Digest) -> String {
 fn complete<'a>(names: impl IntoIterator<Item = &'a String>) -> Result<Vec<String>, Error> {
     let names = names.into_iter();
     names
-        .map(|name| parse_reference(name).map(|name| name.whole()))
+        .map(|name| parse_reference(name).map(|name| name.to_string()))
         .collect()
 }
 

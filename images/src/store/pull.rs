@@ -53,7 +53,7 @@ impl Store {
         let local = self.get(reference).await?;
         let is_id = Digest::parse(reference).is_ok();
         match local {
-            Some(image) if is_id || parse_reference(reference)?.digest().is_some() => Ok(image),
+            Some(image) if is_id || parse_reference(reference)?.digest.is_some() => Ok(image),
             None if is_id => Err(Error::NotFound(format!(
                 "{reference}; an image cannot be pulled by its ID"
             ))),
@@ -84,9 +84,9 @@ impl Store {
         };
         let insecure = &self.inner.settings.insecure_registries;
         let registry = Arc::new(Registry::new(http, &named, credentials, insecure));
-        let version = named.digest().or(named.tag()).unwrap_or("latest");
+        let version = named.version();
         let pulled = self
-            .pull_from(&registry, version, &named.whole(), platform)
+            .pull_from(&registry, version, &named.to_string(), platform)
             .await;
         pulled.map_err(|error| error.of(reference))
     }

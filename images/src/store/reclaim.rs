@@ -76,7 +76,7 @@ fn select(catalogue: &Catalogue, reference: &str) -> Result<(Digest, Vec<String>
     let missing = || Error::NotFound(reference.to_owned());
     if let Ok(named) = super::parse_reference(reference) {
         // `app:1` also stands for `app:1@sha256:…`, the form in which services name their images.
-        let (whole, with_digest) = (named.whole(), format!("{}@", named.whole()));
+        let (whole, with_digest) = (named.to_string(), format!("{named}@"));
         let is_meant = |name: &str| name == whole || name.starts_with(&with_digest);
         let mut names = catalogue.names.iter().filter(|(name, _)| is_meant(name));
         if let Some((_, id)) = names.clone().next() {

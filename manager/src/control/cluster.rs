@@ -6,16 +6,18 @@ mod root;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use redact::redacted;
+use skep_model::validate;
 use skep_orchestrator::networks::policy::Policy;
 use skep_proto::{Timestamp, v1::*};
+use skep_raft::Ticks;
 use skep_security::{JoinToken, RootCa};
 use skep_store::By;
 
-use super::{ApiError, Control, filter, require, stored, unsupported, validate};
+use super::{ApiError, Control, filter, require, stored, unsupported};
 use crate::keys::settle_unlock_key;
-use redact::redacted;
 
-pub(super) use validate::cluster::NAME;
+pub(super) use skep_model::validate::cluster::NAME;
 
 /// The time in seconds for which a removed node stays on the blacklist after its certificate has
 /// expired. These 7 days protect against clocks that are slow.
@@ -59,13 +61,12 @@ pub(super) fn problems(cluster: &Cluster) -> Vec<ApiError> {
         worker_join_token: true,
         ..KeyRotation::default()
     };
-    let mut problems: Vec<_> = validate::values("ClusterSpec", spec)
-        .err()
-        .into_iter()
-        .collect();
-    problems.extend(validate::cluster::check(spec).err());
-    problems.extend(unsupported::cluster(&new, spec, &rotation).err());
-    problems
+    let results = [
+        validate::values("ClusterSpec", spec).map_err(ApiError::from),
+        check(spec),
+        unsupported::cluster(&new, spec, &rotation),
+    ];
+    results.into_iter().filter_map(Result::err).collect()
 }
 
 pub(super) async fn update(
@@ -76,7 +77,7 @@ pub(super) async fn update(
     let version = request.cluster_version.ok_or_else(ApiError::missing)?;
     let spec = request.spec.ok_or_else(ApiError::missing)?;
     let rotation = request.rotation.unwrap_or_default();
-    validate::cluster::check(&spec)?;
+    check(&spec)?;
     // This may call external CAs, so it happens before the transaction. The version check in the
     // transaction detects if the cluster has changed in the meantime.
     let decided_on = control.get::<Cluster>(&request.cluster_id)?;
@@ -137,6 +138,12 @@ pub(super) fn drop_expired(
             .expiry
             .is_none_or(|expiry| expiry.seconds.saturating_add(BLACKLIST_GRACE) >= now.seconds)
     });
+}
+
+fn check(spec: &ClusterSpec) -> Result<(), ApiError> {
+    validate::cluster::check(spec)?;
+    let ticks = spec.raft.as_ref().map(Ticks::of).transpose();
+    ticks.map(drop).map_err(ApiError::invalid)
 }
 
 #[cfg(test)]

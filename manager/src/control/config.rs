@@ -1,9 +1,10 @@
 //! Calls for configs.
 
+use skep_model::validate;
 use skep_proto::{id, v1::*};
 use skep_store::{By, Error};
 
-use super::{ApiError, Control, filter, require, stored, usage, validate};
+use super::{ApiError, Control, filter, require, stored, usage};
 
 pub(super) async fn get(
     control: &Control,
@@ -32,7 +33,11 @@ pub(super) async fn list(
 
 /// Returns all errors with which the control API would refuse the spec of a stored config.
 pub(super) fn problems(spec: &ConfigSpec) -> Vec<ApiError> {
-    validate::payload::config(spec).err().into_iter().collect()
+    validate::payload::config(spec)
+        .err()
+        .map(ApiError::from)
+        .into_iter()
+        .collect()
 }
 
 pub(super) async fn create(
@@ -76,7 +81,7 @@ pub(super) async fn update(
             let mut config = stored::<Config>(tx, &request.config_id)?;
             let same_data = spec.data.is_empty() || spec.data == config.spec().data;
             if spec.annotations().name != config.spec().annotations().name || !same_data {
-                return Err(validate::payload::labels_only());
+                return Err(ApiError::from(validate::payload::labels_only()));
             }
             config.meta_mut().version = Some(version);
             config

@@ -2,6 +2,7 @@
 //!
 //! Clients of Docker Swarm match some of the texts, so those must not change.
 
+use skep_model::validate;
 use skep_store::Kind;
 use tonic::{Code, Status};
 
@@ -65,6 +66,17 @@ impl ApiError {
             Self::Unimplemented(_) => Code::Unimplemented,
             Self::Internal(_) => Code::Internal,
             Self::Plain(_) | Self::Store(_) => Code::Unknown,
+        }
+    }
+}
+
+impl From<validate::Error> for ApiError {
+    fn from(error: validate::Error) -> Self {
+        match error {
+            validate::Error::Invalid(text) => Self::InvalidArgument(text),
+            validate::Error::PermissionDenied(text) => Self::PermissionDenied(text),
+            validate::Error::Unimplemented(text) => Self::Unimplemented(text),
+            validate::Error::Plain(text) => Self::Plain(text),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Shows what a change of a service or a node would do.
 
+use skep_model::validate;
 use skep_orchestrator::forecast::{self, Action};
 use skep_proto::{
     skep::{
@@ -12,7 +13,7 @@ use skep_proto::{
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
-use super::{ApiError, Control, node, service, validate};
+use super::{ApiError, Control, node, service};
 use crate::time;
 
 #[tonic::async_trait]
@@ -22,7 +23,7 @@ impl Forecast for Control {
         request: Request<ForecastServiceRequest>,
     ) -> Result<Response<ForecastServiceResponse>, Status> {
         let request = request.into_inner();
-        validate::values("ForecastServiceRequest", &request)?;
+        validate::values("ForecastServiceRequest", &request).map_err(ApiError::from)?;
         let change = request.change.ok_or_else(ApiError::missing)?;
         let snapshot = self.store.snapshot();
         // A large service takes some time.
@@ -52,7 +53,7 @@ impl Forecast for Control {
         request: Request<ForecastNodeRequest>,
     ) -> Result<Response<ForecastNodeResponse>, Status> {
         let request = request.into_inner();
-        validate::values("ForecastNodeRequest", &request)?;
+        validate::values("ForecastNodeRequest", &request).map_err(ApiError::from)?;
         let update = request.update.ok_or_else(ApiError::missing)?;
         let snapshot = self.store.snapshot();
         let raft = (self.raft)();

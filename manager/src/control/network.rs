@@ -2,6 +2,7 @@
 
 mod status;
 
+use skep_model::validate;
 use skep_orchestrator::networks::{check_ipam, check_vnis, is_ingress};
 use skep_proto::{
     id,
@@ -9,7 +10,7 @@ use skep_proto::{
 };
 use skep_store::{By, Index, Tx};
 
-use super::{ApiError, Control, filter, require, validate};
+use super::{ApiError, Control, filter, require};
 use crate::networks::is_predefined;
 
 pub(super) async fn get(
@@ -76,17 +77,12 @@ pub(super) fn problems(tx: &Tx, network: &Network) -> Vec<ApiError> {
     }
     let others = tx.find::<Network>(By::All);
     let overlap = check_ipam(&spec, others.filter(|other| other.id != network.id));
-    let mut problems: Vec<_> = validate::values("NetworkSpec", &spec)
-        .err()
-        .into_iter()
-        .collect();
-    problems.extend(validate::network::check(&spec).err());
-    problems.extend(
-        overlap
-            .err()
-            .map(|error| ApiError::invalid(error.to_string())),
-    );
-    problems
+    let results = [
+        validate::values("NetworkSpec", &spec).map_err(ApiError::from),
+        validate::network::check(&spec).map_err(ApiError::from),
+        overlap.map_err(|error| ApiError::invalid(error.to_string())),
+    ];
+    results.into_iter().filter_map(Result::err).collect()
 }
 
 /// Adds a network whose spec was checked. The allocator gives it a subnet afterwards.

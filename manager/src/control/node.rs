@@ -3,9 +3,10 @@
 mod demotion;
 mod removal;
 
-use std::{net::IpAddr, sync::Arc};
+use std::sync::Arc;
 
-use skep_proto::{overlay, v1::*};
+use skep_model::validate;
+use skep_proto::v1::*;
 use skep_raft::Status as RaftStatus;
 use skep_store::Tx;
 
@@ -65,16 +66,7 @@ pub(super) fn update_in(
 ) -> Result<Arc<Node>, ApiError> {
     let version = request.node_version.ok_or_else(ApiError::missing)?;
     let spec = request.spec.ok_or_else(ApiError::missing)?;
-    if let Some(value) = spec.annotations().labels.get(overlay::ADDRESS) {
-        let is_usable =
-            |it: IpAddr| !(it.is_loopback() || it.is_unspecified() || it.is_multicast());
-        if !value.parse().is_ok_and(is_usable) {
-            return Err(ApiError::invalid(format!(
-                "label {}: '{value}' is not an IP address at which other hosts can reach a node",
-                overlay::ADDRESS
-            )));
-        }
-    }
+    validate::node(&spec)?;
     let mut node = stored::<Node>(tx, &request.node_id)?;
     let roles = (node.spec().desired_role(), spec.desired_role());
     if roles == (NodeRole::Manager, NodeRole::Worker) {

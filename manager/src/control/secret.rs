@@ -1,10 +1,11 @@
 //! Calls for secrets. No response contains the data of a secret.
 
 use bytes::Bytes;
+use skep_model::validate;
 use skep_proto::{id, v1::*};
 use skep_store::{By, Error};
 
-use super::{ApiError, Control, filter, require, stored, usage, validate};
+use super::{ApiError, Control, filter, require, stored, usage};
 
 pub(super) async fn get(
     control: &Control,
@@ -76,7 +77,11 @@ pub(super) async fn check_driver(control: &Control, spec: &SecretSpec) -> Result
 
 /// Returns all errors with which the control API would refuse the spec of a stored secret.
 pub(super) fn problems(spec: &SecretSpec) -> Vec<ApiError> {
-    validate::payload::secret(spec).err().into_iter().collect()
+    validate::payload::secret(spec)
+        .err()
+        .map(ApiError::from)
+        .into_iter()
+        .collect()
 }
 
 /// Replaces the labels. All other fields are immutable.
@@ -94,7 +99,7 @@ pub(super) async fn update(
             let same_data =
                 spec.data.is_empty() || validate::payload::same(&spec.data, &secret.spec().data);
             if spec.annotations().name != secret.spec().annotations().name || !same_data {
-                return Err(validate::payload::labels_only());
+                return Err(ApiError::from(validate::payload::labels_only()));
             }
             secret.meta_mut().version = Some(version);
             secret

@@ -1,12 +1,12 @@
 //! The table of calls and the functions that answer them.
 
+use skep_model::validate;
 use skep_proto::v1::{self, control_server};
 use tonic::{Request, Response, Status};
 use tracing::debug;
 
 use super::{
-    Control, cluster, config, extension, network, node, resource, secret, service, task, validate,
-    volume,
+    Control, cluster, config, extension, network, node, resource, secret, service, task, volume,
 };
 
 macro_rules! serve {
@@ -20,7 +20,7 @@ macro_rules! serve {
                 let request = request.into_inner();
                 let answer = match validate::values(stringify!($request), &request) {
                     Ok(()) => $handler(self, request).await,
-                    Err(err) => Err(err),
+                    Err(err) => Err(err.into()),
                 };
                 // Requests can contain secrets, so they are not logged. Error texts contain only names and IDs.
                 answer.map(Response::from).map_err(|err| {

@@ -7,25 +7,21 @@ mod status;
 
 use std::sync::Arc;
 
+use skep_model::{
+    features::{MODES, NULL_OPTIONS, lacks},
+    service::{is_job, service_networks},
+    validate,
+};
 use skep_orchestrator::{
-    features::{lacks, managers_without},
+    features::managers_without,
     forms,
     networks::conflicts::{self, Hosts},
 };
-use skep_proto::{
-    features::{MODES, NULL_OPTIONS},
-    id,
-    v1::*,
-    warnings,
-};
+use skep_proto::{id, v1::*, warnings};
 use skep_store::{By, Error, Tx};
 use tonic::Response;
 
-use super::{
-    ApiError, Control, filter, require, stored,
-    unsupported::{self, service_networks},
-    validate,
-};
+use super::{ApiError, Control, filter, require, stored, unsupported};
 use crate::overlays;
 
 pub(crate) use status::status;
@@ -107,9 +103,10 @@ pub(super) fn problems(tx: &Tx, service: &Service) -> Vec<ApiError> {
         ports::check(tx, spec, Some(&service.id)),
         references::check(tx, spec),
     ];
-    let mut problems: Vec<_> = validate::service_problems(spec).collect();
-    problems.extend(validate::labels(spec, None).err());
-    problems.extend(validate::values("ServiceSpec", spec).err());
+    let of_spec = validate::service_problems(spec)
+        .chain(validate::labels(spec, None).err())
+        .chain(validate::values("ServiceSpec", spec).err());
+    let mut problems: Vec<_> = of_spec.map(ApiError::from).collect();
     problems.extend(unsupported::service(spec).err());
     problems.extend(of_state.into_iter().filter_map(Result::err));
     problems
@@ -284,11 +281,6 @@ fn roll_back(tx: &Tx, service: &mut Service) -> Result<(), ApiError> {
         completed_at: None,
     });
     Ok(())
-}
-
-fn is_job(spec: &ServiceSpec) -> bool {
-    use service_spec::Mode;
-    matches!(spec.mode, Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)))
 }
 
 /// Returns the name of the runtime that filters use.

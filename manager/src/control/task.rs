@@ -1,7 +1,6 @@
 //! Calls for tasks. Clients cannot create or change tasks. Only reconcilers do.
 
-use std::borrow::Cow;
-
+use skep_model::task::name;
 use skep_orchestrator::dirty::is_dirty;
 use skep_proto::v1::{
     GetTaskRequest, GetTaskResponse, ListTasksRequest, ListTasksResponse, Node, RemoveTaskRequest,
@@ -81,20 +80,6 @@ fn passes(snapshot: &Snapshot, filters: &Filters, task: &Task) -> bool {
             runtime(task.spec()).as_ref() == Some(wanted)
         })
         && (!filters.up_to_date || is_up_to_date(snapshot, task))
-}
-
-/// Returns the name that users see: `<service>.<slot>.<task ID>`. Tasks without a slot have the
-/// node ID instead.
-pub(crate) fn name(task: &Task) -> Cow<'_, str> {
-    if !task.annotations().name.is_empty() {
-        return Cow::Borrowed(&task.annotations().name);
-    }
-    let service = &task.service_annotations().name;
-    Cow::Owned(if task.slot == 0 {
-        format!("{service}.{}.{}", task.node_id, task.id)
-    } else {
-        format!("{service}.{}.{}", task.slot, task.id)
-    })
 }
 
 /// Whether the task matches the current spec of its service. Updates use the same rule.

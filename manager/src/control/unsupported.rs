@@ -2,8 +2,7 @@
 //! field.
 
 use skep_proto::v1::{
-    Cluster, ClusterSpec, ContainerSpec, KeyRotation, Mount, NetworkAttachmentConfig, ServiceSpec,
-    mount, task_spec::Runtime,
+    Cluster, ClusterSpec, ContainerSpec, KeyRotation, Mount, ServiceSpec, mount, task_spec::Runtime,
 };
 
 use super::ApiError;
@@ -58,12 +57,6 @@ pub(super) fn cluster(
             "KeyRotation: rotating the join tokens of a cluster in FIPS mode is",
         ),
     ])
-}
-
-/// Returns the networks in the field that old clients use. Newer ones set them in the task spec.
-#[allow(deprecated)]
-pub(super) fn service_networks(spec: &ServiceSpec) -> &[NetworkAttachmentConfig] {
-    &spec.networks
 }
 
 #[cfg(test)]

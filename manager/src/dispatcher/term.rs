@@ -6,11 +6,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use skep_model::executor;
 use skep_orchestrator::heartbeat;
-use skep_proto::{
-    executor,
-    v1::{Cluster, Node, RaftMember, node_status},
-};
+use skep_proto::v1::{Cluster, Node, RaftMember, node_status};
 use skep_store::{Error, Snapshot, Store, Tx};
 use tokio::{
     sync::{Notify, watch},

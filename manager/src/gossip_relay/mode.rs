@@ -2,11 +2,9 @@
 
 use std::{net::IpAddr, time::Duration};
 
+use skep_model::executor;
 use skep_orchestrator::time::Time;
-use skep_proto::{
-    executor,
-    v1::{Node, node_status::State},
-};
+use skep_proto::v1::{Node, node_status::State};
 
 /// The time limit for a new node to open its first session. Until then, the relay assumes that the node is an engine.
 const JOINING: Duration = Duration::from_secs(60);

@@ -2,12 +2,13 @@
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
+use skep_model::{executor, task::name as task_name};
 use skep_orchestrator::{
     ids::{NodeId, TaskId},
     live_move,
 };
 use skep_proto::{
-    executor, id,
+    id,
     skep::{
         CheckpointProgress, CheckpointResult, MoveTaskRequest, ReceiveTaskCommand, SendTaskCommand,
         node_command::Command,
@@ -28,7 +29,7 @@ use super::{
     },
     stopped,
 };
-use crate::{control::task_name, time};
+use crate::time;
 
 /// The time in which the new task must run after it has received the checkpoint.
 const START_TIMEOUT: Duration = Duration::from_secs(120);

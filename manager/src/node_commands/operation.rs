@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use skep_model::task::name as task_name;
 use skep_proto::{
     skep::{Checkpoint, CheckpointProgress, NodeCommandResult, node_command::Command},
     v1::Task,
@@ -19,7 +20,6 @@ use super::{
     requests::NamedNode,
     stopped,
 };
-use crate::control::task_name;
 
 /// The time without a report after which a command counts as failed. Nodes report at least every ten seconds.
 pub(super) const SILENCE: Duration = Duration::from_secs(30);

@@ -2,15 +2,16 @@
 
 use std::fmt;
 
+use skep_model::{executor, task::name as task_name};
 use skep_proto::{
-    executor, id,
+    id,
     skep::{Checkpoint, CheckpointOptions, CheckpointProgress, NodeCommandResult},
     v1::{Node, Task, TaskState, node_status},
 };
 use skep_store::{Kind, Snapshot};
 use tonic::Status;
 
-use crate::control::{ApiError, task_name};
+use crate::control::ApiError;
 
 /// The maximum length of the name of a checkpoint, in bytes.
 const MAX_NAME: usize = 64;

@@ -7,8 +7,8 @@ mod world;
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _};
+use skep_model::executor;
 use skep_proto::{
-    executor,
     skep::{
         Checkpoint, CheckpointOptions, CheckpointProgress, CheckpointResult,
         CreateCheckpointRequest, RemoveCheckpointRequest, ReportCommandRequest,

@@ -7,11 +7,11 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use skep_model::{executor, labels, overlay, task::name as task_name};
 use skep_orchestrator::networks::{
     is_ingress, load_balancers, native, policy::Policy, requested, sides::Side,
 };
 use skep_proto::{
-    executor, overlay,
     skep::{OverlayEndpoint, OverlayNetwork, OverlayNode, OverlayService},
     v1::{
         Cluster, Network, NetworkAttachment, Node, Service, Task, TaskState,
@@ -20,8 +20,6 @@ use skep_proto::{
     },
 };
 use skep_store::Snapshot;
-
-use crate::control::task_name;
 
 const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 
@@ -47,11 +45,11 @@ pub(super) fn cluster_port(snapshot: &Snapshot) -> u32 {
 
 pub(super) fn node(snapshot: &Snapshot, managers: &Managers, id: &str) -> Option<OverlayNode> {
     let node = snapshot.get::<Node>(id)?;
-    let chosen = node.spec().annotations().labels.get(overlay::ADDRESS);
-    let key =
-        native::label(node, overlay::PUBLIC_KEY).and_then(|it| BASE64_STANDARD.decode(it).ok());
+    let chosen = labels::ADDRESS.get(&node.spec().annotations().labels);
+    let key = skep_model::node::label(node, overlay::PUBLIC_KEY)
+        .and_then(|it| BASE64_STANDARD.decode(it).ok());
     let usual = address(node, managers);
-    let address = chosen.and_then(|it| it.parse().ok()).or(usual);
+    let address = chosen.or(usual);
     let other = usual.filter(|_| usual != address);
     Some(OverlayNode {
         id: id.to_owned(),
@@ -214,12 +212,14 @@ fn names(task: &Arc<Task>, node: &Node) -> Vec<String> {
     let mut names = match &task.spec().runtime {
         Some(Runtime::Container(spec)) => {
             let hostname = match &*spec.hostname {
-                "" if native::has_plugin(node, executor::PLUGIN, executor::OCI) => task.id.clone(),
+                "" if skep_model::node::has_plugin(node, executor::PLUGIN, executor::OCI) => {
+                    task.id.clone()
+                }
                 "" => container_id.chars().take(SHORT_ID).collect(),
                 name if name.contains("{{") => expanded_hostname(task, node).unwrap_or_default(),
                 name => name.to_owned(),
             };
-            vec![task_name(task).into_owned(), hostname]
+            vec![task_name(task), hostname]
         }
         // The node reports the name of an attached container in place of its ID.
         _ => vec![container_id.to_owned()],
@@ -232,13 +232,17 @@ fn names(task: &Arc<Task>, node: &Node) -> Vec<String> {
 fn expanded_hostname(task: &Arc<Task>, node: &Node) -> Option<String> {
     let description = node.description.as_ref()?;
     let platform = description.platform.clone().unwrap_or_default();
-    let node = skep_template::Node {
+    let node = skep_model::template::Node {
         id: node.id.clone(),
         hostname: description.hostname.clone(),
         os: platform.os,
         architecture: platform.architecture,
     };
-    match &skep_template::expand_task(task, &node).ok()?.spec().runtime {
+    match &skep_model::template::expand_task(task, &node)
+        .ok()?
+        .spec()
+        .runtime
+    {
         Some(Runtime::Container(spec)) => Some(spec.hostname.clone()),
         _ => None,
     }

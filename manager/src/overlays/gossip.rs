@@ -18,13 +18,13 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use skep_orchestrator::{
-    features::lacks,
-    networks::{OVERLAY, policy::Policy, sides::Side},
+use skep_model::{
+    features::{NETWORKS, lacks},
+    labels,
+    overlay::{self, MANAGER_GOSSIP as PORT, OVERLAY},
 };
+use skep_orchestrator::networks::{policy::Policy, sides::Side};
 use skep_proto::{
-    features::NETWORKS,
-    overlay::{self, MANAGER_GOSSIP as PORT},
     skep::{NetworkProblem, NetworkReport},
     v1::{Cluster, Node, node_status::State},
 };
@@ -321,7 +321,7 @@ fn problems(state: &member::State, links: &Links, catalog: &Catalog) -> Vec<Netw
         ),
         remedy: format!(
             "swarmctl node update --label-add {}={address} NODE",
-            overlay::ADDRESS
+            labels::ADDRESS.name
         ),
         ..Default::default()
     });

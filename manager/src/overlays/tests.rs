@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use skep_model::{executor, labels, overlay};
 use skep_proto::{
-    executor, overlay,
     skep::TableChanges,
     v1::{task_spec::Runtime, task_status::RuntimeStatus, *},
 };
@@ -224,7 +224,7 @@ proptest! {
                 8 => world.put(network(NETWORKS[n % 3])),
                 9 => {
                     let mut cluster = Cluster { id: "c".to_owned(), vxlanudp_port: n.try_into().unwrap(), ..Default::default() };
-                    let labels = [(overlay::MIX, variant % 2 == 1), (overlay::ENCRYPT, variant == 3)];
+                    let labels = [(labels::MIX.name, variant % 2 == 1), (labels::ENCRYPT.name, variant == 3)];
                     cluster.spec_mut().annotations_mut().labels = labels.map(|it| (it.0.to_owned(), it.1.to_string())).into();
                     world.put(cluster);
                 }

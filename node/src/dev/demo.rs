@@ -7,13 +7,11 @@ use std::{
 
 use anyhow::{Context as _, bail};
 use skep_client::{Client, Convergence, convergence::Stage};
-use skep_proto::{
-    executor::PROCESS_IMAGE,
-    v1::{
-        Annotations, ContainerSpec, CreateServiceRequest, ListServicesRequest, ListTasksRequest,
-        ReplicatedService, ServiceSpec, TaskState, list_services_request, list_tasks_request,
-        service_spec::Mode, task_spec::Runtime,
-    },
+use skep_model::executor::PROCESS_IMAGE;
+use skep_proto::v1::{
+    Annotations, ContainerSpec, CreateServiceRequest, ListServicesRequest, ListTasksRequest,
+    ReplicatedService, ServiceSpec, TaskState, list_services_request, list_tasks_request,
+    service_spec::Mode, task_spec::Runtime,
 };
 use tokio::time::{Instant, timeout_at};
 

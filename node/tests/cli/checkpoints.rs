@@ -121,7 +121,7 @@ impl Cluster {
         eventually("two workers with checkpoints", async || {
             let nodes = manager.nodes().await;
             let able = nodes.iter().filter_map(|node| node.description.as_ref());
-            let able = able.filter(|it| skep_proto::executor::checkpoints(it).is_ok());
+            let able = able.filter(|it| skep_model::executor::checkpoints(it).is_ok());
             (able.count() == 2).then_some(())
         })
         .await;

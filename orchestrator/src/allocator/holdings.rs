@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
+use skep_model::overlay::OVERLAY;
 use skep_proto::v1::{
     Network, NetworkAttachment, Node, PortConfig, Service, Task, TaskState,
     port_config::PublishMode,
@@ -9,7 +10,6 @@ use skep_proto::v1::{
 
 use crate::{
     facts::{is_on_node, is_over},
-    networks::OVERLAY,
     scheduler::has_network_driver,
 };
 

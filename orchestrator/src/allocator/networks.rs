@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use ipnet::IpNet;
+use skep_model::overlay::{NODE_LOCAL, OVERLAY};
 use skep_proto::v1::{Driver, IpamConfig, IpamOptions, Network, ipam_config::AddressFamily};
 
 use super::{
@@ -14,7 +15,7 @@ use super::{
 };
 use crate::{
     facts,
-    networks::{NODE_LOCAL, OVERLAY, check_ipam, driver, ipam, is_ingress, vni},
+    networks::{check_ipam, driver, ipam, is_ingress, vni},
     time::Time,
 };
 

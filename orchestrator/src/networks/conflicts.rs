@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use skep_model::overlay::{ENGINE_GOSSIP, MANAGER_GOSSIP};
 use skep_proto::{
-    overlay::{ENGINE_GOSSIP, MANAGER_GOSSIP},
     skep::NetworkReport,
     v1::{Node, PortConfig, Service, port_config::Protocol},
 };

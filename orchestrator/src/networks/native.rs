@@ -1,17 +1,17 @@
 //! The overlay networks of Skep's own ("native") nodes: which nodes have them, and what they cannot do.
 
-use skep_proto::{
-    features::NETWORKS,
+use skep_model::{
+    features::{self, NETWORKS},
+    node::{has_plugin, label},
     overlay,
-    v1::{
-        Endpoint, Network, Node, PortConfig, Service, Task,
-        port_config::{Protocol, PublishMode},
-    },
+};
+use skep_proto::v1::{
+    Endpoint, Network, Node, PortConfig, Service, Task,
+    port_config::{Protocol, PublishMode},
 };
 use skep_store::{By, Object, Snapshot};
 
 use super::{ipam, is_ingress, is_node_local, requested, vni};
-use crate::features;
 
 /// The UDP port for VXLAN if the cluster names none (RFC 7348).
 const DEFAULT_PORT: u32 = 4789;
@@ -22,13 +22,6 @@ const MAX_REASON_CHARS: usize = 400;
 /// Whether the node has Skep's overlay networks.
 pub fn is_native(node: &Node) -> bool {
     has_plugin(node, "Network", overlay::PLUGIN)
-}
-
-/// Whether the node reports a plugin.
-pub fn has_plugin(node: &Node, kind: &str, name: &str) -> bool {
-    let engine = node.description.iter().flat_map(|it| &it.engine);
-    let mut plugins = engine.flat_map(|engine| &engine.plugins);
-    plugins.any(|plugin| plugin.r#type == kind && plugin.name == name)
 }
 
 /// Tells why some of the nodes have no overlay networks although they run containers, with the remedy.
@@ -69,12 +62,6 @@ pub fn port(node: &Node, of_cluster: u32) -> u32 {
     let own = label(node, overlay::PORT).and_then(|port| port.parse::<u16>().ok());
     let mut ports = own.map(u32::from).into_iter().chain([of_cluster]);
     ports.find(|port| *port != 0).unwrap_or(DEFAULT_PORT)
-}
-
-/// Returns an engine label of a node.
-pub fn label<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
-    let engine = node.description.as_ref()?.engine.as_ref()?;
-    engine.labels.get(name).map(String::as_str)
 }
 
 /// Returns the VNI and the IPv4 subnets of an allocated network that native nodes can have.

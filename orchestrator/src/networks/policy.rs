@@ -2,17 +2,14 @@
 
 use std::sync::Arc;
 
-use skep_proto::{
-    features::NETWORKS,
-    overlay,
-    v1::{
-        ClusterSpec, EndpointSpec, Network, Node, NodeRole, Task, TaskSpec, port_config::Protocol,
-    },
+use skep_model::{features::NETWORKS, labels, node::label, overlay};
+use skep_proto::v1::{
+    ClusterSpec, EndpointSpec, Network, Node, NodeRole, Task, TaskSpec, port_config::Protocol,
 };
 use skep_store::Snapshot;
 
 use super::{
-    native::{self, is_in_mesh, label, names},
+    native::{self, is_in_mesh, names},
     sides::Side,
 };
 use crate::{
@@ -24,9 +21,9 @@ use crate::{
 /// The settings in the labels of a cluster. A missing label means `false`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// The value of [`overlay::MIX`].
+    /// The value of [`labels::MIX`].
     pub mixes: bool,
-    /// The value of [`overlay::ENCRYPT`].
+    /// The value of [`labels::ENCRYPT`].
     pub encrypts_all: bool,
 }
 
@@ -38,15 +35,10 @@ impl Policy {
 
     /// Returns the settings in a spec.
     pub fn of_spec(spec: &ClusterSpec) -> Self {
-        let is_on = |name| {
-            spec.annotations()
-                .labels
-                .get(name)
-                .is_some_and(|it| it == "true")
-        };
+        let labels = &spec.annotations().labels;
         Self {
-            mixes: is_on(overlay::MIX),
-            encrypts_all: is_on(overlay::ENCRYPT),
+            mixes: labels::MIX.get(labels).unwrap_or_default(),
+            encrypts_all: labels::ENCRYPT.get(labels).unwrap_or_default(),
         }
     }
 

@@ -9,13 +9,11 @@ use std::{
     collections::{HashMap, HashSet},
 };
 
-use skep_proto::{
-    overlay,
-    v1::{Network, Node, Service, Task},
-};
+use skep_model::overlay::{self, OVERLAY};
+use skep_proto::v1::{Network, Node, Service, Task};
 use skep_store::{By, Snapshot};
 
-use super::{OVERLAY, is_ingress, native, policy::Policy};
+use super::{is_ingress, native, policy::Policy};
 use crate::{
     facts::{created_at, is_drained, is_live, is_on_node, is_over},
     time::Time,
@@ -33,7 +31,7 @@ pub enum Side {
 impl Side {
     /// Returns the side of a node, even if it has lost its overlay networks.
     pub fn of(node: &Node) -> Self {
-        match native::has_plugin(node, "Network", OVERLAY) {
+        match skep_model::node::has_plugin(node, "Network", OVERLAY) {
             true => Self::Engines,
             false => Self::Native,
         }

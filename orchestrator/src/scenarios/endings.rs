@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use skep_model::labels;
 use skep_proto::v1::{
     EndpointSpec, GlobalService, Placement, PortConfig, RestartPolicy, Service, TaskState,
     UpdateConfig,
@@ -17,7 +18,6 @@ use skep_proto::v1::{
 use super::{SECOND, by_node, images};
 use crate::{
     facts::{is_live, state},
-    labels,
     world::{World, image, node, service},
 };
 
@@ -188,7 +188,7 @@ fn a_paused_update_does_not_keep_tasks_on_a_drained_node() {
 fn a_task_that_moves_to_a_new_node_has_no_restart_delay() {
     let mut service = slow(2, config(UpdateOrder::StopFirst, FailureAction::Pause));
     let labels = &mut service.spec_mut().annotations_mut().labels;
-    labels.insert(labels::REBALANCE.to_owned(), "true".to_owned());
+    labels.insert(labels::REBALANCE.to_string(), "true".to_owned());
     let mut world = running(1, service);
     world.create(node("n1"));
     world.pass(SECOND);

@@ -218,7 +218,7 @@ fn a_failed_task_of_a_job_is_tried_again_and_a_completed_one_is_not() {
         .insert("v1".to_owned(), TaskState::Failed);
     world.create(replicated_job(1, 2));
     world.pass(16 * SECOND);
-    assert_eq!(completed(&world, 0), []);
+    assert!(completed(&world, 0).is_empty());
     assert_eq!(
         world.tasks().len(),
         4,

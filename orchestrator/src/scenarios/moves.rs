@@ -1,15 +1,13 @@
 //! Moves of tasks away from drained and lost nodes, and to nodes that have joined.
 
+use skep_model::labels;
 use skep_proto::v1::{
     Cluster, Placement, ResourceRequirements, Resources, TaskState, UpdateConfig,
     node_spec::Availability, node_status, update_config::UpdateOrder,
 };
 
 use super::{SECOND, by_node, images, world};
-use crate::{
-    labels,
-    world::{World, node, service},
-};
+use crate::world::{World, node, service};
 
 fn label(world: &mut World, label: &str, value: &str) {
     world.update_service(|service| {
@@ -151,7 +149,7 @@ fn tasks_move_to_a_new_node_only_if_their_service_asks_for_it() {
     world.create(node("n2"));
     world.rest();
     assert!(!by_node(&world).contains_key("n2"));
-    label(&mut world, labels::REBALANCE, "true");
+    label(&mut world, labels::REBALANCE.name, "true");
     assert_eq!(by_node(&world).into_values().collect::<Vec<_>>(), [2, 2, 2]);
     world.create(node("n3"));
     let mut least = 6;
@@ -179,7 +177,7 @@ fn nothing_moves_if_the_scheduler_would_send_it_back() {
     ] {
         let mut world = world(1, 4);
         label(&mut world, rule, value);
-        label(&mut world, labels::REBALANCE, "true");
+        label(&mut world, labels::REBALANCE.name, "true");
         let before = world.tasks();
         world.create(node("n1"));
         world.rest();
@@ -199,7 +197,7 @@ fn nothing_moves_to_a_new_node_without_room() {
         ..ResourceRequirements::default()
     });
     world.create(service);
-    label(&mut world, labels::REBALANCE, "true");
+    label(&mut world, labels::REBALANCE.name, "true");
     let mut small = node("n1");
     small.description.get_or_insert_default().resources = None;
     world.create(small);
@@ -211,7 +209,7 @@ fn nothing_moves_to_a_new_node_without_room() {
 #[test]
 fn a_service_can_wait_longer_for_a_lost_node() {
     let mut world = world(2, 2);
-    label(&mut world, labels::LOST_NODE_GRACE, "30s");
+    label(&mut world, labels::LOST_NODE_GRACE.name, "30s");
     world.node_state("n0", node_status::State::Down);
     world.pass(29 * SECOND);
     assert_eq!(world.tasks().len(), 2);

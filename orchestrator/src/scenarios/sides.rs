@@ -2,13 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use skep_proto::{
-    executor, overlay,
-    v1::{
-        Cluster, EndpointSpec, GlobalService, Network, Node, PluginDescription, PortConfig,
-        Service, Task, TaskState, node_spec::Availability, node_status::State,
-        port_config::Protocol, service_spec::Mode,
-    },
+use skep_model::{executor, labels, overlay};
+use skep_proto::v1::{
+    Cluster, EndpointSpec, GlobalService, Network, Node, PluginDescription, PortConfig, Service,
+    Task, TaskState, node_spec::Availability, node_status::State, port_config::Protocol,
+    service_spec::Mode,
 };
 use skep_store::By;
 
@@ -226,7 +224,7 @@ fn a_mixed_cluster_shares_the_networks_that_are_not_encrypted() {
     });
     assert_eq!(deploy(world, global(on("each", 0, &["front"]))), "e1");
     assert!(deploy(world, pinned(on("a", 1, &["front"]), "w1")).contains("--mix-networks"));
-    turn_on(world, overlay::MIX);
+    turn_on(world, labels::MIX.name);
     assert_eq!(["each", "a"].map(|id| places(world, id)), ["e1 w1", "w1"]);
     assert_eq!(deploy(world, pinned(on("b", 1, &["back"]), "w1")), "w1");
     assert_eq!(deploy(world, on("c", 4, &["front", "back"])), "w1");
@@ -235,7 +233,7 @@ fn a_mixed_cluster_shares_the_networks_that_are_not_encrypted() {
 #[test]
 fn a_cluster_that_encrypts_everything_uses_only_nodes_that_can() {
     let world = &mut world(&["e1", "n1", "w1"]);
-    turn_on(world, overlay::MIX);
+    turn_on(world, labels::MIX.name);
     let refusal = |world: &World| {
         let snapshot = world.snapshot();
         let old = Policy::of(&snapshot);
@@ -257,7 +255,7 @@ fn a_cluster_that_encrypts_everything_uses_only_nodes_that_can() {
     world.remove::<Service>("a");
     assert_eq!(deploy(world, pinned(on("b", 1, &["front"]), "w1")), "w1");
     assert_eq!(refusal(world), None);
-    turn_on(world, overlay::ENCRYPT);
+    turn_on(world, labels::ENCRYPT.name);
     assert_eq!(deploy(world, on("c", 3, &["back"])), "w1");
     assert_eq!(deploy(world, global(on("d", 0, &["front"]))), "w1");
 }

@@ -1,5 +1,6 @@
 //! Scenarios for the reasons that waiting updates, restarts and drains report.
 
+use skep_model::labels;
 use skep_proto::v1::{
     Node, Placement, TaskState, UpdateConfig, node_spec::Availability, node_status,
     update_status::UpdateState,
@@ -8,7 +9,6 @@ use skep_proto::v1::{
 use super::{SECOND, world};
 use crate::{
     explain::{self, Wait, Waits},
-    labels,
     world::{World, service},
 };
 
@@ -117,7 +117,7 @@ fn the_tasks_of_a_drained_or_lost_node_say_why_they_are_still_there() {
         ..Placement::default()
     });
     let labels = &mut service.spec_mut().annotations_mut().labels;
-    labels.insert(labels::LOST_NODE_GRACE.to_owned(), "30s".to_owned());
+    labels.insert(labels::LOST_NODE_GRACE.to_string(), "30s".to_owned());
     world.create(service);
     world.settle();
     world.availability("n0", Availability::Drain);

@@ -5,6 +5,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
+use skep_model::overlay::OVERLAY;
 use skep_proto::v1::{Platform, Task, node_spec::Availability, node_status};
 use skep_store::{By, Snapshot};
 
@@ -122,14 +123,14 @@ fn missing_plugin(needs: &Needs, nodes: &[NodeInfo]) -> Option<String> {
     // Report a driver only if it is the sole obstacle on at least one node.
     nodes.clone().next()?;
     let (kind, name) = needs.plugins.missing(nodes.clone())?;
-    if name == networks::OVERLAY
+    if name == OVERLAY
         && let Some(reason) = native::unavailable(nodes.map(|info| &*info.node))
     {
         return Some(reason);
     }
     let kind = kind.to_lowercase();
     let help = match name {
-        networks::OVERLAY => {
+        OVERLAY => {
             "; nodes that run containers as root have it, and other nodes publish ports with mode=host"
         }
         plugins::BRIDGE => "; nodes without a Docker engine need the program nft for it",

@@ -2,11 +2,12 @@
 
 use std::cmp::Reverse;
 
-use skep_proto::{
+use skep_model::{
+    constraint::{self, Constraint, Subject, go_architecture},
     executor,
-    features::ISOLATION,
-    v1::{Node, Platform, Resources, Task, TaskSpec, task_spec::Runtime},
+    features::{self, ISOLATION},
 };
+use skep_proto::v1::{Node, Platform, Resources, Task, TaskSpec, task_spec::Runtime};
 use skep_store::Snapshot;
 
 use super::{
@@ -17,8 +18,6 @@ use super::{
     spread,
 };
 use crate::{
-    constraint::{self, Constraint, Subject, go_architecture},
-    features,
     ids::ServiceId,
     networks::{
         policy::{Demands, Policy},

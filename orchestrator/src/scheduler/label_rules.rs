@@ -2,16 +2,16 @@
 
 use std::collections::HashSet;
 
+use skep_model::{
+    constraint::Subject,
+    labels::Rules,
+    placement::{Rule, Strategy, Target},
+};
 use skep_proto::v1::{Service, Task};
 use skep_store::Snapshot;
 
 use super::node_info::NodeInfo;
-use crate::{
-    constraint::Subject,
-    facts,
-    ids::ServiceId,
-    placement::{Rule, Rules, Strategy, Target},
-};
+use crate::{facts, ids::ServiceId};
 
 /// The placement rules for a task.
 #[derive(Debug, Default, PartialEq)]

@@ -1,15 +1,13 @@
 //! The plugins that a task needs on its node: drivers for volumes, networks and logs.
 
-use skep_proto::{
-    executor,
-    v1::{
-        Mount, Node, PluginDescription, PortConfig, Task, mount, port_config::PublishMode,
-        task_spec::Runtime,
-    },
+use skep_model::{executor, overlay::OVERLAY};
+use skep_proto::v1::{
+    Mount, Node, PluginDescription, PortConfig, Task, mount, port_config::PublishMode,
+    task_spec::Runtime,
 };
 
 use super::node_info::NodeInfo;
-use crate::networks::{OVERLAY, native::is_native};
+use crate::networks::native::is_native;
 
 const VOLUME: &str = "Volume";
 const NETWORK: &str = "Network";

@@ -2,11 +2,12 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
+use skep_model::placement::Strategy;
+
 use super::{
     label_rules::LabelRules,
     node_info::{Group, NodeInfo},
 };
-use crate::placement::Strategy;
 
 /// The number of recent failures of a group after which a node becomes the last choice.
 const MAX_FAILURES: usize = 5;

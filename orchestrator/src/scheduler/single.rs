@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use skep_model::placement::Strategy;
 use skep_proto::v1::{GenericResource, Node, Task};
 use skep_store::{By, Snapshot};
 
@@ -15,7 +16,7 @@ use super::{
     rank::{Rank, hash},
     spread::{self, Tree},
 };
-use crate::{ids::NodeId, placement::Strategy, time::Time};
+use crate::{ids::NodeId, time::Time};
 
 /// The nodes to which a task can move.
 pub(crate) struct Choice<F> {

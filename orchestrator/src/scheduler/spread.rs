@@ -5,10 +5,10 @@
 
 use std::collections::HashMap;
 
+use skep_model::constraint::Subject;
 use skep_proto::v1::{Node, Task, placement_preference::Preference};
 
 use super::rank::Turns;
-use crate::constraint::Subject;
 
 /// The values of a node for all preferences. Nodes with equal values are in the same branch.
 pub(super) type Path = Vec<String>;

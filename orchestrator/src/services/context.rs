@@ -2,6 +2,7 @@
 
 use std::{sync::LazyLock, time::Duration};
 
+use skep_model::labels::Settings;
 use skep_proto::v1::{
     Cluster, Service, Task, TaskState, UpdateConfig, Version,
     service_spec::Mode,
@@ -13,7 +14,6 @@ use skep_store::Snapshot;
 use crate::{
     dirty,
     facts::{is_rollback, node_of},
-    labels::Settings,
     networks::sides::Sides,
     time::{Time, duration_or},
 };

@@ -8,6 +8,8 @@ use skep_proto::v1::{Node, Service, Task};
 use skep_store::{By, Snapshot};
 
 pub use super::wait::Wait;
+use skep_model::labels::Settings;
+
 use super::{
     context::Context,
     modes, moves, restart, slots,
@@ -17,7 +19,6 @@ use super::{
 };
 use crate::{
     facts::{self, is_live, is_on_node},
-    labels::Settings,
     slot_id::{SlotId, has_slot_per_node},
     time::Time,
 };

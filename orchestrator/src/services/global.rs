@@ -1,14 +1,17 @@
 //! The slots of global services: one on each suitable node.
 
+use skep_model::{
+    constraint::{self, Constraint},
+    overlay::OVERLAY,
+};
 use skep_proto::v1::{Node, TaskState, node_spec::Availability};
 
 use super::{context::Context, demand::Demand, slots::Slot};
 use crate::{
-    constraint::{self, Constraint},
     facts::{is_invalid, state},
     ids::NodeId,
     networks::{
-        OVERLAY, native,
+        native,
         policy::{Demands, Policy},
         sides::{Home, Side},
     },

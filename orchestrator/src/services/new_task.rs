@@ -63,11 +63,12 @@ pub(super) fn new_task_like(
 mod tests {
     use std::time::Duration;
 
+    use skep_model::labels::Settings;
     use skep_proto::v1::{Cluster, Driver, NetworkAttachmentConfig, Service, Version};
     use skep_store::Store;
 
     use super::*;
-    use crate::{labels::Settings, time::Time};
+    use crate::time::Time;
 
     fn create(cluster: Option<&Cluster>, service: &Service, slot: &SlotId, now: Time) -> Task {
         let context = Context {

@@ -1,5 +1,7 @@
 //! The reason why an update or a task waits, in words for users.
 
+use skep_model::task::slot_name;
+
 use super::{context::Context, slots::Slot};
 use crate::{slot_id::SlotId, time::Time};
 
@@ -38,7 +40,7 @@ pub(super) fn name(context: &Context<'_>, slot: &Slot<'_>) -> String {
 
 pub(super) fn name_of(service: &str, slot: &SlotId) -> String {
     match slot {
-        SlotId::Number(number) => format!("{service}.{number}"),
-        SlotId::Node(node) => format!("{service}.{node}"),
+        SlotId::Number(number) => slot_name(service, *number, ""),
+        SlotId::Node(node) => slot_name(service, 0, node.as_str()),
     }
 }

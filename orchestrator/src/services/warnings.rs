@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use skep_model::labels::{self, Settings};
 use skep_proto::v1::{
     Endpoint, RestartPolicy, ServiceSpec, Task, UpdateConfig,
     restart_policy::RestartCondition,
@@ -16,7 +17,6 @@ use skep_store::Snapshot;
 use super::restart::DEFAULT_DELAY;
 use crate::{
     facts, heartbeat,
-    labels::{self, Settings},
     scheduler::{Capacity, spreads_evenly},
     time::duration_or,
 };
@@ -355,8 +355,8 @@ mod tests {
         let text = |grace: &str| {
             of(|spec| {
                 let labels = &mut spec.annotations_mut().labels;
-                labels.insert(labels::STOP_WHEN_ISOLATED.to_owned(), "1m".to_owned());
-                labels.insert(labels::LOST_NODE_GRACE.to_owned(), grace.to_owned());
+                labels.insert(labels::STOP_WHEN_ISOLATED.to_string(), "1m".to_owned());
+                labels.insert(labels::LOST_NODE_GRACE.to_string(), grace.to_owned());
             })
         };
         assert!(text("0s").contains("for 1m 10s, but is replaced after 20s"));
@@ -367,7 +367,7 @@ mod tests {
     fn only_spread_tasks_can_be_rebalanced() {
         let with = |strategy: &str| {
             let labels = [
-                (labels::REBALANCE, "true"),
+                (labels::REBALANCE.name, "true"),
                 ("skep.placement.strategy", strategy),
             ];
             let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned()));

@@ -11,6 +11,7 @@ mod rm_checkpoint;
 
 use clap::Subcommand;
 use skep_client::Client;
+use skep_model::task::short_name;
 use skep_proto::{
     skep::TaskWait,
     v1::{ListNodesRequest, Task, TaskState},
@@ -24,7 +25,7 @@ use super::{
 };
 use crate::{
     Error,
-    output::{NodeNames, sort_tasks, task_name, task_table},
+    output::{NodeNames, sort_tasks, task_table},
 };
 
 /// The keys that `--filter` accepts for tasks.
@@ -106,7 +107,7 @@ fn properties(task: &Task, nodes: &NodeNames) -> Properties {
     let service = task.service_annotations();
     let mut properties = vec![
         ("id", task.id.clone()),
-        ("name", task_name(task)),
+        ("name", short_name(task)),
         ("node", task.node_id.clone()),
         ("node", nodes.get(&task.node_id).to_owned()),
         ("service", task.service_id.clone()),

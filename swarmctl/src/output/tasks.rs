@@ -2,9 +2,10 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
+use skep_model::{image::without_digest, task::short_name};
 use skep_proto::v1::{Node, PortConfig, Task, TaskState, task_spec::Runtime};
 
-use super::{Table, ago, enum_name, image_name, natural, short_id};
+use super::{Table, ago, enum_name, natural, short_id};
 
 /// The prefix that marks an old task, which is listed below its replacement.
 pub(super) const HISTORY: &str = " \\_ ";
@@ -26,35 +27,7 @@ impl NodeNames {
 
 /// Returns the name of a node: the name in its spec, or else its hostname, or else its ID.
 pub(crate) fn node_name(node: &Node) -> String {
-    let hostname = node
-        .description
-        .as_ref()
-        .map_or("", |description| &description.hostname);
-    [
-        node.spec().annotations().name.as_str(),
-        hostname,
-        node.id.as_str(),
-    ]
-    .into_iter()
-    .find(|name| !name.is_empty())
-    .unwrap_or_default()
-    .to_owned()
-}
-
-/// Returns the name of a task: `<service>.<slot>`, or `<service>.<node ID>` if it has no slot.
-pub(crate) fn task_name(task: &Task) -> String {
-    if !task.annotations().name.is_empty() {
-        return task.annotations().name.clone();
-    }
-    let service = match task.service_annotations().name.as_str() {
-        "" => &task.service_id,
-        name => name,
-    };
-    match (task.slot, task.node_id.as_str()) {
-        (0, "") => service.to_owned(),
-        (0, node) => format!("{service}.{node}"),
-        (slot, _) => format!("{service}.{slot}"),
-    }
+    skep_model::node::name(node).to_owned()
 }
 
 /// Sorts tasks by name, with the newest first.
@@ -65,7 +38,7 @@ pub(crate) fn sort_tasks(tasks: &mut [Task]) {
         created.map_or((i64::MIN, 0), |at| (at.seconds, at.nanos))
     };
     tasks.sort_by_cached_key(|task| Reverse(created(task)));
-    tasks.sort_by(|a, b| natural(&task_name(a), &task_name(b)));
+    tasks.sort_by(|a, b| natural(&short_name(a), &short_name(b)));
 }
 
 /// Returns the table of `tasks`. Tasks of the same name must be together, with the newest first. The older ones are
@@ -89,7 +62,7 @@ pub(crate) fn task_table(
     ]);
     let mut above = String::new();
     for task in tasks {
-        let name = task_name(task);
+        let name = short_name(task);
         let shown = if name == above {
             format!("{HISTORY}{name}")
         } else {
@@ -121,7 +94,7 @@ pub(crate) fn task_table(
 /// Returns the image of a task without its digest.
 fn image(task: &Task) -> &str {
     match &task.spec().runtime {
-        Some(Runtime::Container(container)) => image_name(&container.image),
+        Some(Runtime::Container(container)) => without_digest(&container.image),
         _ => "",
     }
 }
@@ -267,10 +240,10 @@ task10at1xxx   web.10      process   host-1   Running         Running 5 seconds 
     #[test]
     fn tasks_without_a_slot_are_named_after_their_node() {
         let mut global = task(0, 1, TaskState::Running, TaskState::Running);
-        assert_eq!(task_name(&global), "web.n1");
+        assert_eq!(short_name(&global), "web.n1");
         global.service_annotations = None;
         global.service_id = "s1".to_owned();
         global.node_id = String::new();
-        assert_eq!(task_name(&global), "s1");
+        assert_eq!(short_name(&global), "s1");
     }
 }

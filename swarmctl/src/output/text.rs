@@ -40,13 +40,6 @@ pub(crate) fn enum_name<E: TryFrom<i32>>(value: i32, name: fn(&E) -> &'static st
     E::try_from(value).map_or_else(|_| value.to_string(), |known| title(name(&known)))
 }
 
-/// Removes the digest from `reference`, because it is too wide for a table.
-pub(crate) fn image_name(reference: &str) -> &str {
-    reference
-        .split_once('@')
-        .map_or(reference, |(name, _)| name)
-}
-
 /// Compares texts in natural order: `node-2` sorts before `node-10`.
 pub(crate) fn natural(a: &str, b: &str) -> Ordering {
     let (mut left, mut right) = (a, b);
@@ -115,7 +108,6 @@ mod tests {
         assert_eq!(one_line(" a\nb\u{1b}[2Jc\t"), "a b [2Jc");
         assert_eq!(short_id("0123456789abcdef"), "0123456789ab");
         assert_eq!(short_id("ééé"), "ééé");
-        assert_eq!(image_name("redis:7@sha256:0123"), "redis:7");
     }
 
     #[test]

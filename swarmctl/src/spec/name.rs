@@ -1,12 +1,13 @@
 //! Finds a name for a service that the user has not named.
 
 use skep_client::Client;
+use skep_model::image::without_digest;
 use skep_proto::v1::{
     ListServicesRequest, ServiceSpec, list_services_request::Filters, task_spec::Runtime,
 };
 
 use super::PROCESS_IMAGE;
-use crate::{Error, output::image_name};
+use crate::Error;
 
 /// The maximum length of a generated name. It leaves space for a number within the 63 characters of a DNS label.
 const MAX_LENGTH: usize = 55;
@@ -49,7 +50,7 @@ fn base(spec: &ServiceSpec) -> String {
     };
     let path = match (container.image.as_str(), container.command.first()) {
         (PROCESS_IMAGE, Some(program)) => program.as_str(),
-        (image, _) => image_name(image),
+        (image, _) => without_digest(image),
     };
     let last = path.rsplit('/').next().unwrap_or_default();
     let last = last.split(':').next().unwrap_or_default();

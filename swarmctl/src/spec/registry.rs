@@ -13,6 +13,7 @@ use base64::{
 };
 use clap::Args;
 use serde_json::{Value, json};
+use skep_model::image::{self, Reference};
 use skep_proto::v1::{ServiceSpec, task_spec::Runtime};
 
 use crate::{Error, json_file};
@@ -59,12 +60,10 @@ impl RegistryFlags {
 
 /// Returns the name of an image's registry in docker's configuration.
 fn registry(image: &str) -> &str {
-    match image.split_once('/') {
-        Some(("docker.io" | "index.docker.io", _)) | None => DOCKER_HUB,
-        // Otherwise, the first part is a user name on Docker Hub.
-        Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => host,
-        Some(_) => DOCKER_HUB,
-    }
+    let registry = Reference::parse(image).map(|it| it.registry());
+    registry
+        .filter(|it| *it != image::DOCKER_HUB)
+        .unwrap_or(DOCKER_HUB)
 }
 
 fn config_file() -> Option<PathBuf> {
@@ -180,7 +179,7 @@ mod tests {
             ("docker.io/library/nginx", DOCKER_HUB),
             ("registry.example.com/app", "registry.example.com"),
             ("localhost/app", "localhost"),
-            ("host:5000/app@sha256:0", "host:5000"),
+            (&format!("host:5000/app@sha256:{:064}", 0), "host:5000"),
         ] {
             assert_eq!(registry(image), expected, "{image}");
         }

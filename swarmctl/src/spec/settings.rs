@@ -16,6 +16,7 @@ pub use rollout::{RollbackFlags, UpdateFlags};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
+use skep_model::service::scale;
 use skep_proto::v1::{
     ResourceRequirements, Resources, RestartPolicy, ServiceSpec, endpoint_spec::ResolutionMode,
     restart_policy::RestartCondition as WireCondition, service_spec::Mode,
@@ -149,12 +150,7 @@ impl Settings {
     fn apply_mode(&self, spec: &mut ServiceSpec) -> Result<(), Error> {
         self.check_mode(spec.mode.as_ref())?;
         if let Some(replicas) = self.replicas {
-            let replicated = || Mode::Replicated(Default::default());
-            match spec.mode.get_or_insert_with(replicated) {
-                Mode::Replicated(replicated) => replicated.replicas = replicas,
-                Mode::ReplicatedJob(job) => job.total_completions = replicas,
-                Mode::Global(_) | Mode::GlobalJob(_) => {}
-            }
+            scale(spec, replicas).map_err(|why| Error::Usage(why.to_owned()))?;
         }
         if let (Some(Mode::ReplicatedJob(job)), Some(most)) = (&mut spec.mode, self.max_concurrent)
         {
@@ -169,10 +165,6 @@ impl Settings {
         let is_job = matches!(mode, Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)));
         let has_completions = matches!(mode, Some(Mode::ReplicatedJob(_)));
         let mistakes = [
-            (
-                is_global && self.replicas.is_some(),
-                "a global service has one task per node, so its number of tasks cannot be set",
-            ),
             (
                 is_global && self.replicas_max_per_node.is_some(),
                 "a global service has one task per node; leave out --replicas-max-per-node",

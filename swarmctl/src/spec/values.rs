@@ -2,12 +2,10 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use skep_proto::{
-    executor::ULIMITS,
-    v1::{
-        DiscreteGenericResource, PlacementPreference, SpreadOver, container_spec::Ulimit,
-        placement_preference::Preference,
-    },
+use skep_model::executor::ULIMITS;
+use skep_proto::v1::{
+    DiscreteGenericResource, PlacementPreference, SpreadOver, container_spec::Ulimit,
+    placement_preference::Preference,
 };
 
 /// Nanoseconds of CPU time per second in one CPU.

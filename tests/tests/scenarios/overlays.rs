@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use skep_agent::executor::{Controller, Executor, Failure, TaskContext, null::NullExecutor};
+use skep_model::overlay;
 use skep_proto::{
-    overlay,
     skep::{WatchTableRequest, overlays_client::OverlaysClient},
     v1::{NodeDescription, PortConfig, ServiceSpec, task_spec::Runtime},
 };

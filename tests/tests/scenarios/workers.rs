@@ -3,12 +3,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use rustix::process::{Pid, test_kill_process};
-use skep_proto::{
-    executor::STOP_WHEN_ISOLATED,
-    v1::{
-        Task, TaskState, node_spec::Availability, node_status::State, task_spec::Runtime,
-        task_status::RuntimeStatus,
-    },
+use skep_model::executor::STOP_WHEN_ISOLATED;
+use skep_proto::v1::{
+    Task, TaskState, node_spec::Availability, node_status::State, task_spec::Runtime,
+    task_status::RuntimeStatus,
 };
 use skep_tests::cluster::{Cluster, eventually, spec};
 

@@ -149,7 +149,7 @@ fn engine_name(name: &str) -> String {
 /// Refuses requests that the API of the engine cannot express.
 fn check(draft: &Draft, hold: Option<&Held>) -> Result<(), CheckpointError> {
     if hold.is_some_and(|held| held.command.is_some()) {
-        return Err(CheckpointError::refused(skep_proto::executor::NO_MOVES));
+        return Err(CheckpointError::refused(skep_model::executor::NO_MOVES));
     }
     let options = &draft.description.options;
     let flags = [

@@ -15,13 +15,11 @@ use bollard::{
     },
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
+use skep_model::image::Reference;
 use skep_proto::v1;
 use tokio::time::timeout;
 
-use super::{
-    ports::published,
-    request::{Attachment, Reference},
-};
+use super::{ports::published, request::Attachment};
 use crate::{
     error::Error,
     executor::{
@@ -264,7 +262,7 @@ impl Engine {
     }
 
     /// Pulls an image. `auth` contains the credentials for the registry, as JSON in URL-safe base64. It can be empty.
-    pub(super) async fn pull(&self, image: &Reference, auth: &str) -> Result<(), Failure> {
+    pub(super) async fn pull(&self, image: Reference<'_>, auth: &str) -> Result<(), Failure> {
         let mut docker = self.docker.clone();
         docker.set_timeout(Duration::from_secs(PULL_TIMEOUT));
         if !auth.is_empty() {
@@ -280,8 +278,9 @@ impl Engine {
             });
         }
         let options = CreateImageOptionsBuilder::new()
-            .from_image(&image.name)
-            .tag(&image.tag)
+            .from_image(image.name)
+            // Without a tag, the engine would pull all tags.
+            .tag(image.version())
             .build();
         let progress = docker.create_image(Some(options), None, None);
         let pulled = progress.try_for_each(|_| std::future::ready(Ok(()))).await;

@@ -6,10 +6,8 @@ use bollard::{
     models::{GenericResourcesInner, SystemInfo},
     query_parameters::ListPluginsOptions,
 };
-use skep_proto::{
-    executor,
-    v1::{self, generic_resource::Resource},
-};
+use skep_model::executor;
+use skep_proto::v1::{self, generic_resource::Resource};
 
 use super::engine::Engine;
 use crate::executor::Failure;
@@ -74,7 +72,7 @@ impl EngineInfo {
             labels: labels.map(|(k, v)| (k.to_owned(), v.to_owned())).collect(),
             // The engine lists the overlay driver, but can only use it as a member of a swarm.
             plugins: named
-                .filter(|(_, name)| name != "overlay" && name != skep_proto::overlay::DRIVER)
+                .filter(|(_, name)| name != "overlay" && name != skep_model::overlay::DRIVER)
                 .collect(),
             processors: info.ncpu.unwrap_or_default(),
             memory: info.mem_total.unwrap_or_default(),

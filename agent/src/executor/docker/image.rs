@@ -1,9 +1,8 @@
 //! Pulling the image of a container.
 
-use super::{
-    engine::Engine,
-    request::{ContainerRequest, Kind},
-};
+use skep_model::image::Reference;
+
+use super::{engine::Engine, request::ContainerRequest};
 use crate::executor::Failure;
 
 /// Makes sure that the image of a task exists on this engine.
@@ -11,21 +10,21 @@ use crate::executor::Failure;
 /// An image with a tag is pulled each time, because the tag may have moved. If that fails, an
 /// existing image is used.
 pub(super) async fn ensure(engine: &Engine, request: &ContainerRequest) -> Result<(), Failure> {
-    let image = &request.image;
-    let local = engine.has_image(&image.text).await?;
-    match (image.kind, local) {
-        (Kind::Id | Kind::Digest, true) => return Ok(()),
-        (Kind::Id, false) => {
-            return Err(Failure::Fatal(format!(
-                "No such image: {}; an image cannot be pulled by its ID",
-                image.text
-            )));
-        }
-        (Kind::Digest, false) | (Kind::Tag, _) => {}
+    let text = &request.image;
+    let image = Reference::parse(text)
+        .ok_or_else(|| Failure::Fatal(format!("{text:?} is not the reference of an image")))?;
+    let local = engine.has_image(text).await?;
+    if local && (image.is_id() || image.digest.is_some()) {
+        return Ok(());
+    }
+    if image.is_id() {
+        return Err(Failure::Fatal(format!(
+            "No such image: {text}; an image cannot be pulled by its ID"
+        )));
     }
     match engine.pull(image, &request.registry_auth).await {
         Err(error) if local => {
-            tracing::warn!(image = image.text, %error, "cannot pull the image; using the local one");
+            tracing::warn!(image = text, %error, "cannot pull the image; using the local one");
             Ok(())
         }
         pulled => pulled,

@@ -2,7 +2,8 @@
 
 use std::{future::pending, time::Duration};
 
-use skep_proto::{executor, v1};
+use skep_model::executor;
+use skep_proto::v1;
 use tokio::{
     sync::watch,
     time::{Instant, sleep},

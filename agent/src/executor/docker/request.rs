@@ -3,7 +3,6 @@
 //! The conversion is pure. It fails if no engine supports a setting of the task. [`ContainerRequest::check`] then
 //! checks that the engine of this node is new enough.
 
-mod image;
 mod mounts;
 mod networks;
 mod resources;
@@ -19,16 +18,17 @@ use bollard::{
 };
 use skep_proto::v1::{self, container_spec::Isolation, task_spec};
 
-pub(super) use self::{
-    image::{Kind, Reference},
-    networks::Attachment,
+pub(super) use self::networks::Attachment;
+use skep_model::task::name;
+
+use crate::{
+    executor::container::{
+        environment,
+        files::{self, File},
+        labels,
+    },
+    overlays::{self, Joined},
 };
-use crate::executor::container::{
-    environment,
-    files::{self, File},
-    labels, name,
-};
-use crate::overlays::{self, Joined};
 
 /// The default grace period in seconds. It is also the default of Docker.
 const DEFAULT_GRACE: i32 = 10;
@@ -38,7 +38,7 @@ const DEFAULT_GRACE: i32 = 10;
 pub(super) struct ContainerRequest {
     /// The name of the container. It is also the name of the task.
     pub(super) name: String,
-    pub(super) image: Reference,
+    pub(super) image: String,
     /// The credentials for the registry of the image, as JSON in URL-safe base64. Secret.
     pub(super) registry_auth: String,
     /// The container, without the mounts of `files`.
@@ -92,6 +92,9 @@ impl ContainerRequest {
             return Err("the docker executor does not support cluster volumes".into());
         }
         let mut requirements = Vec::new();
+        if spec.image.is_empty() {
+            return Err("the task has no image".to_owned());
+        }
         let name = name(task);
         let networks = networks::convert(task);
         let mut host = HostConfig {
@@ -138,7 +141,7 @@ impl ContainerRequest {
         let pull = spec.pull_options.as_ref();
         Ok(Self {
             name,
-            image: Reference::new(&spec.image)?,
+            image: spec.image.clone(),
             registry_auth: pull.map_or_else(String::new, |pull| pull.registry_auth.clone()),
             body,
             files: files::convert(spec)?,

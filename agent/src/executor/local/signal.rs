@@ -1,65 +1,14 @@
-//! Names of signals in the forms that users write: `SIGTERM`, `term`, `15`.
+//! Signals that stop and end processes.
 
 use rustix::process::Signal;
+use rustix_libc_wrappers::process::SignalExt as _;
+use skep_model::signal::{name, number};
 
 use crate::executor::Exit;
 
-/// The names of signals on Linux. Real-time signals are not included.
-const NAMES: [(&str, Signal); 33] = [
-    ("HUP", Signal::HUP),
-    ("INT", Signal::INT),
-    ("QUIT", Signal::QUIT),
-    ("ILL", Signal::ILL),
-    ("TRAP", Signal::TRAP),
-    ("ABRT", Signal::ABORT),
-    ("IOT", Signal::ABORT),
-    ("BUS", Signal::BUS),
-    ("FPE", Signal::FPE),
-    ("KILL", Signal::KILL),
-    ("USR1", Signal::USR1),
-    ("SEGV", Signal::SEGV),
-    ("USR2", Signal::USR2),
-    ("PIPE", Signal::PIPE),
-    ("ALRM", Signal::ALARM),
-    ("TERM", Signal::TERM),
-    ("STKFLT", Signal::STKFLT),
-    ("CHLD", Signal::CHILD),
-    ("CLD", Signal::CHILD),
-    ("CONT", Signal::CONT),
-    ("STOP", Signal::STOP),
-    ("TSTP", Signal::TSTP),
-    ("TTIN", Signal::TTIN),
-    ("TTOU", Signal::TTOU),
-    ("URG", Signal::URG),
-    ("XCPU", Signal::XCPU),
-    ("XFSZ", Signal::XFSZ),
-    ("VTALRM", Signal::VTALARM),
-    ("PROF", Signal::PROF),
-    ("WINCH", Signal::WINCH),
-    ("IO", Signal::IO),
-    ("PWR", Signal::POWER),
-    ("SYS", Signal::SYS),
-];
-
-/// Parses a signal: its name in upper or lower case, with or without `SIG`, or its number.
+/// Parses a signal. `None` if it is unknown, or if the C library reserves it.
 pub(crate) fn parse(text: &str) -> Option<Signal> {
-    if let Ok(number) = text.parse::<i32>() {
-        return Signal::from_named_raw(number);
-    }
-    let upper = text.to_ascii_uppercase();
-    let name = upper.strip_prefix("SIG").unwrap_or(&upper);
-    NAMES
-        .iter()
-        .find(|(known, _)| *known == name)
-        .map(|(_, signal)| *signal)
-}
-
-/// Returns the name of a signal, such as `SIGKILL` or `SIG35`.
-fn name(number: i32) -> String {
-    match NAMES.iter().find(|(_, signal)| signal.as_raw() == number) {
-        Some((name, _)) => format!("SIG{name}"),
-        None => format!("SIG{number}"),
-    }
+    number(text).and_then(Signal::from_raw)
 }
 
 /// Describes the end of a process by its exit code, or by the signal that has killed it.
@@ -85,14 +34,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_numbers_mean_the_same() {
-        for text in ["SIGTERM", "sigterm", "TERM", "Term", "15"] {
-            assert_eq!(parse(text), Some(Signal::TERM), "{text}");
-        }
-        for text in ["", "SIG", "TERMINATE", "0", "-9", "999", "SIGSIGTERM"] {
-            assert_eq!(parse(text), None, "{text}");
-        }
-        assert_eq!(name(9), "SIGKILL");
-        assert_eq!(name(40), "SIG40");
+    fn names_have_the_numbers_of_this_host() {
+        let found = ["KILL", "USR1", "TERM", "CHLD", "WINCH", "SYS"].map(parse);
+        let known = [
+            Signal::KILL,
+            Signal::USR1,
+            Signal::TERM,
+            Signal::CHILD,
+            Signal::WINCH,
+            Signal::SYS,
+        ];
+        assert_eq!(found, known.map(Some));
     }
 }

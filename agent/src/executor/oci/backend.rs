@@ -20,6 +20,7 @@ use rustix::{
     io::Errno,
     process::{Pid, Signal, WaitId, WaitIdOptions, pidfd_send_signal, waitid},
 };
+use rustix_libc_wrappers::process::SignalExt as _;
 use skep_network::{Networks, bridge::Connection};
 use skep_proto::v1::{self, TaskState};
 
@@ -235,9 +236,7 @@ impl Backend for OciBackend {
         let prepared = self.prepared.lock();
         let signal = prepared.as_ref().map(|it| it.stop_signal);
         Settings {
-            stop_signal: signal
-                .and_then(Signal::from_named_raw)
-                .unwrap_or(Signal::TERM),
+            stop_signal: signal.and_then(Signal::from_raw).unwrap_or(Signal::TERM),
             grace: grace(setup.spec()),
             logs: setup.logs,
             health_check: prepared.as_ref().and_then(|it| it.health_check.clone()),

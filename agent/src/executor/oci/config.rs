@@ -115,7 +115,7 @@ pub(super) fn build(setup: &ContainerSetup, around: &ConfigInputs<'_>) -> Result
         .readonly(spec.read_only)
         .build()
         .map_err(invalid)?;
-    let mut labels = container::labels(&setup.task, spec, &container::name(&setup.task));
+    let mut labels = container::labels(&setup.task, spec, &skep_model::task::name(&setup.task));
     // Runtimes pass the name of this file on to CRIU. Users must not be able to override it with a label.
     let criu = runtime::criu_config(around.bundle);
     labels.insert("org.criu.config".to_owned(), criu.display().to_string());

@@ -3,26 +3,21 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use skep_network::bridge::Port;
-use skep_proto::{
-    executor::credential_spec,
-    v1::{
-        self, container_spec::Isolation, port_config::PublishMode, privileges::seccomp_opts,
-        task_spec,
-    },
+use skep_model::{
+    executor::{beyond_oci, seccomp_mode},
+    labels::{PREDEFINED, STACK},
 };
+use skep_network::bridge::Port;
+use skep_proto::v1::{self, port_config::PublishMode, privileges::seccomp_opts, task_spec};
 
 use super::capabilities;
-use crate::executor::{
-    container::files::{self, File},
-    local::{limits::Limits, logs, signal},
+use crate::{
+    executor::{
+        container::files::{self, File},
+        local::{limits::Limits, logs, signal},
+    },
+    overlays::{self, Joined},
 };
-use crate::overlays::{self, Joined};
-
-/// The label of networks that exist on every node, such as `host`.
-const PREDEFINED: &str = "com.docker.swarm.predefined";
-/// The label of services that belong to a stack.
-const STACK: &str = "com.docker.stack.namespace";
 
 /// The network of a container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,7 +72,7 @@ impl ContainerSetup {
         if spec.image.is_empty() {
             return Err("the task has no image".to_owned());
         }
-        let unsupported = unsupported(task, spec);
+        let unsupported = beyond_oci(task, spec);
         if !unsupported.is_empty() {
             return Err(format!(
                 "the oci executor does not support: {}; leave it out, or use a node with the docker executor",
@@ -118,50 +113,6 @@ impl ContainerSetup {
             _ => &EMPTY,
         }
     }
-}
-
-fn seccomp_mode(spec: &v1::ContainerSpec) -> seccomp_opts::SeccompMode {
-    let seccomp = spec.privileges.as_ref().and_then(|it| it.seccomp.as_ref());
-    seccomp
-        .map(v1::privileges::SeccompOpts::mode)
-        .unwrap_or_default()
-}
-
-/// Returns the settings that need Docker or another operating system, by the names that users know.
-fn unsupported(task: &v1::Task, spec: &v1::ContainerSpec) -> Vec<&'static str> {
-    let resources = task.spec().resources.as_ref();
-    let limits = resources.and_then(|resources| resources.limits.as_ref());
-    let privileges = spec.privileges.as_ref();
-    let selinux = privileges.and_then(|it| it.selinux_context.as_ref());
-    let selinux = selinux.is_some_and(|it| {
-        [&it.user, &it.role, &it.r#type, &it.level]
-            .iter()
-            .any(|part| !part.is_empty())
-    });
-    let settings = [
-        ("cluster volumes", !task.volumes.is_empty()),
-        (
-            "isolation (a setting of Windows)",
-            spec.isolation() != Isolation::Default,
-        ),
-        (
-            "a credential spec (a setting of Windows)",
-            privileges.is_some_and(|it| credential_spec(it).is_some()),
-        ),
-        ("SELinux labels", selinux),
-        (
-            "a seccomp profile of its own",
-            seccomp_mode(spec) == seccomp_opts::SeccompMode::Custom,
-        ),
-        ("a terminal", spec.tty),
-        ("an open standard input", spec.open_stdin),
-        (
-            "limits of generic resources",
-            limits.is_some_and(|limits| !limits.generic.is_empty()),
-        ),
-    ];
-    let asked = settings.into_iter().filter(|(_, asked)| *asked);
-    asked.map(|(name, _)| name).collect()
 }
 
 /// Returns the network that a task asks for. Without one, a container gets a bridge, as with a Docker engine. If this

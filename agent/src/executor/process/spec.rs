@@ -7,10 +7,8 @@ use std::{
 };
 
 use rustix::process::Signal;
-use skep_proto::{
-    executor::{self, PROCESS_IMAGE},
-    v1::{self, port_config::PublishMode, task_spec},
-};
+use skep_model::executor::{PROCESS_IMAGE, beyond_process};
+use skep_proto::v1::{self, task_spec};
 
 use super::{
     files::{self, File},
@@ -65,7 +63,7 @@ impl ProcessSpec {
                 spec.image
             ));
         }
-        let unsupported = unsupported(task, spec);
+        let unsupported = beyond_process(task, spec);
         if !unsupported.is_empty() {
             return Err(format!(
                 "the process executor cannot give a task: {}; use a node with the docker executor",
@@ -190,48 +188,11 @@ fn environment(resources: &[v1::GenericResource], env: &[String]) -> BTreeMap<St
     variables
 }
 
-/// Returns the settings of a task that need a container, by the names that users know.
-fn unsupported(task: &v1::Task, spec: &v1::ContainerSpec) -> Vec<&'static str> {
-    let resources = task.spec().resources.as_ref();
-    let limits = resources.and_then(|resources| resources.limits.as_ref());
-    let swap = resources.is_some_and(|resources| {
-        resources.swap_bytes.is_some() || resources.memory_swappiness.is_some()
-    });
-    // A process listens on ports of the host. So a port can only be published under its own number and on its own host.
-    let ports = task
-        .endpoint
-        .iter()
-        .flat_map(|endpoint| &endpoint.ports)
-        .any(|port| {
-            port.publish_mode() != PublishMode::Host || port.published_port != port.target_port
-        });
-    let is_host = |attachment: &v1::NetworkAttachment| {
-        let network = attachment.network.as_ref();
-        let driver = network.and_then(|network| network.driver_state.as_ref());
-        driver.is_some_and(|driver| driver.name == "host")
-    };
-    let of_task = [
-        ("cluster volumes", !task.volumes.is_empty()),
-        ("networks (but host)", !task.networks.iter().all(is_host)),
-        (
-            "published ports (but host ports equal to the target)",
-            ports,
-        ),
-        (
-            "limits of generic resources",
-            limits.is_some_and(|limits| !limits.generic.is_empty()),
-        ),
-        ("swap settings", swap),
-    ];
-    let of_task = of_task.into_iter().filter(|(_, asked)| *asked);
-    let mut all = executor::container_only_settings(spec);
-    all.extend(of_task.map(|(name, _)| name));
-    all
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    use skep_proto::v1::port_config::PublishMode;
 
     use super::*;
 

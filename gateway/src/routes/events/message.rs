@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use serde::Serialize;
+use skep_model::task::slot_name;
 use skep_proto::v1::{
     Annotations, Meta, Object, WatchActionKind, object::Object as Kind, watch_message::Event,
 };
@@ -183,8 +184,7 @@ fn name(object: &Kind, annotations: &Annotations) -> String {
             let description = node.description.as_ref();
             description.map_or_else(String::new, |it| it.hostname.clone())
         }
-        Kind::Task(task) if task.slot > 0 => format!("{}.{}", annotations.name, task.slot),
-        Kind::Task(task) => format!("{}.{}", annotations.name, task.node_id),
+        Kind::Task(task) => slot_name(&annotations.name, task.slot, &task.node_id),
         _ => annotations.name.clone(),
     }
 }

@@ -295,3 +295,27 @@ async fn lists_are_filtered() {
         |f| f.labels = [("a".to_owned(), "c".to_owned())].into();
     assert_eq!(list(labels).await, 0);
 }
+
+#[test]
+fn raft_ticks_that_cannot_work_are_refused() {
+    for (heartbeat, election, expected) in [
+        (1, 3, ""),
+        (0, 10, "raft heartbeat tick and election tick must not be 0"),
+        (
+            10,
+            10,
+            "raft election tick must be greater than heartbeat tick, and 10 is not greater than 10",
+        ),
+        (
+            1,
+            10_000,
+            "raft election tick must be at most 6000, and 10000 is greater",
+        ),
+    ] {
+        let mut spec = ClusterSpec::default();
+        spec.annotations_mut().name = super::NAME.to_owned();
+        spec.raft_mut().heartbeat_tick = heartbeat;
+        spec.raft_mut().election_tick = election;
+        assert_eq!(crate::control::testing::text(super::check(&spec)), expected);
+    }
+}

@@ -2,10 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::{
-    rotation::split,
-    v1::{Config, Secret, Service, ServiceSpec, task_spec::Runtime},
-};
+use skep_model::rotation::split;
+use skep_proto::v1::{Config, Secret, Service, ServiceSpec, task_spec::Runtime};
 use skep_store::Tx;
 
 use crate::control::ApiError;

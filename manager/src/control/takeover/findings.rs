@@ -2,7 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skep_orchestrator::{constraint, heartbeat};
+use skep_model::constraint;
+use skep_orchestrator::heartbeat;
 use skep_proto::{
     skep::{TakeoverFinding, takeover_finding::Severity},
     v1::{

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream::BoxStream};
+use skep_model::executor;
 use skep_proto::{
-    executor,
     skep::{
         Checkpoint, CheckpointChunk, CheckpointProgress, CheckpointResult, CreateCheckpointRequest,
         ListCheckpointsRequest, ListCheckpointsResponse, MoveTaskRequest, NodeCommand,

@@ -11,7 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use prost::Message as _;
-use skep_proto::overlay::ENGINE_GOSSIP as ENGINE_PORT;
+use skep_model::overlay::ENGINE_GOSSIP as ENGINE_PORT;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream, UdpSocket},

@@ -94,8 +94,8 @@ fn fields(cluster: &Cluster) -> Fields {
         })
         .section("Networks", |section| {
             let label = |name| spec.annotations().labels.get(name);
-            section.maybe("Mixed with engines", label(skep_proto::overlay::MIX));
-            section.maybe("All encrypted", label(skep_proto::overlay::ENCRYPT));
+            section.maybe("Mixed with engines", label(skep_model::labels::MIX.name));
+            section.maybe("All encrypted", label(skep_model::labels::ENCRYPT.name));
         })
         .section("Dispatcher", |section| {
             section.maybe(

@@ -4,11 +4,8 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, ValueEnum, builder::NonEmptyStringValueParser, value_parser};
 use skep_client::lookup;
-use skep_proto::{
-    overlay,
-    placement::STRATEGY,
-    v1::{Cluster, ClusterSpec, KeyRotation},
-};
+use skep_model::labels::{self, STRATEGY};
+use skep_proto::v1::{Cluster, ClusterSpec, KeyRotation};
 
 use super::{change, key};
 use crate::{
@@ -135,11 +132,11 @@ impl Update {
         }
         if let Some(strategy) = &self.strategy {
             let labels = &mut spec.annotations_mut().labels;
-            labels.insert(STRATEGY.to_owned(), strategy.clone());
+            labels.insert(STRATEGY.name.to_owned(), strategy.clone());
         }
         for (label, value) in [
-            (overlay::MIX, self.mix_networks),
-            (overlay::ENCRYPT, self.encrypt_networks),
+            (labels::MIX.name, self.mix_networks),
+            (labels::ENCRYPT.name, self.encrypt_networks),
         ] {
             let labels = &mut spec.annotations_mut().labels;
             labels.extend(value.map(|it| (label.to_owned(), it.to_string())));
@@ -234,8 +231,9 @@ mod tests {
         assert_eq!(seconds(spec.ca_config().node_cert_expiry), 720 * 3600);
         assert_eq!(seconds(spec.dispatcher().heartbeat_period), 10);
         assert_eq!(spec.orchestration().task_history_retention_limit, -1);
-        assert_eq!(spec.annotations().labels[STRATEGY], "binpack");
-        let labels = [overlay::MIX, overlay::ENCRYPT].map(|it| &spec.annotations().labels[it]);
+        assert_eq!(spec.annotations().labels[STRATEGY.name], "binpack");
+        let labels =
+            [labels::MIX.name, labels::ENCRYPT.name].map(|it| &spec.annotations().labels[it]);
         assert_eq!(labels, ["false", "true"]);
         let raft = spec.raft();
         assert_eq!((raft.snapshot_interval, raft.keep_old_snapshots), (5, 1));

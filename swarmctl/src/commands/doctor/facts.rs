@@ -204,9 +204,3 @@ pub(super) fn is_engine(node: &Node) -> bool {
     let mut plugins = engine.flat_map(|engine| &engine.plugins);
     plugins.any(|plugin| plugin.r#type == "Network" && plugin.name == "overlay")
 }
-
-/// Returns an engine label of a node.
-pub(super) fn label<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
-    let engine = node.description.as_ref()?.engine.as_ref()?;
-    engine.labels.get(name).map(String::as_str)
-}

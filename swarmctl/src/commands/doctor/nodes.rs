@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use skep_model::{features, node::label};
 use skep_proto::{
-    Timestamp, features,
+    Timestamp,
     v1::{Node, TaskState, node_status::State},
 };
 
 use super::{
-    facts::{Facts, is_engine, label},
+    facts::{Facts, is_engine},
     finding::{Finding, Severity},
     managers::validity,
 };

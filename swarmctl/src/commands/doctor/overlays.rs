@@ -1,9 +1,10 @@
 //! Shows what Skep's nodes have found out about their overlay networks.
 
-use skep_proto::{overlay, v1::node_status::State};
+use skep_model::{labels, node::label, overlay};
+use skep_proto::v1::node_status::State;
 
 use super::{
-    facts::{Facts, label},
+    facts::Facts,
     finding::{Finding, Severity},
 };
 use crate::output::node_name;
@@ -49,7 +50,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         .spec()
         .annotations()
         .labels
-        .get(overlay::ENCRYPT)
+        .get(labels::ENCRYPT.name)
         .is_some_and(|it| it == "true");
     let mut drivers = facts.networks.iter().flat_map(|it| &it.0.driver_state);
     let encrypts = encrypts_all || drivers.any(|it| it.options.contains_key("encrypted"));

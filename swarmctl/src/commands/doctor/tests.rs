@@ -483,7 +483,7 @@ fn an_unfinished_upgrade_is_found() {
         |facts| {
             let description = facts.nodes[0].description.get_or_insert_default();
             let labels = &mut description.engine.get_or_insert_default().labels;
-            labels.insert(skep_proto::features::VERSION.to_owned(), "0.2.0".to_owned());
+            labels.insert(skep_model::features::VERSION.to_owned(), "0.2.0".to_owned());
         },
         Severity::Warning,
         "0.1.0 on host-2 and host-3; 0.2.0 on host-1",

@@ -4,6 +4,7 @@ use std::{collections::HashMap, fmt};
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use skep_model::{image::without_digest, task::short_name};
 use skep_proto::v1::{
     Annotations, Meta, NodeRole, TaskState, WatchActionKind, node_spec::Availability,
     node_status::State as NodeState, object::Object as Kind, service_spec::Mode,
@@ -13,7 +14,7 @@ use skep_proto::v1::{
 use super::past::{Past, State};
 use crate::{
     commands::list::{Properties, labels},
-    output::{image_name, node_name, one_line, task_name},
+    output::{node_name, one_line},
 };
 
 /// A change that is visible to users.
@@ -171,7 +172,7 @@ fn subject(object: &Kind) -> Option<Subject<'_>> {
 
 fn name(object: &Kind, annotations: &Annotations) -> String {
     match object {
-        Kind::Task(task) => task_name(task),
+        Kind::Task(task) => short_name(task),
         Kind::Node(node) => node_name(node),
         _ => annotations.name.clone(),
     }
@@ -228,7 +229,7 @@ fn state(object: &Kind, nodes: &HashMap<String, String>) -> State {
                 _ => String::new(),
             };
             let image = match &spec.task().runtime {
-                Some(Runtime::Container(container)) => image_name(&container.image).to_owned(),
+                Some(Runtime::Container(container)) => without_digest(&container.image).to_owned(),
                 _ => String::new(),
             };
             let update = service.update_status.as_ref();

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use skep_client::{Client, lookup};
+use skep_model::task::short_name;
 use skep_proto::v1::{
     ListTasksRequest, Node, TaskState, list_tasks_request::Filters, node_spec::Availability,
 };
@@ -16,7 +17,7 @@ use crate::{
             moving::move_task,
         },
     },
-    output::{node_name, sort_tasks, task_name},
+    output::{node_name, sort_tasks},
 };
 
 /// Moves all tasks from nodes to others, and gives them no new ones.
@@ -95,7 +96,7 @@ async fn move_each(session: &mut Session<'_>, client: &Client, node: &Node) -> R
             Ok((_, text)) => text,
             // The ordinary drain moves it later.
             Err(Error::Client(skep_client::Error::Refused(status))) => {
-                let name = task_name(task);
+                let name = short_name(task);
                 format!("{name} does not keep its memory: {}", status.message())
             }
             Err(error) => return Err(error),

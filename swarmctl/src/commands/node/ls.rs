@@ -1,6 +1,7 @@
 //! `swarmctl node ls`.
 
 use clap::Args;
+use skep_model::node::hostname;
 use skep_proto::{
     skep::GetRaftStatusResponse,
     v1::{
@@ -68,12 +69,6 @@ impl Ls {
             versions.map(|it| one_line(&format!("The nodes run different versions: {it}"))),
         )
     }
-}
-
-fn hostname(node: &Node) -> &str {
-    node.description
-        .as_ref()
-        .map_or("", |description| &description.hostname)
 }
 
 pub(crate) fn status(node: &Node) -> String {

@@ -4,12 +4,9 @@
 //! in its place. The objects `db`, `db-v2`, `db-v3` are the versions of `db`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_proto::{
-    rotation,
-    v1::{
-        ListServicesRequest, Service, ServiceSpec, task_spec::Runtime,
-        update_service_request::Rollback,
-    },
+use skep_model::rotation;
+use skep_proto::v1::{
+    ListServicesRequest, Service, ServiceSpec, task_spec::Runtime, update_service_request::Rollback,
 };
 
 use super::{Payload, create};

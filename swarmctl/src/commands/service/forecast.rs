@@ -2,6 +2,7 @@
 
 use clap::Args;
 use skep_client::Client;
+use skep_model::task::slot_name;
 use skep_proto::{
     skep::{
         ForecastServiceRequest, ForecastServiceResponse, TaskForecast,
@@ -65,12 +66,8 @@ fn table(service: &str, tasks: &[TaskForecast], nodes: &NodeNames) -> Table {
             Action::Remove => before.to_owned(),
             _ => after.to_owned(),
         };
-        let slot = match task.slot {
-            0 if !node.is_empty() => node.clone(),
-            slot => slot.to_string(),
-        };
         table.row([
-            format!("{service}.{slot}"),
+            slot_name(service, task.slot, &node),
             task.action().as_str_name().to_lowercase(),
             node,
             task.reason.clone(),

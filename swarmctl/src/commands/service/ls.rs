@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use skep_model::image::without_digest;
 use skep_proto::v1::{
     ListServiceStatusesRequest, ListServicesRequest, Service,
     list_service_statuses_response::ServiceStatus, port_config::PublishMode, service_spec::Mode,
@@ -16,7 +17,7 @@ use crate::{
         list::{ListFlags, Properties, labels},
         show::mode,
     },
-    output::{Table, image_name, natural, published_port},
+    output::{Table, natural, published_port},
 };
 
 /// The keys that `--filter` accepts.
@@ -83,7 +84,7 @@ fn table(list: &ListFlags, services: &[Service], statuses: &[ServiceStatus]) -> 
             .cloned()
             .unwrap_or_default();
         let image = match &service.spec().task().runtime {
-            Some(Runtime::Container(container)) => image_name(&container.image),
+            Some(Runtime::Container(container)) => without_digest(&container.image),
             _ => "",
         };
         table.row([

@@ -2,12 +2,13 @@
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
+use skep_model::task::short_name;
 use skep_proto::skep::{
     CheckpointOptions, CheckpointProgress, CheckpointResult, CreateCheckpointRequest,
 };
 use tonic::Streaming;
 
-use crate::{Error, commands::Session, output::task_name, progress::Steps, spec::values};
+use crate::{Error, commands::Session, progress::Steps, spec::values};
 
 /// Saves the memory, the processes and the files of a running task. Prints the name of the checkpoint.
 ///
@@ -115,7 +116,7 @@ impl Create {
         let missing = || Error::answer("no checkpoint");
         let checkpoint = result.checkpoint.ok_or_else(missing)?;
         session.print_result(&checkpoint, &checkpoint.name)?;
-        let task = task_name(&task);
+        let task = short_name(&task);
         let note = match self.leave_running {
             true => format!("{task} continues{}", after(result.pause)),
             false => format!(

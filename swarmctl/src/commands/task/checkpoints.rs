@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
+use skep_model::task::short_name;
 use skep_proto::{
     skep::{Checkpoint, ListCheckpointsRequest},
     v1::{ListNodesRequest, ListTasksRequest},
@@ -17,7 +18,7 @@ use crate::{
         list::{ListFlags, Properties},
         show::bytes,
     },
-    output::{NodeNames, Table, ago, task_name},
+    output::{NodeNames, Table, ago},
 };
 
 /// The keys that `--filter` accepts for checkpoints.
@@ -49,7 +50,7 @@ impl Checkpoints {
         let nodes = NodeNames::new(&nodes.into_inner().nodes);
         let tasks = control.list_tasks(ListTasksRequest::default()).await?;
         let tasks = tasks.into_inner().tasks;
-        let tasks: BTreeMap<_, _> = tasks.iter().map(|it| (&*it.id, task_name(it))).collect();
+        let tasks: BTreeMap<_, _> = tasks.iter().map(|it| (&*it.id, short_name(it))).collect();
         let name = |checkpoint: &Checkpoint| {
             let name = tasks.get(&*checkpoint.task_id);
             name.map_or("", String::as_str).to_owned()

@@ -2,6 +2,7 @@
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
+use skep_model::task::short_name;
 use skep_proto::v1::{Task, TaskState, task_status::RuntimeStatus};
 
 use crate::{
@@ -11,7 +12,7 @@ use crate::{
         inspect::{InspectFlags, separate},
         show,
     },
-    output::{Fields, enum_name, moment, published_ports, task_name},
+    output::{Fields, enum_name, moment, published_ports},
 };
 
 /// Shows tasks.
@@ -42,7 +43,7 @@ fn fields(task: &Task) -> Fields {
     let mut fields = Fields::default();
     fields
         .add("ID", &task.id)
-        .add("Name", task_name(task))
+        .add("Name", short_name(task))
         .add("Service", &task.service_id);
     if task.slot > 0 {
         fields.add("Slot", task.slot);

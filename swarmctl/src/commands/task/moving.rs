@@ -2,17 +2,14 @@
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::{Client, lookup};
+use skep_model::task::short_name;
 use skep_proto::{
     skep::{CheckpointResult, MoveTaskRequest},
     v1::{GetNodeRequest, Task},
 };
 
 use super::checkpoint::{OptionFlags, OutputFlags, after};
-use crate::{
-    Error,
-    commands::Session,
-    output::{node_name, task_name},
-};
+use crate::{Error, commands::Session, output::node_name};
 
 /// Moves a running task to another node, where it continues with its memory.
 ///
@@ -69,6 +66,6 @@ pub(crate) async fn move_task(
     let node = node
         .as_ref()
         .map_or_else(|| result.node_id.clone(), node_name);
-    let text = format!("{} runs on {node}{}", task_name(task), after(result.pause));
+    let text = format!("{} runs on {node}{}", short_name(task), after(result.pause));
     Ok((result, text))
 }

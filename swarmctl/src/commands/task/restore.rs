@@ -2,10 +2,11 @@
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
+use skep_model::task::short_name;
 use skep_proto::skep::RestoreCheckpointRequest;
 
 use super::checkpoint::{OutputFlags, after};
-use crate::{Error, commands::Session, output::task_name};
+use crate::{Error, commands::Session};
 
 /// Restores a task from a checkpoint. The task loses all progress since that checkpoint.
 #[derive(Debug, Args)]
@@ -38,7 +39,7 @@ impl Restore {
         let name = checkpoint.map_or(&self.checkpoint, |checkpoint| &checkpoint.name);
         let text = format!(
             "{} continues from checkpoint {name}{}",
-            task_name(&task),
+            short_name(&task),
             after(result.pause)
         );
         session.print_result(&result, &text)

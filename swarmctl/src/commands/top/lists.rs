@@ -6,6 +6,7 @@ use std::{
 };
 
 use jiff::Timestamp;
+use skep_model::{image::without_digest, task::short_name};
 use skep_proto::v1::{
     Node, Service, Task, TaskSpec, TaskState, node_spec::Availability, node_status::State,
     service_spec::Mode, task_spec::Runtime, update_status::UpdateState,
@@ -17,7 +18,7 @@ use crate::{
         node::{Room, availability, cpus, manager_status, rooms, status},
         show::bytes,
     },
-    output::{enum_name, image_name, natural, node_name, one_line, task_name},
+    output::{enum_name, natural, node_name, one_line},
 };
 
 /// A list with a heading.
@@ -120,7 +121,7 @@ pub(super) fn services(model: &Model) -> List {
     let rows = model.services.values().map(|service| {
         let count = counts.get(&*service.id).unwrap_or(&none);
         let image = match &service.spec().task().runtime {
-            Some(Runtime::Container(container)) => image_name(&container.image),
+            Some(Runtime::Container(container)) => without_digest(&container.image),
             _ => "",
         };
         Row {
@@ -270,7 +271,7 @@ pub(super) fn tasks(model: &Model, now: Timestamp, is_shown: impl Fn(&Task) -> b
         Row {
             id: task.id.clone(),
             cells: vec![
-                Cell::new(&task_name(task)),
+                Cell::new(&short_name(task)),
                 Cell::new(&enum_name(status.state, TaskState::as_str_name)).bad_if(has_failed),
                 Cell::ordered(short_age(age), age as f64),
                 Cell::new(&model.node_name(&task.node_id)),

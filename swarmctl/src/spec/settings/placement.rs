@@ -1,10 +1,8 @@
 //! The flags for placement rules that are stored in labels.
 
 use clap::Args;
-use skep_proto::{
-    placement::{AFFINITIES, CONSTRAINTS, STRATEGY},
-    v1::ServiceSpec,
-};
+use skep_model::labels::{AFFINITIES, CONSTRAINTS, STRATEGY};
+use skep_proto::v1::ServiceSpec;
 
 /// The values of `--strategy`.
 pub const STRATEGIES: [&str; 3] = ["spread", "binpack", "random"];
@@ -28,9 +26,9 @@ impl PlacementFlags {
     /// Writes the labels of the given flags.
     pub(super) fn apply(&self, spec: &mut ServiceSpec) {
         let flags = [
-            (STRATEGY, self.strategy.as_slice()),
-            (AFFINITIES, &self.affinity),
-            (CONSTRAINTS, &self.node_rule),
+            (STRATEGY.name, self.strategy.as_slice()),
+            (AFFINITIES.name, &self.affinity),
+            (CONSTRAINTS.name, &self.node_rule),
         ];
         for (label, values) in flags.into_iter().filter(|(_, values)| !values.is_empty()) {
             let labels = &mut spec.annotations_mut().labels;
@@ -62,8 +60,8 @@ mod tests {
         };
         second.apply(&mut spec);
         let labels = &spec.annotations().labels;
-        assert_eq!(labels[STRATEGY], "binpack");
-        assert_eq!(labels[AFFINITIES], "service==a, service!=b");
-        assert!(!labels.contains_key(CONSTRAINTS));
+        assert_eq!(labels[STRATEGY.name], "binpack");
+        assert_eq!(labels[AFFINITIES.name], "service==a, service!=b");
+        assert!(!labels.contains_key(CONSTRAINTS.name));
     }
 }

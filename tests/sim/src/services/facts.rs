@@ -3,10 +3,8 @@
 
 use std::time::Duration;
 
-use skep_orchestrator::{
-    constraint,
-    time::{Time, duration_or},
-};
+use skep_model::constraint;
+use skep_orchestrator::time::{Time, duration_or};
 use skep_proto::v1::{
     Node, NodeStatus, PortConfig, Service, Task, TaskSpec, TaskState, UpdateConfig,
     node_spec::Availability, node_status::State, port_config::PublishMode, service_spec::Mode,

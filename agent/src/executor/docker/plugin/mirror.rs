@@ -3,7 +3,8 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bollard::models::{EndpointSettings, Ipam, NetworkCreateRequest, NetworkDisconnectRequest};
-use skep_proto::{overlay::DRIVER, skep::OverlayNetwork};
+use skep_model::overlay::DRIVER;
+use skep_proto::skep::OverlayNetwork;
 use tokio::time::{sleep, timeout};
 
 use super::{NETWORK_OPTION, Plugin, TASK_OPTION};

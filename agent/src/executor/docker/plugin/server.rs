@@ -15,7 +15,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
-use skep_proto::overlay::DRIVER;
+use skep_model::overlay::DRIVER;
 use tokio::{net::UnixListener, task::JoinSet, time::sleep};
 
 use super::{NETWORK_OPTION, Plugin, TASK_OPTION, interface};

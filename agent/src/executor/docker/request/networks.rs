@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 
 use bollard::models::{EndpointSettings, NetworkingConfig, PortBinding, PortMap};
+use skep_model::labels::PREDEFINED;
 use skep_proto::v1::{
     self,
     port_config::{Protocol, PublishMode},
@@ -14,9 +15,6 @@ use skep_proto::v1::{
 
 use super::{map, some};
 use crate::overlays::is_overlay;
-
-/// The label of networks that exist on every engine, such as `host`.
-const PREDEFINED: &str = "com.docker.swarm.predefined";
 
 /// A network to attach after the container was created.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,11 +1,9 @@
 //! Converts security settings to options of the engine.
 
-use skep_proto::{
-    executor,
-    v1::{
-        Privileges,
-        privileges::{app_armor_opts::AppArmorMode, seccomp_opts::SeccompMode},
-    },
+use skep_model::executor;
+use skep_proto::v1::{
+    Privileges,
+    privileges::{app_armor_opts::AppArmorMode, seccomp_opts::SeccompMode},
 };
 
 pub(super) fn convert(privileges: Option<&Privileges>) -> Result<Vec<String>, String> {

@@ -2,8 +2,9 @@
 
 use std::{io, process::Command};
 
-use nix::sys::signal::{SigSet, Signal as Received};
+use nix::sys::{signal::SigSet, signalfd::SignalFd};
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process, wait};
+use rustix_libc_wrappers::process::SignalExt as _;
 
 /// Starts the command, and calls `started` once it runs. Returns its exit code, or 128 + n after signal n.
 pub(super) fn run(mut command: Command, started: impl FnOnce()) -> io::Result<i32> {
@@ -13,22 +14,21 @@ pub(super) fn run(mut command: Command, started: impl FnOnce()) -> io::Result<i3
     // so the loop reaps before it waits.
     let signals = SigSet::all();
     signals.thread_block()?;
+    // `SigSet::wait` would panic at a real-time signal.
+    let pending = SignalFd::new(&signals)?;
     // The kernel discards a signal for PID 1 unless it is blocked or handled. So no stop signal may come earlier.
     started();
     loop {
         if let Some(code) = reap(main)? {
             return Ok(code);
         }
-        match signals.wait() {
-            Ok(Received::SIGCHLD) => {}
-            Ok(signal) => {
-                if let Some(signal) = Signal::from_named_raw(signal as i32) {
-                    // An error means that the command has just ended.
-                    let _ = kill_process(main, signal);
-                }
-            }
-            // A signal without a name.
-            Err(_) => {}
+        let number = pending.read_signal()?.map(|it| it.ssi_signo.cast_signed());
+        if let Some(signal) = number
+            .and_then(Signal::from_raw)
+            .filter(|it| *it != Signal::CHILD)
+        {
+            // An error means that the command has just ended.
+            let _ = kill_process(main, signal);
         }
     }
 }
@@ -65,7 +65,7 @@ mod tests {
             let blocked = SigSet::thread_get_mask().unwrap();
             panic!(
                 "SIGTERM is blocked: {}",
-                blocked.contains(Received::SIGTERM)
+                blocked.contains(nix::sys::signal::SIGTERM)
             );
         });
     }

@@ -1,0 +1,332 @@
+//! All labels with the prefix `skep.`. They carry what SwarmKit's objects have no field for, so every client and stack
+//! file can set them. The tables of `docs/labels.md` come from here.
+
+mod values;
+
+use std::{collections::BTreeMap, fmt, marker::PhantomData, net::IpAddr, time::Duration};
+
+use skep_proto::v1::{Annotations, ServiceSpec};
+
+pub use self::values::Value;
+use crate::{
+    constraint::Subject,
+    executor, features, overlay,
+    placement::{self, Rule, Strategy, Target},
+    service::container,
+};
+
+/// Docker's label with the name of an object's stack.
+pub const STACK: &str = "com.docker.stack.namespace";
+
+/// Docker's label of networks that each node has without the cluster, such as `host`. Engines then use their own
+/// network with this name.
+pub const PREDEFINED: &str = "com.docker.swarm.predefined";
+
+/// The label of the network `host` in a cluster that has received its ingress network in an upgrade.
+pub const HAD_INGRESS: &str = "skep.had-ingress";
+
+/// The start of the names of all labels.
+const PREFIX: &str = "skep.";
+
+/// The number of characters of a label that are compared with the known names.
+const MAX_NAME: usize = 64;
+
+/// The labels of an object.
+pub type Labels = BTreeMap<String, String>;
+
+/// The kind of object on which a label has an effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// A service.
+    Service,
+    /// The cluster.
+    Cluster,
+    /// A node.
+    Node,
+}
+
+/// A label that users set, with a value of type `T`. It is displayed as its name.
+#[derive(Debug)]
+pub struct Label<T> {
+    /// The name of the label.
+    pub name: &'static str,
+    value: PhantomData<T>,
+}
+
+impl<T: Value> Label<T> {
+    /// Returns the value. One that cannot be read counts as absent. The API refuses it, but a Docker manager may have
+    /// stored it.
+    pub fn get(&self, labels: &Labels) -> Option<T> {
+        T::parse(labels.get(self.name)?).ok()
+    }
+}
+
+impl<T> fmt::Display for Label<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+/// The description of a label that users set.
+#[derive(Debug)]
+pub struct Setting {
+    /// The name of the label.
+    pub name: &'static str,
+    /// The objects that can have it.
+    pub owners: &'static [Owner],
+    /// The form of its value.
+    pub form: &'static str,
+    /// Its effect.
+    pub meaning: &'static str,
+    problem: fn(&str) -> Option<String>,
+}
+
+macro_rules! settings {
+    ($($constant:ident: $type:ty = $name:expr, $($owner:ident)|+, $meaning:literal;)*) => {
+        $(#[doc = $meaning]
+        pub const $constant: Label<$type> = Label { name: $name, value: PhantomData };)*
+
+        /// The labels that users set.
+        pub const SETTINGS: &[Setting] = &[$(Setting {
+            name: $name,
+            owners: &[$(Owner::$owner),+],
+            form: <$type>::FORM,
+            meaning: $meaning,
+            problem: |text| <$type as Value>::parse(text).err(),
+        }),*];
+    };
+}
+
+settings! {
+    REBALANCE: bool = "skep.rebalance", Service,
+        "Tasks move, one at a time, to nodes that have joined or returned. This needs the strategy `spread` and no placement preferences.";
+    LOST_NODE_GRACE: Duration = "skep.lost-node.grace", Service,
+        "The tasks of a node that is down are replaced only after this time.";
+    STOP_WHEN_ISOLATED: Duration = executor::STOP_WHEN_ISOLATED, Service,
+        "A task stops by itself if its node has not reached the managers for this time.";
+    STRATEGY: Strategy = skep_proto::placement::STRATEGY, Service | Cluster,
+        "The order in which nodes receive tasks. The cluster's value is the default of all services.";
+    CONSTRAINTS: Vec<Rule<Subject>> = skep_proto::placement::CONSTRAINTS, Service,
+        "The nodes that tasks need or prefer.";
+    AFFINITIES: Vec<Rule<Target>> = skep_proto::placement::AFFINITIES, Service,
+        "The services beside which tasks run, or do not run.";
+    MIX: bool = "skep.mix-networks", Cluster,
+        "Skep's nodes and Docker engines share networks.";
+    ENCRYPT: bool = "skep.encrypt-networks", Cluster,
+        "All overlay networks are encrypted.";
+    ADDRESS: IpAddr = "skep.data-path-addr", Node,
+        "Other nodes reach the overlay networks of the node at this address instead of its usual one.";
+}
+
+/// The engine labels that nodes report, with their values.
+pub const REPORTED: [(&str, &str); 10] = [
+    (features::VERSION, "the version of `swarmd`"),
+    (features::FEATURES, "its features, separated by commas"),
+    (
+        executor::UNAVAILABLE,
+        "why the node cannot run tasks at the moment",
+    ),
+    (
+        executor::CHECKPOINTS,
+        "`true` if it can create and restore checkpoints",
+    ),
+    (
+        executor::MOVES,
+        "`true` if its checkpoints can continue on other nodes",
+    ),
+    (executor::NO_CHECKPOINTS, "why it has no checkpoints"),
+    (overlay::UNAVAILABLE, "why it has no overlay networks"),
+    (overlay::NO_ENCRYPTION, "why it cannot encrypt them"),
+    (
+        overlay::PORT,
+        "its UDP port for them, if that is not the cluster's",
+    ),
+    (overlay::PUBLIC_KEY, "its public key for WireGuard"),
+];
+
+/// The settings of a service that concern its life on nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Settings {
+    /// The value of [`REBALANCE`].
+    pub rebalance: bool,
+    /// The value of [`LOST_NODE_GRACE`].
+    pub lost_node_grace: Duration,
+    /// The value of [`STOP_WHEN_ISOLATED`].
+    pub stop_when_isolated: Option<Duration>,
+}
+
+impl Settings {
+    /// Returns the settings of a stored spec.
+    pub fn of(spec: &ServiceSpec) -> Self {
+        let labels = &spec.annotations().labels;
+        Self {
+            rebalance: REBALANCE.get(labels).unwrap_or_default(),
+            lost_node_grace: LOST_NODE_GRACE.get(labels).unwrap_or_default(),
+            stop_when_isolated: STOP_WHEN_ISOLATED.get(labels),
+        }
+    }
+}
+
+/// The placement rules of a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rules {
+    /// The value of [`STRATEGY`].
+    pub strategy: Option<Strategy>,
+    /// The value of [`CONSTRAINTS`].
+    pub constraints: Vec<Rule<Subject>>,
+    /// The value of [`AFFINITIES`].
+    pub affinities: Vec<Rule<Target>>,
+}
+
+impl Rules {
+    /// Returns the rules of stored labels.
+    pub fn of(annotations: &Annotations) -> Self {
+        let labels = &annotations.labels;
+        Self {
+            strategy: STRATEGY.get(labels),
+            constraints: CONSTRAINTS.get(labels).unwrap_or_default(),
+            affinities: AFFINITIES.get(labels).unwrap_or_default(),
+        }
+    }
+}
+
+/// Returns why an object cannot have this label with this value.
+pub fn problem(owner: Owner, label: &str, value: &str) -> Option<String> {
+    let reason = match SETTINGS.iter().find(|it| it.name == label) {
+        Some(known) if known.owners.contains(&owner) => (known.problem)(value)?,
+        _ if owner == Owner::Node || !label.starts_with(placement::PREFIX) => return None,
+        Some(_) => format!("only services can have it; the cluster can have {STRATEGY}"),
+        None => format!("unknown; the labels are {STRATEGY}, {CONSTRAINTS} and {AFFINITIES}"),
+    };
+    Some(format!("label {label}: {reason}"))
+}
+
+/// Returns a warning for each label of a service that looks like a setting and has no effect.
+pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
+    let names = || {
+        let settings = SETTINGS
+            .iter()
+            .filter(|it| it.owners.contains(&Owner::Service));
+        settings.map(|it| it.name)
+    };
+    let warn = move |(label, value): (&String, &String)| {
+        if let Some(problem) = problem(Owner::Service, label, value) {
+            return Some(format!("{problem}; it has no effect"));
+        }
+        let start = String::from_iter(label.chars().take(MAX_NAME)).to_lowercase();
+        let is_meant = start.starts_with(PREFIX) || start.starts_with("skep_");
+        let nearest =
+            is_meant.then(|| names().min_by_key(|it| strsim::levenshtein(it, &start)))??;
+        (nearest != label).then(|| {
+            format!("the label {label} is not known and has no effect; did you mean {nearest}?")
+        })
+    };
+    // In a stack file, this is an easy mistake.
+    let misplaced = names().filter(|name| {
+        container(spec.task()).is_some_and(|container| container.labels.contains_key(*name))
+    });
+    let misplaced = misplaced.map(|label| {
+        format!("the label {label} has no effect on a container; set it on the service (deploy.labels in a stack file)")
+    });
+    spec.annotations()
+        .labels
+        .iter()
+        .filter_map(warn)
+        .chain(misplaced)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bad_value_is_refused_with_the_name_of_its_label() {
+        let of_service = |label, value| problem(Owner::Service, label, value);
+        assert_eq!(of_service("other", "x"), None);
+        assert_eq!(of_service(LOST_NODE_GRACE.name, "1m 30s"), None);
+        assert_eq!(
+            of_service(REBALANCE.name, "yes").unwrap(),
+            "label skep.rebalance: 'yes' is not true or false"
+        );
+        assert_eq!(
+            of_service(LOST_NODE_GRACE.name, "90").unwrap(),
+            "label skep.lost-node.grace: '90' is not a duration such as 30s or 5m"
+        );
+    }
+
+    #[test]
+    fn the_manual_has_the_tables_of_all_labels() {
+        let settings = SETTINGS.iter().map(|it| {
+            let owners = Vec::from_iter(it.owners.iter().map(|owner| format!("{owner:?}")));
+            let owners = owners.join(", ").to_lowercase();
+            format!(
+                "| `{}` | {owners} | {} | {} |\n",
+                it.name, it.form, it.meaning
+            )
+        });
+        let reported = REPORTED.map(|(name, value)| format!("| `{name}` | {value} |\n"));
+        for rows in [String::from_iter(settings), reported.concat()] {
+            let page = include_str!("../../docs/labels.md");
+            assert!(
+                page.contains(&format!("-|\n{rows}\n")),
+                "docs/labels.md needs:\n{rows}"
+            );
+        }
+    }
+
+    fn spec(labels: &[(&str, &str)]) -> ServiceSpec {
+        let mut spec = ServiceSpec::default();
+        let labels = labels
+            .iter()
+            .map(|&(label, value)| (label.to_owned(), value.to_owned()));
+        spec.annotations_mut().labels.extend(labels);
+        spec
+    }
+
+    #[test]
+    fn only_the_bad_label_of_a_stored_service_is_dropped() {
+        let spec = spec(&[
+            (LOST_NODE_GRACE.name, "soon"),
+            (REBALANCE.name, "true"),
+            (AFFINITIES.name, "?"),
+            (STRATEGY.name, "binpack"),
+        ]);
+        assert!(Settings::of(&spec).rebalance);
+        assert!(Rules::of(spec.annotations()).strategy.is_some());
+        let warnings = Vec::from_iter(warnings(&spec));
+        assert!(
+            matches!(&warnings[..], [a, b] if a.contains(LOST_NODE_GRACE.name) && b.contains(AFFINITIES.name))
+        );
+    }
+
+    #[test]
+    fn a_mistyped_label_is_answered_with_the_nearest_name() {
+        for (label, nearest) in [
+            ("skep.isolated-node.stop_after", STOP_WHEN_ISOLATED.name),
+            ("Skep.Rebalance", REBALANCE.name),
+            ("skep_lost_node_grace", LOST_NODE_GRACE.name),
+        ] {
+            let text = String::from_iter(warnings(&spec(&[(label, "1m")])));
+            assert!(
+                text.ends_with(&format!("did you mean {nearest}?")),
+                "{text}"
+            );
+        }
+        assert_eq!(
+            warnings(&spec(&[(REBALANCE.name, "true"), ("skeptic", "x")])).count(),
+            0
+        );
+    }
+
+    #[test]
+    fn a_setting_among_the_labels_of_the_container_is_named() {
+        let mut spec = spec(&[]);
+        spec.task_mut().runtime = Some(skep_proto::v1::task_spec::Runtime::Container(
+            skep_proto::v1::ContainerSpec {
+                labels: [(REBALANCE.name.to_owned(), "true".to_owned())].into(),
+                ..Default::default()
+            },
+        ));
+        assert!(String::from_iter(warnings(&spec)).contains("deploy.labels"));
+    }
+}

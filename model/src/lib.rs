@@ -1,0 +1,20 @@
+//! What the objects of a cluster mean. Managers, nodes and clients take their rules from here, so that they agree.
+//!
+//! # Rules
+//! - Every function is pure. It sees one object or request, and never the cluster.
+//! - A rule that two crates need belongs here. `skep-proto` keeps the rules that it has released, and gets no new ones.
+
+pub mod constraint;
+pub mod executor;
+pub mod features;
+pub mod image;
+pub mod labels;
+pub mod node;
+pub mod overlay;
+pub mod placement;
+pub mod rotation;
+pub mod service;
+pub mod signal;
+pub mod task;
+pub mod template;
+pub mod validate;
