@@ -12,7 +12,6 @@
 
 mod object;
 mod read;
-mod syntax;
 mod values;
 
 use crate::convert::Invalid;
@@ -29,8 +28,8 @@ pub const MAX_ENTRIES: usize = 16_384;
 /// Reads the body of a request. An empty body gives the default value, as engines do.
 ///
 /// # Errors
-/// Returns the engine's message if the body is not JSON, if a value has the wrong type, or if something follows the
-/// JSON value.
+/// Fails if the body is not JSON, if a value has the wrong type, or if something follows the JSON value. Only the
+/// messages for syntax differ from an engine's.
 pub fn from_slice<T: Read>(body: &[u8]) -> Result<T, Invalid> {
     read::from_slice(body)
 }

@@ -31,7 +31,8 @@
 //!   expression.
 //! - The answer to a new or changed service has warnings if no node can run it, or if its settings contradict each
 //!   other.
-//! - Error messages begin with the message of an engine. Some continue with advice.
+//! - Error messages begin with the message of an engine. Some continue with advice. Syntax errors in JSON have
+//!   other words, with the line and the column.
 //! - Settings that no node could use are refused at once. An engine accepts a relative path for a bind mount, an
 //!   unknown signal or a subnet that overlaps with another one, and then all tasks are rejected.
 //! - Managers do not create volumes yet, and they do not keep old snapshots.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, marker::PhantomData};
 
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
-use super::{MAX_ENTRIES, syntax};
+use super::MAX_ENTRIES;
 use crate::convert::Invalid;
 
 /// A value that is neither a list nor an object, and not `null`.
@@ -322,9 +322,7 @@ pub(super) fn from_slice<T: Read>(body: &[u8]) -> Result<T, Invalid> {
         if body.trim_ascii().is_empty() {
             return Invalid::new("invalid JSON: got EOF while reading request body");
         }
-        // Go looks at the syntax of the whole value before it looks at types.
-        let mistake = syntax::mistake(body).or(context.wrong.take());
-        let message = mistake.unwrap_or_else(|| error.to_string());
+        let message = context.wrong.take().unwrap_or_else(|| error.to_string());
         Invalid::new(format!("invalid JSON: {message}"))
     })?;
     source

@@ -196,11 +196,14 @@ fn a_body_that_is_not_json_is_refused_as_an_engine_does() {
     for (body, expected) in [
         (
             "{bad",
-            "invalid JSON: invalid character 'b' looking for beginning of object key string",
+            "invalid JSON: key must be a string at line 1 column 2",
         ),
         (" ", "invalid JSON: got EOF while reading request body"),
         ("{}{}", "unexpected content after JSON"),
-        ("{\"Name\": 5, ", "invalid JSON: unexpected EOF"),
+        (
+            "{",
+            "invalid JSON: EOF while parsing an object at line 1 column 1",
+        ),
         (
             "[]",
             "invalid JSON: json: cannot unmarshal array into Go value of type swarm.ServiceSpec",

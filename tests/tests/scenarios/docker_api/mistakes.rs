@@ -160,7 +160,7 @@ async fn services_are_refused_as_an_engine_does() {
                 create,
                 json!("{bad"),
                 400,
-                "invalid JSON: invalid character 'b' looking for beginning of object key string",
+                "invalid JSON: key must be a string at line 1 column 2",
             ),
             ("DELETE /services/nosuch", json!(null), 404, "service nosuch not found"),
             ("GET /services/nosuch", json!(null), 404, "service nosuch not found"),
