@@ -1,7 +1,7 @@
 //! The time for an append to the log, compared with other storage and with the disk itself.
 //!
 //! Appends batches of several sizes to both logs of the product, to a log in memory, and to a bare
-//! file. With `--features raft-engine`, it also appends them to the log of TiKV. Each target runs
+//! file. Each target runs
 //! alone, and then as three concurrent instances on one disk, as in a cluster on one machine. The
 //! targets take turns, so that other load on the machine affects all of them.
 //!
@@ -14,9 +14,6 @@
     clippy::print_stdout,
     reason = "the benchmark prints its results"
 )]
-
-#[cfg(feature = "raft-engine")]
-mod engine_log;
 
 use std::{
     fs::File,
@@ -66,20 +63,11 @@ fn open(name: &str, dir: &Path) -> Target {
         "fdatasync, no log" => sync(dir),
         "segments" => log(open_log(dir, LogKind::Segments).unwrap()),
         "sled" => log(open_log(dir, LogKind::Sled).unwrap()),
-        #[cfg(feature = "raft-engine")]
-        "raft-engine" => log(engine_log::EngineLog::open(dir)),
         _ => log(MemoryLog::default()),
     }
 }
 
-const NAMES: &[&str] = &[
-    "fdatasync, no log",
-    "segments",
-    "sled",
-    #[cfg(feature = "raft-engine")]
-    "raft-engine",
-    "memory",
-];
+const NAMES: &[&str] = &["fdatasync, no log", "segments", "sled", "memory"];
 
 /// Runs one turn of all `targets` concurrently. Returns the duration of each append.
 fn turn(targets: &mut [Target], turn: usize, count: usize) -> Vec<Duration> {
