@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs, path::Path, thread};
 use skep_model::features;
 use skep_proto::v1;
 
-use crate::executor::Executor;
+use crate::executor::{Executor, local::procfs};
 
 /// The version that users see as the engine version of this node.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -67,9 +67,7 @@ fn nano_cpus() -> i64 {
 /// Returns the memory for tasks in bytes: that of the machine, or less if the daemon's control
 /// group has a limit. Returns 0 if it is unknown.
 fn memory_bytes() -> i64 {
-    let machine = fs::read_to_string("/proc/meminfo")
-        .ok()
-        .and_then(|text| total(&text));
+    let machine = procfs::memory().ok().map(|it| it.mem_total.cast_signed());
     let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limit = memory_limit(Path::new("/sys/fs/cgroup"), &own);
     match (machine, limit) {
@@ -100,15 +98,6 @@ fn memory_limit(root: &Path, own: &str) -> Option<i64> {
         })
         .filter(|limit: &i64| *limit > 0)
         .min()
-}
-
-/// Reads `MemTotal` from the content of `/proc/meminfo`, in bytes.
-fn total(meminfo: &str) -> Option<i64> {
-    let line = meminfo
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let kilobytes: i64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    kilobytes.checked_mul(1024)
 }
 
 #[cfg(test)]
@@ -150,15 +139,5 @@ mod tests {
         limit("memory/c", "memory.limit_in_bytes", "700\n");
         assert_eq!(of("4:memory:/c\n0::/\n"), Some(700));
         assert_eq!(of("garbage\n0\n"), None);
-    }
-
-    #[test]
-    fn memory_is_read_in_kilobytes() {
-        assert_eq!(
-            total("MemFree: 1 kB\nMemTotal:       2048 kB\n"),
-            Some(2 << 20)
-        );
-        assert_eq!(total("MemTotal: many kB\n"), None);
-        assert_eq!(total(""), None);
     }
 }

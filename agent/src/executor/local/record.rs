@@ -31,7 +31,7 @@ impl ProcessIdentity {
         let stat = procfs::stat(pid)?;
         Some(Self {
             pid: pid.as_raw_nonzero().get(),
-            start_time: stat.start_time,
+            start_time: stat.starttime,
         })
     }
 

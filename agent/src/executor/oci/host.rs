@@ -3,8 +3,7 @@
 use std::{
     ffi::OsString,
     io,
-    os::unix::net::UnixStream,
-    os::unix::process::CommandExt as _,
+    os::unix::{net::UnixStream, process::CommandExt as _},
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::Arc,
@@ -12,6 +11,7 @@ use std::{
 };
 
 use oci_spec::runtime::{Capabilities, Capability};
+use procfs_core::{FromRead as _, process::Status};
 use skep_images::Store;
 use skep_network::bridge::BridgeDriver;
 
@@ -170,32 +170,8 @@ impl Host {
 
 /// Returns the capabilities that this process has, and so can give to containers.
 pub(super) fn capabilities() -> io::Result<Capabilities> {
-    let status = std::fs::read_to_string("/proc/self/status")?;
-    Ok(parse_capabilities(&status))
-}
-
-fn parse_capabilities(status: &str) -> Capabilities {
-    let set = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    let set = set.and_then(|set| u64::from_str_radix(set.trim(), 16).ok());
-    let has = |number: usize| set.unwrap_or_default() & (1 << number) != 0;
-    let all = CAPABILITIES.iter().enumerate();
-    all.filter(|(number, _)| has(*number))
-        .map(|(_, capability)| *capability)
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn capabilities_are_bits() {
-        let of = |text: &str| parse_capabilities(text);
-        assert_eq!(
-            of("Name:\tx\nCapEff:\t0000000000200001\n"),
-            [Capability::Chown, Capability::SysAdmin].into()
-        );
-        assert_eq!(of("CapEff:\t000001ffffffffff\n").len(), 41);
-        assert!(of("CapEff:\tx\n").is_empty() && of("").is_empty());
-    }
+    let status = Status::from_file("/proc/self/status").map_err(io::Error::other)?;
+    let all = CAPABILITIES.into_iter().enumerate();
+    let own = all.filter(|(number, _)| status.capeff & (1 << number) != 0);
+    Ok(own.map(|(_, capability)| capability).collect())
 }

@@ -10,7 +10,7 @@ use std::{
 
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
-use crate::disk;
+use crate::{disk, executor::local::procfs};
 
 /// The largest number of files. CRIU writes about ten for a process.
 const MAX_FILES: usize = 1_000_000;
@@ -27,7 +27,7 @@ impl Scratch {
         remove(bundle)?;
         let path = path(bundle);
         disk::create_dir(&path)?;
-        let free = available(&fs::read_to_string("/proc/meminfo")?);
+        let free = procfs::memory()?.mem_available;
         let free = free.ok_or_else(|| io::Error::other("cannot find out the free memory"))?;
         let options = CString::new(format!("size={},mode=0700", free - free / 8))?;
         let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
@@ -134,15 +134,6 @@ fn remove_at(path: &Path) -> io::Result<()> {
     fs::remove_dir(path)
 }
 
-/// Returns the number of bytes that programs can still use. `table` is the content of `/proc/meminfo`.
-fn available(table: &str) -> Option<u64> {
-    let line = table
-        .lines()
-        .find_map(|line| line.strip_prefix("MemAvailable:"));
-    let kib: u64 = line?.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    kib.checked_mul(1024)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -189,12 +180,5 @@ mod tests {
             assert!(scratch.unpack(&mut &*packed).is_err(), "{name}");
         }
         assert_eq!(fs::read_dir(scratch.images()).unwrap().count(), 0);
-    }
-
-    #[test]
-    fn free_memory_is_in_kib() {
-        let table = "MemTotal:  24 kB\nMemAvailable:      3 kB\n";
-        assert_eq!(available(table), Some(3072));
-        assert_eq!(available(""), None);
     }
 }

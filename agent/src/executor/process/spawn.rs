@@ -181,9 +181,9 @@ pub(super) fn find_marked(task: &Marks) -> io::Result<Option<(ProcessHandle, Pro
         let pid = handle.pid.as_raw_nonzero().get();
         let process = ProcessIdentity {
             pid,
-            start_time: stat.start_time,
+            start_time: stat.starttime,
         };
-        (stat.group == pid).then_some((handle, process))
+        (stat.pgrp == pid).then_some((handle, process))
     });
     Ok(found.min_by_key(|(_, process)| process.start_time))
 }
