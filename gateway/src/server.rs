@@ -2,7 +2,6 @@
 
 use std::{
     convert::Infallible,
-    io,
     pin::pin,
     sync::{Arc, Once},
     time::Duration,
@@ -11,12 +10,13 @@ use std::{
 use axum::{body::Body, extract::Request};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use skep_listener::serve_until;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream, UnixListener},
     sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
-    time::{sleep, timeout},
+    time::timeout,
 };
 use tokio_rustls::{TlsAcceptor, rustls::ServerConfig};
 use tokio_util::sync::CancellationToken;
@@ -35,9 +35,6 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum size of a request's head in bytes. Lists can have many filters.
 const MAX_HEAD_BYTES: usize = 128 * 1024;
 
-/// The pause after an error in accepting a connection. Usually the process has no file descriptors left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
 /// The timeout for a TLS handshake, and the maximum number of concurrent handshakes per port. Without this separate
 /// limit, unauthenticated clients could use up the connections of all listeners.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,35 +51,6 @@ pub enum Listener {
     Tcp(TcpListener),
     /// A TCP port with TLS. The configuration decides whether clients need a certificate.
     Tls(TcpListener, TlsConfig),
-}
-
-/// A stream of any listener.
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
-
-/// An accepted connection.
-enum Accepted {
-    Open(Box<dyn Stream>),
-    /// The client must complete a TLS handshake first.
-    Stranger(TcpStream, TlsAcceptor),
-}
-
-impl Listener {
-    async fn accept(&self) -> io::Result<Accepted> {
-        let (listener, tls) = match self {
-            Self::Unix(listener) => {
-                return Ok(Accepted::Open(Box::new(listener.accept().await?.0)));
-            }
-            Self::Tcp(listener) => (listener, None),
-            Self::Tls(listener, tls) => (listener, Some(TlsAcceptor::from(tls.clone()))),
-        };
-        let (stream, _) = listener.accept().await?;
-        stream.set_nodelay(true)?;
-        Ok(match tls {
-            Some(tls) => Accepted::Stranger(stream, tls),
-            None => Accepted::Open(Box::new(stream)),
-        })
-    }
 }
 
 /// Serves the gateway on all listeners. Dropping the future closes all connections.
@@ -119,44 +87,27 @@ struct Server {
 
 impl Server {
     async fn accept(self, listener: Listener) {
-        let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
-        // A TLS client takes a connection slot only after its handshake.
-        let slots = match &listener {
-            Listener::Tls(..) => &handshakes,
-            Listener::Unix(_) | Listener::Tcp(_) => &self.slots,
-        };
-        let mut connections = JoinSet::new();
-        loop {
-            while let Some(ended) = connections.try_join_next() {
-                if let Err(error) = ended {
-                    error!(%error, "the task of a connection of the docker API panicked");
-                }
+        const NAME: &str = "docker API";
+        let (slots, stop) = (self.slots.clone(), self.stop.cancelled());
+        match listener {
+            Listener::Unix(listener) => {
+                let connection = |stream, _, slot| self.clone().connection(stream, slot);
+                serve_until(NAME, listener, slots, stop, connection).await;
             }
-            let accepted = async {
-                let slot = slots.clone().acquire_owned().await;
-                (slot, listener.accept().await)
-            };
-            let (slot, accepted) = tokio::select! {
-                accepted = accepted => accepted,
-                () = self.stop.cancelled() => break,
-            };
-            // Nobody closes the semaphores.
-            let Ok(slot) = slot else { break };
-            match accepted {
-                Ok(Accepted::Open(stream)) => {
-                    connections.spawn(self.clone().connection(stream, slot));
-                }
-                Ok(Accepted::Stranger(stream, tls)) => {
-                    connections.spawn(self.clone().handshake(stream, tls, slot));
-                }
-                Err(error) => {
-                    warn!(%error, "cannot accept a connection for the docker API");
-                    sleep(ACCEPT_PAUSE).await;
-                }
+            Listener::Tcp(listener) => {
+                let connection = |stream, _, slot| self.clone().connection(prompt(stream), slot);
+                serve_until(NAME, listener, slots, stop, connection).await;
+            }
+            // A TLS client takes a connection slot only after its handshake.
+            Listener::Tls(listener, tls) => {
+                let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
+                let handshake = |stream, _, slot| {
+                    self.clone()
+                        .handshake(prompt(stream), tls.clone().into(), slot)
+                };
+                serve_until(NAME, listener, handshakes, stop, handshake).await;
             }
         }
-        drop(listener);
-        while connections.join_next().await.is_some() {}
     }
 
     async fn handshake(self, stream: TcpStream, tls: TlsAcceptor, handshake: OwnedSemaphorePermit) {
@@ -181,11 +132,15 @@ impl Server {
         };
         drop(handshake);
         if let Ok(slot) = self.slots.clone().acquire_owned().await {
-            self.connection(Box::new(stream), slot).await;
+            self.connection(stream, slot).await;
         }
     }
 
-    async fn connection(self, stream: Box<dyn Stream>, _slot: OwnedSemaphorePermit) {
+    async fn connection(
+        self,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        _slot: OwnedSemaphorePermit,
+    ) {
         let gateway = self.gateway;
         let service = service_fn(move |request: Request<Incoming>| {
             let gateway = gateway.clone();
@@ -210,4 +165,10 @@ impl Server {
             debug!(%error, "a connection of the docker API ended");
         }
     }
+}
+
+/// Makes a stream send small answers at once. If that fails, they only arrive later.
+fn prompt(stream: TcpStream) -> TcpStream {
+    let _ = stream.set_nodelay(true);
+    stream
 }

@@ -24,7 +24,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
     task::JoinSet,
-    time::{sleep, timeout},
+    time::timeout,
 };
 use tracing::{debug, info, warn};
 
@@ -111,25 +111,16 @@ impl GossipRelay {
 
 /// Accepts connections and relays each of them to one of `engines`.
 async fn serve(listener: TcpListener, engines: watch::Receiver<Vec<IpAddr>>, port: u16) {
-    let mut connections = JoinSet::new();
-    loop {
-        tokio::select! {
-            accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                Ok((stream, caller)) => {
-                    let caller = caller.ip().to_canonical();
-                    let targets = order(&engines.borrow(), caller);
-                    let relayed = relay(stream, targets, port);
-                    connections.spawn(timeout(CONNECTION_TIMEOUT, relayed));
-                }
-                Err(error) => {
-                    debug!(%error, "cannot accept a connection for the gossip of engines");
-                    // This happens when the process has too many open files.
-                    sleep(Duration::from_millis(100)).await;
-                }
-            },
-            Some(_) = connections.join_next() => {}
-        }
-    }
+    skep_listener::serve(
+        "gossip relay",
+        listener,
+        MAX_CONNECTIONS,
+        |stream, caller| {
+            let targets = order(&engines.borrow(), caller.ip().to_canonical());
+            timeout(CONNECTION_TIMEOUT, relay(stream, targets, port))
+        },
+    )
+    .await;
 }
 
 /// Connects the caller to the first engine that answers.

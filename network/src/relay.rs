@@ -14,8 +14,9 @@ use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpSocket, TcpStream, UdpSocket},
+    sync::Semaphore,
     task::JoinSet,
-    time::{sleep, timeout},
+    time::timeout,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -26,8 +27,6 @@ pub(crate) const MAX_DATAGRAM: usize = 65535;
 const MAX_CLIENTS: usize = 1024;
 /// A UDP flow ends after this time without a reply.
 const IDLE: Duration = Duration::from_secs(60);
-/// The pause after a failed `accept`. The usual cause is a lack of file descriptors.
-const PAUSE: Duration = Duration::from_millis(100);
 
 /// Creates sockets in a network namespace. The default is that of the host.
 #[derive(Clone, Default)]
@@ -105,20 +104,18 @@ pub(crate) async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
     serve: impl Fn(TcpStream) -> F,
 ) -> io::Result<()> {
     let listener = TcpListener::from_std(socket.into())?;
-    let mut connections = JoinSet::new();
-    loop {
-        tokio::select! {
-            biased;
-            Some(_) = connections.join_next() => {}
-            accepted = listener.accept(), if connections.len() < limit => match accepted {
-                Ok((stream, _)) => drop(connections.spawn(serve(stream))),
-                Err(_) => sleep(PAUSE).await,
-            },
-            () = retire.cancelled() => break,
-        }
-    }
-    drop(listener);
-    while connections.join_next().await.is_some() {}
+    let slots = Arc::new(Semaphore::new(limit));
+    skep_listener::serve_until(
+        "relay",
+        listener,
+        slots,
+        retire.cancelled(),
+        |stream, _, slot| {
+            let served = serve(stream);
+            async { (served.await, slot) }
+        },
+    )
+    .await;
     Ok(())
 }
 

@@ -6,6 +6,7 @@
 //! Otherwise, every worker could control the cluster.
 
 use std::{
+    future::pending,
     io,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -15,16 +16,17 @@ use std::{
 
 use anyhow::Context as _;
 use rustix::net::sockopt::set_tcp_user_timeout;
+use skep_listener::serve_until;
 use skep_security::{Identity, Protocol};
 use tokio::{
     io::{AsyncWriteExt as _, copy_bidirectional},
     net::{TcpListener, TcpStream, UnixStream},
     sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
-    time::{sleep, timeout},
+    time::timeout,
 };
 use tokio_rustls::{TlsAcceptor, rustls::pki_types::CertificateDer};
-use tracing::{debug, error, info, warn};
+use tracing::{debug, info, warn};
 
 use crate::{args::DockerApi, tls_files};
 
@@ -39,9 +41,6 @@ const MAX_CLIENTS: usize = 256;
 /// The time in milliseconds after which a client that does not acknowledge data is disconnected. The manager sends
 /// pings to idle clients. Without this limit, a dead client would occupy a connection slot for 15 minutes.
 const ACKNOWLEDGE_TIMEOUT: u32 = 20_000;
-
-/// The pause after an error in accepting a connection. Usually the process has no file descriptors left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The open port. Dropping it closes the port and all its connections.
 #[derive(Debug)]
@@ -69,7 +68,6 @@ impl ControlPort {
         let server = Server {
             tls: tls.into(),
             socket: socket.to_owned(),
-            handshakes: Arc::new(Semaphore::new(MAX_HANDSHAKES)),
             clients: Arc::new(Semaphore::new(MAX_CLIENTS)),
         };
         let mut serving = JoinSet::new();
@@ -83,38 +81,23 @@ impl ControlPort {
 struct Server {
     tls: TlsAcceptor,
     socket: PathBuf,
-    /// One permit for each connection without a verified certificate.
-    handshakes: Arc<Semaphore>,
     /// One permit for each authenticated connection.
     clients: Arc<Semaphore>,
 }
 
 impl Server {
     async fn accept(self, listener: TcpListener) {
-        let mut connections = JoinSet::new();
-        // Nobody closes the semaphore.
-        while let Ok(handshake) = self.handshakes.clone().acquire_owned().await {
-            let accepted = listener.accept().await;
-            while let Some(ended) = connections.try_join_next() {
-                if let Err(error) = ended {
-                    error!(%error, "the task of a connection to the control API panicked");
+        // A permit is for a connection without a verified certificate.
+        let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
+        let connection = |stream, peer: SocketAddr, handshake| {
+            let server = self.clone();
+            async move {
+                if let Err(error) = server.serve(stream, handshake).await {
+                    debug!(%peer, %error, "a connection to the control API ended");
                 }
             }
-            match accepted {
-                Ok((stream, peer)) => {
-                    let server = self.clone();
-                    connections.spawn(async move {
-                        if let Err(error) = server.serve(stream, handshake).await {
-                            debug!(%peer, %error, "a connection to the control API ended");
-                        }
-                    });
-                }
-                Err(error) => {
-                    warn!(%error, "cannot accept a connection to the control API");
-                    sleep(ACCEPT_PAUSE).await;
-                }
-            }
-        }
+        };
+        serve_until("control API", listener, handshakes, pending(), connection).await;
     }
 
     async fn serve(self, stream: TcpStream, handshake: OwnedSemaphorePermit) -> io::Result<()> {

@@ -1,17 +1,12 @@
 //! The HTTP server: connections with limits for their number, size and time.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use axum::{body::Body, extract::Request};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::{
-    net::{TcpListener, TcpStream},
-    sync::Semaphore,
-    task::JoinSet,
-    time::sleep,
-};
-use tracing::{debug, error, warn};
+use tokio::net::{TcpListener, TcpStream};
+use tracing::debug;
 
 use crate::Web;
 
@@ -24,43 +19,12 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of a request's head in bytes. It contains the cookies of all programs on this host.
 const MAX_HEAD_BYTES: usize = 64 * 1024;
 
-/// The pause after an error in accepting a connection. Usually the process has no file descriptors left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
 /// Serves the page. Never returns. Dropping the future closes all connections.
 pub async fn serve(web: Web, listener: TcpListener) {
-    let mirror = web.clone();
+    let connection = |stream, _| connection(stream, web.clone());
     tokio::select! {
-        () = mirror.follow() => {}
-        () = accept(web, listener) => {}
-    }
-}
-
-async fn accept(web: Web, listener: TcpListener) {
-    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    let mut connections = JoinSet::new();
-    loop {
-        while let Some(ended) = connections.try_join_next() {
-            if let Err(error) = ended {
-                error!(%error, "the task of a connection of the web page panicked");
-            }
-        }
-        let Ok(slot) = slots.clone().acquire_owned().await else {
-            return;
-        };
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                let connection = connection(stream, web.clone());
-                connections.spawn(async move {
-                    let _slot = slot;
-                    connection.await;
-                });
-            }
-            Err(error) => {
-                warn!(%error, "cannot accept a connection for the web page");
-                sleep(ACCEPT_PAUSE).await;
-            }
-        }
+        () = web.follow() => {}
+        _ = skep_listener::serve("web page", listener, MAX_CONNECTIONS, connection) => {}
     }
 }
 

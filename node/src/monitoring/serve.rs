@@ -7,11 +7,11 @@ use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::{Mutex, Semaphore, watch},
+    sync::{Mutex, watch},
     task::JoinSet,
-    time::{sleep, timeout},
+    time::timeout,
 };
-use tracing::{debug, error, info, warn};
+use tracing::{debug, info, warn};
 
 use super::Observer;
 
@@ -26,9 +26,6 @@ const MAX_HEAD_BYTES: usize = 16 * 1024;
 
 /// The time limit for a connection, which serves one request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The pause after an error in accepting a connection. Usually the process has no file descriptors left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A running server. Dropping it stops it.
 #[derive(Debug)]
@@ -82,31 +79,10 @@ async fn serve(listener: TcpListener, observer: watch::Receiver<Option<Observer>
         observer,
         collecting: Arc::default(),
     });
-    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    let mut connections = JoinSet::new();
-    loop {
-        while let Some(ended) = connections.try_join_next() {
-            if let Err(error) = ended {
-                error!(%error, "the task of a connection for metrics panicked");
-            }
-        }
-        let slot = slots.clone().acquire_owned().await;
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                let connection = connection(stream, shared.clone());
-                connections.spawn(async move {
-                    let _slot = slot;
-                    if timeout(CONNECTION_TIMEOUT, connection).await.is_err() {
-                        debug!("a client of the metrics was too slow");
-                    }
-                });
-            }
-            Err(error) => {
-                warn!(%error, "cannot accept a connection for metrics");
-                sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
+    skep_listener::serve("metrics", listener, MAX_CONNECTIONS, |stream, _| {
+        timeout(CONNECTION_TIMEOUT, connection(stream, shared.clone()))
+    })
+    .await;
 }
 
 async fn connection(stream: TcpStream, shared: Arc<Shared>) {
@@ -178,7 +154,7 @@ mod tests {
 
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
-        time::Instant,
+        time::{Instant, sleep},
     };
 
     use super::*;

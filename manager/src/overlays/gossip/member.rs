@@ -5,10 +5,12 @@ use std::{
     convert::Infallible,
     io,
     net::{IpAddr, SocketAddr},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
 
+use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use prost::Message as _;
 use skep_model::overlay::ENGINE_GOSSIP as ENGINE_PORT;
@@ -16,7 +18,6 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream, UdpSocket},
     sync::watch,
-    task::JoinSet,
     time::{Instant, sleep, timeout, timeout_at},
 };
 
@@ -76,17 +77,22 @@ impl Member {
 
     /// Answers engines.
     pub async fn serve(self: Arc<Self>, listener: TcpListener, socket: UdpSocket) -> Infallible {
-        let (mut connections, mut buffer) = (JoinSet::new(), vec![0; 1 << 16]);
+        let connection = |stream, from: SocketAddr| {
+            let from = from.ip().to_canonical();
+            let is_known = self.state.lock().callers.contains_key(&from);
+            let answer = is_known.then(|| timeout(TIMEOUT, Arc::clone(&self).answer(stream, from)));
+            OptionFuture::from(answer)
+        };
+        let mut serving = pin!(skep_listener::serve(
+            "gossip",
+            listener,
+            MAX_CONNECTIONS,
+            connection
+        ));
+        let mut buffer = vec![0; 1 << 16];
         loop {
             tokio::select! {
-                accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                    Ok((stream, from)) if self.state.lock().callers.contains_key(&from.ip().to_canonical()) => {
-                        connections.spawn(timeout(TIMEOUT, Arc::clone(&self).answer(stream, from.ip().to_canonical())));
-                    }
-                    Ok(_) => {}
-                    // This happens when the process has too many open files.
-                    Err(_) => sleep(RETRY).await,
-                },
+                never = &mut serving => return never,
                 Ok((length, from)) = socket.recv_from(&mut buffer) => {
                     let plain = self.state.lock().keys.open(&[], &buffer[..length]).unwrap_or_default();
                     for message in wire::decode(&plain).into_iter().filter(|it| !matches!(it, Message::Sync(_))) {
@@ -97,7 +103,6 @@ impl Member {
                         }
                     }
                 }
-                Some(_) = connections.join_next() => {}
             }
         }
     }

@@ -7,7 +7,6 @@ use std::{
     os::unix::{fs::PermissionsExt as _, net::UnixStream},
     path::Path,
     sync::{Arc, Weak},
-    time::Duration,
 };
 
 use http::{Request, Response};
@@ -16,7 +15,7 @@ use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use skep_model::overlay::DRIVER;
-use tokio::{net::UnixListener, task::JoinSet, time::sleep};
+use tokio::net::UnixListener;
 
 use super::{NETWORK_OPTION, Plugin, TASK_OPTION, interface};
 use crate::disk;
@@ -24,8 +23,8 @@ use crate::disk;
 /// The directory in which engines look for plugins.
 const PLUGINS: &str = "/run/docker/plugins";
 const MAX_REQUEST: usize = 16 << 20;
-/// The pause after a failed `accept`.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The engine makes one call on each connection.
+const MAX_CONNECTIONS: usize = 1024;
 
 pub(super) fn listen() -> io::Result<UnixListener> {
     disk::create_dir(Path::new(PLUGINS))?;
@@ -42,31 +41,28 @@ pub(super) fn listen() -> io::Result<UnixListener> {
 }
 
 pub(super) async fn serve(listener: UnixListener, plugin: Weak<Plugin>) {
-    let mut connections = JoinSet::new();
-    loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            sleep(PAUSE).await;
-            continue;
-        };
-        while connections.try_join_next().is_some() {}
-        let Some(plugin) = plugin.upgrade() else {
-            continue;
-        };
-        let service = service_fn(move |request| {
-            // A call must not stop halfway if the engine hangs up.
-            let call = tokio::spawn(call(Arc::clone(&plugin), request));
-            async {
-                let answer = call.await.map_err(io::Error::from).flatten();
-                let answer = answer.unwrap_or_else(|error| json!({"Err": error.to_string()}));
-                Ok::<_, Infallible>(Response::new(answer.to_string()))
-            }
-        });
-        connections.spawn(
-            http1::Builder::new()
+    let connection = |stream, _| {
+        let plugin = plugin.upgrade();
+        async move {
+            let Some(plugin) = plugin else { return };
+            let service = service_fn(move |request| {
+                // A call must not stop halfway if the engine hangs up.
+                let call = tokio::spawn(call(Arc::clone(&plugin), request));
+                async {
+                    let answer = call.await.map_err(io::Error::from).flatten();
+                    let answer = answer.unwrap_or_else(|error| json!({"Err": error.to_string()}));
+                    Ok::<_, Infallible>(Response::new(answer.to_string()))
+                }
+            });
+            let mut http = http1::Builder::new();
+            // The engine reports a broken call itself.
+            let _ = http
                 .keep_alive(false)
-                .serve_connection(TokioIo::new(stream), service),
-        );
-    }
+                .serve_connection(TokioIo::new(stream), service)
+                .await;
+        }
+    };
+    skep_listener::serve("network plugin", listener, MAX_CONNECTIONS, connection).await;
 }
 
 async fn call(plugin: Arc<Plugin>, request: Request<Incoming>) -> io::Result<Value> {
