@@ -428,3 +428,19 @@ fn a_paused_rollback_stops_no_task_for_one_that_waits() {
     world.rest();
     assert_eq!(world.running().len(), 2);
 }
+
+#[test]
+fn a_new_task_that_is_lost_beside_the_old_one_is_created_again() {
+    for lost_in in [TaskState::Preparing, TaskState::Running] {
+        let mut service = slow(1, config(UpdateOrder::StartFirst, FailureAction::Pause));
+        service.spec_mut().task_mut().restart = Some(RestartPolicy::default());
+        let mut world = running(2, service);
+        world.set_image("v2");
+        world.until(|world| world.tasks().get(1).is_some_and(|it| state(it) == lost_in));
+        let node = world.tasks()[1].node_id.clone();
+        world.node_state(&node, node_status::State::Down);
+        world.pass(60 * SECOND);
+        assert_eq!(world.update_state(), UpdateState::Completed);
+        assert_eq!(images(&world), ["v2"], "{lost_in:?}");
+    }
+}

@@ -63,6 +63,14 @@ impl<'a> Progress<'a> {
         if dirty.is_empty() {
             return Self::Unconcerned;
         }
+        // The new tasks were lost with their nodes, and the old one is still there. No restart policy may prevent the
+        // update then.
+        let is_lost = |task: &&Task| {
+            !is_live(task) && !has_failed(task) && state(task) != TaskState::Complete
+        };
+        if tasks.iter().all(is_lost) && dirty.iter().any(|task| is_live(task)) {
+            return Self::Outdated;
+        }
         let failed = tasks.iter().filter(|task| has_failed(task));
         let failed = failed.map(|task| status_at(task));
         let failed_at = failed.chain(given_up(context, &tasks, slot)).min();
@@ -77,7 +85,7 @@ impl<'a> Progress<'a> {
                 failed_at,
             },
             None if tasks.iter().any(|task| holds(task)) => Self::InFlight,
-            // The new task was lost before it started, and the old one is still there.
+            // The new task was lost before it started.
             None => Self::Outdated,
         }
     }
