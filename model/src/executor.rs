@@ -88,3 +88,42 @@ pub fn beyond_process(task: &v1::Task, spec: &v1::ContainerSpec) -> Vec<&'static
     all.extend(of_task.map(|(name, _)| name));
     all
 }
+
+/// The meaning of a task's image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Image {
+    /// A container image.
+    Container,
+    /// A command that runs on the host.
+    Process,
+    /// The task has no image.
+    None,
+}
+
+impl Image {
+    /// Returns the meaning of the image in a spec.
+    pub fn of(spec: &v1::TaskSpec) -> Self {
+        match &spec.runtime {
+            Some(v1::task_spec::Runtime::Container(container)) => match container.image.as_str() {
+                PROCESS_IMAGE => Self::Process,
+                _ => Self::Container,
+            },
+            _ => Self::None,
+        }
+    }
+
+    /// Whether the node has an executor for this type of image. A node that does not report an engine is not checked.
+    pub fn runs_on(self, node: &v1::Node) -> bool {
+        let description = node.description.as_ref();
+        let Some(engine) = description.and_then(|d| d.engine.as_ref()) else {
+            return true;
+        };
+        let mut plugins = engine.plugins.iter();
+        let executor = plugins.find(|plugin| plugin.r#type == PLUGIN);
+        match self {
+            Self::None => true,
+            Self::Process => executor.is_some(),
+            Self::Container => executor.is_none_or(|plugin| plugin.name != PROCESS),
+        }
+    }
+}

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use skep_model::executor::Image;
 use skep_proto::v1::{
     Network, Node, Service, Task, TaskState, mount, service_spec::Mode, task_spec::Runtime,
 };
@@ -16,7 +17,7 @@ use crate::{
     ids::{NodeId, TaskId},
     networks::is_node_local,
     reconciler::Plan,
-    scheduler::{self, Choice, Image},
+    scheduler::{self, Choice},
     time::Time,
 };
 

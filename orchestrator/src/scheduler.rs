@@ -36,7 +36,6 @@ use self::{
 };
 pub(super) use self::{
     capacity::Capacity,
-    filters::Image,
     plugins::has_network_driver,
     resources::Free,
     single::{Choice, assign, choose, spreads_evenly, would_leave_for},
@@ -46,7 +45,10 @@ use skep_model::placement::Strategy;
 use super::facts;
 use crate::{
     ids::{NodeId, ServiceId},
-    networks::sides::{self, Home, Side, Sides},
+    networks::{
+        native::Side,
+        sides::{self, Home, Sides},
+    },
     reconciler::{Plan, Reconciler, Trigger, View},
     time::Time,
 };

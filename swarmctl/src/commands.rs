@@ -47,7 +47,7 @@ pub(crate) async fn run(cli: Cli, io: &mut Io) -> Result<(), Error> {
         Command::Completion(command) => command.run(&mut session),
         Command::Context(command) => command.run(&mut session),
         Command::DialStdio => dial_stdio::run(&session).await,
-        Command::Man(command) => command.run(),
+        Command::Man(command) => command.run(crate::cli::command()),
         Command::Doctor(command) => Box::pin(command.run(&mut session)).await,
         Command::Events(command) => Box::pin(command.run(&mut session)).await,
         Command::Volume(command) => command.run(&mut session).await,

@@ -23,12 +23,10 @@ use tokio::time::timeout;
 use crate::{
     Error,
     cli::{self, Cli},
+    commands::documents::VARIABLE,
     host::{Contexts, Host, Manager},
     output,
 };
-
-/// The environment variable with which the shell asks for completions.
-pub(crate) const VARIABLE: &str = "COMPLETE";
 
 /// The timeout for the cluster's answer. It is short because the shell blocks until then.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -7,8 +7,9 @@ use std::{
 
 use skep_orchestrator::networks::{
     is_ingress,
+    native::Side,
     policy::Policy,
-    sides::{Claim, Side, claimed},
+    sides::{Claim, claimed},
 };
 use skep_proto::{
     skep::{OverlayEndpoint, OverlayNetwork, OverlayNode, OverlayService},

@@ -9,7 +9,10 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use skep_model::{executor, labels, overlay, task::name as task_name};
 use skep_orchestrator::networks::{
-    is_ingress, load_balancers, native, policy::Policy, requested, sides::Side,
+    is_ingress, load_balancers,
+    native::{self, Side},
+    policy::Policy,
+    requested,
 };
 use skep_proto::{
     skep::{OverlayEndpoint, OverlayNetwork, OverlayNode, OverlayService},

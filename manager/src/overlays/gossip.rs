@@ -23,7 +23,7 @@ use skep_model::{
     labels,
     overlay::{self, MANAGER_GOSSIP as PORT, OVERLAY},
 };
-use skep_orchestrator::networks::{policy::Policy, sides::Side};
+use skep_orchestrator::networks::{native::Side, policy::Policy};
 use skep_proto::{
     skep::{NetworkProblem, NetworkReport},
     v1::{Cluster, Node, node_status::State},

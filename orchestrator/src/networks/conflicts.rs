@@ -10,7 +10,10 @@ use skep_proto::{
 };
 use skep_store::{Object as _, Snapshot};
 
-use super::{ipam, is_ingress, native, sides::Side};
+use super::{
+    ipam, is_ingress,
+    native::{self, Side},
+};
 use crate::facts::{self, is_drained};
 
 /// The facts about hosts that the store does not have.

@@ -3,7 +3,7 @@
 use skep_model::{
     features::{self, NETWORKS},
     node::{has_plugin, label},
-    overlay,
+    overlay::{self, OVERLAY},
 };
 use skep_proto::v1::{
     Endpoint, Network, Node, PortConfig, Service, Task,
@@ -12,12 +12,42 @@ use skep_proto::v1::{
 use skep_store::{By, Object, Snapshot};
 
 use super::{ipam, is_ingress, is_node_local, requested, vni};
+use crate::facts::is_drained;
 
 /// The UDP port for VXLAN if the cluster names none (RFC 7348).
 const DEFAULT_PORT: u32 = 4789;
 
 /// The length at which a text from a node is cut. It is copied into each task that waits.
 const MAX_REASON_CHARS: usize = 400;
+
+/// A kind of node with overlay networks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Side {
+    /// Skep's own nodes.
+    Native,
+    /// Docker engines that are members of the swarm.
+    Engines,
+}
+
+impl Side {
+    /// Returns the side of a node, even if it has lost its overlay networks.
+    pub fn of(node: &Node) -> Self {
+        match has_plugin(node, "Network", OVERLAY) {
+            true => Self::Engines,
+            false => Self::Native,
+        }
+    }
+
+    /// Returns the nodes of this side that are not drained.
+    pub fn nodes(self, snapshot: &Snapshot) -> impl Iterator<Item = &Node> {
+        let driver = match self {
+            Self::Native => overlay::PLUGIN,
+            Self::Engines => OVERLAY,
+        };
+        let nodes = snapshot.find::<Node>(By::overlay_driver(driver));
+        nodes.map(|it| &**it).filter(|it| !is_drained(Some(it)))
+    }
+}
 
 /// Whether the node has Skep's overlay networks.
 pub fn is_native(node: &Node) -> bool {

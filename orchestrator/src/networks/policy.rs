@@ -2,20 +2,16 @@
 
 use std::sync::Arc;
 
-use skep_model::{features::NETWORKS, labels, node::label, overlay};
+use skep_model::{executor::Image, features::NETWORKS, labels, node::label, overlay};
 use skep_proto::v1::{
     ClusterSpec, EndpointSpec, Network, Node, NodeRole, Task, TaskSpec, port_config::Protocol,
 };
 use skep_store::Snapshot;
 
-use super::{
-    native::{self, is_in_mesh, names},
-    sides::Side,
-};
+use super::native::{self, Side, is_in_mesh, names};
 use crate::{
     facts::{self, is_on_node},
     features,
-    scheduler::Image,
 };
 
 /// The settings in the labels of a cluster. A missing label means `false`.

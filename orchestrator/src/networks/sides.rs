@@ -9,44 +9,18 @@ use std::{
     collections::{HashMap, HashSet},
 };
 
-use skep_model::overlay::{self, OVERLAY};
 use skep_proto::v1::{Network, Node, Service, Task};
-use skep_store::{By, Snapshot};
+use skep_store::Snapshot;
 
-use super::{is_ingress, native, policy::Policy};
+use super::{
+    is_ingress,
+    native::{self, Side},
+    policy::Policy,
+};
 use crate::{
-    facts::{created_at, is_drained, is_live, is_on_node, is_over},
+    facts::{created_at, is_live, is_on_node, is_over},
     time::Time,
 };
-
-/// A kind of node with overlay networks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Side {
-    /// Skep's own nodes.
-    Native,
-    /// Docker engines that are members of the swarm.
-    Engines,
-}
-
-impl Side {
-    /// Returns the side of a node, even if it has lost its overlay networks.
-    pub fn of(node: &Node) -> Self {
-        match skep_model::node::has_plugin(node, "Network", OVERLAY) {
-            true => Self::Engines,
-            false => Self::Native,
-        }
-    }
-
-    /// Returns the nodes of this side that are not drained.
-    pub fn nodes(self, snapshot: &Snapshot) -> impl Iterator<Item = &Node> {
-        let driver = match self {
-            Self::Native => overlay::PLUGIN,
-            Self::Engines => OVERLAY,
-        };
-        let nodes = snapshot.find::<Node>(By::overlay_driver(driver));
-        nodes.map(|it| &**it).filter(|it| !is_drained(Some(it)))
-    }
-}
 
 /// The claim of a task to its networks, for the side of its node. The greatest claim decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

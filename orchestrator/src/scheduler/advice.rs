@@ -18,7 +18,7 @@ use super::{
 use crate::{
     facts::{is_live, is_on_node},
     ids::{NodeId, ServiceId},
-    networks::{self, native},
+    networks::native,
     slot_id::SlotId,
 };
 

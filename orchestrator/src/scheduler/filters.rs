@@ -4,10 +4,10 @@ use std::cmp::Reverse;
 
 use skep_model::{
     constraint::{self, Constraint, Subject, go_architecture},
-    executor,
+    executor::{self, Image},
     features::{self, ISOLATION},
 };
-use skep_proto::v1::{Node, Platform, Resources, Task, TaskSpec, task_spec::Runtime};
+use skep_proto::v1::{Node, Platform, Resources, Task};
 use skep_store::Snapshot;
 
 use super::{
@@ -130,17 +130,6 @@ pub(super) struct Needs {
     stops_when_isolated: bool,
 }
 
-/// The meaning of a task's image.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Image {
-    /// A container image.
-    Container,
-    /// A command that runs on the host.
-    Process,
-    /// The task has no image.
-    None,
-}
-
 impl Needs {
     /// Returns all requirements of the task, including those that depend on other objects in the snapshot.
     pub fn find(task: &Task, snapshot: &Snapshot) -> Self {
@@ -255,38 +244,12 @@ impl Needs {
     }
 }
 
-impl Image {
-    pub fn of(spec: &TaskSpec) -> Self {
-        match &spec.runtime {
-            Some(Runtime::Container(container)) => match container.image.as_str() {
-                executor::PROCESS_IMAGE => Self::Process,
-                _ => Self::Container,
-            },
-            _ => Self::None,
-        }
-    }
-
-    /// Whether the node has an executor for this type of image. A node that does not report an engine is not checked.
-    pub fn runs_on(self, node: &Node) -> bool {
-        let description = node.description.as_ref();
-        let Some(engine) = description.and_then(|d| d.engine.as_ref()) else {
-            return true;
-        };
-        let mut plugins = engine.plugins.iter();
-        let executor = plugins.find(|plugin| plugin.r#type == executor::PLUGIN);
-        match self {
-            Self::None => true,
-            Self::Process => executor.is_some(),
-            Self::Container => executor.is_none_or(|plugin| plugin.name != executor::PROCESS),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use skep_proto::v1::{
         ContainerSpec, Endpoint, EngineDescription, NodeDescription, Placement, PluginDescription,
         PortConfig, node_spec::Availability, node_status, port_config::PublishMode,
+        task_spec::Runtime,
     };
 
     use super::*;

@@ -2,6 +2,7 @@
 
 use skep_model::{
     constraint::{self, Constraint},
+    executor::Image,
     overlay::OVERLAY,
 };
 use skep_proto::v1::{Node, TaskState, node_spec::Availability};
@@ -11,11 +12,11 @@ use crate::{
     facts::{is_invalid, state},
     ids::NodeId,
     networks::{
-        native,
+        native::{self, Side},
         policy::{Demands, Policy},
-        sides::{Home, Side},
+        sides::Home,
     },
-    scheduler::{Image, has_network_driver},
+    scheduler::has_network_driver,
     slot_id::SlotId,
 };
 

@@ -13,17 +13,12 @@ use super::{
     context::Context,
     exchange,
     global::Requirements,
-    restart::{self, is_leaving},
+    restart::{self, has_left, is_leaving},
     slots::Slot,
     update::Update,
     wait::{self, Wait},
 };
-use crate::{
-    facts::{is_drained, node_of, state},
-    reconciler::Plan,
-    scheduler,
-    slot_id::SlotId,
-};
+use crate::{facts::state, reconciler::Plan, scheduler, slot_id::SlotId};
 
 /// The slots of a service whose tasks must leave drained nodes.
 struct Moves<'a, 'b> {
@@ -95,16 +90,6 @@ pub(super) fn waits<'a, 'b>(
         Some((*slot, task, Wait::new(reason, None)))
     });
     waiting.chain(moving).collect()
-}
-
-/// Whether the slot is down because its last task had to leave a drained node.
-pub(super) fn has_left(context: &Context<'_>, slot: &Slot<'_>) -> bool {
-    let mut tasks = slot.tasks.iter().rev();
-    let is_starting = tasks
-        .next()
-        .is_some_and(|task| state(task) < TaskState::Running);
-    let last = tasks.next();
-    is_starting && last.is_some_and(|task| is_drained(node_of(context.snapshot, task)))
 }
 
 /// Returns a slot on the node with the most tasks of the service. Returns `None` unless another suitable node has at

@@ -97,6 +97,16 @@ pub(super) fn plan(context: &Context<'_>, slot: &Slot<'_>, plan: &mut Plan) -> b
     done
 }
 
+/// Whether the slot is down because its last task had to leave a drained node.
+pub(super) fn has_left(context: &Context<'_>, slot: &Slot<'_>) -> bool {
+    let mut tasks = slot.tasks.iter().rev();
+    let is_starting = tasks
+        .next()
+        .is_some_and(|task| state(task) < TaskState::Running);
+    let last = tasks.next();
+    is_starting && last.is_some_and(|task| is_drained(node_of(context.snapshot, task)))
+}
+
 /// Gives up a task. If the reason is a node that is down, its return before the commit saves the task.
 pub(super) fn shut_down(context: &Context<'_>, task: &Arc<Task>, plan: &mut Plan) {
     let node = context.snapshot.get::<Node>(&task.node_id);

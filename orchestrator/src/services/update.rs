@@ -25,6 +25,7 @@ use super::{
     global,
     new_task::new_task,
     progress::{self, Progress},
+    restart::has_left,
     slots::Slot,
     wait::{self, Wait},
 };
@@ -78,7 +79,7 @@ impl<'a, 'b> Update<'a, 'b> {
         );
         self.doubled += usize::from(is_doubled(slot) && !has_failed);
         if matches!(progress, Progress::Unconcerned | Progress::Outdated) {
-            self.down += usize::from(!slot.is_running() && super::moves::has_left(context, slot));
+            self.down += usize::from(!slot.is_running() && has_left(context, slot));
         }
         match progress {
             Progress::Unconcerned => return,

@@ -6,7 +6,10 @@ use clap::{Args, ValueEnum};
 use clap_complete::env::Shells;
 
 use super::Session;
-use crate::{Error, cli, completion};
+use crate::Error;
+
+/// The environment variable with which the shell asks for completions.
+pub(crate) const VARIABLE: &str = "COMPLETE";
 
 /// Prints the completion script for a shell. The script asks the cluster for the names of objects.
 #[derive(Debug, Args)]
@@ -45,7 +48,7 @@ impl Completion {
             .completer(name)
             .ok_or_else(|| Error::Usage(format!("{name} has no completions")))?;
         let out = &mut session.io.out;
-        shell.write_registration(completion::VARIABLE, program, program, program, out)?;
+        shell.write_registration(VARIABLE, program, program, program, out)?;
         if name == "zsh" {
             write!(out, "{ZSH_FIRST}")?;
         }
@@ -62,7 +65,7 @@ pub(crate) struct Man {
 }
 
 impl Man {
-    pub(crate) fn run(self) -> Result<(), Error> {
-        Ok(clap_mangen::generate_to(cli::command(), self.directory)?)
+    pub(crate) fn run(self, root: clap::Command) -> Result<(), Error> {
+        Ok(clap_mangen::generate_to(root, self.directory)?)
     }
 }
