@@ -6,6 +6,8 @@
 //! - [`Conflicts`] repeats an update when somebody else has changed the object meanwhile.
 //! - [`Convergence`] follows a service until its tasks match its spec.
 //! - [`Changes`] follows all changes of the cluster, even when managers fail.
+//! - [`Mirror`] keeps a copy of nodes, services and tasks up to date.
+//! - [`doctor`] finds problems, with their remedies.
 //! - [`network_usage()`] tells how many addresses of a network are in use.
 //! - [`JoinCommands`] tells the user how to add a machine.
 //!
@@ -30,9 +32,11 @@ mod changes;
 mod conflicts;
 mod connection;
 pub mod convergence;
+pub mod doctor;
 mod error;
 mod joining;
 pub mod lookup;
+mod mirror;
 mod network_usage;
 pub mod pem;
 mod seen_lines;
@@ -44,6 +48,7 @@ pub use connection::Client;
 pub use convergence::{Convergence, Progress};
 pub use error::Error;
 pub use joining::JoinCommands;
+pub use mirror::{Mirror, Mirrored, Objects};
 pub use network_usage::{SubnetUsage, network_usage};
 pub use seen_lines::SeenLines;
 pub use tls::Certificates;

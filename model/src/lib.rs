@@ -17,4 +17,5 @@ pub mod service;
 pub mod signal;
 pub mod task;
 pub mod template;
+pub mod units;
 pub mod validate;

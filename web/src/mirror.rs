@@ -11,10 +11,8 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream};
-use skep_client::{Changes, Client, Error};
-use skep_proto::v1::{
-    ListClustersRequest, ListNodesRequest, ListServicesRequest, ListTasksRequest,
-};
+use skep_client::{Client, Error, Mirrored, Objects};
+use skep_proto::v1::ListClustersRequest;
 use tokio::{
     sync::{broadcast, watch},
     task::JoinSet,
@@ -28,9 +26,6 @@ use crate::{
     status,
 };
 
-/// The kinds of objects that the page shows.
-const KINDS: [&str; 3] = ["node", "service", "task"];
-
 /// The time for which changes are collected.
 const TICK: Duration = Duration::from_millis(100);
 
@@ -40,9 +35,6 @@ const QUEUE: usize = 64;
 /// The intervals, in ticks, for polling the status of the managers and the reasons why tasks wait.
 const MANAGERS_EVERY: u32 = 10;
 const WAITS_EVERY: u32 = 15;
-
-/// The time limit for reading all objects. There is no answer while the cluster has no leader.
-const LOAD_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The pause before everything is read again after an error.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -132,24 +124,24 @@ impl Mirror {
 
     /// Reads everything, and follows the changes until some are lost.
     async fn follow_with(&self, client: &Client) -> Result<Infallible, Error> {
-        // Start the watch before listing, so that no change is missed. Receiving a change twice is harmless.
-        let mut changes = Changes::new(client, &KINDS, None).without_old_objects();
-        changes.start().await?;
-        // Wrapping the watch in a stream keeps the ticks below from cancelling a reconnection.
-        let mut changes = pin!(stream::unfold(changes, async |mut changes| {
-            Some((changes.next().await, changes))
-        }));
-        let load = timeout(LOAD_TIMEOUT, self.load(client));
-        let no_leader = || tonic::Status::unavailable("The cluster has no leader");
-        load.await.map_err(|_| no_leader())??;
-        self.send_changes();
+        // A stream keeps the ticks below from cancelling a step of the mirror.
+        let mut steps = pin!(stream::unfold(
+            skep_client::Mirror::new(client),
+            async |mut mirror| { Some((mirror.next().await, mirror)) }
+        ));
+        // Nothing is sent before the copy is complete.
+        if let Some(Mirrored::All(objects)) = steps.next().await.transpose()? {
+            self.load(client, objects).await?;
+        }
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut questions = JoinSet::new();
         let mut tick = 0_u32;
         loop {
             tokio::select! {
-                Some(message) = changes.next() => self.state().apply(message?),
+                Some(step) = steps.next() => if let Mirrored::Changes(changes) = step? {
+                    self.state().apply(changes);
+                },
                 Some(Ok(answer)) = questions.join_next() => self.state().set(answer),
                 _ = ticks.tick() => {
                     self.send_changes();
@@ -173,18 +165,12 @@ impl Mirror {
         }
     }
 
-    async fn load(&self, client: &Client) -> Result<(), Error> {
+    async fn load(&self, client: &Client, all: Objects) -> Result<(), Error> {
         let mut control = client.control();
         let request = ListClustersRequest::default();
         let clusters = control.list_clusters(request).await?.into_inner().clusters;
-        let request = ListNodesRequest::default();
-        let nodes = control.list_nodes(request).await?.into_inner().nodes;
-        let request = ListServicesRequest::default();
-        let services = control.list_services(request).await?.into_inner().services;
-        let request = ListTasksRequest::default();
-        let tasks = control.list_tasks(request).await?.into_inner().tasks;
         let managers = status::managers(client).await.unwrap_or_default();
-        *self.state() = State::new(&clusters, &nodes, &services, &tasks, managers);
+        *self.state() = State::new(&clusters, &all.nodes, &all.services, &all.tasks, managers);
         Ok(())
     }
 

@@ -1,29 +1,17 @@
 //! `swarmctl doctor`.
-//!
-//! [`facts`] reads everything that the checks look at. The checks are functions of these facts, without any other
-//! input.
 
-mod facts;
-mod finding;
-mod machine;
-mod managers;
-mod network;
-mod nodes;
-mod overlays;
-mod process;
-mod services;
-#[cfg(test)]
-mod tests;
+use std::io::{self, Write};
 
 use clap::Args;
+use serde_json::{Value, json};
+use skep_client::doctor::{self, Finding, Report, Severity};
 
-pub(super) use self::nodes::mixed_versions;
-use self::{
-    facts::Facts,
-    finding::{Finding, Severity},
-};
 use super::Session;
-use crate::{Error, output::Format};
+use crate::{
+    Error,
+    host::Host,
+    output::{Format, Table, one_line},
+};
 
 /// Looks for problems in the cluster. Shows the consequence of each problem and a command that fixes it.
 ///
@@ -43,12 +31,16 @@ pub(crate) struct Doctor {
 
 impl Doctor {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
-        let facts = facts::read(session).await?;
-        let findings = findings(&facts);
+        let client = session.connect().await?;
+        let sockets = match session.manager.manager()?.host {
+            Host::Sockets(sockets) => sockets,
+            Host::Ssh(_) | Host::Tcp(_) => Vec::new(),
+        };
+        let report = doctor::examine(&client, &sockets).await?;
         if !self.quiet {
-            print(session, &facts, &findings)?;
+            print(session, &report)?;
         }
-        match findings.iter().map(|finding| finding.severity).max() {
+        match report.findings.iter().map(|finding| finding.severity).max() {
             None => Ok(()),
             Some(severity) => Err(Error::Unhealthy {
                 is_critical: severity == Severity::Critical,
@@ -57,42 +49,73 @@ impl Doctor {
     }
 }
 
-/// Returns all problems, the worst first.
-fn findings(facts: &Facts) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    managers::check(facts, &mut findings);
-    nodes::check(facts, &mut findings);
-    network::check(facts, &mut findings);
-    overlays::check(facts, &mut findings);
-    services::check(facts, &mut findings);
-    machine::check(facts, &mut findings);
-    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
-    findings
-}
-
-fn print(session: &mut Session<'_>, facts: &Facts, findings: &[Finding]) -> Result<(), Error> {
+fn print(session: &mut Session<'_>, report: &Report) -> Result<(), Error> {
+    let findings = &report.findings;
     match session.format {
         Format::Json => {
             for finding in findings {
-                writeln!(session.io.out, "{}", finding.to_json())?;
+                writeln!(session.io.out, "{}", to_json(finding))?;
             }
             return Ok(());
         }
-        Format::Template(_) => return session.print_table(&finding::table(findings)),
+        Format::Template(_) => return session.print_table(&table(findings)),
         Format::Table => {}
     }
     let colours = session.io.colours;
     for finding in findings {
-        finding.write(&mut session.io.out, colours)?;
+        write(finding, &mut session.io.out, colours)?;
     }
     let summary = match findings.len() {
         0 => "No problems found".to_owned(),
         1 => "1 problem found".to_owned(),
         count => format!("{count} problems found"),
     };
-    writeln!(session.io.out, "{summary}. Checked: {}.", facts.extent())?;
-    let machine = facts.process.as_ref().err();
+    writeln!(session.io.out, "{summary}. Checked: {}.", report.extent)?;
+    let machine = report.unchecked.as_ref();
     let note = machine
         .map(|why| format!("Not checked: the disk and the descriptors of this manager ({why})."));
     session.print_note(note)
+}
+
+fn to_json(finding: &Finding) -> Value {
+    json!({
+        "severity": finding.severity.word(),
+        "check": finding.check,
+        "problem": finding.problem,
+        "consequence": finding.consequence,
+        "remedy": finding.remedy,
+    })
+}
+
+/// Writes the problem as human-readable text.
+fn write(finding: &Finding, out: &mut dyn Write, colours: bool) -> io::Result<()> {
+    let (start, end) = match (colours, finding.severity) {
+        (false, _) => ("", ""),
+        (true, Severity::Warning) => ("\u{1b}[33m", "\u{1b}[0m"),
+        (true, Severity::Critical) => ("\u{1b}[31m", "\u{1b}[0m"),
+    };
+    // Some of the texts come from nodes.
+    writeln!(
+        out,
+        "{start}{}{end}: {}",
+        finding.severity.word(),
+        one_line(&finding.problem)
+    )?;
+    writeln!(out, "  {}", one_line(&finding.consequence))?;
+    writeln!(out, "  -> {}\n", one_line(&finding.remedy))
+}
+
+/// Returns the problems as rows for templates.
+fn table(findings: &[Finding]) -> Table {
+    let mut table = Table::new(["SEVERITY", "CHECK", "PROBLEM", "CONSEQUENCE", "REMEDY"]);
+    for finding in findings {
+        table.row([
+            finding.severity.word().to_owned(),
+            finding.check.to_owned(),
+            finding.problem.clone(),
+            finding.consequence.clone(),
+            finding.remedy.clone(),
+        ]);
+    }
+    table
 }

@@ -4,17 +4,20 @@ mod container;
 
 use std::time::Duration;
 
-use skep_proto::skep::Wait;
-use skep_proto::v1::{
-    PlacementPreference, PortConfig, Resources, Service, TaskSpec, UpdateConfig,
-    endpoint_spec::ResolutionMode,
-    generic_resource::Resource,
-    placement_preference::Preference,
-    restart_policy::RestartCondition,
-    service_spec::Mode,
-    task_spec::Runtime,
-    update_config::{FailureAction, UpdateOrder},
-    update_status::UpdateState,
+use skep_model::units::bytes;
+use skep_proto::{
+    skep::Wait,
+    v1::{
+        PlacementPreference, PortConfig, Resources, Service, TaskSpec, UpdateConfig,
+        endpoint_spec::ResolutionMode,
+        generic_resource::Resource,
+        placement_preference::Preference,
+        restart_policy::RestartCondition,
+        service_spec::Mode,
+        task_spec::Runtime,
+        update_config::{FailureAction, UpdateOrder},
+        update_status::UpdateState,
+    },
 };
 
 use crate::{
@@ -221,28 +224,6 @@ pub(crate) fn resources(section: &mut Fields, resources: &Resources) {
             Resource::NamedResourceSpec(one) => section.add(&one.kind, &one.value),
         };
     }
-}
-
-/// Formats `bytes` in the largest unit that gives a whole number. If that number is too long to read, as for
-/// the memory of a machine, rounds it in a larger unit.
-pub(crate) fn bytes(bytes: i64) -> String {
-    const READABLE: i64 = 10_000;
-    if bytes == 0 {
-        return "0 B".to_owned();
-    }
-    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB"), (0, "B")];
-    let whole = units
-        .iter()
-        .find(|(shift, _)| bytes % (1_i64 << shift) == 0)
-        .filter(|(shift, _)| bytes >> shift < READABLE);
-    if let Some((shift, name)) = whole {
-        return format!("{} {name}", bytes >> shift);
-    }
-    let (shift, name) = units
-        .into_iter()
-        .find(|(shift, _)| bytes >> shift > 0)
-        .unwrap_or((0, "B"));
-    format!("{:.1} {name}", bytes as f64 / (1_i64 << shift) as f64)
 }
 
 /// Formats a time span in the form that flags accept. The largest unit is days, because months and years have

@@ -1,6 +1,7 @@
 //! `swarmctl node ls`.
 
 use clap::Args;
+use skep_client::doctor::mixed_versions;
 use skep_model::node::hostname;
 use skep_proto::{
     skep::GetRaftStatusResponse,
@@ -16,7 +17,6 @@ use crate::{
     Error,
     commands::{
         Session,
-        doctor::mixed_versions,
         list::{ListFlags, Properties, labels},
         quorum,
     },

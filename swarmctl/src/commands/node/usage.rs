@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use skep_model::units::bytes;
 use skep_proto::v1::{ListNodesRequest, ListTasksRequest, Node, Resources, Task, TaskState};
 
 use super::ls::{FILTERS, properties, status};
 use crate::{
     Error,
-    commands::{Session, list::ListFlags, show::bytes},
+    commands::{Session, list::ListFlags},
     output::{Table, natural, node_name},
 };
 

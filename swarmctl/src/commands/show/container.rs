@@ -1,11 +1,12 @@
 //! Shows the spec of a container as human-readable fields.
 
+use skep_model::units::bytes;
 use skep_proto::v1::{
     ConfigReference, ContainerSpec, FileTarget, HealthConfig, Mount, SecretReference,
     config_reference, mount, secret_reference,
 };
 
-use super::{bytes, span};
+use super::span;
 use crate::output::Fields;
 
 /// Adds the fields of `container`. Settings that are not set are left out.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
-use skep_model::task::short_name;
+use skep_model::{task::short_name, units::bytes};
 use skep_proto::{
     skep::{Checkpoint, ListCheckpointsRequest},
     v1::{ListNodesRequest, ListTasksRequest},
@@ -16,7 +16,6 @@ use crate::{
     commands::{
         Session,
         list::{ListFlags, Properties},
-        show::bytes,
     },
     output::{NodeNames, Table, ago},
 };

@@ -3,38 +3,20 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use jiff::Timestamp;
-use skep_client::{Changes, Client, Error};
-use skep_proto::{
-    skep::GetRaftStatusResponse,
-    v1::{
-        ListNodesRequest, ListServicesRequest, ListTasksRequest, Node, Service, Task, WatchMessage,
-    },
-};
-use tokio::{
-    sync::mpsc,
-    time::{sleep, timeout},
-};
+use skep_client::{Client, Error, Mirror, Mirrored, Objects};
+use skep_proto::{skep::GetRaftStatusResponse, v1::WatchMessage};
+use tokio::{sync::mpsc, time::timeout};
 
 use crate::commands::waits;
 
-/// The kinds of objects that are shown.
-const KINDS: [&str; 3] = ["node", "service", "task"];
-
 /// The timeout for calls to the managers. They do not answer while the cluster has no leader.
 const TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The pause before everything is read again after an error.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// An update of the cluster state.
 #[derive(Debug)]
 pub(super) enum Update {
     /// All objects.
-    Objects {
-        nodes: Vec<Node>,
-        services: Vec<Service>,
-        tasks: Vec<Task>,
-    },
+    Objects(Objects),
     /// Changed objects.
     Changes(WatchMessage),
     /// The state that must be polled, because the Watch API does not report it.
@@ -49,46 +31,22 @@ pub(super) enum Update {
 
 /// Reads all objects.
 pub(super) async fn load(client: &Client) -> Result<Update, Error> {
-    let mut control = client.control();
-    let nodes = control.list_nodes(ListNodesRequest::default()).await?;
-    let services = control.list_services(ListServicesRequest::default());
-    let services = services.await?.into_inner().services;
-    let tasks = control.list_tasks(ListTasksRequest::default()).await?;
-    Ok(Update::Objects {
-        nodes: nodes.into_inner().nodes,
-        services,
-        tasks: tasks.into_inner().tasks,
-    })
+    Ok(Update::Objects(Objects::read(client).await?))
 }
 
 /// Sends all objects, and then their changes, until the receiver is dropped.
 pub(super) async fn follow(client: Client, updates: mpsc::Sender<Update>) {
+    let mut mirror = Mirror::new(&client);
     loop {
-        let Err(error) = follow_once(&client, &updates).await else {
-            return;
+        let update = match mirror.next().await {
+            Ok(Mirrored::All(objects)) => Update::Objects(objects),
+            Ok(Mirrored::Changes(changes)) => Update::Changes(changes),
+            Err(error) => Update::Problem(error.to_string()),
         };
-        if updates
-            .send(Update::Problem(error.to_string()))
-            .await
-            .is_err()
-        {
+        if updates.send(update).await.is_err() {
             return;
         }
-        sleep(RETRY_PAUSE).await;
     }
-}
-
-/// Sends all objects and then their changes, until the watch fails.
-async fn follow_once(client: &Client, updates: &mpsc::Sender<Update>) -> Result<(), Error> {
-    let mut changes = Changes::new(client, &KINDS, None);
-    // The watch starts before the objects are read, so that no change is missed. Changes that the objects contain
-    // already are harmless.
-    changes.next().await?;
-    let mut update = load(client).await?;
-    while updates.send(update).await.is_ok() {
-        update = Update::Changes(changes.next().await?);
-    }
-    Ok(())
 }
 
 /// Fetches the Raft status, and the reasons why the tasks of these services wait.

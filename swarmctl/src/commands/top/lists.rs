@@ -6,7 +6,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use skep_model::{image::without_digest, task::short_name};
+use skep_model::{image::without_digest, task::short_name, units::bytes};
 use skep_proto::v1::{
     Node, Service, Task, TaskSpec, TaskState, node_spec::Availability, node_status::State,
     service_spec::Mode, task_spec::Runtime, update_status::UpdateState,
@@ -14,10 +14,7 @@ use skep_proto::v1::{
 
 use super::model::{Model, is_waiting, is_wanted};
 use crate::{
-    commands::{
-        node::{Room, availability, cpus, manager_status, rooms, status},
-        show::bytes,
-    },
+    commands::node::{Room, availability, cpus, manager_status, rooms, status},
     output::{enum_name, natural, node_name, one_line},
 };
 

@@ -30,11 +30,11 @@ impl Model {
     /// Applies an update. Returns whether it has changed anything.
     pub(super) fn update(&mut self, update: Update) -> bool {
         match update {
-            Update::Objects {
+            Update::Objects(skep_client::Objects {
                 nodes,
                 services,
                 tasks,
-            } => {
+            }) => {
                 self.nodes = by_id(nodes, |node| &node.id);
                 self.services = by_id(services, |service| &service.id);
                 self.tasks = by_id(tasks, |task| &task.id);

@@ -115,14 +115,14 @@ fn model() -> Model {
         task(&api, 1, "", "api:1", TaskState::Pending),
     ];
     let mut model = Model::default();
-    model.update(Update::Objects {
+    model.update(Update::Objects(skep_client::Objects {
         nodes: vec![
             node("n1", "one", State::Ready),
             node("n2", "two", State::Down),
         ],
         services: vec![web, api],
         tasks,
-    });
+    }));
     let member = RaftStatusMember {
         raft_id: 1,
         node_id: "n1".to_owned(),

@@ -2,6 +2,7 @@
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
+use skep_model::units::bytes;
 use skep_proto::v1::{
     Volume,
     volume_access_mode::{AccessType, Scope, Sharing},
@@ -14,7 +15,6 @@ use crate::{
     commands::{
         Session,
         inspect::{InspectFlags, separate},
-        show::bytes,
     },
     output::{Fields, enum_name, moment},
 };

@@ -1,13 +1,16 @@
 //! Shows what Skep's nodes have found out about their overlay networks.
 
-use skep_model::{labels, node::label, overlay};
+use skep_model::{
+    labels,
+    node::{self, label},
+    overlay,
+};
 use skep_proto::v1::node_status::State;
 
 use super::{
     facts::Facts,
     finding::{Finding, Severity},
 };
-use crate::output::node_name;
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     // A node that is down has a finding already.
@@ -15,7 +18,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         .nodes
         .iter()
         .filter(|it| it.status().state() == State::Ready);
-    let name = |id: &str| ready.clone().find(|it| it.id == id).map(node_name);
+    let name = |id: &str| ready.clone().find(|it| it.id == id).map(node::name);
     for report in &facts.reports {
         for problem in &report.problems {
             let (severity, place, consequence) =
@@ -61,11 +64,14 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
                 .map(|reason| Finding {
                     severity: Severity::Warning,
                     check: "network",
-                    problem: format!("{} cannot encrypt networks: {reason}", node_name(node)),
+                    problem: format!(
+                        "{} cannot encrypt networks: {reason}",
+                        node::name(node).to_owned()
+                    ),
                     consequence: "It gets no tasks with encrypted networks.".to_owned(),
                     remedy: format!(
                         "on {}: remove this cause, and restart swarmd",
-                        node_name(node)
+                        node::name(node).to_owned()
                     ),
                 }),
         );
@@ -73,13 +79,16 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
             Finding {
                 severity: Severity::Warning,
                 check: "network",
-                problem: format!("{} has no overlay networks: {reason}", node_name(node)),
+                problem: format!(
+                    "{} has no overlay networks: {reason}",
+                    node::name(node).to_owned()
+                ),
                 consequence:
                     "It gets no tasks with networks, and publishes no ports of the routing mesh."
                         .to_owned(),
                 remedy: format!(
                     "on {}: remove this cause, and restart swarmd",
-                    node_name(node)
+                    node::name(node).to_owned()
                 ),
             }
         }));

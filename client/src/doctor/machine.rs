@@ -1,10 +1,11 @@
 //! Checks the resources of the manager on this machine.
 
+use skep_model::units::bytes;
+
 use super::{
     facts::Facts,
     finding::{Finding, Severity},
 };
-use crate::commands::show::bytes;
 
 /// The threshold for low free disk space, in percent.
 const FREE_DISK: u64 = 10;

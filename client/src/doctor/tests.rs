@@ -1,7 +1,6 @@
 //! Each test injects a problem into a healthy cluster. The checks must find that problem and no other.
 
 use jiff::Timestamp;
-use skep_client::SubnetUsage;
 use skep_proto::{
     skep::{GetRaftStatusResponse, Quorum, RaftStatusMember},
     v1::{
@@ -17,6 +16,7 @@ use super::{
     findings,
     process::Process,
 };
+use crate::SubnetUsage;
 
 /// The time of all tests: 2026-06-01.
 const NOW: i64 = 1_780_272_000;

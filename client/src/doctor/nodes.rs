@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use skep_model::{features, node::label};
+use skep_model::{
+    features,
+    node::{self, label},
+};
 use skep_proto::{
     Timestamp,
     v1::{Node, TaskState, node_status::State},
@@ -13,7 +16,6 @@ use super::{
     finding::{Finding, Severity},
     managers::validity,
 };
-use crate::output::node_name;
 
 /// The largest tolerated clock skew, in seconds.
 const MAX_SKEW: i64 = 5;
@@ -44,14 +46,17 @@ fn versions(facts: &Facts) -> Option<Finding> {
 }
 
 /// Returns which nodes run which version of Skep, if there are several.
-pub(crate) fn mixed_versions(all: &[Node]) -> Option<String> {
+pub fn mixed_versions(all: &[Node]) -> Option<String> {
     let mut nodes = BTreeMap::<_, Vec<_>>::new();
     for node in all
         .iter()
         .filter(|it| it.description.is_some() && !is_engine(it))
     {
         let version = label(node, features::VERSION).unwrap_or("0.1.0");
-        nodes.entry(version).or_default().push(node_name(node));
+        nodes
+            .entry(version)
+            .or_default()
+            .push(node::name(node).to_owned());
     }
     let groups = nodes.iter().map(|(version, names)| match &names[..] {
         [first, _, _, ..] => format!("{version} on {first} and {} others", names.len() - 1),
@@ -61,7 +66,7 @@ pub(crate) fn mixed_versions(all: &[Node]) -> Option<String> {
 }
 
 fn state(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
-    let (name, id, status) = (node_name(node), &node.id, node.status());
+    let (name, id, status) = (node::name(node).to_owned(), &node.id, node.status());
     if status.message.contains(DUPLICATE) {
         findings.push(Finding {
             severity: Severity::Critical,
@@ -87,7 +92,7 @@ fn state(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
         State::Down => {
             let is_replaced = facts.nodes.iter().any(|other| {
                 let is_ready = other.status().state() == State::Ready;
-                is_ready && !name.is_empty() && node_name(other) == name
+                is_ready && !name.is_empty() && node::name(other) == name
             });
             findings.push(match is_replaced {
                 true => Finding {
@@ -126,7 +131,7 @@ fn certificate(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
     if left * 10 >= life {
         return;
     }
-    let name = node_name(node);
+    let name = node::name(node).to_owned();
     findings.push(Finding {
         severity: Severity::Critical,
         check: "certificates",

@@ -1,21 +1,20 @@
 //! Reads everything that the checks look at.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use jiff::Timestamp;
-use skep_client::{Client, SubnetUsage, network_usage};
+use skep_model::node::{self, has_plugin};
 use skep_proto::{
     skep::{GetRaftStatusResponse, NetworkReport},
     v1::{
-        Cluster, ListClustersRequest, ListNetworksRequest, ListNodesRequest,
-        ListServiceStatusesRequest, ListServicesRequest, ListTasksRequest, Network, Node, Service,
-        Task, list_service_statuses_response::ServiceStatus, node_status::State,
+        Cluster, ListClustersRequest, ListNetworksRequest, ListServiceStatusesRequest, Network,
+        Node, Service, Task, list_service_statuses_response::ServiceStatus, node_status::State,
     },
 };
 use tokio::{net::TcpStream, task::JoinSet, time::timeout};
 
 use super::process::{self, Process};
-use crate::{Error, commands::Session, host::Host, output::node_name};
+use crate::{Client, Error, Objects, SubnetUsage, network_usage};
 
 /// The time in which a port must accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -78,7 +77,7 @@ impl Facts {
     /// Returns the name of a node, or its ID if it was removed.
     pub(super) fn node_name(&self, id: &str) -> String {
         let node = self.nodes.iter().find(|node| node.id == id);
-        node.map_or_else(|| id.to_owned(), node_name)
+        node.map_or_else(|| id.to_owned(), |it| node::name(it).to_owned())
     }
 
     /// Returns a summary of the checked objects.
@@ -99,18 +98,13 @@ impl Facts {
 }
 
 /// Reads the facts. Most calls fail if the cluster has no leader. The error is recorded in `silence`.
-pub(super) async fn read(session: &Session<'_>) -> Result<Facts, Error> {
-    let client = session.connect().await?;
+pub(super) async fn read(client: &Client, sockets: &[PathBuf]) -> Result<Facts, Error> {
     let mut facts = Facts::new(Timestamp::now());
-    let sockets = match session.manager.manager()?.host {
-        Host::Sockets(sockets) => sockets,
-        Host::Ssh(_) | Host::Tcp(_) => Vec::new(),
-    };
-    facts.process = process::read(&sockets).await;
+    facts.process = process::read(sockets).await;
     facts.raft = client.raft_status().await?;
-    match read_objects(&client, &mut facts).await {
+    match read_objects(client, &mut facts).await {
         Ok(()) => facts.closed_ports = closed_ports(&facts).await,
-        Err(Error::Client(error)) if error.is_transient() => {
+        Err(error) if error.is_transient() => {
             facts.silence = Some(error.to_string());
         }
         Err(error) => return Err(error),
@@ -124,14 +118,12 @@ async fn read_objects(client: &Client, facts: &mut Facts) -> Result<(), Error> {
         .list_clusters(ListClustersRequest::default())
         .await?;
     facts.cluster = clusters.into_inner().clusters.pop().unwrap_or_default();
-    let nodes = control.list_nodes(ListNodesRequest::default()).await?;
-    facts.nodes = nodes.into_inner().nodes;
-    let services = control
-        .list_services(ListServicesRequest::default())
-        .await?;
-    facts.services = services.into_inner().services;
-    let tasks = control.list_tasks(ListTasksRequest::default()).await?;
-    facts.tasks = tasks.into_inner().tasks;
+    let Objects {
+        nodes,
+        services,
+        tasks,
+    } = Objects::read(client).await?;
+    (facts.nodes, facts.services, facts.tasks) = (nodes, services, tasks);
     let ids = facts.services.iter().map(|service| service.id.clone());
     let request = ListServiceStatusesRequest {
         services: ids.collect(),
@@ -159,7 +151,7 @@ async fn closed_ports(facts: &Facts) -> Vec<ClosedPort> {
     let ready = ready.filter(|node| node.status().state() == State::Ready);
     let mut ports = Vec::new();
     for node in ready {
-        let name = node_name(node);
+        let name = node::name(node).to_owned();
         if let Some(manager) = &node.manager_status {
             ports.push((name.clone(), manager.addr.clone(), true));
         }
@@ -200,7 +192,5 @@ fn uses_gossip(node: &Node) -> bool {
 
 /// Whether the node is a Docker engine that has joined the cluster itself.
 pub(super) fn is_engine(node: &Node) -> bool {
-    let engine = node.description.iter().flat_map(|it| &it.engine);
-    let mut plugins = engine.flat_map(|engine| &engine.plugins);
-    plugins.any(|plugin| plugin.r#type == "Network" && plugin.name == "overlay")
+    has_plugin(node, "Network", "overlay")
 }

@@ -1,12 +1,12 @@
 //! Checks ports and address pools.
 
-use skep_client::SubnetUsage;
 use skep_proto::v1::Network;
 
 use super::{
     facts::{ClosedPort, Facts},
     finding::{Finding, Severity},
 };
+use crate::SubnetUsage;
 
 /// The usage at which a subnet or an address pool is reported as nearly full, in percent.
 const FULL: u64 = 90;
