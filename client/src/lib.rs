@@ -6,6 +6,7 @@
 //! - [`Conflicts`] repeats an update when somebody else has changed the object meanwhile.
 //! - [`Convergence`] follows a service until its tasks match its spec.
 //! - [`Changes`] follows all changes of the cluster, even when managers fail.
+//! - [`events`] turns them into events with times, and [`LogReader`] follows logs in the same way.
 //! - [`Mirror`] keeps a copy of nodes, services and tasks up to date.
 //! - [`doctor`] finds problems, with their remedies.
 //! - [`network_usage()`] tells how many addresses of a network are in use.
@@ -34,7 +35,9 @@ mod connection;
 pub mod convergence;
 pub mod doctor;
 mod error;
+pub mod events;
 mod joining;
+mod logs;
 pub mod lookup;
 mod mirror;
 mod network_usage;
@@ -48,6 +51,7 @@ pub use connection::Client;
 pub use convergence::{Convergence, Progress};
 pub use error::Error;
 pub use joining::JoinCommands;
+pub use logs::LogReader;
 pub use mirror::{Mirror, Mirrored, Objects};
 pub use network_usage::{SubnetUsage, network_usage};
 pub use seen_lines::SeenLines;

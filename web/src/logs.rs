@@ -7,10 +7,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderValue, header::CONTENT_TYPE};
 use serde::{Deserialize, Serialize};
-use skep_client::Client;
+use skep_client::{Client, LogReader};
 use skep_proto::{
     Timestamp,
-    v1::{LogMessage, LogSelector, LogStream, LogSubscriptionOptions, SubscribeLogsRequest},
+    v1::{LogMessage, LogSelector, LogStream, LogSubscriptionOptions},
 };
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
@@ -58,25 +58,27 @@ pub async fn follow(
         "" => Vec::new(),
         id => vec![id.to_owned()],
     };
-    let request = SubscribeLogsRequest {
-        selector: Some(LogSelector {
-            service_ids: ids(&wanted.service),
-            task_ids: ids(&wanted.task),
-            node_ids: Vec::new(),
-        }),
-        options: Some(LogSubscriptionOptions {
-            streams: Vec::new(),
-            follow: true,
-            tail: if since.is_some() { 0 } else { -(TAIL + 1) },
-            since,
-        }),
+    let selector = LogSelector {
+        service_ids: ids(&wanted.service),
+        task_ids: ids(&wanted.task),
+        node_ids: Vec::new(),
     };
-    let messages = client.logs().subscribe_logs(request).await?.into_inner();
+    let options = LogSubscriptionOptions {
+        streams: Vec::new(),
+        follow: true,
+        tail: if since.is_some() { 0 } else { -(TAIL + 1) },
+        since,
+    };
+    let mut reader = LogReader::new(client, selector);
+    reader.subscribe(options).await?;
+    let messages = stream::unfold(reader, async |mut reader| {
+        Some((reader.next().await.transpose()?, reader))
+    });
     let lines = messages.map(move |received| {
         // The connection counts towards the limit until this closure is dropped.
         let _slot = &slot;
         Ok::<_, Infallible>(match received {
-            Ok(received) => received.messages.iter().flat_map(line).collect(),
+            Ok(received) => received.iter().flat_map(line).collect(),
             Err(status) => end(&status),
         })
     });

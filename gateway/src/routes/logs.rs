@@ -1,7 +1,5 @@
 //! The logs of services and tasks.
 
-mod reading;
-
 use std::{borrow::Cow, sync::Arc};
 
 use axum::{
@@ -13,14 +11,12 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderValue, StatusCode, header::CONTENT_TYPE};
 use jiff::Timestamp;
-use skep_client::lookup;
+use skep_client::{LogReader, lookup};
 use skep_proto::v1::{
-    LogMessage, LogSelector, LogStream, LogSubscriptionOptions, SubscribeLogsRequest, TaskSpec,
-    task_spec::Runtime,
+    LogMessage, LogSelector, LogStream, LogSubscriptionOptions, TaskSpec, task_spec::Runtime,
 };
 use tonic::Status;
 
-use self::reading::Reading;
 use crate::{error::Error, request::Query, response::empty, shared::Shared};
 
 /// The number of the stream for errors of the server itself. Clients print them and end with an error.
@@ -75,13 +71,11 @@ async fn answer(
         details: query.flag("details"),
         is_terminal,
     };
-    let request = SubscribeLogsRequest {
-        selector: Some(selector),
-        options: Some(options(query)?),
-    };
-    let reading = Reading::start(shared.client().await?.clone(), request).await?;
-    let messages = stream::unfold(reading, async |mut reading| {
-        Some((reading.next().await?, reading))
+    let options = options(query)?;
+    let mut reader = LogReader::new(shared.client().await?, selector);
+    reader.subscribe(options).await?;
+    let messages = stream::unfold(reader, async |mut reader| {
+        Some((reader.next().await.transpose()?, reader))
     });
     let frames = messages.flat_map(move |received| {
         let frames = match received {

@@ -1,13 +1,10 @@
 //! One event, as a client reads it.
 
-use jiff::Timestamp;
 use serde::Serialize;
+use skep_client::events::Event;
 use skep_model::task::slot_name;
-use skep_proto::v1::{
-    Annotations, Meta, Object, WatchActionKind, object::Object as Kind, watch_message::Event,
-};
+use skep_proto::v1::{Annotations, object::Object as Kind};
 
-use super::{past::Past, properties::properties};
 use crate::{api::Map, request::Filters};
 
 /// The supported event filters. A filter such as `service` matches the IDs and names of objects of that type.
@@ -55,9 +52,6 @@ pub struct Message {
     seconds: i64,
     #[serde(rename = "timeNano")]
     nanos: i64,
-    /// The time of the change.
-    #[serde(skip)]
-    pub time: Timestamp,
     #[serde(skip)]
     labels: Map,
 }
@@ -70,60 +64,32 @@ struct Actor {
     attributes: Map,
 }
 
-/// The parts of an object that every event needs.
-struct Subject<'a> {
-    kind: &'static str,
-    id: &'a str,
-    meta: &'a Meta,
-    annotations: &'a Annotations,
-}
-
 impl Message {
-    /// Creates the event for a change, or returns `None` if nothing that a client can see has changed.
-    pub fn new(change: Event, past: &mut Past) -> Option<Self> {
-        let action = change.action();
-        let (new, old) = (inner(change.object)?, inner(change.old_object));
-        let subject = subject(&new)?;
-        let meta = subject.meta;
-        let (action, time) = match action {
-            WatchActionKind::WatchActionCreate => ("create", meta.created_at.as_ref()),
-            WatchActionKind::WatchActionUpdate => ("update", meta.updated_at.as_ref()),
-            WatchActionKind::WatchActionRemove => ("remove", None),
-            WatchActionKind::WatchActionUnknown => return None,
-        };
-        let time = past.time(time);
+    /// Gives an event the form that engines use.
+    pub fn new(event: Event) -> Self {
         let mut attributes = Map::new();
-        attributes.insert("name".to_owned(), name(&new, subject.annotations));
-        let before = past.replace(subject.id, old.as_ref(), &new, action == "remove");
-        if let ("update", Some(before)) = (action, before) {
-            let properties = before.into_iter().zip(properties(&new));
-            for ((what, old), (_, new)) in properties.filter(|(old, new)| old != new) {
-                attributes.insert(format!("{what}.old"), old);
-                attributes.insert(format!("{what}.new"), new);
-            }
-            // Many changes of a task affect no property that events show.
-            if subject.kind == "task" && attributes.len() == 1 {
-                return None;
-            }
+        attributes.insert("name".to_owned(), name(&event.object, &event.annotations));
+        for (what, old, new) in event.changed.into_iter().flatten() {
+            attributes.insert(format!("{what}.old"), old);
+            attributes.insert(format!("{what}.new"), new);
         }
-        if let Kind::Task(task) = &new {
-            attributes.insert("service.id".to_owned(), task.service_id.clone());
-            attributes.insert("node.id".to_owned(), task.node_id.clone());
+        if let Kind::Task(task) = event.object {
+            attributes.insert("service.id".to_owned(), task.service_id);
+            attributes.insert("node.id".to_owned(), task.node_id);
             attributes.retain(|_, value| !value.is_empty());
         }
-        Some(Self {
-            r#type: subject.kind,
-            action,
+        Self {
+            r#type: event.kind,
+            action: event.action,
             actor: Actor {
-                id: subject.id.to_owned(),
+                id: event.id,
                 attributes,
             },
             scope: "swarm",
-            seconds: time.as_second(),
-            nanos: time.as_nanosecond().try_into().unwrap_or_default(),
-            time,
-            labels: subject.annotations.labels.clone(),
-        })
+            seconds: event.time.as_second(),
+            nanos: event.time.as_nanosecond().try_into().unwrap_or_default(),
+            labels: event.annotations.labels,
+        }
     }
 
     /// Whether the client wants this event.
@@ -149,35 +115,6 @@ impl Message {
     }
 }
 
-fn inner(object: Option<Object>) -> Option<Kind> {
-    object.and_then(|object| object.object)
-}
-
-fn subject(object: &Kind) -> Option<Subject<'_>> {
-    macro_rules! subject {
-        ($($kind:ident $name:literal)*) => {
-            match object {
-                $(Kind::$kind(object) => Some(Subject {
-                    kind: $name,
-                    id: &object.id,
-                    meta: object.meta(),
-                    annotations: object.spec().annotations(),
-                }),)*
-                Kind::Task(task) => Some(Subject {
-                    kind: "task",
-                    id: &task.id,
-                    meta: task.meta(),
-                    annotations: task.service_annotations(),
-                }),
-                _ => None,
-            }
-        };
-    }
-    subject! {
-        Node "node" Service "service" Network "network" Secret "secret" Config "config" Volume "volume"
-    }
-}
-
 fn name(object: &Kind, annotations: &Annotations) -> String {
     match object {
         Kind::Node(node) if annotations.name.is_empty() => {
@@ -191,9 +128,13 @@ fn name(object: &Kind, annotations: &Annotations) -> String {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::v1::{ReplicatedService, Service, service_spec::Mode};
+    use skep_client::events::Past;
+    use skep_proto::v1::{
+        Object, ReplicatedService, Service, WatchActionKind, service_spec::Mode, watch_message,
+    };
 
     use super::*;
+    use crate::routes::events::properties::properties;
 
     fn service(replicas: u64) -> Option<Object> {
         let mut service = Service {
@@ -216,12 +157,12 @@ mod tests {
     }
 
     fn updated() -> Message {
-        let change = Event {
+        let change = watch_message::Event {
             action: WatchActionKind::WatchActionUpdate.into(),
             object: service(2),
             old_object: service(1),
         };
-        Message::new(change, &mut Past::new(false)).unwrap()
+        Message::new(Past::new(false).event(change, 1, properties).unwrap())
     }
 
     #[test]

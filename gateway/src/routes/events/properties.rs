@@ -1,13 +1,11 @@
 //! The properties of objects that events compare.
 
+use skep_client::events::Properties;
 use skep_proto::v1::{
     Node, Service, TaskState, object::Object as Kind, service_spec::Mode, task_spec::Runtime,
 };
 
 use crate::convert;
-
-/// The names and values of an object's properties, always in the same order.
-pub type Properties = Vec<(&'static str, String)>;
 
 /// Returns the properties whose changes are part of an event.
 pub(super) fn properties(object: &Kind) -> Properties {

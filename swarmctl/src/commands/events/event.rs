@@ -4,14 +4,13 @@ use std::{collections::HashMap, fmt};
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use skep_client::events;
 use skep_model::{image::without_digest, task::short_name};
 use skep_proto::v1::{
-    Annotations, Meta, NodeRole, TaskState, WatchActionKind, node_spec::Availability,
-    node_status::State as NodeState, object::Object as Kind, service_spec::Mode,
-    task_spec::Runtime, update_status::UpdateState, watch_message,
+    Annotations, NodeRole, TaskState, node_spec::Availability, node_status::State as NodeState,
+    object::Object as Kind, service_spec::Mode, task_spec::Runtime, update_status::UpdateState,
 };
 
-use super::past::{Past, State};
 use crate::{
     commands::list::{Properties, labels},
     output::{node_name, one_line},
@@ -34,55 +33,34 @@ pub(super) struct Event {
 
 impl Event {
     /// Describes a change. Returns `None` if no user-visible field has changed.
-    pub(super) fn new(change: watch_message::Event, version: u64, past: &mut Past) -> Option<Self> {
-        let action = change.action();
-        let (new, old) = (change.object?.object?, change.old_object);
-        let old = old.and_then(|old| old.object);
-        let (kind, id, meta, annotations) = subject(&new)?;
-        let (action, time) = match action {
-            WatchActionKind::WatchActionCreate => ("create", meta.created_at.as_ref()),
-            WatchActionKind::WatchActionUpdate => ("update", meta.updated_at.as_ref()),
-            WatchActionKind::WatchActionRemove => ("remove", None),
-            WatchActionKind::WatchActionUnknown => return None,
-        };
-        let time = past.time(time);
-        if let Kind::Node(node) = &new {
-            past.nodes.insert(node.id.clone(), node_name(node));
-        }
-        let now = state(&new, &past.nodes);
-        let known = past.replace(id, &now, action == "remove");
-        let old_state = old.as_ref().map(|old| state(old, &past.nodes));
-        let before = old_state.or(known);
-        let changes = match (action, before) {
+    pub(super) fn new(event: events::Event, nodes: &HashMap<String, String>) -> Option<Self> {
+        let is_same_spec = event
+            .old
+            .is_some_and(|old| !has_new_spec(&old, &event.object));
+        let changes = match event.changed {
             // The values of a removed object did not change.
-            ("remove", _) => Vec::new(),
-            ("update", Some(before)) => {
-                let both = before.into_iter().zip(&now);
-                let different = both.filter(|((_, old), (_, new))| old != new);
-                let changes = different.map(|((name, old), (_, new))| (name, old, new.clone()));
-                let changes: Vec<_> = changes.collect();
-                let is_same_spec = old.as_ref().is_some_and(|old| !has_new_spec(old, &new));
-                if changes.is_empty() && (kind == "task" || is_same_spec) {
-                    return None;
-                }
-                changes
-            }
-            _ => {
-                let known = now.into_iter().filter(|(_, value)| !value.is_empty());
+            _ if event.action == "remove" => Vec::new(),
+            Some(changes) if changes.is_empty() && is_same_spec => return None,
+            Some(changes) => changes,
+            None => {
+                let known = event
+                    .properties
+                    .into_iter()
+                    .filter(|(_, value)| !value.is_empty());
                 known
                     .map(|(name, value)| (name, String::new(), value))
                     .collect()
             }
         };
         Some(Self {
-            version,
-            time,
-            kind,
-            action,
-            id: id.to_owned(),
-            name: name(&new, annotations),
+            version: event.version,
+            time: event.time,
+            kind: event.kind,
+            action: event.action,
+            id: event.id,
+            name: name(&event.object, &event.annotations),
             changes,
-            related: related(&new, annotations, &past.nodes),
+            related: related(&event.object, &event.annotations, nodes),
         })
     }
 
@@ -150,26 +128,6 @@ impl fmt::Display for Event {
     }
 }
 
-type Subject<'a> = (&'static str, &'a str, &'a Meta, &'a Annotations);
-
-fn subject(object: &Kind) -> Option<Subject<'_>> {
-    macro_rules! subject {
-        ($($kind:ident $name:literal)*) => {
-            match object {
-                $(Kind::$kind(it) => Some(($name, &*it.id, it.meta(), it.spec().annotations())),)*
-                Kind::Task(task) => {
-                    Some(("task", &*task.id, task.meta(), task.service_annotations()))
-                }
-                _ => None,
-            }
-        };
-    }
-    subject! {
-        Service "service" Node "node" Network "network" Secret "secret" Config "config"
-        Volume "volume" Cluster "cluster"
-    }
-}
-
 fn name(object: &Kind, annotations: &Annotations) -> String {
     match object {
         Kind::Task(task) => short_name(task),
@@ -190,7 +148,11 @@ fn has_new_spec(old: &Kind, new: &Kind) -> bool {
 }
 
 /// Returns the fields that events report. All objects of one type have the same fields in the same order.
-fn state(object: &Kind, nodes: &HashMap<String, String>) -> State {
+/// Records the name of a node in `nodes`.
+pub(super) fn state(object: &Kind, nodes: &mut HashMap<String, String>) -> events::Properties {
+    if let Kind::Node(node) = object {
+        nodes.insert(node.id.clone(), node_name(node));
+    }
     let word = |name: &str| name.to_ascii_lowercase().replace('_', " ");
     match object {
         Kind::Task(task) => {
@@ -288,7 +250,8 @@ fn related(
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::v1::{Object, Service, Task, watch_message};
+    use skep_client::events::Past;
+    use skep_proto::v1::{Object, Service, Task, WatchActionKind, watch_message};
 
     use super::*;
 
@@ -311,6 +274,14 @@ mod tests {
         }
     }
 
+    fn event_of(change: watch_message::Event, version: u64, past: &mut Past) -> Option<Event> {
+        let mut nodes = HashMap::new();
+        Event::new(
+            past.event(change, version, |it| state(it, &mut nodes))?,
+            &nodes,
+        )
+    }
+
     fn update(old: Option<Object>, new: Object) -> watch_message::Event {
         watch_message::Event {
             action: WatchActionKind::WatchActionUpdate.into(),
@@ -326,7 +297,7 @@ mod tests {
             Some(task(TaskState::Starting, "")),
             task(TaskState::Failed, "exit\n1"),
         );
-        let event = Event::new(change, 7, &mut past).unwrap();
+        let event = event_of(change, 7, &mut past).unwrap();
         let text =
             "1970-01-01T00:01:00Z task    update web.2  state: starting -> failed, error: exit 1";
         assert_eq!(event.to_string(), text);
@@ -341,7 +312,7 @@ mod tests {
         let mut past = Past::new(false);
         let running = || task(TaskState::Running, "");
         let change = update(Some(running()), running());
-        assert_eq!(Event::new(change, 1, &mut past), None);
+        assert_eq!(event_of(change, 1, &mut past), None);
         let service = |version| {
             let mut service = Service::default();
             service.meta_mut().version_mut().index = version;
@@ -350,25 +321,25 @@ mod tests {
             }
         };
         let change = update(Some(service(1)), service(2));
-        assert_eq!(Event::new(change, 1, &mut past), None);
+        assert_eq!(event_of(change, 1, &mut past), None);
     }
 
     #[test]
     fn older_changes_are_compared_with_those_before_them() {
         let mut past = Past::new(true);
         let change = |state| update(None, task(state, ""));
-        let first = Event::new(change(TaskState::New), 1, &mut past).unwrap();
+        let first = event_of(change(TaskState::New), 1, &mut past).unwrap();
         assert_eq!(first.changes.len(), 2, "{first}");
-        let second = Event::new(change(TaskState::Running), 2, &mut past).unwrap();
+        let second = event_of(change(TaskState::Running), 2, &mut past).unwrap();
         let expected = ("state", "new".to_owned(), "running".to_owned());
         assert_eq!(second.changes, [expected]);
-        assert_eq!(Event::new(change(TaskState::Running), 3, &mut past), None);
+        assert_eq!(event_of(change(TaskState::Running), 3, &mut past), None);
         let removal = watch_message::Event {
             action: WatchActionKind::WatchActionRemove.into(),
             object: Some(task(TaskState::Running, "")),
             old_object: None,
         };
-        let removal = Event::new(removal, 4, &mut past).unwrap();
+        let removal = event_of(removal, 4, &mut past).unwrap();
         assert_eq!(removal.time_text(), "1970-01-01T00:01:00Z");
     }
 }

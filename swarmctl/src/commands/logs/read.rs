@@ -6,16 +6,13 @@
 
 use std::{pin::pin, time::Duration};
 
-use skep_client::{Client, SeenLines};
+use skep_client::{Client, LogReader};
 use skep_proto::{
     Timestamp,
-    v1::{
-        GetServiceRequest, GetTaskRequest, LogMessage, LogSelector, LogSubscriptionOptions,
-        SubscribeLogsMessage, SubscribeLogsRequest, TaskState,
-    },
+    v1::{GetServiceRequest, GetTaskRequest, LogSelector, LogSubscriptionOptions, TaskState},
 };
 use tokio::time::{Instant, sleep, sleep_until};
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 use super::{Options, Tail, backlog::Backlog, print::Printer};
 use crate::{Error, commands::Session, output::one_line};
@@ -44,13 +41,13 @@ pub(super) async fn read(
     let now = jiff::Timestamp::now();
     let mut reader = Reader {
         client,
+        logs: LogReader::new(client, selector.clone()),
         selector,
         options,
         started: Timestamp {
             seconds: now.as_second(),
             nanos: now.subsec_nanosecond(),
         },
-        seen: SeenLines::default(),
         rounds: 0,
         is_complete: true,
         warning: String::new(),
@@ -75,7 +72,7 @@ struct Reader<'a> {
     options: &'a Options,
     /// The time when this command started.
     started: Timestamp,
-    seen: SeenLines,
+    logs: LogReader,
     /// The number of times that the existing lines were read.
     rounds: usize,
     /// Whether all nodes sent their existing lines last time.
@@ -123,8 +120,7 @@ impl Reader<'_> {
         }
     }
 
-    async fn subscribe(&mut self, follow: bool) -> Result<Streaming<SubscribeLogsMessage>, Status> {
-        self.seen.rewind();
+    async fn subscribe(&mut self, follow: bool) -> Result<(), Status> {
         // Let the nodes decide which lines are old, because their clocks may differ from this one.
         let only_new = follow && self.rounds == 1 && self.options.tail == Tail::Last(0);
         let (tail, since) = if self.rounds == 0 || only_new {
@@ -132,17 +128,13 @@ impl Reader<'_> {
         } else {
             (Tail::All, self.resume_at())
         };
-        let request = SubscribeLogsRequest {
-            selector: Some(self.selector.clone()),
-            options: Some(LogSubscriptionOptions {
-                streams: Vec::new(),
-                follow,
-                tail: tail.on_wire(),
-                since,
-            }),
+        let options = LogSubscriptionOptions {
+            streams: Vec::new(),
+            follow,
+            tail: tail.on_wire(),
+            since,
         };
-        let stream = self.client.logs().subscribe_logs(request).await?;
-        Ok(stream.into_inner())
+        self.logs.subscribe(options).await
     }
 
     /// Returns the time since which lines may be missing.
@@ -152,7 +144,7 @@ impl Reader<'_> {
             Tail::Last(lines) if lines == 0 || !self.is_complete => Some(self.started),
             _ => self.options.since,
         };
-        let seen = self.seen.resume_at().filter(|_| self.is_complete);
+        let seen = self.logs.resume_at().filter(|_| self.is_complete);
         [first, seen]
             .into_iter()
             .flatten()
@@ -161,7 +153,7 @@ impl Reader<'_> {
 
     /// Prints the existing lines that were not printed yet.
     async fn backlog(&mut self, session: &mut Session<'_>) -> Result<(), Error> {
-        let mut stream = self.subscribe(false).await?;
+        self.subscribe(false).await?;
         let tail = match self.rounds {
             0 => self.options.tail,
             _ => Tail::All,
@@ -171,15 +163,15 @@ impl Reader<'_> {
         let mut late = pin!(sleep(BACKLOG_TIME));
         loop {
             let message = tokio::select! {
-                message = stream.message() => message,
+                message = self.logs.receive() => message,
                 () = &mut late, if self.options.follow => {
                     is_complete = false;
                     break;
                 }
             };
             match message {
-                Ok(Some(message)) => {
-                    let ready = backlog.add(self.new_lines(message.messages));
+                Ok(Some(lines)) => {
+                    let ready = backlog.add(lines);
                     self.printer.print(session, &ready).await?;
                 }
                 Ok(None) => break,
@@ -204,11 +196,11 @@ impl Reader<'_> {
     /// Prints new lines. Returns whether the server ended the log. If not, the stream broke or the task has
     /// ended, and the existing lines must be read again.
     async fn follow(&mut self, session: &mut Session<'_>) -> Result<bool, Error> {
-        let mut stream = self.subscribe(true).await?;
+        self.subscribe(true).await?;
         let mut look = Instant::now() + POLL_INTERVAL;
         loop {
             let message = tokio::select! {
-                message = stream.message() => message,
+                message = self.logs.receive() => message,
                 () = sleep_until(look) => {
                     // If the managers do not answer, the stream will break too.
                     if self.is_over().await.unwrap_or(false) {
@@ -218,20 +210,14 @@ impl Reader<'_> {
                     continue;
                 }
             };
-            let message = match message.map_err(skep_client::Error::from) {
-                Ok(Some(message)) => message,
+            let lines = match message.map_err(skep_client::Error::from) {
+                Ok(Some(lines)) => lines,
                 Ok(None) => return Ok(true),
                 Err(error) if error.is_transient() => return Ok(false),
                 Err(error) => return Err(error.into()),
             };
-            let lines = self.new_lines(message.messages);
             self.printer.print(session, &lines).await?;
         }
-    }
-
-    fn new_lines(&mut self, mut lines: Vec<LogMessage>) -> Vec<LogMessage> {
-        lines.retain(|line| self.seen.take(line));
-        lines
     }
 }
 
