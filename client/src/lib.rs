@@ -8,6 +8,7 @@
 //! - [`Changes`] follows all changes of the cluster, even when managers fail.
 //! - [`events`] turns them into events with times, and [`LogReader`] follows logs in the same way.
 //! - [`Mirror`] keeps a copy of nodes, services and tasks up to date.
+//! - [`resources`] reads and writes objects of Skep's own kinds.
 //! - [`doctor`] finds problems, with their remedies.
 //! - [`network_usage()`] tells how many addresses of a network are in use.
 //! - [`JoinCommands`] tells the user how to add a machine.
@@ -42,6 +43,7 @@ pub mod lookup;
 mod mirror;
 mod network_usage;
 pub mod pem;
+pub mod resources;
 mod seen_lines;
 mod tls;
 

@@ -12,6 +12,7 @@ pub mod labels;
 pub mod node;
 pub mod overlay;
 pub mod placement;
+pub mod resource;
 pub mod rotation;
 pub mod service;
 pub mod signal;

@@ -25,7 +25,7 @@ mod update;
 use prost::Message;
 use skep_proto::{
     Duration,
-    v1::{NodeSpec, ServiceSpec},
+    v1::{NodeSpec, Resource, ServiceSpec},
 };
 
 use crate::{
@@ -127,6 +127,22 @@ pub fn labels(spec: &ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), Er
 /// Checks a node spec.
 pub fn node(spec: &NodeSpec) -> Result<(), Error> {
     all_labels(Owner::Node, &spec.annotations().labels)
+}
+
+/// Checks a new resource.
+pub fn resource(resource: &Resource) -> Result<(), Error> {
+    let (name, kind) = (&resource.annotations().name, &resource.kind);
+    let is_named_by_kind = name
+        .strip_prefix(kind)
+        .is_some_and(|rest| rest.starts_with('/'));
+    Err(Error::invalid(match () {
+        () if name.is_empty() => "Resource must have a name".to_owned(),
+        () if kind.is_empty() => "Resource must belong to an Extension".to_owned(),
+        () if kind.starts_with("skep.") && !is_named_by_kind => {
+            format!("the name of a resource of the kind {kind} must begin with {kind}/")
+        }
+        () => return Ok(()),
+    }))
 }
 
 fn all_labels(owner: Owner, labels: &Labels) -> Result<(), Error> {

@@ -1,8 +1,10 @@
 //! Calls for resources.
 
-use skep_proto::v1::*;
+use skep_model::validate;
+use skep_proto::{id, v1::*};
+use skep_store::{By, Error};
 
-use super::{ApiError, Control, filter, unsupported};
+use super::{ApiError, Control, filter, stored};
 
 pub(super) async fn get(
     control: &Control,
@@ -33,12 +35,39 @@ pub(super) async fn list(
 }
 
 pub(super) async fn create(
-    _: &Control,
-    _: CreateResourceRequest,
+    control: &Control,
+    request: CreateResourceRequest,
 ) -> Result<CreateResourceResponse, ApiError> {
-    Err(unsupported::refuse("creating resources is"))
+    let resource = Resource {
+        id: id::random(),
+        meta: None,
+        annotations: request.annotations,
+        kind: request.kind,
+        payload: request.payload,
+    };
+    validate::resource(&resource)?;
+    let (name, kind) = (resource.annotations().name.clone(), resource.kind.clone());
+    let created = control.store.update(|tx| {
+        // SwarmKit's managers cannot apply a resource without its extension.
+        if !tx
+            .find::<Extension>(By::name(&kind))
+            .any(|it| it.annotations().name == kind)
+        {
+            return Err(ApiError::invalid(format!("Kind {kind} is not registered")));
+        }
+        tx.create(resource).map_err(|error| match error {
+            Error::NameConflict => {
+                ApiError::AlreadyExists(format!("A resource with name {name} already exists"))
+            }
+            error => error.into(),
+        })
+    });
+    Ok(CreateResourceResponse {
+        resource: Some(Resource::clone(&*created.await?)),
+    })
 }
 
+/// Replaces the annotations and the payload, as far as the request has them.
 pub(super) async fn update(
     control: &Control,
     request: UpdateResourceRequest,
@@ -46,8 +75,26 @@ pub(super) async fn update(
     if request.resource_id.is_empty() || request.resource_version.is_none() {
         return Err(ApiError::invalid("must include ID and version"));
     }
-    control.get::<Resource>(&request.resource_id)?;
-    Err(no_changes())
+    let updated = control.store.update(|tx| {
+        let mut resource = stored::<Resource>(tx, &request.resource_id)?;
+        if request
+            .annotations
+            .as_ref()
+            .is_some_and(|it| it.name != resource.annotations().name)
+        {
+            return Err(ApiError::invalid("cannot change resource name"));
+        }
+        resource.meta_mut().version = request.resource_version;
+        resource.annotations = request.annotations.or(resource.annotations);
+        resource.payload = request.payload.or(resource.payload);
+        tx.update(resource).map_err(|error| match error {
+            Error::OutOfSequence => ApiError::invalid(error.to_string()),
+            error => error.into(),
+        })
+    });
+    Ok(UpdateResourceResponse {
+        resource: Some(Resource::clone(&*updated.await?)),
+    })
 }
 
 pub(super) async fn remove(
@@ -55,8 +102,10 @@ pub(super) async fn remove(
     request: RemoveResourceRequest,
 ) -> Result<RemoveResourceResponse, ApiError> {
     require(&request.resource_id)?;
-    control.get::<Resource>(&request.resource_id)?;
-    Err(unsupported::refuse("removing resources is"))
+    let removed = control
+        .store
+        .update(|tx| super::remove::<Resource>(tx, &request.resource_id));
+    removed.await.map(|()| RemoveResourceResponse {})
 }
 
 fn require(id: &str) -> Result<(), ApiError> {
@@ -64,9 +113,4 @@ fn require(id: &str) -> Result<(), ApiError> {
         return Err(ApiError::invalid("resource ID must be present"));
     }
     Ok(())
-}
-
-/// Creates the error for a change of a stored resource.
-pub(super) fn no_changes() -> ApiError {
-    unsupported::refuse("updating resources is")
 }

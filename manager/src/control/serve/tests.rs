@@ -97,7 +97,7 @@ async fn extensions() {
     let create = control
         .create_extension(ask(CreateExtensionRequest::default()))
         .await;
-    assert_eq!(refusal(create), not_yet("creating extensions"));
+    assert_eq!(refusal(create), invalid("extension name must be provided"));
     let get = |id: &str| {
         ask(GetExtensionRequest {
             extension_id: id.into(),
@@ -128,7 +128,7 @@ async fn resources() {
     let create = control
         .create_resource(ask(CreateResourceRequest::default()))
         .await;
-    assert_eq!(refusal(create), not_yet("creating resources"));
+    assert_eq!(refusal(create), invalid("Resource must have a name"));
     let get = |id: &str| {
         ask(GetResourceRequest {
             resource_id: id.into(),
@@ -197,4 +197,71 @@ async fn resources() {
     assert_eq!(list("thing", "kind1").await, 1);
     assert_eq!(list("thing", "kind2").await, 0);
     assert_eq!(list("other", "kind1").await, 0);
+}
+
+#[tokio::test]
+async fn a_resource_needs_its_extension_as_long_as_it_exists() {
+    let swarm = Swarm::new();
+    let control = &swarm.control;
+    let extend = |name| {
+        control.create_extension(ask(CreateExtensionRequest {
+            annotations: named(name),
+            ..Default::default()
+        }))
+    };
+    let create = |name| {
+        control.create_resource(ask(CreateResourceRequest {
+            annotations: named(name),
+            kind: "skep.note".into(),
+            payload: None,
+        }))
+    };
+    assert_eq!(
+        refusal(create("skep.note/a").await),
+        invalid("Kind skep.note is not registered")
+    );
+    let extension_id = reply(extend("skep.note").await).extension.unwrap().id;
+    for taken in ["skep.note", "service"] {
+        assert_eq!(refusal(extend(taken).await).0, Code::AlreadyExists);
+    }
+    assert!(
+        refusal(create("a").await)
+            .1
+            .ends_with("must begin with skep.note/")
+    );
+    let resource = reply(create("skep.note/a").await).resource.unwrap();
+    assert_eq!(refusal(create("skep.note/a").await).0, Code::AlreadyExists);
+
+    let update = |name| {
+        control.update_resource(ask(UpdateResourceRequest {
+            resource_id: resource.id.clone(),
+            resource_version: resource.meta().version,
+            annotations: named(name),
+            payload: None,
+        }))
+    };
+    assert_eq!(
+        refusal(update("b").await),
+        invalid("cannot change resource name")
+    );
+    reply(update("skep.note/a").await);
+    assert_eq!(
+        refusal(update("skep.note/a").await),
+        invalid("update out of sequence")
+    );
+
+    let request = RemoveExtensionRequest { extension_id };
+    let remove = || control.remove_extension(ask(request.clone()));
+    assert!(
+        refusal(remove().await)
+            .1
+            .ends_with("resource: skep.note/a")
+    );
+    let resource_id = resource.id.clone();
+    reply(
+        control
+            .remove_resource(ask(RemoveResourceRequest { resource_id }))
+            .await,
+    );
+    reply(remove().await);
 }

@@ -14,7 +14,7 @@ use skep_proto::{
 use skep_store::{Kind, Object, Snapshot, Tx};
 
 use crate::{
-    control::{ApiError, cluster, config, extension, network, resource, secret, service, volume},
+    control::{ApiError, cluster, config, network, secret, service, volume},
     gossip_relay::is_engine,
 };
 
@@ -38,8 +38,8 @@ impl Findings {
         self.check(snapshot, |it: &Config| config::problems(it.spec()));
         self.check(snapshot, cluster::problems);
         self.check(snapshot, |_: &Volume| vec![volume::no_changes()]);
-        self.check(snapshot, |_: &Extension| vec![extension::no_changes()]);
-        self.check(snapshot, |_: &Resource| vec![resource::no_changes()]);
+        self.check(snapshot, |_: &Extension| Vec::new());
+        self.check(snapshot, |_: &Resource| Vec::new());
         let engines: Vec<_> = snapshot.all::<Node>().filter(|it| is_engine(it)).collect();
         for service in snapshot.all::<Service>() {
             self.check_placement(service, &engines);

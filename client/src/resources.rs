@@ -1,0 +1,110 @@
+//! Reads and writes objects of Skep's own kinds. This also works while the leader is a Docker engine.
+
+pub use skep_model::resource::Kind;
+use skep_model::{labels::STACK, resource};
+use skep_proto::v1::{
+    Annotations, CreateExtensionRequest, CreateResourceRequest, ListResourcesRequest,
+    RemoveResourceRequest, Resource, UpdateResourceRequest, list_resources_request::Filters,
+};
+use tonic::{Code, Status};
+
+use crate::{Client, Error};
+
+/// Returns the names and values of all objects of a kind that the caller sees, ordered by name.
+///
+/// # Errors
+/// Also fails if one of them has a newer version than this program knows.
+pub async fn list<K: Kind>(client: &Client) -> Result<Vec<(String, K)>, Error> {
+    let (mut all, prefix) = (Vec::new(), resource::name::<K>(""));
+    for found in find::<K>(client, Vec::new()).await? {
+        let name = &found.annotations().name;
+        let name = name.strip_prefix(&prefix).unwrap_or(name).to_owned();
+        all.push((name, resource::read(&found).map_err(unusable)?));
+    }
+    all.sort_by(|a, b| a.0.cmp(&b.0));
+    Ok(all)
+}
+
+/// Changes an object, or creates it from the default value. A new one belongs to `stack`.
+///
+/// # Errors
+/// Fails without a change if somebody else writes the object meanwhile, or if it has fields that this program does not
+/// know.
+pub async fn change<K: Kind>(
+    client: &Client,
+    name: &str,
+    stack: Option<&str>,
+    change: impl FnOnce(&mut K),
+) -> Result<K, Error> {
+    let (name, mut control) = (resource::name::<K>(name), client.control());
+    let found = find::<K>(client, vec![name.clone()]).await?.pop();
+    let value = found.as_ref().map(resource::read_whole).transpose();
+    let mut value = value.map_err(unusable)?.unwrap_or_default();
+    change(&mut value);
+    let payload = Some(resource::payload(&value));
+    if let Some(found) = found {
+        let request = UpdateResourceRequest {
+            resource_version: found.meta().version,
+            resource_id: found.id,
+            annotations: None,
+            payload,
+        };
+        control.update_resource(request).await?;
+        return Ok(value);
+    }
+    let named = |name, labels| {
+        Some(Annotations {
+            name,
+            labels,
+            ..Default::default()
+        })
+    };
+    let extension = CreateExtensionRequest {
+        annotations: named(K::NAME.to_owned(), [].into()),
+        description: String::new(),
+    };
+    if let Err(status) = control.create_extension(extension).await
+        && status.code() != Code::AlreadyExists
+    {
+        return Err(status.into());
+    }
+    let labels = stack.map(|stack| (STACK.to_owned(), stack.to_owned()));
+    let request = CreateResourceRequest {
+        annotations: named(name, labels.into_iter().collect()),
+        kind: K::NAME.to_owned(),
+        payload,
+    };
+    control.create_resource(request).await?;
+    Ok(value)
+}
+
+/// Removes an object, if it exists.
+///
+/// # Errors
+/// [`Error::Disconnected`] and [`Error::Refused`]
+pub async fn remove<K: Kind>(client: &Client, name: &str) -> Result<(), Error> {
+    for found in find::<K>(client, vec![resource::name::<K>(name)]).await? {
+        let request = RemoveResourceRequest {
+            resource_id: found.id,
+        };
+        client.control().remove_resource(request).await?;
+    }
+    Ok(())
+}
+
+async fn find<K: Kind>(client: &Client, names: Vec<String>) -> Result<Vec<Resource>, Error> {
+    let filters = Some(Filters {
+        names,
+        kind: K::NAME.to_owned(),
+        ..Default::default()
+    });
+    let found = client
+        .control()
+        .list_resources(ListResourcesRequest { filters })
+        .await?;
+    Ok(found.into_inner().resources)
+}
+
+fn unusable(error: resource::Error) -> Error {
+    Status::failed_precondition(error.to_string()).into()
+}
