@@ -9,6 +9,7 @@ use std::{
 };
 
 use hyper_util::rt::TokioIo;
+use skep_model::caller::Caller;
 use skep_proto::{
     skep::{
         GetRaftStatusRequest, GetRaftStatusResponse, ListNetworkReportsRequest, NetworkReport,
@@ -67,13 +68,32 @@ impl Client {
     /// # Errors
     /// [`Error::Unreachable`] if none answers.
     pub async fn connect_any(sockets: &[PathBuf]) -> Result<Self, Error> {
+        // The address is never resolved. The server sees it as `:authority`.
+        Self::open(Endpoint::from_static("http://localhost"), sockets).await
+    }
+
+    /// Connects to the manager at `socket` for other users. The manager holds all calls to their limits, and logs their
+    /// changes with their name. Managers before version 0.2.0 do neither.
+    ///
+    /// # Errors
+    /// [`Error::Unreachable`]
+    pub async fn connect_as(socket: &Path, caller: &Caller) -> Result<Self, Error> {
+        let sockets = [socket.to_owned()];
+        let endpoint = Endpoint::from_static("http://localhost").user_agent(caller.user_agent());
+        Self::open(
+            endpoint.map_err(|error| Error::unreachable(&sockets, &error))?,
+            &sockets,
+        )
+        .await
+    }
+
+    async fn open(endpoint: Endpoint, sockets: &[PathBuf]) -> Result<Self, Error> {
         let paths = sockets.to_owned();
         let dial = tower::service_fn(move |_| {
             let paths = paths.clone();
             async move { dial(&paths).await.map(TokioIo::new) }
         });
-        // The address is never resolved. The server sees it as `:authority`.
-        let channel = Endpoint::from_static("http://localhost")
+        let channel = endpoint
             .connect_timeout(CONNECT_TIMEOUT)
             .connect_with_connector(dial)
             .await

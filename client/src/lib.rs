@@ -57,4 +57,5 @@ pub use logs::LogReader;
 pub use mirror::{Mirror, Mirrored, Objects};
 pub use network_usage::{SubnetUsage, network_usage};
 pub use seen_lines::SeenLines;
+pub use skep_model::caller::{Access, Caller};
 pub use tls::Certificates;

@@ -17,8 +17,8 @@
 //! 5. [`convert`] turns these types into the messages of the control API and back. Its functions are pure.
 //!
 //! [`LocalNode`] is the node that the gateway runs on. The daemon implements it, and changes the membership of the node
-//! when a client asks for that. Clients with limited [`Access`] reach the cluster through the module `guard` only,
-//! which documents what they can and cannot do.
+//! when a client asks for that. The manager holds clients to their [`Access`]. The gateway only keeps those
+//! with limits from what no manager sees: the engine, registries and the membership of the node.
 //!
 //! # Differences from an engine
 //!
@@ -55,7 +55,6 @@ pub mod convert;
 mod engine;
 mod error;
 mod gateway;
-mod guard;
 pub mod json;
 mod local;
 mod raw_targets;
@@ -68,7 +67,7 @@ mod unread;
 
 pub use error::Error;
 pub use gateway::Gateway;
-pub use guard::Access;
 pub use local::{Change, Found, Join, LocalNode, Member, Reach, State};
 pub use server::{Listener, TlsConfig, serve};
 pub use shared::Config;
+pub use skep_client::Access;

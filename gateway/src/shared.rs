@@ -3,7 +3,7 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use http::{HeaderValue, StatusCode};
-use skep_client::Client;
+use skep_client::{Access, Caller, Client};
 use tokio::{
     sync::OnceCell,
     time::{Instant, sleep},
@@ -12,7 +12,6 @@ use tokio::{
 use crate::{
     engine::Engine,
     error::Error,
-    guard::{self, Access},
     local::{Change, LocalNode, State},
 };
 
@@ -55,7 +54,7 @@ pub struct Shared {
     client: OnceCell<Client>,
     node: Arc<dyn LocalNode>,
     /// The rights of the gateway's clients.
-    pub access: Access,
+    access: Access,
     /// The engine for requests that do not concern the cluster.
     pub engine: Engine,
     /// The registries that are reached without TLS if there is no engine.
@@ -86,12 +85,20 @@ impl Shared {
         self.node.state()
     }
 
+    /// Returns an error unless clients may do everything.
+    pub fn check_full(&self) -> Result<(), Error> {
+        match self.access.is_full() {
+            true => Ok(()),
+            false => Err(Error::new(StatusCode::FORBIDDEN, Access::FORBIDDEN)),
+        }
+    }
+
     /// Changes the membership of this node.
     ///
     /// # Errors
     /// Fails if nothing has changed, or if clients of this gateway may not do that.
     pub async fn change(&self, change: Change) -> Result<(), Error> {
-        self.access.check_full()?;
+        self.check_full()?;
         self.node.change(change).await
     }
 
@@ -145,10 +152,10 @@ impl Shared {
     }
 
     async fn connect(&self) -> Result<Client, Error> {
-        let client = Client::connect(&self.control_socket).await?;
-        Ok(match self.access.is_full() {
-            true => client,
-            false => guard::client(client, self.access.clone())?,
-        })
+        let caller = Caller {
+            name: "docker API".to_owned(),
+            access: self.access.clone(),
+        };
+        Ok(Client::connect_as(&self.control_socket, &caller).await?)
     }
 }

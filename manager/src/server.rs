@@ -4,16 +4,20 @@
 //! the same layers, in this order:
 //!
 //! 1. [`admission`] identifies the caller and checks its certificate.
-//! 2. `anonymous` limits the requests of callers without a certificate (TCP only).
-//! 3. [`proxy`] forwards the calls that only the leader answers.
-//! 4. [`barrier`] delays reads until the store is up to date.
-//! 5. [`rights`] checks the rights of the caller against the store (TCP only).
+//! 2. `audit` logs each change with its caller.
+//! 3. `anonymous` limits the requests of callers without a certificate (TCP only).
+//! 4. `guard` holds teams and readers to their limits (socket only).
+//! 5. [`proxy`] forwards the calls that only the leader answers.
+//! 6. [`barrier`] delays reads until the store is up to date.
+//! 7. [`rights`] checks the rights of the caller against the store (TCP only).
 //!
 //! [`skep_security::Rpc`] is the table that says how each layer treats an RPC.
 
 pub mod admission;
 pub(crate) mod anonymous;
+pub(crate) mod audit;
 pub mod barrier;
+pub(crate) mod guard;
 mod health;
 pub mod proxy;
 mod raft_status;
@@ -23,9 +27,34 @@ pub mod services;
 mod serving;
 mod unlocked;
 
+use std::convert::Infallible;
+
+use http::{Request, Response};
+use tonic::body::Body;
+use tower::Service;
+
 pub use health::Health;
 pub use raft_status::RaftStatusService;
 pub(crate) use response::resource_exhausted;
 pub(crate) use serving::serve;
 pub(crate) use unlocked::Unlocked;
 pub use unlocked::WebLogin;
+
+/// The services of a listener, or a layer in front of them.
+pub(crate) trait Api:
+    Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>
+    + Clone
+    + Send
+    + Sync
+    + 'static
+{
+}
+
+impl<S> Api for S where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>
+        + Clone
+        + Send
+        + Sync
+        + 'static
+{
+}

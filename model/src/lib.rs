@@ -4,6 +4,7 @@
 //! - Every function is pure. It sees one object or request, and never the cluster.
 //! - A rule that two crates need belongs here. `skep-proto` keeps the rules that it has released, and gets no new ones.
 
+pub mod caller;
 pub mod constraint;
 pub mod executor;
 pub mod features;
@@ -17,6 +18,7 @@ pub mod rotation;
 pub mod service;
 pub mod signal;
 pub mod task;
+pub mod team;
 pub mod template;
 pub mod units;
 pub mod validate;

@@ -6,6 +6,8 @@
 #[path = "dev/wait.rs"]
 mod wait;
 
+#[path = "cli/audit.rs"]
+mod audit;
 #[path = "cli/checkpoints.rs"]
 mod checkpoints;
 #[path = "cli/examples.rs"]

@@ -80,6 +80,18 @@ impl Rpc {
         matches!(self.call, CallType::ServerStream | CallType::ClientStream)
     }
 
+    /// Whether a user changes the cluster with the call.
+    pub fn is_change(&self) -> bool {
+        let verbs = ["Create", "Update", "Remove", "Restore", "Move"];
+        matches!(self.callers, Callers::Managers | Callers::LocalUsers)
+            && verbs.iter().any(|verb| self.method.starts_with(verb))
+    }
+
+    /// Returns the name of the method, such as `GetNode`.
+    pub fn method(&self) -> &'static str {
+        self.method
+    }
+
     const fn with_data(mut self) -> Self {
         self.carries_data = true;
         self

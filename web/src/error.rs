@@ -30,6 +30,7 @@ impl From<ClientError> for Error {
                 Code::InvalidArgument | Code::FailedPrecondition | Code::AlreadyExists => {
                     StatusCode::UNPROCESSABLE_ENTITY
                 }
+                Code::PermissionDenied => StatusCode::FORBIDDEN,
                 Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
                 _ => StatusCode::BAD_GATEWAY,
             },

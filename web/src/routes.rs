@@ -13,7 +13,6 @@ use http::{
 };
 use http_body_util::{BodyExt as _, Limited};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use skep_client::{Client, Error as ClientError};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
@@ -48,9 +47,6 @@ const KEY: HeaderName = HeaderName::from_static("skep-key");
 const NO_SESSION: &str =
     "You are not logged in. Run `swarmctl web` and open the link that it prints.";
 
-/// The error message for a change request in a read-only session.
-const READ_ONLY: &str = "This link may only read. `swarmctl web` without --read-only prints one that may change things.";
-
 /// Headers of every response. Scripts, styles and data come only from this server, and no other site can show the page
 /// in a frame.
 const HEADERS: [(&str, &str); 5] = [
@@ -82,7 +78,9 @@ pub struct Web {
 
 struct Shared {
     addr: SocketAddr,
-    connection: Connection,
+    /// The manager refuses changes on this connection.
+    reading: Connection,
+    changing: Connection,
     logins: Arc<Logins>,
     mirror: Arc<Mirror>,
     streams: Arc<Semaphore>,
@@ -108,7 +106,8 @@ impl Web {
     pub fn new(config: Config) -> Self {
         let shared = Shared {
             addr: config.addr,
-            connection: Connection::new(config.control_socket),
+            reading: Connection::new(config.control_socket.clone(), true),
+            changing: Connection::new(config.control_socket, false),
             logins: Arc::default(),
             mirror: Mirror::new(),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
@@ -138,7 +137,7 @@ impl Web {
 
     /// Keeps the page up to date while there are browsers. Never returns.
     pub(crate) async fn follow(&self) {
-        self.shared.mirror.run(&self.shared.connection).await;
+        self.shared.mirror.run(&self.shared.reading).await;
     }
 
     /// Answers a request.
@@ -174,9 +173,9 @@ impl Web {
         let session = keys.and_then(|keys| Some((shared.logins.rights(&keys)?, keys)));
         let (rights, keys) =
             session.ok_or_else(|| Error::new(StatusCode::UNAUTHORIZED, NO_SESSION))?;
-        let changing = || match rights {
-            Rights::Change => Ok(()),
-            Rights::Read => Err(Error::new(StatusCode::FORBIDDEN, READ_ONLY)),
+        let connection = match rights {
+            Rights::Change => &shared.changing,
+            Rights::Read => &shared.reading,
         };
         match (request.method(), call) {
             (&Method::GET, "whoami") => json(&Whoami {
@@ -188,20 +187,19 @@ impl Web {
             }
             (&Method::GET, call) if call.starts_with("services/") => {
                 let id = call.trim_start_matches("services/").to_owned();
-                json(&details::read(self.client().await?, id).await?)
+                json(&details::read(connection.client().await?, id).await?)
             }
             (&Method::POST, "logs") => {
                 let wanted = read(request).await?;
-                logs::follow(self.client().await?, wanted, self.slot()?).await
+                logs::follow(connection.client().await?, wanted, self.slot()?).await
             }
             (&Method::POST, "plan") => {
                 let change = read(request).await?;
-                json(&change::plan(self.client().await?, change).await?)
+                json(&change::plan(connection.client().await?, change).await?)
             }
             (&Method::POST, "apply") => {
-                changing()?;
                 let change = read(request).await?;
-                change::apply(self.client().await?, change).await?;
+                change::apply(connection.client().await?, change).await?;
                 Ok(text(StatusCode::OK, ""))
             }
             (&Method::POST, "logout") => {
@@ -255,10 +253,6 @@ impl Web {
             cookie: cookie.to_owned(),
             key: headers.get(KEY)?.to_str().ok()?.to_owned(),
         })
-    }
-
-    async fn client(&self) -> Result<&Client, ClientError> {
-        self.shared.connection.client().await
     }
 
     fn slot(&self) -> Result<OwnedSemaphorePermit, Error> {

@@ -3,6 +3,7 @@
 mod invalid;
 mod properties;
 mod recorded;
+mod teams;
 mod wire;
 
 use serde_json::Value;

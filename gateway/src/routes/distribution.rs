@@ -20,7 +20,7 @@ pub async fn inspect(
     request: Request,
 ) -> Result<Response, Error> {
     // The client chooses the address of the registry, so it could reach private services of this host.
-    shared.access.check_full()?;
+    shared.check_full()?;
     if shared.engine.open("/_ping").await.is_some() {
         // An engine has its own mirrors and certificates for registries.
         return shared.engine.forward(request).await;

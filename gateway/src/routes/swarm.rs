@@ -67,7 +67,7 @@ async fn cluster(client: &Client) -> Result<Cluster, Error> {
 /// Answers `GET /swarm`.
 pub async fn inspect(State(shared): State<Arc<Shared>>) -> Result<Response, Error> {
     // The answer contains the join tokens.
-    shared.access.check_full()?;
+    shared.check_full()?;
     let cluster = cluster(shared.client().await?).await?;
     Ok(json(StatusCode::OK, &convert::swarm::to_json(&cluster)))
 }
@@ -152,7 +152,7 @@ pub async fn init(
     State(shared): State<Arc<Shared>>,
     Json(request): Json<api::InitRequest>,
 ) -> Result<Response, Error> {
-    shared.access.check_full()?;
+    shared.check_full()?;
     if shared.state() != local::State::Idle && !request.force_new_cluster {
         return Err(Error::new(StatusCode::SERVICE_UNAVAILABLE, MEMBER));
     }
@@ -267,7 +267,7 @@ pub async fn join(
     State(shared): State<Arc<Shared>>,
     Json(request): Json<api::JoinRequest>,
 ) -> Result<Response, Error> {
-    shared.access.check_full()?;
+    shared.check_full()?;
     if shared.state() != local::State::Idle {
         return Err(Error::new(StatusCode::SERVICE_UNAVAILABLE, MEMBER));
     }

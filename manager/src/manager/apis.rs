@@ -36,7 +36,9 @@ use crate::{
         Health, RaftStatusService, Unlocked, WebLogin,
         admission::Admission,
         anonymous::Anonymous,
+        audit,
         barrier::ReadBarrier,
+        guard,
         proxy::{LeaderProxy, Listener},
         resource_exhausted,
         rights::Rights,
@@ -140,6 +142,7 @@ impl Apis {
         let service = ServiceBuilder::new()
             .map_response(resource_exhausted)
             .layer(admission)
+            .layer_fn(audit::layer)
             .layer(layer_fn(Anonymous::new))
             .layer(self.proxy(Listener::Remote))
             .layer(self.barrier.clone())
@@ -166,6 +169,8 @@ impl Apis {
         let service = ServiceBuilder::new()
             .map_response(resource_exhausted)
             .layer(Admission::Socket(self.tls.current().identity().clone()))
+            .layer_fn(audit::layer)
+            .layer_fn(guard::layer)
             .layer(self.proxy(Listener::Socket))
             .layer(self.barrier.clone())
             .service(Services::new(self.control.clone(), routes));

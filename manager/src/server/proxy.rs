@@ -3,7 +3,7 @@
 //! It does not decode the requests. So it works for every service, and for streams.
 
 mod no_leader;
-mod request;
+pub(super) mod request;
 mod response;
 
 use std::{
@@ -36,7 +36,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The largest request in bytes that is kept for a second attempt. It has room for a message of gRPC's default
 /// limit and its header.
-const MAX_REQUEST_BYTES: usize = 4 * 1024 * 1024 + 5;
+pub(super) const MAX_REQUEST_BYTES: usize = 4 * 1024 * 1024 + 5;
 
 /// The RPC with which a manager joins the Raft group, or announces its new address.
 pub(super) const JOIN: &str = "/docker.swarmkit.v1.RaftMembership/Join";

@@ -14,6 +14,7 @@ mod join_tokens;
 mod joining;
 mod leadership;
 mod leaving;
+mod limited;
 mod logs;
 mod membership;
 mod modes;

@@ -36,8 +36,8 @@ impl Browser {
         self.web.answer(request).await
     }
 
-    async fn log_in(&mut self, is_read_only: bool) -> StatusCode {
-        let url = self.web.login_url(is_read_only);
+    async fn log_in(&mut self) -> StatusCode {
+        let url = self.web.login_url(false);
         let token = url.strip_prefix("http://127.0.0.1:8420/#login=").unwrap();
         let body = format!(r#"{{"token":"{token}"}}"#);
         let response = self.send(Method::POST, "/api/login", body).await;
@@ -49,12 +49,6 @@ impl Browser {
         let session: serde_json::Value = serde_json::from_slice(&body).unwrap();
         self.key = session["key"].as_str().map(str::to_owned);
         status
-    }
-
-    async fn apply(&self) -> StatusCode {
-        let drain = r#"{"change":"node","node":"n","availability":"drain","seen":0}"#;
-        let response = self.send(Method::POST, "/api/apply", drain.to_owned());
-        response.await.status()
     }
 
     async fn get(&self, path: &str) -> StatusCode {
@@ -73,7 +67,7 @@ async fn only_the_static_files_are_public() {
     for path in ["/api/events", "/api/whoami", "/api/services/a", "/api/x"] {
         assert_eq!(browser.get(path).await, StatusCode::UNAUTHORIZED, "{path}");
     }
-    assert_eq!(browser.log_in(false).await, StatusCode::OK);
+    assert_eq!(browser.log_in().await, StatusCode::OK);
     assert_eq!(browser.get("/api/whoami").await, StatusCode::OK);
     let other = browser.key.replace("0".repeat(25));
     assert_eq!(browser.get("/api/whoami").await, StatusCode::UNAUTHORIZED);
@@ -87,16 +81,6 @@ async fn only_the_static_files_are_public() {
     let left = browser.send(Method::POST, "/api/logout", "{}".to_owned());
     assert_eq!(left.await.status(), StatusCode::OK);
     assert_eq!(browser.get("/api/whoami").await, StatusCode::UNAUTHORIZED);
-}
-
-#[tokio::test]
-async fn a_session_that_may_only_read_changes_nothing() {
-    let mut browser = Browser::new();
-    browser.log_in(true).await;
-    assert_eq!(browser.apply().await, StatusCode::FORBIDDEN);
-    browser.log_in(false).await;
-    // There is no manager in this test.
-    assert_eq!(browser.apply().await, StatusCode::BAD_GATEWAY);
 }
 
 #[tokio::test]

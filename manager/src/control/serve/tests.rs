@@ -252,11 +252,7 @@ async fn a_resource_needs_its_extension_as_long_as_it_exists() {
 
     let request = RemoveExtensionRequest { extension_id };
     let remove = || control.remove_extension(ask(request.clone()));
-    assert!(
-        refusal(remove().await)
-            .1
-            .ends_with("resource: skep.note/a")
-    );
+    assert!(refusal(remove().await).1.ends_with("resource: skep.note/a"));
     let resource_id = resource.id.clone();
     reply(
         control

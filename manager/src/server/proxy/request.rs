@@ -74,7 +74,7 @@ fn strip(headers: &mut HeaderMap) {
 }
 
 /// Reads a complete request of at most `limit` bytes.
-pub(super) async fn read(body: Body, limit: usize) -> Result<Bytes, Status> {
+pub(in crate::server) async fn read(body: Body, limit: usize) -> Result<Bytes, Status> {
     match Limited::new(body, limit).collect().await {
         Ok(read) => Ok(read.to_bytes()),
         Err(err) if err.is::<LengthLimitError>() => Err(Status::resource_exhausted(format!(

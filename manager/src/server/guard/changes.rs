@@ -1,5 +1,6 @@
 //! Changes of services by the clients of a stack.
 
+use skep_model::{labels::STACK, team};
 use skep_proto::v1::{
     CreateServiceRequest, CreateServiceResponse, GetConfigRequest, GetSecretRequest,
     GetServiceRequest, ListServicesRequest, ListVolumesRequest, RemoveServiceRequest,
@@ -8,7 +9,7 @@ use skep_proto::v1::{
 };
 use tonic::{Response, Status};
 
-use super::{Guard, NAMESPACE, denied, objects::Owned as _, spec};
+use super::{Guard, denied, objects::Owned as _};
 
 impl Guard {
     pub(super) async fn create_service(
@@ -18,7 +19,7 @@ impl Guard {
         let spec = request.spec.get_or_insert_default();
         self.claim(spec.annotations_mut())?;
         self.check_spec(spec).await?;
-        let mut control = self.manager.control();
+        let mut control = self.control();
         control.create_service(request).await
     }
 
@@ -54,7 +55,7 @@ impl Guard {
                 ))
             })?;
         }
-        let mut control = self.manager.control();
+        let mut control = self.control();
         control.update_service(request).await
     }
 
@@ -68,14 +69,14 @@ impl Guard {
             insert_defaults: false,
         };
         Guard::get_service(self, id).await?;
-        let mut control = self.manager.control();
+        let mut control = self.control();
         Ok(control.remove_service(request).await?.into_inner())
     }
 
     /// Checks that a service can do no harm, and that everything it refers to belongs to the stack.
     async fn check_spec(&self, service: &ServiceSpec) -> Result<(), Status> {
         let stack = self.writable_stack()?;
-        let references = spec::check_service(service, stack).map_err(denied)?;
+        let references = team::check_service(service, stack).map_err(denied)?;
         for id in references.networks {
             let found = self.own_network(id).await;
             found.map_err(|_| {
@@ -113,16 +114,16 @@ impl Guard {
         if names.is_empty() {
             return Ok(());
         }
-        let mut control = self.manager.control();
+        let mut control = self.control();
         let services = control
             .list_services(ListServicesRequest::default())
             .await?;
         let services = services.into_inner().services;
         let stacks = services
             .iter()
-            .filter_map(|service| service.labels().get(NAMESPACE));
+            .filter_map(|service| service.labels().get(STACK));
         for other in stacks.filter(|other| other.len() > stack.len()) {
-            if let Some(name) = names.iter().find(|name| spec::is_volume_of(name, other)) {
+            if let Some(name) = names.iter().find(|name| team::is_volume_of(name, other)) {
                 let message = format!("volume {name} does not belong to the stack {stack}");
                 return Err(denied(message));
             }

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeSet;
 
+use skep_model::{labels::Labels, team};
 use skep_proto::v1::{object::Object as Kind, *};
 use tonic::Status;
 
-use super::{Guard, denied, spec};
-use crate::api::Map;
+use super::{Guard, denied};
 
 /// An object that can belong to a stack.
 pub(super) trait Owned {
     /// The labels that name the stack.
-    fn labels(&self) -> &Map;
+    fn labels(&self) -> &Labels;
 }
 
 macro_rules! owned {
     ($($object:ident)*) => {
         $(impl Owned for $object {
-            fn labels(&self) -> &Map {
+            fn labels(&self) -> &Labels {
                 &self.spec().annotations().labels
             }
         })*
@@ -26,8 +26,14 @@ macro_rules! owned {
 
 owned!(Service Network Secret Config Volume);
 
+impl Owned for Resource {
+    fn labels(&self) -> &Labels {
+        &self.annotations().labels
+    }
+}
+
 impl Owned for Task {
-    fn labels(&self) -> &Map {
+    fn labels(&self) -> &Labels {
         // Managers copy the labels of the service when they create the task.
         &self.service_annotations().labels
     }
@@ -43,7 +49,7 @@ macro_rules! read {
                 request: $get_request,
             ) -> Result<$get_response, Status> {
                 let id = request.$id.clone();
-                let found = self.manager.control().$get(request).await?.into_inner();
+                let found = self.control().$get(request).await?.into_inner();
                 match &found.$one {
                     Some(object) if self.sees(object.labels()) => Ok(found),
                     // A hidden object gets the same error as an object that does not exist.
@@ -56,7 +62,7 @@ macro_rules! read {
                 mut request: $list_request,
             ) -> Result<$list_response, Status> {
                 self.narrow(&mut request.filters.get_or_insert_default().labels);
-                let mut found = self.manager.control().$list(request).await?.into_inner();
+                let mut found = self.control().$list(request).await?.into_inner();
                 found.$many.retain(|object| self.sees(object.labels()));
                 Ok(found)
             })*
@@ -77,6 +83,8 @@ read! {
     list_configs(ListConfigsRequest) -> ListConfigsResponse { configs }
     get_volume(GetVolumeRequest { volume_id }) -> GetVolumeResponse { volume },
     list_volumes(ListVolumesRequest) -> ListVolumesResponse { volumes }
+    get_resource(GetResourceRequest { resource_id }) -> GetResourceResponse { resource },
+    list_resources(ListResourcesRequest) -> ListResourcesResponse { resources }
 }
 
 /// Implements the calls that change secrets and configs.
@@ -93,7 +101,7 @@ macro_rules! change {
                 let spec = request.spec.get_or_insert_default();
                 self.claim(spec.annotations_mut())?;
                 $check(spec).map_err(denied)?;
-                Ok(self.manager.control().$create(request).await?.into_inner())
+                Ok(self.control().$create(request).await?.into_inner())
             }
 
             pub(super) async fn $update(
@@ -105,7 +113,7 @@ macro_rules! change {
                 $check(spec).map_err(denied)?;
                 let $id = request.$id.clone();
                 Guard::$get(self, $get_request { $id }).await?;
-                Ok(self.manager.control().$update(request).await?.into_inner())
+                Ok(self.control().$update(request).await?.into_inner())
             }
 
             pub(super) async fn $remove(
@@ -115,7 +123,7 @@ macro_rules! change {
                 self.writable_stack()?;
                 let $id = request.$id.clone();
                 Guard::$get(self, $get_request { $id }).await?;
-                Ok(self.manager.control().$remove(request).await?.into_inner())
+                Ok(self.control().$remove(request).await?.into_inner())
             })*
         }
     };
@@ -125,11 +133,11 @@ change! {
     create_secret(CreateSecretRequest) -> CreateSecretResponse,
     update_secret(UpdateSecretRequest { secret_id }) -> UpdateSecretResponse,
     remove_secret(RemoveSecretRequest) -> RemoveSecretResponse,
-    get_secret(GetSecretRequest), spec::check_secret
+    get_secret(GetSecretRequest), team::check_secret
     create_config(CreateConfigRequest) -> CreateConfigResponse,
     update_config(UpdateConfigRequest { config_id }) -> UpdateConfigResponse,
     remove_config(RemoveConfigRequest) -> RemoveConfigResponse,
-    get_config(GetConfigRequest), spec::check_config
+    get_config(GetConfigRequest), team::check_config
 }
 
 impl Guard {
@@ -139,8 +147,8 @@ impl Guard {
     ) -> Result<CreateNetworkResponse, Status> {
         let spec = request.spec.get_or_insert_default();
         self.claim(spec.annotations_mut())?;
-        spec::check_network(spec).map_err(denied)?;
-        let mut control = self.manager.control();
+        team::check_network(spec).map_err(denied)?;
+        let mut control = self.control();
         Ok(control.create_network(request).await?.into_inner())
     }
 
@@ -155,7 +163,7 @@ impl Guard {
             ..Default::default()
         };
         self.own_network(&request.network_id).await?;
-        let mut control = self.manager.control();
+        let mut control = self.control();
         Ok(control.remove_network(request).await?.into_inner())
     }
 
@@ -174,7 +182,7 @@ impl Guard {
     ) -> Result<ListServiceStatusesResponse, Status> {
         let visible = Guard::list_services(self, ListServicesRequest::default()).await?;
         let visible: BTreeSet<_> = visible.services.into_iter().map(|it| it.id).collect();
-        let mut control = self.manager.control();
+        let mut control = self.control();
         let mut found = control.list_service_statuses(request).await?.into_inner();
         found
             .statuses
@@ -186,7 +194,7 @@ impl Guard {
         &self,
         request: GetNodeRequest,
     ) -> Result<GetNodeResponse, Status> {
-        let found = self.manager.control().get_node(request).await?;
+        let found = self.control().get_node(request).await?;
         let mut found = found.into_inner();
         found.node = found.node.map(|node| self.outline(node));
         Ok(found)
@@ -203,7 +211,7 @@ impl Guard {
         if self.access.stack.is_some() && filters.is_some_and(has_labels) {
             return Err(denied("this socket does not show the labels of nodes"));
         }
-        let found = self.manager.control().list_nodes(request).await?;
+        let found = self.control().list_nodes(request).await?;
         let nodes = found.into_inner().nodes.into_iter();
         Ok(ListNodesResponse {
             nodes: nodes.map(|node| self.outline(node)).collect(),
@@ -243,7 +251,7 @@ impl Guard {
         &self,
         request: ListClustersRequest,
     ) -> Result<ListClustersResponse, Status> {
-        let found = self.manager.control().list_clusters(request).await?;
+        let found = self.control().list_clusters(request).await?;
         let mut found = found.into_inner();
         for cluster in &mut found.clusters {
             cluster.root_ca_mut().join_tokens = None;
@@ -261,8 +269,9 @@ impl Guard {
             Some(Kind::Secret(object)) => self.sees(object.labels()),
             Some(Kind::Config(object)) => self.sees(object.labels()),
             Some(Kind::Volume(object)) => self.sees(object.labels()),
+            Some(Kind::Resource(object)) => self.sees(object.labels()),
             Some(Kind::Node(_)) => self.access.stack.is_none(),
-            Some(Kind::Cluster(_) | Kind::Resource(_) | Kind::Extension(_)) | None => false,
+            Some(Kind::Cluster(_) | Kind::Extension(_)) | None => false,
         }
     }
 }

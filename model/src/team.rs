@@ -3,7 +3,6 @@
 //! All functions destructure every field of a message. So a new field causes a compile error until it is allowed or
 //! refused here.
 
-use skep_model::executor::PROCESS_IMAGE;
 use skep_proto::v1::{
     ConfigSpec, ContainerSpec, Driver, EndpointSpec, IpamOptions, Mount, NetworkAttachmentConfig,
     NetworkSpec, PortConfig, Privileges, ResourceRequirements, Resources, SecretSpec, ServiceSpec,
@@ -14,7 +13,7 @@ use skep_proto::v1::{
     task_spec::Runtime,
 };
 
-use super::NAMESPACE;
+use crate::{executor::PROCESS_IMAGE, labels::STACK};
 
 /// The ports below 1024 that a stack may publish. All others can belong to services of the hosts, such as SSH.
 const LOW_PORTS: [u32; 2] = [80, 443];
@@ -42,17 +41,17 @@ const NETWORK_OPTIONS: [&str; 2] = ["encrypted", "com.docker.network.driver.mtu"
 
 /// The objects that a service refers to. They must belong to the stack, too.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct References<'a> {
+pub struct References<'a> {
     /// IDs of networks.
-    pub(super) networks: Vec<&'a str>,
+    pub networks: Vec<&'a str>,
     /// IDs of secrets.
-    pub(super) secrets: Vec<&'a str>,
+    pub secrets: Vec<&'a str>,
     /// IDs of configs.
-    pub(super) configs: Vec<&'a str>,
+    pub configs: Vec<&'a str>,
     /// Names of volumes of the cluster.
-    pub(super) cluster_volumes: Vec<&'a str>,
+    pub cluster_volumes: Vec<&'a str>,
     /// Names of volumes of the nodes.
-    pub(super) volumes: Vec<&'a str>,
+    pub volumes: Vec<&'a str>,
 }
 
 /// Returns an error that names the feature `what` if the spec uses it.
@@ -69,10 +68,7 @@ fn is_set<T: Default + PartialEq>(message: Option<&T>) -> bool {
 
 /// Checks the spec of a service, and returns what it refers to.
 #[allow(deprecated)] // Old clients name networks in the service.
-pub(super) fn check_service<'a>(
-    spec: &'a ServiceSpec,
-    stack: &str,
-) -> Result<References<'a>, String> {
+pub fn check_service<'a>(spec: &'a ServiceSpec, stack: &str) -> Result<References<'a>, String> {
     let ServiceSpec {
         annotations: _,
         task,
@@ -210,7 +206,7 @@ fn check_container<'a>(
         image.is_empty() || image == PROCESS_IMAGE,
     )?;
     // Monitoring tools use this label to attribute logs and metrics to a stack.
-    let label = labels.get(NAMESPACE);
+    let label = labels.get(STACK);
     refuse(
         "containers with the label of another stack",
         label.is_some_and(|label| label != stack),
@@ -310,7 +306,7 @@ fn check_mount<'a>(
 }
 
 /// Whether the name of a volume is one that `docker stack deploy` gives to the volumes of a stack.
-pub(super) fn is_volume_of(name: &str, stack: &str) -> bool {
+pub fn is_volume_of(name: &str, stack: &str) -> bool {
     let rest = name.strip_prefix(stack);
     let rest = rest.and_then(|rest| rest.strip_prefix('_'));
     // An engine treats a name with a slash as a path on the host.
@@ -318,7 +314,7 @@ pub(super) fn is_volume_of(name: &str, stack: &str) -> bool {
 }
 
 /// Checks the spec of a network.
-pub(super) fn check_network(spec: &NetworkSpec) -> Result<(), String> {
+pub fn check_network(spec: &NetworkSpec) -> Result<(), String> {
     let NetworkSpec {
         annotations,
         driver_config,
@@ -361,7 +357,7 @@ pub(super) fn check_network(spec: &NetworkSpec) -> Result<(), String> {
 }
 
 /// Checks the spec of a secret.
-pub(super) fn check_secret(spec: &SecretSpec) -> Result<(), String> {
+pub fn check_secret(spec: &SecretSpec) -> Result<(), String> {
     let SecretSpec {
         annotations: _,
         data: _,
@@ -373,7 +369,7 @@ pub(super) fn check_secret(spec: &SecretSpec) -> Result<(), String> {
 }
 
 /// Checks the spec of a config.
-pub(super) fn check_config(spec: &ConfigSpec) -> Result<(), String> {
+pub fn check_config(spec: &ConfigSpec) -> Result<(), String> {
     let ConfigSpec {
         annotations: _,
         data: _,
@@ -381,6 +377,3 @@ pub(super) fn check_config(spec: &ConfigSpec) -> Result<(), String> {
     } = spec;
     Ok(())
 }
-
-#[cfg(test)]
-mod tests;

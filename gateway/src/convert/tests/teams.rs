@@ -1,7 +1,9 @@
-use serde_json::{Value, json};
-use skep_proto::v1;
+//! The specs that the manager allows a team, as clients of the Docker API write them.
 
-use super::*;
+use serde_json::{Value, json};
+use skep_model::team::*;
+use skep_proto::v1::{self, Driver, SecretSpec, ServiceSpec, task_spec::Runtime};
+
 use crate::{api, convert, json as go};
 
 /// Returns the spec that the control API receives for the body of a request.
@@ -34,7 +36,7 @@ fn a_usual_service_is_allowed_and_its_references_are_found() {
         "TaskTemplate": {
             "ContainerSpec": {
                 "Image": "nginx:1",
-                "Labels": {NAMESPACE: "shop"},
+                "Labels": {skep_model::labels::STACK: "shop"},
                 "CapabilityDrop": ["ALL"],
                 "Privileges": {"NoNewPrivileges": true},
                 "Sysctls": {"net.core.somaxconn": "1024"},
@@ -151,7 +153,7 @@ fn nothing_of_the_nodes_and_of_other_stacks_is_in_reach() {
         body
     };
     for body in [
-        with(json!({"Labels": {NAMESPACE: "other"}})),
+        with(json!({"Labels": {skep_model::labels::STACK: "other"}})),
         with(json!({"Mounts": [{"Type": "cluster", "Source": "group:x", "Target": "/d"}]})),
         task("LogDriver", json!({"Name": "syslog"})),
         task(

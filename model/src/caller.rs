@@ -1,0 +1,119 @@
+//! The caller of the control API: who it is, and what it may do.
+//!
+//! Whoever opens the control socket may do everything. A program that serves others, such as the Docker API, names
+//! their limits in the header `user-agent`. That header is set once for a connection, so no call can lack it.
+
+use std::fmt;
+
+/// The start of a user agent that names a caller.
+const PREFIX: &str = "skep-caller(";
+
+/// The longest user agent of a caller in bytes.
+const MAX_BYTES: usize = 512;
+
+/// The permissions of a caller. The default is everything.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Access {
+    /// Whether the caller may only read.
+    pub is_read_only: bool,
+    /// The only stack whose objects it sees and changes.
+    pub stack: Option<String>,
+}
+
+impl Access {
+    /// The answer to a caller with limits whose request concerns the whole cluster.
+    pub const FORBIDDEN: &str =
+        "this socket has limited rights, and this request concerns the whole cluster";
+
+    /// Whether the caller may do everything.
+    pub fn is_full(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The users behind a connection to the control socket. It is displayed as `docker API; read-only; stack=shop`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Caller {
+    /// The way by which they come, such as `web page`. It has no semicolon.
+    pub name: String,
+    /// Their permissions.
+    pub access: Access,
+}
+
+impl Caller {
+    /// Returns the user agent that names this caller.
+    pub fn user_agent(&self) -> String {
+        format!("{PREFIX}{self})")
+    }
+
+    /// Reads a user agent. `None` if it is that of an ordinary client.
+    ///
+    /// # Errors
+    /// Fails if it names a caller that cannot be read. Ignoring that could give the caller more rights.
+    pub fn parse(user_agent: &[u8]) -> Result<Option<Self>, &'static str> {
+        const UNREADABLE: &str =
+            "the user agent must be skep-caller(NAME[; read-only][; stack=NAME])";
+        let Some(rest) = user_agent.strip_prefix(PREFIX.as_bytes()) else {
+            return Ok(None);
+        };
+        let rest = str::from_utf8(rest).ok().filter(|it| it.len() <= MAX_BYTES);
+        let (text, _) = rest.and_then(|it| it.rsplit_once(')')).ok_or(UNREADABLE)?;
+        let (text, stack) = match text.split_once("; stack=") {
+            Some((text, stack)) => (text, Some(stack.to_owned())),
+            None => (text, None),
+        };
+        let name = text.strip_suffix("; read-only").unwrap_or(text);
+        let access = Access {
+            is_read_only: name != text,
+            stack,
+        };
+        match name.contains(';') {
+            true => Err(UNREADABLE),
+            false => Ok(Some(Self {
+                name: name.to_owned(),
+                access,
+            })),
+        }
+    }
+}
+
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)?;
+        if self.access.is_read_only {
+            f.write_str("; read-only")?;
+        }
+        let mut stack = self.access.stack.iter();
+        stack.try_for_each(|stack| write!(f, "; stack={stack}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limits_of_a_caller_arrive_whole_or_it_is_refused() {
+        for stack in [None, Some("shop"), Some("a) b; read-only")] {
+            for is_read_only in [false, true] {
+                let caller = Caller {
+                    name: "docker API".to_owned(),
+                    access: Access {
+                        is_read_only,
+                        stack: stack.map(str::to_owned),
+                    },
+                };
+                let sent = format!("{} tonic/0.14", caller.user_agent());
+                assert_eq!(Caller::parse(sent.as_bytes()), Ok(Some(caller)));
+            }
+        }
+        assert_eq!(Caller::parse(b"grpc-go/1.69"), Ok(None));
+        for bad in [
+            "skep-caller(a; read-only",
+            "skep-caller(a; readonly)",
+            "skep-caller(a;stack=b)",
+        ] {
+            assert!(Caller::parse(bad.as_bytes()).is_err(), "{bad}");
+        }
+    }
+}
