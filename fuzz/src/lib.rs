@@ -1,4 +1,4 @@
-//! Fuzz tests of everything that reads data from the disk or the network. No input may cause a panic or use unlimited
+//! Fuzz tests of decoders that read data from the disk or the network. No input may cause a panic or use unlimited
 //! memory.
 //!
 //! A [`Target`] is a function with a few valid inputs. There are two ways to run it:

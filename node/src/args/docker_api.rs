@@ -8,7 +8,7 @@ use clap::Args;
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Docker API")]
 pub struct DockerApi {
-    /// Address of the Docker API, which the `docker` command line, Portainer and other clients of an engine use: a
+    /// Address of the Docker API, which the `docker` command line and other clients of an engine use: a
     /// path, tcp://IP:PORT, or fd:// for the sockets that systemd passes. `none` turns it off. Can be repeated
     /// [default: swarmd-docker.sock beside the control socket].
     #[arg(

@@ -42,7 +42,7 @@ impl Options {
             "none" => return Ok(None),
             other => {
                 return Err(format!(
-                    "log driver {other:?} is not known by the process executor: use json-file, local \
+                    "log driver {other:?} is not known on this node: use json-file, local \
                      or none"
                 ));
             }
@@ -61,7 +61,7 @@ impl Options {
                 }
                 _ => {
                     return Err(format!(
-                        "log option {name:?} is not known by the process executor: use max-size and \
+                        "log option {name:?} is not known on this node: use max-size and \
                          max-file"
                     ));
                 }
