@@ -1,7 +1,10 @@
 //! The relay with fake engines on loopback addresses.
 
 use skep_security::ReservedPort;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    time::sleep,
+};
 
 use super::*;
 use crate::control::testing::Swarm;
