@@ -7,6 +7,7 @@ Usage: docker_cli.py SWARMD [PART...]. With parts of the headings in commands.tx
 import concurrent.futures
 import difflib
 import itertools
+import os
 import pathlib
 import re
 import shutil
@@ -152,5 +153,6 @@ def main(swarmd, parts):
 if __name__ == "__main__":
     if why := machine.missing():
         print(f"NOT TESTED with the stock docker client: {why}")
+        sys.exit(os.environ.get("SKEP_REQUIRE_ALL") == "1")
     elif main(pathlib.Path(sys.argv[1]).resolve(), sys.argv[2:]):
         sys.exit(1)
