@@ -356,3 +356,22 @@ async fn without_an_engine_the_registry_is_asked_for_the_digest() {
     assert_eq!(body["Descriptor"]["digest"], digest, "{answer}");
     assert_eq!(body["Platforms"][0], platform);
 }
+
+#[tokio::test]
+async fn a_limited_socket_cannot_unlock_although_no_manager_checks_it() {
+    let gateway = Gateway::new(Config {
+        control_socket: "/nonexistent".into(),
+        engine: None,
+        insecure_registries: Vec::new(),
+        version: "0.0.0",
+        node: Arc::new(Worker),
+        access: Access {
+            is_read_only: true,
+            stack: None,
+        },
+        allowed_origin: None,
+    });
+    let request = http::Request::post("/swarm/unlock").header("content-type", "application/json");
+    let answer = gateway.answer(request.body("{}".into()).unwrap()).await;
+    assert_eq!(answer.status(), 403);
+}

@@ -122,6 +122,8 @@ pub async fn unlock(
     State(shared): State<Arc<Shared>>,
     Json(key): Json<api::UnlockKey>,
 ) -> Result<Response, Error> {
+    // A locked manager does not check the limits of callers.
+    shared.check_full()?;
     let unlock_key = key.unlock_key.0;
     let mut node = shared.client().await?.node();
     match node.unlock(UnlockRequest { unlock_key }).await {
