@@ -8,7 +8,7 @@ use skep_proto::{
     Duration as WireDuration,
     v1::{
         Annotations, CaConfig, Certificate, Cluster, ClusterSpec, DispatcherConfig, IssuanceStatus,
-        JoinTokens, Network, Node, NodeRole, NodeSpec, OrchestrationConfig, RaftConfig,
+        JoinTokens, Node, NodeRole, NodeSpec, OrchestrationConfig, RaftConfig,
         RootCa as WireRootCa,
         issuance_status::State,
         node_spec::{Availability, Membership},
@@ -16,7 +16,7 @@ use skep_proto::{
 };
 use skep_raft::Status as RaftStatus;
 use skep_security::{Identity, JoinToken, RootCa, Tls};
-use skep_store::{By, Error, Store, Tx};
+use skep_store::{Error, Store, Tx};
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, error, info, info_span};
@@ -168,13 +168,7 @@ impl Leader {
                 if let Some(founding) = &self.founding {
                     self.found(tx, founding)?;
                 }
-                for network in networks::predefined() {
-                    let name = By::name(&network.spec().annotations().name);
-                    if tx.find::<Network>(name).next().is_none() {
-                        tx.create(network)?;
-                    }
-                }
-                networks::add_missing_ingress(tx, &self.identity.cluster_id)
+                networks::add_missing(tx, &self.identity.cluster_id)
             })
             .await
     }

@@ -27,11 +27,21 @@ pub(crate) fn ingress() -> Network {
     }
 }
 
-/// Creates the ingress network of a cluster that the first release has founded. The predefined networks must exist.
+/// Creates the predefined networks, and the ingress network of a cluster that the first release has founded.
 ///
-/// Such a cluster is older than its predefined networks. A label on one of them prevents that the ingress network
-/// returns after a user has removed it.
-pub(crate) fn add_missing_ingress(tx: &mut Tx, cluster_id: &str) -> Result<(), Error> {
+/// Such a cluster lacks the predefined networks, or is older than they are. A label on one of them prevents that the
+/// ingress network returns after a user has removed it.
+pub(crate) fn add_missing(tx: &mut Tx, cluster_id: &str) -> Result<(), Error> {
+    let has_none = tx.find::<Network>(By::All).next().is_none();
+    for network in predefined() {
+        if tx
+            .find::<Network>(By::name(network.name()))
+            .next()
+            .is_none()
+        {
+            tx.create(network)?;
+        }
+    }
     let host = tx
         .find::<Network>(By::name("host"))
         .find(|it| is_predefined(it));
@@ -42,7 +52,7 @@ pub(crate) fn add_missing_ingress(tx: &mut Tx, cluster_id: &str) -> Result<(), E
         [cluster.meta(), host.meta()].map(|it| it.created_at.unwrap_or_default().seconds);
     let mut host = Network::clone(host);
     let labels = &mut host.spec_mut().annotations_mut().labels;
-    if completed <= founded + 1
+    if (completed <= founded + 1 && !has_none)
         || labels
             .insert(HAD_INGRESS.to_owned(), "true".to_owned())
             .is_some()
@@ -97,7 +107,12 @@ mod tests {
     #[tokio::test]
     async fn only_an_upgraded_cluster_gets_an_ingress_network_and_only_once() {
         static NOW: AtomicI64 = AtomicI64::new(0);
-        for (upgraded_after, expected) in [(0, [false, false]), (3600, [true, false])] {
+        // The time after which an earlier version has added the predefined networks, if one has.
+        for (upgraded_after, expected) in [
+            (Some(0), [false, false]),
+            (Some(3600), [true, false]),
+            (None, [true, false]),
+        ] {
             let store = skep_store::testing::leading(|| Timestamp {
                 seconds: NOW.load(Ordering::Relaxed),
                 nanos: 0,
@@ -107,15 +122,12 @@ mod tests {
                 ..Default::default()
             };
             store.update(|tx| tx.create(cluster)).await.unwrap();
-            NOW.fetch_add(upgraded_after, Ordering::Relaxed);
-            for network in predefined() {
+            NOW.fetch_add(upgraded_after.unwrap_or(0), Ordering::Relaxed);
+            for network in predefined().filter(|_| upgraded_after.is_some()) {
                 store.update(|tx| tx.create(network)).await.unwrap();
             }
             for expected in expected {
-                store
-                    .update(|tx| add_missing_ingress(tx, "c"))
-                    .await
-                    .unwrap();
+                store.update(|tx| add_missing(tx, "c")).await.unwrap();
                 let found = store
                     .snapshot()
                     .all::<Network>()
