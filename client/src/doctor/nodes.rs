@@ -58,6 +58,7 @@ pub fn mixed_versions(all: &[Node]) -> Option<String> {
             .or_default()
             .push(node::name(node).to_owned());
     }
+    nodes.values_mut().for_each(|names| names.sort());
     let groups = nodes.iter().map(|(version, names)| match &names[..] {
         [first, _, _, ..] => format!("{version} on {first} and {} others", names.len() - 1),
         names => format!("{version} on {}", names.join(" and ")),

@@ -490,3 +490,19 @@ fn an_unfinished_upgrade_is_found() {
         "upgrade",
     );
 }
+
+#[test]
+fn the_nodes_of_a_version_are_named_in_order() {
+    let nodes = [("c", "1"), ("b", "1"), ("a", "2")].map(|(name, version)| {
+        let mut node = Node::default();
+        let description = node.description.get_or_insert_default();
+        description.hostname = name.to_owned();
+        let labels = &mut description.engine.get_or_insert_default().labels;
+        labels.insert(skep_model::features::VERSION.to_owned(), version.to_owned());
+        node
+    });
+    assert_eq!(
+        super::mixed_versions(&nodes).unwrap(),
+        "1 on b and c; 2 on a"
+    );
+}
