@@ -47,7 +47,7 @@ impl Objects {
     }
 }
 
-/// What a [`Mirror`] reports.
+/// One step of a [`Mirror`].
 #[derive(Debug)]
 pub enum Mirrored {
     /// These objects replace the copy.

@@ -1,7 +1,7 @@
 //! The caller of the control API: who it is, and what it may do.
 //!
-//! Whoever opens the control socket may do everything. A program that serves others, such as the Docker API, names
-//! their limits in the header `user-agent`. That header is set once for a connection, so no call can lack it.
+//! A client of the control socket may do everything. If it serves other users, as the Docker API does, it names their
+//! limits in the header `user-agent`. It sets that header once for a connection, so no call can lack it.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! What the objects of a cluster mean. Managers, nodes and clients take their rules from here, so that they agree.
+//! The rules for the objects of a cluster. Managers, nodes and clients all use them, so that they agree.
 //!
 //! # Rules
 //! - Every function is pure. It sees one object or request, and never the cluster.

@@ -8,8 +8,8 @@ use skep_proto::{Any, v1::Resource};
 
 /// The payload of a kind of resource.
 ///
-/// Whoever sees the services of a stack also sees the resources with its label. So a payload never holds keys or the
-/// data of secrets.
+/// A caller that sees the services of a stack also sees the resources with its label. So a payload must not hold keys
+/// or the data of secrets.
 pub trait Kind: Message + Default {
     /// The name of the kind, such as `skep.stack`. An extension with this name registers it.
     const NAME: &'static str;
