@@ -9,12 +9,13 @@ mod tracker;
 
 use std::{fmt, time::Duration};
 
-use skep_proto::v1::{Service, TaskState, service_spec::Mode};
+use skep_model::service::is_job;
+use skep_proto::v1::{Service, TaskState};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Code, Status};
+use tracker::Tracker;
 
 use crate::{Client, Error};
-use tracker::Tracker;
 
 /// The time between two observations. Docker's clients use the same.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -191,7 +192,7 @@ pub enum Stage {
 impl Progress {
     /// Whether the service is a job, whose tasks complete instead of running for ever.
     pub fn is_job(&self) -> bool {
-        is_job(&self.service)
+        is_job(self.service.spec())
     }
 }
 
@@ -200,13 +201,6 @@ impl fmt::Display for Progress {
         let unit = if self.is_job() { "complete" } else { "tasks" };
         write!(f, "{} out of {} {unit}", self.ready, self.wanted)
     }
-}
-
-fn is_job(service: &Service) -> bool {
-    matches!(
-        service.spec().mode,
-        Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_))
-    )
 }
 
 #[cfg(test)]

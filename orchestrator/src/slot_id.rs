@@ -1,6 +1,6 @@
 //! Identification of the slots of services.
 
-use skep_proto::v1::{Service, Task, service_spec::Mode};
+use skep_proto::v1::{Service, Task};
 use skep_store::Snapshot;
 
 use crate::ids::NodeId;
@@ -36,6 +36,5 @@ impl SlotId {
 
 /// Whether the service has one slot per node.
 pub(super) fn has_slot_per_node(service: &Service) -> bool {
-    let mode = &service.spec().mode;
-    matches!(mode, Some(Mode::Global(_) | Mode::GlobalJob(_)))
+    skep_model::service::is_global(service.spec())
 }

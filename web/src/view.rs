@@ -4,6 +4,7 @@ use std::hash::{DefaultHasher, Hasher as _};
 
 use prost::Message as _;
 use serde::Serialize;
+use skep_model::image::without_digest;
 use skep_proto::{
     Timestamp,
     v1::{
@@ -200,8 +201,7 @@ pub fn image(spec: &TaskSpec) -> String {
     match &spec.runtime {
         Some(Runtime::Container(container)) => {
             // Omit the digest. It is hard to read, and users know the image by its tag.
-            let image = container.image.split('@').next();
-            image.unwrap_or_default().to_owned()
+            without_digest(&container.image).to_owned()
         }
         Some(Runtime::Generic(generic)) => generic.kind.clone(),
         Some(Runtime::Attachment(_)) | None => String::new(),

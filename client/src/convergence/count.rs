@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_model::service::{is_global, is_job};
 use skep_proto::v1::{Task, TaskState, node_spec::Availability, service_spec::Mode};
 
-use super::{Slot, is_job, observe::Observation};
+use super::{Slot, observe::Observation};
 
 /// The tasks of a service, counted.
 #[derive(Debug, Default)]
@@ -50,7 +51,7 @@ impl Count {
                 Some(Mode::ReplicatedJob(job)) => job.total_completions,
                 Some(Mode::Global(_) | Mode::GlobalJob(_)) | None => 0,
             },
-            is_global: matches!(mode, Some(Mode::Global(_) | Mode::GlobalJob(_))),
+            is_global: is_global(seen.service.spec()),
             ..Default::default()
         };
         let mut places: BTreeMap<SlotKey<'_>, Vec<&Task>> = BTreeMap::new();
@@ -125,7 +126,7 @@ impl Count {
     /// Classifies the newest task of a slot or node. Returns `None` if no task should be there.
     fn outcome(&self, task: &Task, is_live: bool, seen: &Observation) -> Option<Outcome> {
         if is_live {
-            let is_running = !is_job(&seen.service) && runs(task, seen);
+            let is_running = !is_job(seen.service.spec()) && runs(task, seen);
             return Some(if is_running {
                 Outcome::Running
             } else {
@@ -164,7 +165,7 @@ impl Count {
 
 /// Whether `task` has the newest spec. For a job: whether it belongs to the current run.
 fn is_current(task: &Task, seen: &Observation) -> bool {
-    if !is_job(&seen.service) {
+    if !is_job(seen.service.spec()) {
         return seen.up_to_date.contains(&task.id);
     }
     let status = seen.service.job_status.as_ref();
@@ -184,7 +185,7 @@ fn is_left_alone(task: &Task, seen: &Observation, mode: Option<&Mode>) -> bool {
 
 /// Whether `task` should run now or later. This is false for a job's task that has ended.
 fn is_live(task: &Task, seen: &Observation) -> bool {
-    if is_job(&seen.service) {
+    if is_job(seen.service.spec()) {
         let has_ended = task.status().state() > TaskState::Running;
         return task.desired_state() <= TaskState::Complete && !has_ended;
     }

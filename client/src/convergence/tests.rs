@@ -7,7 +7,7 @@ use skep_proto::{
     v1::{
         GlobalJob, GlobalService, JobStatus, Meta, ReplicatedJob, ReplicatedService, ServiceSpec,
         Task, TaskStatus, UpdateConfig, UpdateStatus, Version, node_spec::Availability,
-        update_status::UpdateState,
+        service_spec::Mode, update_status::UpdateState,
     },
 };
 

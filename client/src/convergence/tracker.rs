@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use skep_model::service::is_job;
 use skep_proto::v1::{Service, update_status::UpdateState};
 
-use super::{NotConverged, Progress, Stage, count::Count, is_job, observe::Observation};
+use super::{NotConverged, Progress, Stage, count::Count, observe::Observation};
 
 /// The default monitor period, used if the update configuration sets none.
 const DEFAULT_MONITOR: Duration = Duration::from_secs(5);
@@ -88,7 +89,7 @@ impl Tracker {
         }
         let stable = now.saturating_duration_since(*self.stable_since.get_or_insert(now));
         // Completed tasks cannot fail any more, so a job has no monitor period.
-        let period = if is_job(service) {
+        let period = if is_job(service.spec()) {
             Duration::ZERO
         } else {
             monitor

@@ -2,10 +2,9 @@
 
 use std::{sync::LazyLock, time::Duration};
 
-use skep_model::labels::Settings;
+use skep_model::{labels::Settings, service::is_job};
 use skep_proto::v1::{
     Cluster, Service, Task, TaskState, UpdateConfig, Version,
-    service_spec::Mode,
     update_config::{FailureAction, UpdateOrder},
     update_status::UpdateState,
 };
@@ -37,10 +36,8 @@ impl<'a> Context<'a> {
     ///
     /// A job runs again after each change of its spec. Each run is an iteration.
     pub fn job_iteration(&self) -> Option<Version> {
-        let mode = &self.service.spec().mode;
-        let is_job = matches!(mode, Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)));
         let status = self.service.job_status.as_ref();
-        is_job.then(|| {
+        is_job(self.service.spec()).then(|| {
             status
                 .and_then(|status| status.job_iteration)
                 .unwrap_or_default()

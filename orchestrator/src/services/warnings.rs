@@ -26,7 +26,7 @@ const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
 
 /// Returns the warnings about a spec, for the cluster in the snapshot.
 pub fn warnings(snapshot: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
-    let is_job = matches!(spec.mode, Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)));
+    let is_job = skep_model::service::is_job(spec);
     let update = if is_job {
         None
     } else {

@@ -16,7 +16,7 @@ pub use rollout::{RollbackFlags, UpdateFlags};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
-use skep_model::service::scale;
+use skep_model::service::{is_global, is_job, scale};
 use skep_proto::v1::{
     ResourceRequirements, Resources, RestartPolicy, ServiceSpec, endpoint_spec::ResolutionMode,
     restart_policy::RestartCondition as WireCondition, service_spec::Mode,
@@ -148,7 +148,7 @@ impl Settings {
     }
 
     fn apply_mode(&self, spec: &mut ServiceSpec) -> Result<(), Error> {
-        self.check_mode(spec.mode.as_ref())?;
+        self.check_mode(spec)?;
         if let Some(replicas) = self.replicas {
             scale(spec, replicas).map_err(|why| Error::Usage(why.to_owned()))?;
         }
@@ -160,10 +160,9 @@ impl Settings {
     }
 
     /// Fails if a setting does not exist for services of this mode.
-    fn check_mode(&self, mode: Option<&Mode>) -> Result<(), Error> {
-        let is_global = matches!(mode, Some(Mode::Global(_) | Mode::GlobalJob(_)));
-        let is_job = matches!(mode, Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)));
-        let has_completions = matches!(mode, Some(Mode::ReplicatedJob(_)));
+    fn check_mode(&self, spec: &ServiceSpec) -> Result<(), Error> {
+        let (is_global, is_job) = (is_global(spec), is_job(spec));
+        let has_completions = matches!(spec.mode, Some(Mode::ReplicatedJob(_)));
         let mistakes = [
             (
                 is_global && self.replicas_max_per_node.is_some(),
