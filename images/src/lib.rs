@@ -53,5 +53,5 @@ pub use error::Error;
 pub use login::Credentials;
 pub use lookup::{Published, look_up};
 pub use platform::Platform;
-pub use store::{Image, Limits, Reclaimed, Removed, Root, Settings, Store, Summary};
+pub use store::{Image, Limits, Removed, Root, Settings, Store, Summary};
 pub use user::{User, find_user};

@@ -21,7 +21,7 @@ use rustix::fs::StatVfs;
 use skep_model::image::Reference;
 
 pub(crate) use load::read_images;
-pub use reclaim::{Reclaimed, Removed};
+pub use reclaim::Removed;
 pub use roots::Root;
 
 use crate::{
@@ -37,7 +37,7 @@ use crate::{
 pub struct Settings {
     /// Registries that are reached without TLS, as `HOST[:PORT]`. Loopback registries need not be listed.
     pub insecure_registries: Vec<String>,
-    /// The minimum free disk space in percent. Below it, unused images are removed.
+    /// The minimum free disk space in percent. Below it, unused images from registries are removed.
     pub min_free_percent: u8,
     /// The limits for images.
     pub limits: Limits,

@@ -14,15 +14,6 @@ pub struct Removed {
     pub id: Option<String>,
 }
 
-/// The result of [`Store::reclaim`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Reclaimed {
-    /// The IDs of the removed images.
-    pub images: Vec<String>,
-    /// The number of bytes that were freed.
-    pub bytes: u64,
-}
-
 impl Store {
     /// Removes a name, and the image with it if that was its last name. An ID or a digest stands for all names.
     ///
@@ -58,17 +49,6 @@ impl Store {
         })
         .await
     }
-
-    /// Removes unused images until the disk has the configured free space. Starts with the least recently used image.
-    /// Does nothing if there is enough space. [`pull`](Store::pull) and [`load`](Store::load) do this too.
-    ///
-    /// `needed` contains references, digests or IDs of images that must stay. For each running container, the
-    /// previously used image of the same repository also stays, because a rollback needs it. Images from archives are
-    /// removed last, because they cannot be pulled again.
-    pub async fn reclaim(&self, needed: &[String]) -> Result<Reclaimed, Error> {
-        let needed = needed.to_vec();
-        self.run(move |store| store.reclaim(&needed, 0)).await
-    }
 }
 
 /// Resolves a reference to an image and the matching names of that image.
@@ -91,30 +71,20 @@ fn select(catalogue: &Catalogue, reference: &str) -> Result<(Digest, Vec<String>
 }
 
 impl Inner {
-    /// Makes room for `bytes`. Fails if removing images is not enough.
+    /// Removes unused images until the disk has room for `bytes`, and the configured free space. Fails if there is no
+    /// such room.
     pub(super) fn make_room(&self, bytes: u64) -> Result<(), Error> {
-        self.reclaim(&[], bytes)?;
-        self.check_space(bytes)
-    }
-
-    fn reclaim(&self, needed: &[String], bytes: u64) -> Result<Reclaimed, Error> {
-        let before = self.free()?;
-        let mut result = Reclaimed::default();
-        while self.is_short()? || self.check_space(bytes).is_err() {
-            let Some(id) = self.remove_oldest(needed)? else {
-                break;
+        loop {
+            let room = self.check_space(bytes);
+            if room.is_ok() && !self.is_short()? {
+                return room;
+            }
+            let Some(id) = self.remove_oldest(room.is_err())? else {
+                return room;
             };
             tracing::info!(image = %id, "removed an unused image, because the disk has little free space");
-            result.images.push(id.to_string());
             self.directory.clean(&[])?;
         }
-        result.bytes = self.free()?.saturating_sub(before);
-        Ok(result)
-    }
-
-    fn free(&self) -> Result<u64, Error> {
-        let disk = self.disk()?;
-        Ok(disk.f_bavail * disk.f_frsize)
     }
 
     fn is_short(&self) -> Result<bool, Error> {
@@ -123,23 +93,23 @@ impl Inner {
         Ok(disk.f_bavail < wanted)
     }
 
-    fn remove_oldest(&self, needed: &[String]) -> Result<Option<Digest>, Error> {
+    /// Removes the least recently used image that neither a container nor its rollback needs. An image from an archive
+    /// cannot be pulled again, so it goes last, and only if the disk `is_full`.
+    fn remove_oldest(&self, is_full: bool) -> Result<Option<Digest>, Error> {
         let used = |id: &Digest| {
             let config = std::fs::metadata(self.directory.config(id));
             config.and_then(|config| config.modified()).ok()
         };
         self.directory.change(|catalogue, uses| {
-            // Ignore invalid references. They cannot match an image.
-            let needed = needed
-                .iter()
-                .filter_map(|text| find(catalogue, text).ok().flatten());
-            let mut needed: BTreeSet<Digest> = needed.collect();
-            needed.extend(uses.pinned.iter().cloned());
+            let mut needed: BTreeSet<Digest> = uses.pinned.iter().cloned().collect();
             let running = uses.containers.values().map(|container| &container.image);
             let running: BTreeSet<&Digest> = running.collect();
             needed.extend(rollbacks(catalogue, &running, used));
             let is_free = |id: &Digest| !needed.contains(id) && !running.contains(id);
-            let free = catalogue.images.iter().filter(|(id, _)| is_free(id));
+            let free = catalogue
+                .images
+                .iter()
+                .filter(|(id, image)| is_free(id) && (image.is_pulled || is_full));
             let oldest = free.min_by_key(|(id, image)| (!image.is_pulled, used(id)));
             let Some(id) = oldest.map(|(id, _)| id.clone()) else {
                 return Ok(None);

@@ -3,10 +3,11 @@
 use std::{fs, path::Path};
 
 use serde_json::json;
-use skep_images::{Error, Image, Settings, Store};
+use skep_images::{Credentials, Error, Image, Platform, Settings, Store};
 
 use crate::{
     archive::{Layer, TestImage, write},
+    registry::{Login, Registry},
     support::{check, files, is_root, noise, open, store},
 };
 
@@ -133,77 +134,73 @@ async fn the_last_name_removes_the_image() {
     assert_eq!(files(directory.path(), "configs").len(), 1);
 }
 
-#[tokio::test]
-async fn a_full_disk_removes_unused_images_but_not_needed_ones() {
-    let directory = tempfile::tempdir().unwrap();
-    // No disk has so much free space.
+/// Opens a store whose disk always has less free space than it wants.
+async fn crowded(directory: &Path) -> Store {
     let settings = Settings {
         min_free_percent: 101,
         ..Settings::default()
     };
-    let image = |name: &str| TestImage::with_file(name, name);
-    let store = open(directory.path()).await;
-    for name in ["needed:1", "used:1", "held:1", "old:1", "new:1"] {
-        load(&store, name, &image(name)).await;
-    }
-    let store = Store::open(directory.path(), settings).await.unwrap();
-    let held = store.get("held:1").await.unwrap().unwrap();
-    store
-        .prepare_root("one", &store.get("used:1").await.unwrap().unwrap())
-        .await
-        .unwrap();
-    let needed = ["needed:1".to_owned(), "not a reference".to_owned()];
-    let reclaimed = store.reclaim(&needed).await.unwrap();
-    assert_eq!(reclaimed.images, [image("old:1").id(), image("new:1").id()]);
+    Store::open(directory, settings).await.unwrap()
+}
+
+/// Pulls an image with one file that contains `text`.
+async fn pull(store: &Store, registry: &Registry, name: &str, text: &str) -> Image {
+    let name = registry.push(name, &TestImage::with_file("file", text));
+    let platform = Platform::host();
+    let pulled = store.pull(&name, &Credentials::Anonymous, &platform);
+    pulled.await.unwrap()
+}
+
+/// Returns those of the texts whose images are in the store.
+async fn kept<'a>(store: &Store, texts: &[&'a str]) -> Vec<&'a str> {
+    let images = store.list().await.unwrap();
+    let has = |id: String| images.iter().any(|image| image.id == id);
+    let texts = texts.iter().copied();
+    texts
+        .filter(|text| has(TestImage::with_file("file", *text).id()))
+        .collect()
+}
+
+#[tokio::test]
+async fn a_crowded_disk_loses_only_unused_images_that_can_be_pulled_again() {
+    let (directory, registry) = (
+        tempfile::tempdir().unwrap(),
+        Registry::start(Login::None).await,
+    );
+    let store = crowded(directory.path()).await;
+    load(&store, "loaded:1", &TestImage::with_file("file", "loaded")).await;
+    let used = pull(&store, &registry, "used:1", "used").await;
+    store.prepare_root("one", &used).await.unwrap();
+    drop(used);
+    let held = pull(&store, &registry, "held:1", "held").await;
+    pull(&store, &registry, "old:1", "old").await;
+    pull(&store, &registry, "new:1", "new").await;
+    let all = ["loaded", "used", "held", "old", "new"];
+    assert_eq!(kept(&store, &all).await, ["loaded", "used", "held", "new"]);
     drop(held);
-    assert_eq!(
-        store.reclaim(&needed).await.unwrap().images,
-        [image("held:1").id()]
-    );
     store.release_root("one").await.unwrap();
-    let left: Vec<_> = store
-        .list()
-        .await
-        .unwrap()
-        .into_iter()
-        .flat_map(|image| image.names)
-        .collect();
-    assert_eq!(
-        left,
-        ["docker.io/library/needed:1", "docker.io/library/used:1"]
-    );
-    drop(store);
-    let store = open(directory.path()).await;
-    assert!(
-        store.reclaim(&[]).await.unwrap().images.is_empty(),
-        "the disk has enough space"
-    );
+    load(&store, "other:1", &TestImage::with_file("file", "other")).await;
+    assert_eq!(kept(&store, &all).await, ["loaded"]);
 }
 
 #[tokio::test]
 async fn the_image_that_a_rollback_needs_stays() {
-    let directory = tempfile::tempdir().unwrap();
-    let settings = Settings {
-        min_free_percent: 101,
-        ..Settings::default()
-    };
-    let image = |version: &str| TestImage::with_file("version", version);
-    let store = open(directory.path()).await;
-    for version in ["1", "2", "3"] {
+    let (directory, store) = store().await;
+    let (registry, all) = (Registry::start(Login::None).await, ["1", "2", "3"]);
+    for version in all {
         // The tag moves, so the older images lose their name.
-        load(&store, "app:latest", &image(version)).await;
+        let image = pull(&store, &registry, "app:latest", version).await;
+        if version == "3" {
+            store.prepare_root("one", &image).await.unwrap();
+        }
     }
-    let running = store.get("app").await.unwrap().unwrap();
-    store.prepare_root("one", &running).await.unwrap();
-    drop(running);
     drop(store);
-    let store = Store::open(directory.path(), settings).await.unwrap();
-    assert_eq!(store.reclaim(&[]).await.unwrap().images, [image("1").id()]);
+    let store = crowded(directory.path()).await;
+    pull(&store, &registry, "other:1", "a").await;
+    assert_eq!(kept(&store, &all).await, ["2", "3"]);
     store.release_root("one").await.unwrap();
-    assert_eq!(
-        store.reclaim(&[]).await.unwrap().images,
-        [image("2").id(), image("3").id()]
-    );
+    pull(&store, &registry, "other:2", "b").await;
+    assert!(kept(&store, &all).await.is_empty());
 }
 
 /// A small file system in memory.

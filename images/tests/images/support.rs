@@ -18,7 +18,12 @@ pub(crate) async fn store() -> (TempDir, Store) {
 }
 
 pub(crate) async fn open(directory: &Path) -> Store {
-    Store::open(directory, Settings::default()).await.unwrap()
+    // The disk of this machine may be nearly full.
+    let settings = Settings {
+        min_free_percent: 0,
+        ..Settings::default()
+    };
+    Store::open(directory, settings).await.unwrap()
 }
 
 /// Returns the sorted names in a subdirectory of a store.
