@@ -8,7 +8,7 @@
 //! 3. `anonymous` limits the requests of callers without a certificate (TCP only).
 //! 4. `guard` holds teams and readers to their limits (socket only).
 //! 5. [`proxy`] forwards the calls that only the leader answers.
-//! 6. [`barrier`] delays reads until the store is up to date.
+//! 6. `barrier` delays reads until the store is up to date.
 //! 7. [`rights`] checks the rights of the caller against the store (TCP only).
 //!
 //! [`skep_security::Rpc`] is the table that says how each layer treats an RPC.
@@ -16,7 +16,7 @@
 pub mod admission;
 pub(crate) mod anonymous;
 pub(crate) mod audit;
-pub mod barrier;
+pub(crate) mod barrier;
 pub(crate) mod guard;
 mod health;
 pub mod proxy;
@@ -40,7 +40,7 @@ pub(crate) use serving::serve;
 pub(crate) use unlocked::Unlocked;
 pub use unlocked::WebLogin;
 
-/// The services of a listener, or a layer in front of them.
+/// The services of a listener, or a layer in front of them. They are always ready for a call.
 pub(crate) trait Api:
     Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>
     + Clone

@@ -24,7 +24,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
-use tower::{ServiceBuilder, layer::layer_fn};
+use tower::ServiceExt as _;
 
 use super::Parts;
 use crate::{
@@ -35,10 +35,7 @@ use crate::{
     server::{
         Health, RaftStatusService, Unlocked, WebLogin,
         admission::Admission,
-        anonymous::Anonymous,
-        audit,
-        barrier::ReadBarrier,
-        guard,
+        anonymous, audit, barrier, guard,
         proxy::{LeaderProxy, Listener},
         resource_exhausted,
         rights::Rights,
@@ -53,7 +50,7 @@ pub(super) struct Apis {
     tls: Tls,
     store: Store,
     status: watch::Receiver<RaftStatus>,
-    barrier: ReadBarrier,
+    reader: skep_raft::Reader,
     rights: Rights,
     control: ControlServer<Control>,
     /// The other services that both listeners have.
@@ -102,7 +99,7 @@ impl Apis {
             tls: tls.clone(),
             store: store.clone(),
             status,
-            barrier: ReadBarrier::new(raft.reader()),
+            reader: raft.reader(),
             rights: Rights::new(store.clone(), &parts.identity.cluster_id),
             control: ControlServer::new(control),
             routes,
@@ -139,15 +136,14 @@ impl Apis {
             cluster_id,
             store: self.store.clone(),
         };
-        let service = ServiceBuilder::new()
-            .map_response(resource_exhausted)
-            .layer(admission)
-            .layer_fn(audit::layer)
-            .layer(layer_fn(Anonymous::new))
-            .layer(self.proxy(Listener::Remote))
-            .layer(self.barrier.clone())
-            .layer(self.rights.clone())
-            .service(Services::new(self.control.clone(), routes));
+        let services = self
+            .rights
+            .layer(Services::new(self.control.clone(), routes));
+        let services = barrier::layer(self.reader.clone(), services);
+        let services = anonymous::layer(self.proxy(Listener::Remote).layer(services));
+        let service = admission
+            .layer(audit::layer(services))
+            .map_response(resource_exhausted);
         let incoming = tls_incoming(listener, self.tls.clone());
         let anonymous = PeerStream::anonymous;
         serve(incoming, anonymous, service, self.cancel.clone())
@@ -166,14 +162,13 @@ impl Apis {
             .clone()
             .add_service(HealthServer::new(health))
             .add_service(NodeServer::new(Unlocked { web_login }));
-        let service = ServiceBuilder::new()
-            .map_response(resource_exhausted)
-            .layer(Admission::Socket(self.tls.current().identity().clone()))
-            .layer_fn(audit::layer)
-            .layer_fn(guard::layer)
-            .layer(self.proxy(Listener::Socket))
-            .layer(self.barrier.clone())
-            .service(Services::new(self.control.clone(), routes));
+        let admission = Admission::Socket(self.tls.current().identity().clone());
+        let services = Services::new(self.control.clone(), routes);
+        let services = barrier::layer(self.reader.clone(), services);
+        let services = guard::layer(self.proxy(Listener::Socket).layer(services));
+        let service = admission
+            .layer(audit::layer(services))
+            .map_response(resource_exhausted);
         let incoming = control_incoming(socket, self.tls.clone());
         serve(incoming, |_| None, service, self.cancel.clone())
     }

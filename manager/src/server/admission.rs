@@ -4,20 +4,17 @@
 //! The role that the store records is checked where the call is answered ([`super::rights`]), because
 //! the store of a follower may be out of date.
 
-use std::{
-    cell::Cell,
-    future::{Ready, ready},
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::{cell::Cell, future::ready, sync::Arc};
 
 use futures_util::future::Either;
-use http::{Request, Response};
+use http::Request;
 use skep_proto::v1::{Cluster, Node};
 use skep_security::{Caller, Callers, Identity, Rpc, Standing, authorize};
 use skep_store::{Snapshot, Store};
 use tonic::body::Body;
-use tower::{Layer, Service};
+use tower::service_fn;
+
+use super::Api;
 
 /// Looks up whether the node is removed or unknown. Otherwise returns its role.
 pub(super) fn standing(snapshot: &Snapshot, cluster_id: &str, node_id: &str) -> Standing {
@@ -77,43 +74,19 @@ pub(super) fn removed_from_raft() -> tonic::Status {
     tonic::Status::not_found(skep_raft::REMOVED)
 }
 
-impl<S> Layer<S> for Admission {
-    type Service = Admitted<S>;
-    fn layer(&self, inner: S) -> Admitted<S> {
-        Admitted {
-            admission: Arc::new(self.clone()),
-            inner,
-        }
-    }
-}
-
-/// The services behind an [`Admission`].
-#[derive(Clone, Debug)]
-pub struct Admitted<S> {
-    /// Shared, because the service is cloned for every call.
-    admission: Arc<Admission>,
-    inner: S,
-}
-
-impl<S> Service<Request<Body>> for Admitted<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>>,
-{
-    type Response = Response<Body>;
-    type Error = S::Error;
-    type Future = Either<S::Future, Ready<Result<Response<Body>, S::Error>>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.inner.poll_ready(cx)
-    }
-
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        match self.admission.admit(&request) {
-            Ok(caller) => {
-                request.extensions_mut().insert(caller);
-                Either::Left(self.inner.call(request))
-            }
-            Err(refusal) => Either::Right(ready(Ok(refusal.into_http()))),
-        }
+impl Admission {
+    /// Returns `inner` for the callers that are admitted.
+    pub(crate) fn layer<S: Api>(self, mut inner: S) -> impl Api + use<S> {
+        // Shared, because the service is cloned for every call.
+        let admission = Arc::new(self);
+        service_fn(
+            move |mut request: Request<Body>| match admission.admit(&request) {
+                Ok(caller) => {
+                    request.extensions_mut().insert(caller);
+                    Either::Left(inner.call(request))
+                }
+                Err(refusal) => Either::Right(ready(Ok(refusal.into_http()))),
+            },
+        )
     }
 }

@@ -27,11 +27,11 @@ pub(super) const USER: HeaderName = HeaderName::from_static("skep-user");
 const MAX_NAME: usize = 256;
 
 /// Returns `inner` with a log of its changes.
-pub(crate) fn layer(inner: impl Api) -> impl Api {
+pub(crate) fn layer(mut inner: impl Api) -> impl Api {
     service_fn(move |request: Request<Body>| {
         match Rpc::find(request.uri().path()).filter(|rpc| rpc.is_change()) {
             Some(rpc) => Either::Left(Box::pin(change(rpc, request, inner.clone()))),
-            None => Either::Right(inner.clone().oneshot(request)),
+            None => Either::Right(inner.call(request)),
         }
     })
 }

@@ -41,15 +41,15 @@ struct Guard {
 }
 
 /// Returns `inner` with the limits of its callers.
-pub(crate) fn layer(inner: impl Api) -> impl Api {
+pub(crate) fn layer(mut inner: impl Api) -> impl Api {
     service_fn(move |request: Request<Body>| {
         let agent = request.headers().get(USER_AGENT);
         let caller = agent.map_or(Ok(None), |agent| Caller::parse(agent.as_bytes()));
         let access = caller.map(|caller| caller.unwrap_or_default().access);
-        let inner = inner.clone();
         if access.as_ref().is_ok_and(Access::is_full) {
-            return Either::Left(inner.oneshot(request));
+            return Either::Left(inner.call(request));
         }
+        let inner = inner.clone();
         Either::Right(Box::pin(async move {
             Ok(match access {
                 Ok(access) => Guard::new(inner, access, &request).answer(request).await,

@@ -6,13 +6,9 @@ mod no_leader;
 pub(super) mod request;
 mod response;
 
-use std::{
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use futures_util::future::{BoxFuture, Either};
+use futures_util::future::Either;
 use http::{Request, Response};
 use parking_lot::Mutex;
 use skep_raft::Status as RaftStatus;
@@ -20,12 +16,13 @@ use skep_security::{AnsweredBy, CallType, Rpc, ServerName, Tls};
 use skep_store::Store;
 use tokio::{sync::watch, time::Instant};
 use tonic::{Status, body::Body, transport::Channel};
-use tower::{Layer, Service, ServiceExt as _};
+use tower::{Service, ServiceExt as _, service_fn};
 
 use self::{
     request::{mark, read, rebuild},
     response::{leader_response, never_sent},
 };
+use super::Api;
 
 /// The time limit for finding a leader. An election takes one to two seconds. After five seconds
 /// there is probably no quorum, and the caller should know that.
@@ -244,50 +241,23 @@ impl Leader {
     }
 }
 
-impl<S> Layer<S> for LeaderProxy {
-    type Service = Proxied<S>;
-    fn layer(&self, inner: S) -> Proxied<S> {
-        Proxied {
-            proxy: Arc::new(self.clone()),
-            inner,
-        }
-    }
-}
-
-/// The services behind a [`LeaderProxy`].
-#[derive(Clone, Debug)]
-pub struct Proxied<S> {
-    /// Shared, because the service is cloned for every call.
-    proxy: Arc<LeaderProxy>,
-    inner: S,
-}
-
-impl<S> Service<Request<Body>> for Proxied<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
-    S::Future: Send,
-    S::Error: Send,
-{
-    type Response = Response<Body>;
-    type Error = S::Error;
-    type Future = Either<S::Future, BoxFuture<'static, Result<Response<Body>, S::Error>>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.inner.poll_ready(cx)
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let proxy = &self.proxy;
-        let rpc = Rpc::find(request.uri().path());
-        match rpc.filter(|rpc| proxy.listener.needs_leader(rpc)) {
-            Some(rpc) if !proxy.status.borrow().leading => {
-                let (proxy, local) = (proxy.clone(), self.inner.clone());
-                Either::Right(Box::pin(
-                    async move { proxy.answer(rpc, request, local).await },
-                ))
+impl LeaderProxy {
+    /// Returns `inner` for the calls that this manager answers itself.
+    pub(crate) fn layer<S: Api>(self, mut inner: S) -> impl Api + use<S> {
+        // Shared, because the service is cloned for every call.
+        let proxy = Arc::new(self);
+        service_fn(move |request: Request<Body>| {
+            let rpc = Rpc::find(request.uri().path());
+            match rpc.filter(|rpc| proxy.listener.needs_leader(rpc)) {
+                Some(rpc) if !proxy.status.borrow().leading => {
+                    let (proxy, local) = (proxy.clone(), inner.clone());
+                    Either::Right(Box::pin(
+                        async move { proxy.answer(rpc, request, local).await },
+                    ))
+                }
+                _ => Either::Left(inner.call(request)),
             }
-            _ => Either::Left(self.inner.call(request)),
-        }
+        })
     }
 }
 

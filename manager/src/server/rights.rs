@@ -7,21 +7,18 @@
 
 mod streams;
 
-use std::{
-    future::ready,
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::{future::ready, sync::Arc};
 
-use futures_util::future::{BoxFuture, Either};
-use http::{Request, Response};
+use futures_util::future::{Either, FutureExt as _};
+use http::Request;
 use skep_proto::v1::{Cluster, Node, NodeRole};
 use skep_security::{Caller, Callers, Rpc, check_standing};
 use skep_store::{Change, Event, Kind, Route, Store};
 use tonic::{Code, Status, body::Body};
-use tower::{Layer, Service};
+use tower::service_fn;
 
 use self::streams::{Ending, Streams};
+use super::Api;
 use super::{
     admission::{removed_from_raft, standing},
     proxy::JOIN,
@@ -127,63 +124,34 @@ fn affected_nodes(change: &Change) -> Vec<&str> {
     }
 }
 
-impl<S> Layer<S> for Rights {
-    type Service = Checked<S>;
-    fn layer(&self, inner: S) -> Checked<S> {
-        Checked {
-            rights: self.inner.clone(),
-            inner,
-        }
+impl Rights {
+    /// Returns `inner` for the callers that have the right to a call.
+    pub(crate) fn layer<S: Api>(&self, mut inner: S) -> impl Api + use<S> {
+        let rights = self.inner.clone();
+        service_fn(
+            move |request: Request<Body>| match admit(&rights, &request) {
+                Ok(None) => Either::Left(inner.call(request)),
+                Ok(Some(ending)) => Either::Right(ending.bound(inner.call(request)).boxed()),
+                Err(refusal) => Either::Right(ready(Ok(refusal.into_http())).boxed()),
+            },
+        )
     }
 }
 
-/// The services behind [`Rights`].
-#[derive(Clone, Debug)]
-pub struct Checked<S> {
-    rights: Arc<Inner>,
-    inner: S,
-}
-
-impl<S> Service<Request<Body>> for Checked<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>>,
-    S::Future: Send + 'static,
-    S::Error: Send + 'static,
-{
-    type Response = Response<Body>;
-    type Error = S::Error;
-    type Future = Either<S::Future, BoxFuture<'static, Result<Response<Body>, S::Error>>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.inner.poll_ready(cx)
+/// Checks a call. Returns the ending of a stream, for the time when its caller loses the right to it.
+fn admit(rights: &Arc<Inner>, request: &Request<Body>) -> Result<Option<Ending>, Status> {
+    let caller = request.extensions().get::<Caller>();
+    let caller = caller.ok_or_else(|| Status::unauthenticated("the caller is not known"))?;
+    let path = request.uri().path();
+    let unknown = || Status::unimplemented(format!("unknown method {path}"));
+    let rpc = Rpc::find(path).ok_or_else(unknown)?;
+    // The stream is registered before the check. So a change between the two is not missed.
+    let ending = rpc.is_stream().then(|| Ending::new(rights, rpc, caller));
+    rights.check(rpc, caller)?;
+    if path == JOIN {
+        rights.check_join(caller)?;
     }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let refuse = |refusal: Status| Either::Right(Box::pin(ready(Ok(refusal.into_http()))) as _);
-        let Some(caller) = request.extensions().get::<Caller>() else {
-            return refuse(Status::unauthenticated("the caller is not known"));
-        };
-        let path = request.uri().path();
-        let Some(rpc) = Rpc::find(path) else {
-            return refuse(Status::unimplemented(format!("unknown method {path}")));
-        };
-        // The stream is registered before the check. So a change between the two is not missed.
-        let ending = rpc
-            .is_stream()
-            .then(|| Ending::new(&self.rights, rpc, caller));
-        let mut checked = self.rights.check(rpc, caller);
-        if path == JOIN {
-            checked = checked.and_then(|()| self.rights.check_join(caller));
-        }
-        if let Err(refusal) = checked {
-            return refuse(refusal);
-        }
-        let response = self.inner.call(request);
-        match ending {
-            Some(ending) => Either::Right(Box::pin(ending.bound(response))),
-            None => Either::Left(response),
-        }
-    }
+    Ok(ending)
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 use std::{convert::Infallible, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{FutureExt as _, StreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
+use http::Response;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use skep_security::{Identity, Role};
