@@ -8,6 +8,7 @@
 //! stopped until it has the next complete list of assignments. It restores the container only if that list says that
 //! the task must still run here.
 
+mod pipes;
 mod transfer;
 
 use std::{
@@ -16,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use skep_proto::skep::{
     CheckpointProgress, CheckpointResult, ListenCommandsRequest, NodeCommand, NodeCommandResult,
     ReportCommandRequest, node_command::Command, node_commands_client::NodeCommandsClient,
@@ -134,8 +136,8 @@ impl Running {
     ) {
         let id = command.id;
         let Some(command) = command.command else {
-            tracing::warn!(command_id = id, "a manager sent an unknown command");
-            return;
+            let why = "this version of swarmd does not know the command; upgrade the node";
+            return self.refuse(id, client, Status::unimplemented(why));
         };
         if let Command::Cancel(id) = &command {
             if let Some(cancel) = self.by_id.get(id) {
@@ -149,9 +151,13 @@ impl Running {
             }
             return;
         }
-        if self.by_id.len() >= MAX_COMMANDS || self.by_id.contains_key(&id) {
-            tracing::warn!(command_id = id, "command refused: too many, or sent twice");
-            return;
+        if self.by_id.contains_key(&id) {
+            // An answer would end the first command with this ID.
+            return tracing::warn!(command_id = id, "a manager sent a command twice");
+        }
+        if self.by_id.len() >= MAX_COMMANDS {
+            let why = "too many commands are running; try again later";
+            return self.refuse(id, client, Status::resource_exhausted(why));
         }
         if let Command::Send(send) = &command {
             self.sent.push_back((id.clone(), send.task_id.clone()));
@@ -169,6 +175,25 @@ impl Running {
             progress: Arc::new(watch::Sender::default()),
         };
         self.tasks.spawn(work.run(command));
+    }
+
+    /// Answers a command that does not run.
+    fn refuse(&mut self, command_id: String, client: &NodeCommandsClient<Channel>, why: Status) {
+        tracing::warn!(command_id, reason = why.message(), "command refused");
+        let result = Some(NodeCommandResult {
+            code: why.code().into(),
+            error: why.message().to_owned(),
+            ..Default::default()
+        });
+        let request = ReportCommandRequest {
+            command_id,
+            progress: None,
+            result,
+        };
+        if self.tasks.len() < 2 * MAX_COMMANDS {
+            let reported = report(client.clone(), request);
+            self.tasks.spawn(reported.map(|()| String::new()));
+        }
     }
 
     /// Restores a task on this node after its move was cancelled.
@@ -312,16 +337,7 @@ impl Work {
             progress: Some(self.progress.borrow().clone()),
             result,
         };
-        let mut client = self.client.clone();
-        match timeout(REPORT_TIMEOUT, client.report_command(request)).await {
-            // The manager has dropped the command, because its client has disconnected.
-            Ok(Err(status)) if status.code() == Code::NotFound => {}
-            Ok(Err(status)) => {
-                tracing::warn!(command_id = self.id, %status, "cannot report on a command");
-            }
-            Err(_) => tracing::warn!(command_id = self.id, "a report on a command timed out"),
-            Ok(Ok(_)) => {}
-        }
+        report(self.client.clone(), request).await;
     }
 
     async fn order(&self, task_id: &str, action: Action) -> Result<Finished, CheckpointError> {
@@ -361,6 +377,17 @@ impl Work {
             // `accept` handles it.
             Command::Cancel(_) => Err(CheckpointError::cancelled()),
         }
+    }
+}
+
+async fn report(mut client: NodeCommandsClient<Channel>, request: ReportCommandRequest) {
+    let command_id = request.command_id.clone();
+    match timeout(REPORT_TIMEOUT, client.report_command(request)).await {
+        // The manager has dropped the command, because its client has disconnected.
+        Ok(Err(status)) if status.code() == Code::NotFound => {}
+        Ok(Err(status)) => tracing::warn!(command_id, %status, "cannot report on a command"),
+        Err(_) => tracing::warn!(command_id, "a report on a command timed out"),
+        Ok(Ok(_)) => {}
     }
 }
 

@@ -42,21 +42,21 @@ pub(crate) struct Commands {
 
 impl Commands {
     /// Sends a command when the node listens.
-    pub async fn send(&self, id: &str, command: Command) {
+    pub async fn send(&self, id: &str, command: impl Into<Option<Command>>) {
         until("the node listens for commands", || {
             self.stream.lock().is_some()
         })
         .await;
         let command = NodeCommand {
             id: id.to_owned(),
-            command: Some(command),
+            command: command.into(),
         };
         let stream = self.stream.lock();
         stream.as_ref().unwrap().send(Ok(command)).unwrap();
     }
 
     /// Sends a command and waits for its result.
-    pub async fn run(&self, id: &str, command: Command) -> NodeCommandResult {
+    pub async fn run(&self, id: &str, command: impl Into<Option<Command>>) -> NodeCommandResult {
         self.send(id, command).await;
         self.result(id).await
     }

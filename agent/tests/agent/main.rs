@@ -5,6 +5,7 @@
     reason = "a helper of a test may panic like the test itself"
 )]
 
+mod channel;
 mod dispatcher;
 mod executors;
 mod given;

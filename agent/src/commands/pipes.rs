@@ -1,0 +1,107 @@
+//! The ends of the leader's pipes on this node. Both serve code that blocks, because the bytes are on a disk.
+
+use std::{
+    io::{self, Read},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use futures_util::stream;
+use skep_proto::skep::{CheckpointChunk, CheckpointProgress, ReceiveCheckpointRequest};
+use tokio::{
+    runtime::Handle,
+    sync::{mpsc, watch},
+};
+use tokio_util::sync::CancellationToken;
+use tonic::{Status, Streaming};
+
+use super::Work;
+
+/// The largest number of bytes in a chunk.
+const CHUNK: usize = 256 << 10;
+/// The number of chunks that wait for the manager.
+const QUEUE: usize = 4;
+
+impl Work {
+    /// Writes the `size` bytes of `data` to a pipe.
+    pub(super) async fn upload(
+        &self,
+        mut transfer_id: String,
+        size: u64,
+        mut data: impl Read + Send + 'static,
+    ) -> Result<(), Status> {
+        let (sender, mut receiver) = mpsc::channel(QUEUE);
+        let progress = self.progress.clone();
+        let read = tokio::task::spawn_blocking(move || {
+            let mut sent = 0;
+            while sent < size {
+                let mut bytes = Vec::with_capacity(CHUNK);
+                if (&mut data).take(CHUNK as u64).read_to_end(&mut bytes)? == 0 {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+                let chunk = CheckpointChunk {
+                    transfer_id: std::mem::take(&mut transfer_id),
+                    size: if sent == 0 { size } else { 0 },
+                    data: bytes.into(),
+                };
+                sent += chunk.data.len() as u64;
+                if sender.blocking_send(chunk).is_err() {
+                    // The call has ended. Its status is the reason.
+                    break;
+                }
+                progress.send_modify(|progress| progress.bytes_done = sent);
+            }
+            io::Result::Ok(())
+        });
+        let chunks = stream::poll_fn(move |cx| receiver.poll_recv(cx));
+        let called = self.client.clone().send_checkpoint(chunks).await;
+        // An error here is the reason why the stream has ended too early.
+        let read = read.await.unwrap_or_else(|error| Err(error.into()));
+        read.map_err(|error| Status::internal(format!("cannot read the data: {error}")))?;
+        called.map(drop)
+    }
+
+    /// Waits for the first bytes of a pipe. Returns their total size and their reader.
+    pub(super) async fn download(&self, transfer_id: String) -> Result<(u64, Download), Status> {
+        let request = ReceiveCheckpointRequest { transfer_id };
+        let called = self.client.clone().receive_checkpoint(request).await;
+        let mut chunks = called?.into_inner();
+        let first = chunks.message().await?.unwrap_or_default();
+        let download = Download {
+            runtime: Handle::current(),
+            chunks,
+            rest: first.data,
+            cancel: self.cancel.clone(),
+            progress: self.progress.clone(),
+        };
+        Ok((first.size, download))
+    }
+}
+
+/// The bytes of a pipe. Reading blocks, and fails when the command is cancelled.
+pub(super) struct Download {
+    runtime: Handle,
+    chunks: Streaming<CheckpointChunk>,
+    rest: Bytes,
+    cancel: CancellationToken,
+    progress: Arc<watch::Sender<CheckpointProgress>>,
+}
+
+impl Read for Download {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.rest.is_empty() {
+            let next = self.cancel.run_until_cancelled(self.chunks.message());
+            match self.runtime.block_on(next) {
+                Some(Ok(Some(chunk))) => self.rest = chunk.data,
+                Some(Ok(None)) => return Ok(0),
+                Some(Err(status)) => return Err(io::Error::other(status.message().to_owned())),
+                None => return Err(io::Error::other("the command was cancelled")),
+            }
+        }
+        let taken = buffer.len().min(self.rest.len());
+        buffer[..taken].copy_from_slice(&self.rest.split_to(taken));
+        self.progress
+            .send_modify(|progress| progress.bytes_done += taken as u64);
+        Ok(taken)
+    }
+}
