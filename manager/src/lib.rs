@@ -22,6 +22,7 @@
 //! `skep_agent`.
 
 mod batch;
+pub mod broker;
 pub mod ca;
 pub mod control;
 pub mod dispatcher;
@@ -32,7 +33,7 @@ pub mod logbroker;
 pub mod manager;
 mod metrics;
 mod networks;
-pub mod node_commands;
+mod node_commands;
 pub mod observer;
 mod overlays;
 mod reconcile;

@@ -1,14 +1,13 @@
-//! Commands that make nodes checkpoint, restore and move tasks.
+//! The channel from the leader to the nodes, and the calls about checkpoints that use it.
 //!
-//! A client asks for a checkpoint, a restore or a move. The leader sends commands to the nodes, which
-//! listen on a stream, and forwards their reports. For a move it also relays the checkpoint from one
-//! node to the other. The modules `commands` and `requests` do no I/O.
+//! Each node listens on one stream for commands. An `operation` is a command with the reports of its node. A command can
+//! name `pipes`, which carry bytes from its node or to it. The modules `commands` and `requests` do no I/O.
 //!
 //! # Rules
 //! - A command belongs to the call of a client. When the call ends early, the node receives a cancellation and the task
 //!   continues as before.
-//! - A node can only report on its own commands, and only use the transfers in which it takes part.
-//! - A node that does not report for some time has failed. A relay holds a few chunks at a time.
+//! - A node can only report on its own commands, and only use its own pipes.
+//! - A node that does not report for some time has failed. A pipe holds a few chunks at a time.
 //! - A moved task changes its node in one transaction. Before it, every failure leaves the old task
 //!   running. After it, the restart policy of the service applies to the new task.
 //!
@@ -16,19 +15,18 @@
 
 mod checkpoints;
 mod commands;
-mod listening;
 mod moving;
 mod operation;
+mod pipes;
 mod progress;
 mod relay;
 mod requests;
 #[cfg(test)]
 mod tests;
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
-use futures_util::stream::BoxStream;
-use parking_lot::{Mutex, RwLock};
+use futures_util::stream;
 use skep_proto::skep::{
     CheckpointChunk, CheckpointProgress, CreateCheckpointRequest, ListCheckpointsRequest,
     ListCheckpointsResponse, ListenCommandsRequest, MoveTaskRequest, NodeCommand,
@@ -36,92 +34,40 @@ use skep_proto::skep::{
     ReportCommandRequest, ReportCommandResponse, RestoreCheckpointRequest, SendCheckpointResponse,
     checkpoints_server::Checkpoints, node_commands_server::NodeCommands,
 };
-use skep_store::Store;
-use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use self::commands::Commands;
-use crate::dispatcher::caller;
+use self::{commands::Commands, pipes::Pipes};
+use crate::{
+    broker::{self, Messages},
+    dispatcher::caller,
+};
 
-/// The services `Checkpoints` and `NodeCommands`. Clones share the same state. All calls fail unless this manager leads
-/// (see [`Self::begin`]).
-#[derive(Clone)]
-pub struct CommandBroker {
-    shared: Arc<Shared>,
-}
+/// The services `Checkpoints` and `NodeCommands`.
+pub(crate) type CommandBroker = broker::Broker<Channel>;
 
-struct Shared {
-    store: Store,
-    term: RwLock<Option<Arc<Term>>>,
-}
+type Term = broker::Term<Channel>;
 
-/// The shared state of all calls of a term.
-struct Term {
-    store: Store,
-    commands: Mutex<Commands>,
-    /// Cancelled when the term ends.
-    ending: CancellationToken,
-}
-
-/// A term of the broker. Dropping this ends the term and all of its calls.
-#[must_use = "the term ends when this is dropped"]
-pub struct Running {
-    shared: Arc<Shared>,
-    ending: CancellationToken,
-}
-
-impl CommandBroker {
-    /// Creates a broker that is not running yet.
-    pub fn new(store: Store) -> Self {
-        let shared = Shared {
-            store,
-            term: RwLock::default(),
-        };
-        Self {
-            shared: Arc::new(shared),
-        }
-    }
-
-    /// Begins a term. It replaces an earlier one.
-    pub fn begin(&self) -> Running {
-        let ending = CancellationToken::new();
-        let term = Term {
-            store: self.shared.store.clone(),
-            commands: Mutex::default(),
-            ending: ending.clone(),
-        };
-        let before = self.shared.term.write().replace(Arc::new(term));
-        if let Some(before) = before {
-            before.ending.cancel();
-        }
-        Running {
-            shared: self.shared.clone(),
-            ending,
-        }
-    }
-
-    fn term(&self) -> Result<Arc<Term>, Status> {
-        self.shared.term.read().clone().ok_or_else(stopped)
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.ending.cancel();
-        let mut term = self.shared.term.write();
-        if term.as_ref().is_some_and(|term| term.ending.is_cancelled()) {
-            *term = None;
-        }
-    }
-}
-
-/// Creates the error for calls while this manager does not lead. Clients and nodes may call the next leader.
-fn stopped() -> Status {
-    Status::aborted("the leader has changed")
+/// The commands and pipes of a term.
+#[derive(Default)]
+pub(crate) struct Channel {
+    commands: Commands,
+    pipes: Pipes,
 }
 
 /// The responses to a call that takes some time.
-type Answers = BoxStream<'static, Result<CheckpointProgress, Status>>;
+type Answers = Messages<CheckpointProgress>;
+
+/// Creates the stream of commands for a node. It runs until the term ends or the node opens another one.
+fn listen(term: &Arc<Term>, node_id: String) -> Messages<NodeCommand> {
+    let (number, unread) = term.state.lock().commands.listen(&node_id);
+    let listener = term.guard(move |state| state.commands.nodes.remove(&node_id, number));
+    let ended = "this node has opened another stream, or it does not read its commands";
+    let commands = stream::unfold((unread, listener), move |mut open| async move {
+        let command = open.0.recv().await.map(|command| *command);
+        Some((command.ok_or_else(|| Status::aborted(ended)), open))
+    });
+    term.stream(commands)
+}
 
 #[async_trait]
 impl Checkpoints for CommandBroker {
@@ -172,15 +118,15 @@ impl Checkpoints for CommandBroker {
 
 #[async_trait]
 impl NodeCommands for CommandBroker {
-    type ListenCommandsStream = BoxStream<'static, Result<NodeCommand, Status>>;
-    type ReceiveCheckpointStream = BoxStream<'static, Result<CheckpointChunk, Status>>;
+    type ListenCommandsStream = Messages<NodeCommand>;
+    type ReceiveCheckpointStream = Messages<CheckpointChunk>;
 
     async fn listen_commands(
         &self,
         request: Request<ListenCommandsRequest>,
     ) -> Result<Response<Self::ListenCommandsStream>, Status> {
         let (node_id, _) = caller(&request)?;
-        Ok(Response::new(listening::stream(self.term()?, node_id)))
+        Ok(Response::new(listen(&self.term()?, node_id)))
     }
 
     async fn report_command(
@@ -189,7 +135,11 @@ impl NodeCommands for CommandBroker {
     ) -> Result<Response<ReportCommandResponse>, Status> {
         let (node_id, _) = caller(&request)?;
         let report = request.into_inner();
-        self.term()?.commands.lock().report(&node_id, report)?;
+        self.term()?
+            .state
+            .lock()
+            .commands
+            .report(&node_id, report)?;
         Ok(Response::new(ReportCommandResponse {}))
     }
 
@@ -198,7 +148,7 @@ impl NodeCommands for CommandBroker {
         request: Request<Streaming<CheckpointChunk>>,
     ) -> Result<Response<SendCheckpointResponse>, Status> {
         let (node_id, _) = caller(&request)?;
-        relay::send(self.term()?, &node_id, request.into_inner()).await?;
+        pipes::accept(&*self.term()?, &node_id, request.into_inner()).await?;
         Ok(Response::new(SendCheckpointResponse {}))
     }
 
@@ -208,22 +158,7 @@ impl NodeCommands for CommandBroker {
     ) -> Result<Response<Self::ReceiveCheckpointStream>, Status> {
         let (node_id, _) = caller(&request)?;
         let transfer_id = request.into_inner().transfer_id;
-        let chunks = relay::receive(self.term()?, &node_id, &transfer_id)?;
+        let chunks = pipes::deliver(&*self.term()?, &node_id, &transfer_id)?;
         Ok(Response::new(chunks))
-    }
-}
-
-impl fmt::Debug for CommandBroker {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let running = self.shared.term.read().is_some();
-        f.debug_struct("CommandBroker")
-            .field("running", &running)
-            .finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for Running {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Running").finish_non_exhaustive()
     }
 }

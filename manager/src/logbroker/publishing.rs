@@ -10,7 +10,6 @@ use super::{
     Term,
     queue::{self, Closed},
     selection::selects,
-    stopped,
     subscriptions::Refusal,
 };
 
@@ -30,7 +29,7 @@ struct Publishing {
 
 impl Drop for Publishing {
     fn drop(&mut self) {
-        let mut subscriptions = self.term.subscriptions.lock();
+        let mut subscriptions = self.term.state.lock();
         subscriptions.unpublish(&self.subscription.id, &self.node_id, self.is_complete);
     }
 }
@@ -42,13 +41,20 @@ pub(super) async fn publish(
     node_id: String,
     messages: impl Stream<Item = Result<PublishLogsMessage, Status>>,
 ) -> Result<(), Status> {
+    term.run(forward(&term, &node_id, messages)).await?
+}
+
+async fn forward(
+    term: &Arc<Term>,
+    node_id: &str,
+    messages: impl Stream<Item = Result<PublishLogsMessage, Status>>,
+) -> Result<(), Status> {
     tokio::pin!(messages);
     let mut publishing: Option<Publishing> = None;
     loop {
         let sender = publishing.as_ref().map(|publishing| &publishing.sender);
         let message = tokio::select! {
             biased;
-            () = term.ending.cancelled() => return Err(stopped()),
             () = closed(sender) => return Ok(()),
             message = messages.next() => message.transpose()?,
         };
@@ -73,18 +79,11 @@ pub(super) async fn publish(
                 ));
             }
             Some(publishing) => publishing,
-            None => publishing.insert(begin(&term, &node_id, subscription_id)?),
+            None => publishing.insert(begin(term, node_id, subscription_id)?),
         };
         let messages = publishing.check(messages)?;
-        if !messages.is_empty() {
-            let sent = tokio::select! {
-                biased;
-                () = term.ending.cancelled() => return Err(stopped()),
-                sent = publishing.sender.send(messages) => sent,
-            };
-            if sent == Err(Closed) {
-                return Ok(());
-            }
+        if !messages.is_empty() && publishing.sender.send(messages).await == Err(Closed) {
+            return Ok(());
         }
         if close {
             publishing.is_complete = true;
@@ -94,7 +93,7 @@ pub(super) async fn publish(
 }
 
 fn begin(term: &Arc<Term>, node_id: &str, id: String) -> Result<Publishing, Status> {
-    let begun = term.subscriptions.lock().publish(&id, node_id);
+    let begun = term.state.lock().publish(&id, node_id);
     let (subscription, sender) = begun.map_err(|refusal| match refusal {
         Refusal::Unknown => Status::not_found("unknown subscription ID"),
         Refusal::AlreadyPublishing => Status::resource_exhausted(format!(

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use futures_util::stream::{self, BoxStream, StreamExt as _};
+use futures_util::stream;
 use skep_proto::v1::{
     LogSelector, SubscribeLogsMessage, SubscribeLogsRequest, SubscriptionMessage,
 };
@@ -18,20 +18,21 @@ use super::{
     Term,
     queue::{self, queue},
     selection::{self, select},
-    stopped,
     subscriptions::MAX_SUBSCRIPTIONS,
 };
+use crate::broker::{Guard, Messages};
 
 const INCOMPLETE: &str = "warning: incomplete log stream. some logs could not be retrieved for \
                           the following reasons: ";
 
 struct Reading {
-    guard: Guard,
+    term: Arc<Term>,
+    id: String,
     receiver: queue::Receiver,
     complete: Arc<Notify>,
     /// Reports tasks that are created later.
     later: Option<Later>,
-    ended: bool,
+    _subscription: Guard,
 }
 
 struct Later {
@@ -39,23 +40,11 @@ struct Later {
     selector: LogSelector,
 }
 
-/// Removes the subscription from the list when it is dropped.
-struct Guard {
-    term: Arc<Term>,
-    id: String,
-}
-
-impl Drop for Guard {
-    fn drop(&mut self) {
-        self.term.subscriptions.lock().unsubscribe(&self.id);
-    }
-}
-
 /// Creates a subscription and its stream.
 pub(super) fn stream(
     term: Arc<Term>,
     request: SubscribeLogsRequest,
-) -> Result<BoxStream<'static, Result<SubscribeLogsMessage, Status>>, Status> {
+) -> Result<Messages<SubscribeLogsMessage>, Status> {
     let Some(selector) = request.selector else {
         return Err(Status::invalid_argument("log selector must be provided"));
     };
@@ -93,7 +82,7 @@ pub(super) fn stream(
     let id = message.id.clone();
     let (sender, receiver) = queue();
     let complete = Arc::new(Notify::new());
-    let mut subscriptions = term.subscriptions.lock();
+    let mut subscriptions = term.state.lock();
     if !subscriptions.subscribe(message, sender, complete.clone(), problems) {
         return Err(Status::resource_exhausted(format!(
             "{MAX_SUBSCRIPTIONS} subscriptions to logs are open; end one first"
@@ -102,44 +91,36 @@ pub(super) fn stream(
     subscriptions.add_nodes(&id, selected.nodes);
     drop(subscriptions);
     let reading = Reading {
-        guard: Guard { term, id },
+        term: term.clone(),
+        id: id.clone(),
         receiver,
         complete,
         later,
-        ended: false,
+        _subscription: term.guard(move |state| state.unsubscribe(&id)),
     };
-    Ok(stream::unfold(reading, async |mut reading| {
+    Ok(term.stream(stream::unfold(reading, async |mut reading| {
         Some((reading.next().await?, reading))
-    })
-    .boxed())
+    })))
 }
 
 impl Reading {
     async fn next(&mut self) -> Option<Result<SubscribeLogsMessage, Status>> {
-        if self.ended {
-            return None;
-        }
-        let Guard { term, id } = &self.guard;
+        let (term, id) = (&self.term, &self.id);
         loop {
-            let outcome = term.subscriptions.lock().outcome(id);
+            let outcome = term.state.lock().outcome(id);
             if let Some(problems) = outcome {
                 // All messages of a node are in the queue before it counts as finished, so the
                 // queue must be empty first.
                 if let Some(messages) = self.receiver.try_recv() {
                     return Some(Ok(SubscribeLogsMessage { messages }));
                 }
-                self.ended = true;
                 let missing = !problems.is_empty();
                 let text = || format!("{INCOMPLETE}{}", problems.join(", "));
                 return missing.then(|| Err(Status::unknown(text())));
             }
             tokio::select! {
                 biased;
-                () = term.ending.cancelled() => {
-                    self.ended = true;
-                    return Some(Err(stopped()));
-                }
-                nodes = later(&mut self.later) => term.subscriptions.lock().add_nodes(id, nodes),
+                nodes = later(&mut self.later) => term.state.lock().add_nodes(id, nodes),
                 Some(messages) = self.receiver.recv() => {
                     return Some(Ok(SubscribeLogsMessage { messages }));
                 }

@@ -4,7 +4,7 @@
 //! the new state. So a wake-up that comes twice or late does no harm.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
@@ -12,6 +12,7 @@ use skep_proto::v1::SubscriptionMessage;
 use tokio::sync::Notify;
 
 use super::queue;
+use crate::broker::Listeners;
 
 /// The maximum number of subscriptions at a time. Each needs a queue of memory here, and a stream
 /// on every node with selected tasks. The HTTP/2 window of a node's connection must be large enough
@@ -24,11 +25,9 @@ const MAX_PUBLISHERS: usize = 2;
 
 /// All subscriptions of a term and all nodes that listen for them.
 #[derive(Debug, Default)]
-pub(super) struct Subscriptions {
+pub struct Subscriptions {
     subscriptions: BTreeMap<String, Entry>,
-    /// The streams of a node that receive subscriptions, by number. Usually there is one.
-    listeners: HashMap<String, BTreeMap<u64, Arc<Notify>>>,
-    last_listener: u64,
+    pub(super) listeners: Listeners<Arc<Notify>>,
 }
 
 #[derive(Debug)]
@@ -89,7 +88,7 @@ impl Entry {
 
 impl Subscriptions {
     /// Adds a subscription without nodes. Returns `false` if there are too many.
-    pub fn subscribe(
+    pub(super) fn subscribe(
         &mut self,
         message: SubscriptionMessage,
         sender: queue::Sender,
@@ -112,7 +111,7 @@ impl Subscriptions {
 
     /// Adds nodes to a subscription. A node that does not listen counts as finished, unless the
     /// subscription has `follow`: then the node may return.
-    pub fn add_nodes(&mut self, id: &str, nodes: impl IntoIterator<Item = String>) {
+    pub(super) fn add_nodes(&mut self, id: &str, nodes: impl IntoIterator<Item = String>) {
         let Some(entry) = self.subscriptions.get_mut(id) else {
             return;
         };
@@ -121,59 +120,45 @@ impl Subscriptions {
                 continue;
             }
             entry.nodes.insert(node_id.clone(), Node::default());
-            match self.listeners.get(&node_id) {
-                Some(listeners) => wake(listeners),
-                None => entry.finish(&node_id, Some(format!("node {node_id} is not available"))),
+            match self.listeners.has(&node_id) {
+                true => self.listeners.of(&node_id).for_each(|it| it.notify_one()),
+                false => entry.finish(&node_id, Some(format!("node {node_id} is not available"))),
             }
         }
     }
 
     /// Removes a subscription, and notifies its nodes.
-    pub fn unsubscribe(&mut self, id: &str) {
+    pub(super) fn unsubscribe(&mut self, id: &str) {
         let Some(entry) = self.subscriptions.remove(id) else {
             return;
         };
         for node_id in entry.nodes.keys() {
-            if let Some(listeners) = self.listeners.get(node_id) {
-                wake(listeners);
-            }
+            self.listeners.of(node_id).for_each(|it| it.notify_one());
         }
     }
 
     /// Returns the reasons for missing logs after all nodes have sent everything. `None` before
     /// that.
-    pub fn outcome(&self, id: &str) -> Option<Vec<String>> {
+    pub(super) fn outcome(&self, id: &str) -> Option<Vec<String>> {
         let entry = self.subscriptions.get(id)?;
         entry
             .is_complete()
             .then(|| entry.problems.iter().cloned().collect())
     }
 
-    /// Adds a stream on which a node listens. Returns the number of the stream.
-    pub fn listen(&mut self, node_id: &str, wake: Arc<Notify>) -> u64 {
-        self.last_listener += 1;
-        let listeners = self.listeners.entry(node_id.to_owned()).or_default();
-        listeners.insert(self.last_listener, wake);
-        self.last_listener
-    }
-
     /// Removes a stream of a node. After the last one, the node counts as disconnected.
-    pub fn unlisten(&mut self, node_id: &str, number: u64) {
-        let Some(listeners) = self.listeners.get_mut(node_id) else {
-            return;
-        };
-        listeners.remove(&number);
-        if !listeners.is_empty() {
+    pub(super) fn unlisten(&mut self, node_id: &str, number: u64) {
+        self.listeners.remove(node_id, number);
+        if self.listeners.has(node_id) {
             return;
         }
-        self.listeners.remove(node_id);
         for entry in self.subscriptions.values_mut() {
             entry.finish(node_id, Some(disconnected(node_id)));
         }
     }
 
     /// Returns the current subscriptions for a node.
-    pub fn wanted(&self, node_id: &str) -> impl Iterator<Item = &Arc<SubscriptionMessage>> {
+    pub(super) fn wanted(&self, node_id: &str) -> impl Iterator<Item = &Arc<SubscriptionMessage>> {
         self.subscriptions.values().filter_map(move |entry| {
             let node = entry.nodes.get(node_id)?;
             (!node.is_finished).then_some(&entry.message)
@@ -181,13 +166,13 @@ impl Subscriptions {
     }
 
     /// Whether the subscription still exists.
-    pub fn is_open(&self, id: &str) -> bool {
+    pub(super) fn is_open(&self, id: &str) -> bool {
         self.subscriptions.contains_key(id)
     }
 
     /// Starts a stream of a node for a subscription. Returns the request of the client, and the
     /// queue for the logs. The caller must call [`Self::unpublish`] at the end.
-    pub fn publish(
+    pub(super) fn publish(
         &mut self,
         id: &str,
         node_id: &str,
@@ -202,7 +187,7 @@ impl Subscriptions {
     }
 
     /// Ends a stream of a node. `is_complete` says whether the node closed the stream normally.
-    pub fn unpublish(&mut self, id: &str, node_id: &str, is_complete: bool) {
+    pub(super) fn unpublish(&mut self, id: &str, node_id: &str, is_complete: bool) {
         let Some(entry) = self.subscriptions.get_mut(id) else {
             return;
         };
@@ -214,14 +199,8 @@ impl Subscriptions {
 
     /// Whether there are no subscriptions and no listeners.
     #[cfg(test)]
-    pub fn is_empty(&self) -> bool {
-        self.subscriptions.is_empty() && self.listeners.is_empty()
-    }
-}
-
-fn wake(listeners: &BTreeMap<u64, Arc<Notify>>) {
-    for listener in listeners.values() {
-        listener.notify_one();
+    pub(super) fn is_empty(&self) -> bool {
+        self.subscriptions.is_empty() && self.listeners.all().next().is_none()
     }
 }
 

@@ -364,7 +364,7 @@ async fn the_end_of_a_term_ends_all_streams() {
     let publisher = world.publish("n1");
     publisher.send(world.lines(&id, "n1", &["x"])).await;
     world.running = None;
-    let stopped = (Code::Aborted, "log broker is stopped".to_owned());
+    let stopped = (Code::Aborted, "the leader has changed".to_owned());
     assert_eq!(rest(client).await.1, Some(stopped.clone()));
     let end = n1.next().await.unwrap().unwrap_err();
     assert_eq!(told(end), stopped);

@@ -21,15 +21,17 @@ use tonic::Status;
 
 use super::{
     Answers, Term,
-    operation::{Operation, Report, Reservation, SILENCE},
+    operation::{Operation, Report, SILENCE},
     progress::{self, Steps},
     relay::Transfer,
     requests::{
         NamedNode, can_have_checkpoints, check_options, has_moves, not_found, running_task,
     },
-    stopped,
 };
-use crate::time;
+use crate::{
+    broker::{Guard, stopped},
+    time,
+};
 
 /// The time in which the new task must run after it has received the checkpoint.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -49,7 +51,7 @@ struct Move {
     to: NamedNode,
     /// The ID of the task on the new node.
     new_id: String,
-    _reservation: Reservation,
+    _reservation: Guard,
 }
 
 pub(super) fn start(term: Arc<Term>, request: MoveTaskRequest) -> Result<Answers, Status> {
@@ -70,13 +72,12 @@ pub(super) fn start(term: Arc<Term>, request: MoveTaskRequest) -> Result<Answers
     if let Some(id) = only.filter(|id| id.find(&snapshot).is_none()) {
         return Err(not_found(Kind::Node, id.as_str()));
     }
-    let listening = term.commands.lock().listening();
     let to = live_move::find_node(&snapshot, task, only, time::now(), |node| {
         if !can_have_checkpoints(node) {
             Some("no support for checkpoints")
         } else if !has_moves(node) {
             Some("no support for moves")
-        } else if !listening.contains(&node.id) {
+        } else if !term.state.lock().commands.nodes.has(&node.id) {
             Some("no connection for commands")
         } else {
             None
@@ -96,15 +97,15 @@ pub(super) fn start(term: Arc<Term>, request: MoveTaskRequest) -> Result<Answers
         let mut transfer = Transfer::open(&moving.term, &moving.from.node_id, &moving.to.node_id)?;
         let receive = Command::Receive(ReceiveTaskCommand {
             task_id: moving.new_id.clone(),
-            transfer_id: transfer.id.clone(),
+            transfer_id: transfer.to.id.clone(),
         });
         let mut receive = moving.term.command(&moving.to, receive, SILENCE)?;
         steps.show("preparing the new node");
-        prepared(&mut receive, &mut transfer).await?;
+        prepared(&mut receive, &transfer).await?;
         let send = Command::Send(SendTaskCommand {
             task_id: moving.task.id.clone(),
             options,
-            transfer_id: transfer.id.clone(),
+            transfer_id: transfer.from.id.clone(),
         });
         let mut send = moving.term.command(&moving.from, send, SILENCE)?;
         let stopped_at = copy(&mut send, &mut receive, &mut transfer, &steps).await?;
@@ -124,7 +125,7 @@ pub(super) fn start(term: Arc<Term>, request: MoveTaskRequest) -> Result<Answers
 }
 
 /// Waits until the new node is ready to receive. The task still runs in the meantime.
-async fn prepared(receive: &mut Operation, transfer: &mut Transfer) -> Result<(), Status> {
+async fn prepared(receive: &mut Operation, transfer: &Transfer) -> Result<(), Status> {
     let deadline = Instant::now() + SILENCE;
     loop {
         tokio::select! {
@@ -135,9 +136,7 @@ async fn prepared(receive: &mut Operation, transfer: &mut Transfer) -> Result<()
             report = receive.next() => if let Report::Result(_) = report? {
                 return Err(ended_early());
             },
-            state = transfer.changed() => if state.is_receiving {
-                return Ok(());
-            },
+            () = transfer.to.taken.cancelled() => return Ok(()),
         }
     }
 }

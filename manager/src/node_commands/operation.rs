@@ -18,8 +18,8 @@ use super::{
     commands::{Refusal, Reported},
     progress::Steps,
     requests::NamedNode,
-    stopped,
 };
+use crate::broker::Guard;
 
 /// The time without a report after which a command counts as failed. Nodes report at least every ten seconds.
 pub(super) const SILENCE: Duration = Duration::from_secs(30);
@@ -54,41 +54,27 @@ pub(super) struct Outcome {
     pub pause: Option<skep_proto::Duration>,
 }
 
-/// The reservation of a task for one call. Dropping it ends the reservation.
-pub(super) struct Reservation {
-    term: Arc<Term>,
-    task_id: String,
-}
-
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        self.term.commands.lock().release(&self.task_id);
-    }
-}
-
 impl Term {
-    /// Reserves a task. Its node cannot do two things with it at the same time.
-    pub fn reserve(self: &Arc<Self>, task: &Task) -> Result<Reservation, Status> {
-        match self.commands.lock().reserve(&task.id) {
-            true => Ok(Reservation {
-                term: self.clone(),
-                task_id: task.id.clone(),
-            }),
-            false => Err(Status::failed_precondition(format!(
+    /// Reserves a task until the result is dropped. Its node cannot do two things with it at the same time.
+    pub(super) fn reserve(self: &Arc<Self>, task: &Task) -> Result<Guard, Status> {
+        let id = task.id.clone();
+        if !self.state.lock().commands.tasks.insert(id.clone()) {
+            return Err(Status::failed_precondition(format!(
                 "task {} has a checkpoint, a restore or a move in progress already",
                 task_name(task)
-            ))),
+            )));
         }
+        Ok(self.guard(move |state| _ = state.commands.tasks.remove(&id)))
     }
 
     /// Sends a command to a node. `patience` is the longest time between two reports.
-    pub fn command(
+    pub(super) fn command(
         self: &Arc<Self>,
         place: &NamedNode,
         command: Command,
         patience: Duration,
     ) -> Result<Operation, Status> {
-        let sent = self.commands.lock().send(&place.node_id, command);
+        let sent = self.state.lock().commands.send(&place.node_id, command);
         let (id, reports) = sent.map_err(|refusal| match refusal {
             Refusal::NotListening => place.not_listening(),
             Refusal::Busy => Status::resource_exhausted(format!(
@@ -117,11 +103,8 @@ impl Operation {
             return Err(self.place.disconnected());
         }
         let deadline = self.heard + self.patience;
-        let changed = tokio::select! {
-            biased;
-            () = self.term.ending.cancelled() => return Err(stopped()),
-            changed = timeout_at(deadline, self.reports.changed()) => changed,
-        };
+        let changed = timeout_at(deadline, self.reports.changed());
+        let changed = self.term.run(changed).await?;
         let place = &self.place;
         match changed {
             Err(_) => Err(Status::deadline_exceeded(format!(
@@ -190,7 +173,7 @@ impl Operation {
 
 impl Drop for Operation {
     fn drop(&mut self) {
-        let mut commands = self.term.commands.lock();
+        let commands = &mut self.term.state.lock().commands;
         match self.is_revocable {
             true => commands.cancel(&self.place.node_id, &self.id),
             false => commands.end(&self.place.node_id, &self.id),

@@ -12,7 +12,7 @@ use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 use tonic::{Code, Status};
 
 use crate::{
-    logbroker::{LogBroker, Running, listening, publishing, subscribing},
+    logbroker::{LogBroker, listening, publishing, subscribing},
     time,
 };
 
@@ -24,7 +24,7 @@ pub type Messages<T> = BoxStream<'static, Result<T, Status>>;
 pub struct World {
     pub store: Store,
     pub broker: LogBroker,
-    pub running: Option<Running>,
+    pub running: Option<tokio_util::sync::DropGuard>,
 }
 
 impl World {
@@ -115,7 +115,7 @@ impl World {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.broker.term().unwrap().subscriptions.lock().is_empty()
+        self.broker.term().unwrap().state.lock().is_empty()
     }
 }
 

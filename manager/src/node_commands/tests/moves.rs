@@ -32,7 +32,6 @@ impl Moving {
             panic!("{sent:?}");
         };
         assert_eq!(sent.task_id, id("t1"));
-        assert_eq!(sent.transfer_id, command.transfer_id);
         from.progress(&send, "creating the checkpoint").unwrap();
         Self {
             client,
@@ -41,7 +40,7 @@ impl Moving {
             send,
             receive,
             new_id: command.task_id,
-            transfer_id: command.transfer_id,
+            transfer_id: sent.transfer_id,
             receiver,
         }
     }

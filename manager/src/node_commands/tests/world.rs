@@ -20,7 +20,7 @@ use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 use tonic::{Code, Status};
 
 use crate::{
-    node_commands::{Answers, CommandBroker, Running, checkpoints, listening, moving, relay},
+    node_commands::{Answers, CommandBroker, checkpoints, listen, moving, pipes},
     time,
 };
 
@@ -37,7 +37,7 @@ pub fn id(name: &str) -> String {
 pub struct World {
     pub store: Store,
     pub broker: CommandBroker,
-    pub running: Option<Running>,
+    pub running: Option<tokio_util::sync::DropGuard>,
 }
 
 impl World {
@@ -131,7 +131,7 @@ impl World {
         FakeNode {
             id: id(node),
             broker: self.broker.clone(),
-            commands: listening::stream(self.broker.term().unwrap(), id(node)),
+            commands: listen(&self.broker.term().unwrap(), id(node)),
         }
     }
 
@@ -165,11 +165,14 @@ impl World {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.broker.term().unwrap().commands.lock().is_idle()
+        let term = self.broker.term().unwrap();
+        let state = term.state.lock();
+        state.commands.is_idle() && state.pipes.is_empty()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.broker.term().unwrap().commands.lock().is_empty()
+        let term = self.broker.term().unwrap();
+        self.is_idle() && term.state.lock().commands.nodes.all().next().is_none()
     }
 }
 
@@ -220,7 +223,7 @@ impl FakeNode {
 
     pub fn report(&self, report: ReportCommandRequest) -> Result<(), Status> {
         let term = self.broker.term()?;
-        term.commands.lock().report(&self.id, report)
+        term.state.lock().commands.report(&self.id, report)
     }
 
     pub fn progress(&self, command_id: &str, step: &str) -> Result<(), Status> {
@@ -265,12 +268,13 @@ impl FakeNode {
         let messages = futures_util::stream::unfold(receiver, async |mut receiver| {
             Some((receiver.recv().await?, receiver))
         });
-        let call = tokio::spawn(async move { relay::send(term, &node_id, messages).await });
+        let call =
+            tokio::spawn(async move { pipes::accept(&term, &node_id, messages.boxed()).await });
         Sender { chunks, call }
     }
 
     pub fn receive(&self, transfer_id: &str) -> Result<Messages<CheckpointChunk>, Status> {
-        relay::receive(self.broker.term()?, &self.id, transfer_id)
+        pipes::deliver(&*self.broker.term()?, &self.id, transfer_id)
     }
 }
 
