@@ -2,6 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use skep_client::{
+    Access, Caller, Client,
+    resources::{self, Kind},
+};
 use skep_proto::v1::{ListServicesRequest, node_status::State};
 use skep_tests::{
     cluster::eventually,
@@ -10,7 +14,39 @@ use skep_tests::{
 
 use crate::fixture::Fixture;
 
+#[derive(Clone, PartialEq, prost::Message)]
+struct Note {
+    #[prost(uint32, tag = "1")]
+    count: u32,
+}
+
+impl Kind for Note {
+    const NAME: &str = "skep.note";
+    const VERSION: u32 = 1;
+}
+
 impl Fixture {
+    /// Connects to one of our managers as a member of the team of `stack`.
+    async fn team(&self, manager: &str, stack: &str, is_read_only: bool) -> Client {
+        let caller = Caller {
+            name: "test".to_owned(),
+            access: Access {
+                is_read_only,
+                stack: Some(stack.to_owned()),
+            },
+        };
+        let socket = self.cluster.state_dir(manager).join("s.sock");
+        Client::connect_as(&socket, &caller).await.unwrap()
+    }
+
+    /// Raises the count of the note of the stack `shop`, and returns it.
+    async fn count(&self, manager: &str) -> u32 {
+        let socket = self.cluster.state_dir(manager).join("s.sock");
+        let client = Client::connect(&socket).await.unwrap();
+        let note = resources::change(&client, "a", Some("shop"), |it: &mut Note| it.count += 1);
+        note.await.unwrap().count
+    }
+
     /// Promotes all engines to managers.
     async fn promote(&self) {
         let ours = self.cluster.managers().len();
@@ -160,6 +196,15 @@ async fn an_engine_leads_and_a_manager_of_ours_follows_and_leads_again() {
     let still = fixture.sleepers("still", 2, |_| ()).await;
     fixture.runs(&still, 2).await;
     let containers = fixture.containers(&still);
+    // The engines get the note in a snapshot.
+    assert_eq!(fixture.count("manager-1").await, 1);
+    fixture.cluster.set_snapshots(10, 2).await;
+    for number in 0..30 {
+        fixture
+            .cluster
+            .create_config(&format!("c{number}"), 10)
+            .await;
+    }
     fixture.promote().await;
     let ours = fixture.cluster.leader().await;
     for name in fixture.cluster.managers() {
@@ -197,6 +242,19 @@ async fn an_engine_leads_and_a_manager_of_ours_follows_and_leads_again() {
     })
     .await;
 
+    // The leader knows no limits, so our manager applies them.
+    assert_eq!(fixture.count(&ours).await, 2);
+    let reader = fixture.team(&ours, "shop", true).await;
+    assert_eq!(resources::list::<Note>(&reader).await.unwrap().len(), 1);
+    resources::remove::<Note>(&reader, "a").await.unwrap_err();
+    let stranger = fixture.team(&ours, "other", false).await;
+    assert_eq!(resources::list::<Note>(&stranger).await.unwrap(), []);
+    let services = stranger
+        .control()
+        .list_services(ListServicesRequest::default())
+        .await;
+    assert_eq!(services.unwrap().into_inner().services, []);
+
     // The remaining managers elect a new leader. This is usually ours, because it starts elections more often.
     for _ in 0..5 {
         let status = fixture.cluster.node(&ours).manager().unwrap().status();
@@ -221,5 +279,6 @@ async fn an_engine_leads_and_a_manager_of_ours_follows_and_leads_again() {
     })
     .await;
     fixture.create_by(leader, "under-ours").await;
+    assert_eq!(fixture.count(&ours).await, 3);
     assert_eq!(fixture.containers(&still), containers);
 }
