@@ -56,10 +56,8 @@ pub enum Error {
 
 impl From<Status> for Error {
     fn from(status: Status) -> Self {
-        let is_transport = status
-            .source()
-            .is_some_and(|source| source.is::<tonic::transport::Error>());
-        if is_transport {
+        // A status that a manager has sent has no source. A connection can break before an answer, or within a stream.
+        if status.source().is_some() {
             Self::Disconnected(innermost(&status).to_string())
         } else {
             Self::Refused(Box::new(status))

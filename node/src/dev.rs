@@ -39,6 +39,9 @@ const DEADLINE: Duration = Duration::from_secs(60);
 /// The time between two checks of a condition during the start.
 const POLL: Duration = Duration::from_millis(50);
 
+/// The file that marks the directory of a cluster.
+pub(crate) const FILE: &str = "dev.json";
+
 /// Starts the cluster and prints how to use it. Stops it on Ctrl-C.
 pub async fn run(args: Dev, log: &Log) -> anyhow::Result<()> {
     // Handle signals first. Otherwise, an early Ctrl-C would leave processes behind.

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::bail;
 
-use crate::state_dir;
+use crate::{dev, state_dir};
 
 /// The state directory of `swarmd` without options, and that of the packages.
 const DEFAULT: &str = "./swarmkitstate";
@@ -37,7 +37,10 @@ fn search() -> anyhow::Result<PathBuf> {
     }
     let found = match &Vec::from_iter(running())[..] {
         [] if has_node(PACKAGED.as_ref()) => PACKAGED.into(),
-        [] => return Ok(DEFAULT.into()),
+        [] => {
+            writeln!(io::stderr(), "No node was found, so this uses {DEFAULT}.")?;
+            return Ok(DEFAULT.into());
+        }
         [only] => only.clone(),
         several => {
             let paths: Vec<_> = several.iter().map(|it| it.display().to_string()).collect();
@@ -69,5 +72,6 @@ fn running() -> BTreeSet<PathBuf> {
                 .then(|| dir.to_owned())
         })
     });
-    locked.collect()
+    // `swarmd dev` locks the directory that contains those of its nodes.
+    locked.filter(|dir| !dir.join(dev::FILE).exists()).collect()
 }

@@ -63,7 +63,7 @@ impl Layout {
                 dir.display()
             );
         }
-        let file = dir.join("dev.json");
+        let file = dir.join(super::FILE);
         let mut ports: Ports = match fs::read(&file) {
             Ok(text) => serde_json::from_slice(&text)
                 .with_context(|| format!("{} is not a layout of swarmd dev", file.display()))?,
