@@ -36,7 +36,14 @@ impl Doctor {
             Host::Sockets(sockets) => sockets,
             Host::Ssh(_) | Host::Tcp(_) => Vec::new(),
         };
-        let report = doctor::examine(&client, &sockets).await?;
+        let report = match doctor::examine(&client, &sockets).await {
+            // The usual code of a refusal, such as that of a locked manager, would mean "warnings" here.
+            Err(error) if !error.is_connection() => {
+                session.io.print_error(&error.into())?;
+                return Err(Error::Unhealthy { is_critical: true });
+            }
+            report => report?,
+        };
         if !self.quiet {
             print(session, &report)?;
         }

@@ -113,3 +113,15 @@ async fn a_socket_of_something_else_is_3() {
     let err = run.failed(Exit::Unreachable);
     assert!(err.contains("manager"), "{err}");
 }
+
+#[tokio::test]
+async fn a_manager_that_refuses_the_doctor_is_no_mere_warning() {
+    let fake = Fake::new(World::default());
+    let locked = Status::failed_precondition("Swarm is encrypted");
+    fake.world().failures.extend(vec![locked; 20]);
+    let run = swarmctl(&fake, "doctor").await;
+    assert_eq!(
+        (run.exit, &*run.err),
+        (Exit::Critical, "Error: Swarm is encrypted\n")
+    );
+}
