@@ -213,6 +213,13 @@ pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
         if let Some(problem) = problem(Owner::Service, label, value) {
             return Some(format!("{problem}; it has no effect"));
         }
+        let known = SETTINGS.iter().find(|it| it.name == label);
+        if let Some(known) = known.filter(|it| !it.owners.contains(&Owner::Service)) {
+            let owner = format!("{:?}", known.owners.first()?).to_lowercase();
+            return Some(format!(
+                "the label {label} has no effect on a service; set it on the {owner}"
+            ));
+        }
         let start = String::from_iter(label.chars().take(MAX_NAME)).to_lowercase();
         let is_meant = start.starts_with(PREFIX) || start.starts_with("skep_");
         let nearest =
@@ -251,6 +258,17 @@ mod tests {
         assert_eq!(
             of_service(LOST_NODE_GRACE.name, "90").unwrap(),
             "label skep.lost-node.grace: '90' is not a duration such as 30s or 5m"
+        );
+    }
+
+    #[test]
+    fn a_label_of_the_cluster_on_a_service_is_named_as_such() {
+        let mut spec = ServiceSpec::default();
+        let label = ("skep.encrypt-networks".to_owned(), "true".to_owned());
+        spec.annotations_mut().labels.extend([label]);
+        assert_eq!(
+            Vec::from_iter(warnings(&spec)),
+            ["the label skep.encrypt-networks has no effect on a service; set it on the cluster"]
         );
     }
 
