@@ -15,6 +15,7 @@ use std::{
     fs::File,
     io,
     net::{IpAddr, Ipv4Addr},
+    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
 
@@ -352,6 +353,8 @@ fn lock() -> io::Result<File> {
         .write(true)
         .create(true)
         .truncate(false)
+        // A user who could open it could hold the lock.
+        .mode(0o600)
         .open(path)?;
     flock(&file, FlockOperation::LockExclusive)?;
     Ok(file)

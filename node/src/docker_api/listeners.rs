@@ -3,7 +3,7 @@
 use std::{
     fs, io,
     net::SocketAddr,
-    os::unix::fs::{PermissionsExt as _, chown},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown},
     path::Path,
 };
 
@@ -28,9 +28,21 @@ pub(super) fn unix(path: &Path, group: Option<u32>) -> anyhow::Result<Listener> 
             fs::set_permissions(path, fs::Permissions::from_mode(0o660))
         };
         open().with_context(|| format!("cannot give {} to the group {group}", path.display()))?;
+        if let Some(dir) = closed_directory(path, group) {
+            let (socket, directory) = (path.display(), dir.display());
+            warn!(%socket, %directory, "the group of this socket cannot enter its directory; choose another path");
+        }
     }
     info!(path = %path.display(), "serving the docker API");
     Ok(Listener::Unix(listener))
+}
+
+/// Returns a directory on the way to `path` that the members of `group` may not enter.
+fn closed_directory(path: &Path, group: u32) -> Option<&Path> {
+    let is_closed =
+        |dir: fs::Metadata| dir.mode() & if dir.gid() == group { 0o010 } else { 0o001 } == 0;
+    let mut directories = path.ancestors().skip(1);
+    directories.find(|dir| dir.metadata().is_ok_and(is_closed))
 }
 
 /// The security settings for the TCP ports of the Docker API.
@@ -132,6 +144,28 @@ fn find_group(groups: &str, name: &str) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_directory_that_keeps_the_group_out_is_found() {
+        let dir = tempfile::tempdir().unwrap();
+        let (socket, own) = (
+            dir.path().join("team.sock"),
+            dir.path().metadata().unwrap().gid(),
+        );
+        for (mode, group, is_closed) in [
+            (0o700, own, true),
+            (0o710, own, false),
+            (0o710, own + 1, true),
+            (0o711, own + 1, false),
+        ] {
+            fs::set_permissions(&dir, fs::Permissions::from_mode(mode)).unwrap();
+            assert_eq!(
+                closed_directory(&socket, group) == Some(dir.path()),
+                is_closed,
+                "{mode:o}"
+            );
+        }
+    }
 
     #[test]
     fn groups_are_found_by_name() {
