@@ -137,3 +137,22 @@ def test_an_upgrade_keeps_containers_volumes_and_checkpoints(bed: Bed) -> None:
     wait("the restored file", lambda: cluster.tasks("saved")[0].run("cat /mark") == "before")
     cluster.update("db")
     assert [it.run("cat /data/order") for it in cluster.tasks("db")] == [it.id for it in tasks]
+
+
+@pytest.mark.parametrize("old", [(1, 2), (2,)], ids=["old leader", "new leader"])
+def test_a_task_moves_between_versions(bed: Bed, old: tuple[int, ...]) -> None:
+    bed.search_path += f":{RELEASES.parent}/criu/bin"
+    cluster = Cluster(bed, "oci")
+    for node in cluster.nodes:
+        node.settings["SWARM_RUNTIME"] = "/usr/sbin/runc"
+        if node.number in old:
+            install(node, SECOND)
+    cluster.start()
+    create_probe(cluster, "moved", "--constraint node.role==worker")
+    [task] = cluster.tasks("moved")
+    task.run("echo kept >/mark")
+    for _ in "there", "back":
+        [other] = [it for it in cluster.nodes[1:] if it is not task.node]
+        cluster.manager.run(f"swarmctl task move --to {other.name} moved.1")
+        [task] = cluster.tasks("moved")
+        assert task.node is other and task.run("cat /mark") == "kept"
