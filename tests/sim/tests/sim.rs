@@ -217,14 +217,14 @@ fn a_change_that_gets_lost_is_found() {
 
 #[test]
 fn a_second_vote_in_a_term_is_found() {
-    // Most seeds do not show this fault. The first one that does is 180.
-    find_from(175, Mutation::VoteTwice);
+    // Most seeds do not show this fault. This one does; if it no longer does, the search only takes longer.
+    find_from(235, Mutation::VoteTwice);
 }
 
 #[test]
 fn a_stale_read_is_found() {
     assert_eq!(
-        find(Mutation::StaleRead),
+        find_from(52, Mutation::StaleRead),
         "acknowledged operations are linearizable"
     );
 }

@@ -116,6 +116,7 @@ fn resolve(engine: &Engine, container: &str, name: &str) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes; the full run of CI includes it"]
 async fn services_find_each_other_by_name_on_all_engines() {
     let Some(mut fixture) = Fixture::with_engines(2).await else {
         return;
@@ -210,6 +211,7 @@ async fn containers_without_a_service_use_attachable_networks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes; the full run of CI includes it"]
 async fn r69_names_resolve_again_after_the_link_of_an_engine_was_cut() {
     let Some(fixture) = Fixture::with_engines(2).await else {
         return;
@@ -235,6 +237,7 @@ async fn r69_names_resolve_again_after_the_link_of_an_engine_was_cut() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes; the full run of CI includes it"]
 async fn r70_a_stack_can_be_removed_and_created_again_at_once() {
     let Some(fixture) = Fixture::with_engines(2).await else {
         return;
