@@ -75,6 +75,7 @@ async fn r08_a_state_of_5_mib_joins_over_half_a_mbyte_a_second() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes; the full run of CI includes it"]
 async fn r08_a_state_of_50_mib_joins_over_5_mbyte_a_second() {
     joins_over_a_slow_link(106, 5_000_000).await;
 }
