@@ -62,6 +62,11 @@ impl Daemon {
     /// Waits until the daemon has ended by itself.
     async fn ends(mut self) {
         let status = timeout(TIMEOUT, self.child.wait()).await.unwrap().unwrap();
+        // Tasks outlive their daemon.
+        let state = self.dir.join("state");
+        if state.exists() {
+            skep_agent::end_leftovers(&state).unwrap();
+        }
         assert_eq!(status.code(), Some(0));
     }
 }
