@@ -76,10 +76,11 @@ impl Inner {
     pub(super) fn make_room(&self, bytes: u64) -> Result<(), Error> {
         loop {
             let room = self.check_space(bytes);
-            if room.is_ok() && !self.is_short()? {
+            let is_full = matches!(room, Err(Error::DiskFull(_)));
+            if !is_full && !self.is_short()? {
                 return room;
             }
-            let Some(id) = self.remove_oldest(room.is_err())? else {
+            let Some(id) = self.remove_oldest(is_full)? else {
                 return room;
             };
             tracing::info!(image = %id, "removed an unused image, because the disk has little free space");
