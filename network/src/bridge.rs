@@ -58,6 +58,13 @@ pub struct Bridge {
     /// The address of the host on the bridge, which is the first one of the subnet.
     gateway: Ipv4Addr,
     prefix: u8,
+    /// The MTU of the containers' interfaces.
+    #[serde(default = "largest_mtu")]
+    mtu: u32,
+}
+
+fn largest_mtu() -> u32 {
+    1500
 }
 
 /// The transport protocol of a port.
@@ -121,7 +128,13 @@ impl Bridge {
             name: name.to_owned(),
             gateway: Ipv4Addr::from(u32::from(subnet.network()) + 1),
             prefix: subnet.prefix_len(),
+            mtu: largest_mtu(),
         }
+    }
+
+    /// Returns the address at which containers reach the host.
+    pub fn gateway(&self) -> Ipv4Addr {
+        self.gateway
     }
 
     fn subnet(&self) -> io::Result<Ipv4Net> {
@@ -246,7 +259,13 @@ impl BridgeDriver {
                 chosen
             }
         };
-        let bridge = Bridge::new(&self.name, subnet);
+        let mut bridge = Bridge::new(&self.name, subnet);
+        // Some clouds have a smaller MTU, and drop larger packets without notice. IPv6 needs at least 1280.
+        if let Some(way_out) = subnet::default_interface()?
+            && let Some(link) = kernel.links()?.get(&way_out)
+        {
+            bridge.mtu = link.mtu.clamp(1280, largest_mtu());
+        }
         if kernel.index(&self.name).is_err() {
             let [a, b, c, d] = hash(&self.name).to_be_bytes();
             kernel.create_bridge(&self.name, [0x02, 0x5c, a, b, c, d])?;

@@ -32,7 +32,6 @@ use crate::{
 /// The name of the interface in containers. The kernel inserts the first free number.
 pub(super) const INTERFACE: &str = "eth%d";
 const FILE: &str = "network.json";
-const MTU: u32 = 1500;
 
 /// The network that a container gets in its own namespace.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -41,7 +40,7 @@ pub struct Request {
     pub bridge: Option<Bridge>,
     /// If the number of a published port is 0, a free one is chosen.
     pub ports: Vec<Port>,
-    /// The container's own name in its hosts file.
+    /// The container's own names in its hosts file.
     pub hostname: String,
     /// Its addresses in overlay networks. If there are any, the daemon has called [`create_namespace`].
     pub overlays: Vec<Ipv4Addr>,
@@ -257,7 +256,7 @@ impl Bridge {
             &self.interface(address),
             inner,
             mac(address),
-            MTU,
+            self.mtu,
             namespace,
         )
     }

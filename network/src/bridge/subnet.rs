@@ -4,6 +4,7 @@ use std::{fs, io, net::Ipv4Addr};
 
 use ipnet::Ipv4Net;
 
+const TABLE: &str = "/proc/thread-self/net/route";
 /// The size of chosen subnets. A bridge has at most 1023 ports.
 const PREFIX: u8 = 22;
 /// The private networks from which subnets are chosen. Overlay networks of a swarm begin at 10.0.0.0, and the networks
@@ -23,7 +24,17 @@ pub(crate) struct Route {
 
 /// Returns the routes of this host, except default routes.
 pub(crate) fn routes() -> io::Result<Vec<Route>> {
-    Ok(parse(&fs::read_to_string("/proc/thread-self/net/route")?))
+    Ok(parse(&fs::read_to_string(TABLE)?))
+}
+
+/// Returns the interface of the default route.
+pub(super) fn default_interface() -> io::Result<Option<String>> {
+    let table = fs::read_to_string(TABLE)?;
+    let mut routes = table
+        .lines()
+        .map(|it| Vec::from_iter(it.split_whitespace()));
+    let route = routes.find(|fields| fields.get(7) == Some(&"00000000"));
+    Ok(route.map(|fields| fields[0].to_owned()))
 }
 
 /// Parses the routing table of the kernel. It prints addresses as integers in the native byte order.
