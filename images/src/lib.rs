@@ -54,4 +54,5 @@ pub use login::Credentials;
 pub use lookup::{Published, look_up};
 pub use platform::Platform;
 pub use store::{Image, Limits, Removed, Root, Settings, Store, Summary};
+pub use tree::copy_tree;
 pub use user::{User, find_user};

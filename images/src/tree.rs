@@ -205,6 +205,11 @@ pub(crate) fn merge(layer: BorrowedFd<'_>, into: BorrowedFd<'_>, marks: Marks) -
     copy_attributes(layer, into, marks)
 }
 
+/// Copies the content of a directory into another one, with owners, modes, times, links and extended attributes.
+pub fn copy_tree(from: BorrowedFd<'_>, into: BorrowedFd<'_>) -> io::Result<()> {
+    merge(from, into, Marks::Trusted)
+}
+
 /// The path of the first copy of each hard-linked file, by inode.
 struct Links<'a> {
     root: OwnedFd,

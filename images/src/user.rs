@@ -38,33 +38,30 @@ pub fn find_user(root: &Path, user: &str, groups: &[String]) -> Result<User, Err
     let group_file = read(root, "etc/group")?;
     let group_id = |group: &str| {
         let known = lines(&group_file, 3).find(|fields| fields[0] == group);
-        let known = known.and_then(|fields| fields[2].parse().ok());
-        let id = known.or_else(|| group.parse().ok());
+        let known = known.and_then(|fields| parse_id(fields[2]));
+        let id = known.or_else(|| parse_id(group));
         id.ok_or_else(|| invalid!("no such group in the image: {group}"))
     };
     let (name, group) = match user.split_once(':') {
-        Some((name, group)) => (name, Some(group)),
+        Some((name, group)) => (name, Some(group).filter(|it| !it.is_empty())),
         None => (user, None),
     };
     let name = if name.is_empty() { "0" } else { name };
     let mut entries = lines(&passwd, 6);
     let entry = entries.find(|fields| fields[0] == name || fields[2] == name);
-    let id = |text: &str| text.parse::<u32>().ok();
     let mut found = match &entry {
         Some(fields) => User {
-            uid: id(fields[2]).ok_or_else(|| invalid!("the user {name} has no valid ID"))?,
-            gid: id(fields[3]).unwrap_or(0),
+            uid: parse_id(fields[2]).ok_or_else(|| invalid!("the user {name} has no valid ID"))?,
+            gid: parse_id(fields[3]).unwrap_or(0),
             groups: Vec::new(),
             home: fields[5].to_owned(),
         },
         None => User {
-            uid: id(name).ok_or_else(|| invalid!("no such user in the image: {name}"))?,
+            uid: parse_id(name).ok_or_else(|| invalid!("no such user in the image: {name}"))?,
+            home: "/".to_owned(),
             ..User::default()
         },
     };
-    if !found.home.starts_with('/') {
-        found.home = "/".to_owned();
-    }
     match (group, &entry) {
         (Some(group), _) => found.gid = group_id(group)?,
         // The user's supplementary groups apply only if no group is given.
@@ -74,7 +71,7 @@ pub fn find_user(root: &Path, user: &str, groups: &[String]) -> Result<User, Err
                 of_user.filter(|group| group[3].split(',').any(|member| member == fields[0]));
             found
                 .groups
-                .extend(of_user.filter_map(|group| id(group[2])));
+                .extend(of_user.filter_map(|group| parse_id(group[2])));
         }
         (None, None) => {}
     }
@@ -84,6 +81,11 @@ pub fn find_user(root: &Path, user: &str, groups: &[String]) -> Result<User, Err
     found.groups.sort_unstable();
     found.groups.dedup();
     Ok(found)
+}
+
+/// Reads an ID in the range of Docker. The kernel takes the largest number for "no change", which would leave root.
+fn parse_id(text: &str) -> Option<u32> {
+    text.parse::<i32>().ok()?.try_into().ok()
 }
 
 /// Returns the lines with at least this number of fields.
