@@ -149,7 +149,7 @@ pub(super) fn time(text: &str) -> Option<Timestamp> {
 }
 
 impl Format {
-    /// Returns a message as the client reads it. Clients expect that each frame is a whole line.
+    /// Returns a message as the client reads it. A piece of a line gets no newline, as on an engine.
     fn frame(self, message: &LogMessage) -> Bytes {
         let mut line = Vec::with_capacity(message.data.len() + 256);
         if self.timestamps {
@@ -164,9 +164,6 @@ impl Format {
         line.extend_from_slice(&message.data);
         if self.is_terminal {
             return line.into();
-        }
-        if !message.data.ends_with(b"\n") {
-            line.push(b'\n');
         }
         let stream = match message.stream() {
             LogStream::Stderr => 2,
@@ -247,7 +244,7 @@ mod tests {
         let line = message("out1\n", LogStream::Stdout);
         assert_eq!(&plain.frame(&line)[..], b"\x01\0\0\0\0\0\0\x05out1\n");
         let partial = message("err1", LogStream::Stderr);
-        assert_eq!(&plain.frame(&partial)[..], b"\x02\0\0\0\0\0\0\x05err1\n");
+        assert_eq!(&plain.frame(&partial)[..], b"\x02\0\0\0\0\0\0\x04err1");
         let all = Format {
             timestamps: true,
             details: true,
