@@ -5,6 +5,9 @@ use skep_proto::v1::{
     self, container_spec::Isolation, port_config::PublishMode, privileges::seccomp_opts,
 };
 
+/// A word in the extra hosts of a container that a node replaces by its own address.
+pub const HOST_GATEWAY: &str = "host-gateway";
+
 /// Returns which filter for system calls a container asks for.
 pub fn seccomp_mode(spec: &v1::ContainerSpec) -> seccomp_opts::SeccompMode {
     let seccomp = spec.privileges.as_ref().and_then(|it| it.seccomp.as_ref());

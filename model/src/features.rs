@@ -28,8 +28,11 @@ pub const NETWORKS: &str = "networks";
 /// The node knows that the tmpfs options `null`, which engines store, mean none.
 pub const NULL_OPTIONS: &str = "null-options";
 
+/// As a manager, the node refuses the labels of [`host_access`](crate::host_access) to teams, and places tasks by them.
+pub const HOST_ACCESS: &str = "host-access";
+
 /// The features of this version.
-pub const ALL: &[&str] = &[MODES, ISOLATION, NETWORKS, NULL_OPTIONS];
+pub const ALL: &[&str] = &[MODES, ISOLATION, NETWORKS, NULL_OPTIONS, HOST_ACCESS];
 
 /// Whether the node runs a version of Skep without this feature. That is false for Docker engines.
 pub fn lacks(node: &Node, feature: &str) -> bool {

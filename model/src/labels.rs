@@ -9,8 +9,11 @@ use skep_proto::v1::{Annotations, ServiceSpec};
 
 pub use self::values::Value;
 use crate::{
+    ability,
     constraint::Subject,
-    executor, features, overlay,
+    executor, features,
+    host_access::{Device, Size},
+    overlay,
     placement::{self, Rule, Strategy, Target},
     service::container,
 };
@@ -39,6 +42,8 @@ pub type Labels = BTreeMap<String, String>;
 pub enum Owner {
     /// A service.
     Service,
+    /// The containers of a service.
+    Container,
     /// The cluster.
     Cluster,
     /// A node.
@@ -110,6 +115,12 @@ settings! {
         "The nodes that tasks need or prefer.";
     AFFINITIES: Vec<Rule<Target>> = skep_proto::placement::AFFINITIES, Service,
         "The services beside which tasks run, or do not run.";
+    PRIVILEGED: bool = "skep.privileged", Container,
+        "The container has all capabilities and devices of its node, as with `docker run --privileged`.";
+    DEVICES: Vec<Device> = "skep.devices", Container,
+        "The container has these devices of its node, as with `docker run --device`.";
+    SHM_SIZE: Size = "skep.shm-size", Container,
+        "The size of `/dev/shm`. The default is 64 MiB.";
     MIX: bool = "skep.mix-networks", Cluster,
         "Skep's nodes and Docker engines share networks.";
     ENCRYPT: bool = "skep.encrypt-networks", Cluster,
@@ -119,9 +130,13 @@ settings! {
 }
 
 /// The engine labels that nodes report, with their values.
-pub const REPORTED: [(&str, &str); 10] = [
+pub const REPORTED: [(&str, &str); 11] = [
     (features::VERSION, "the version of `swarmd`"),
     (features::FEATURES, "its features, separated by commas"),
+    (
+        ability::LABEL,
+        "the groups of settings that its executor supports",
+    ),
     (
         executor::UNAVAILABLE,
         "why the node cannot run tasks at the moment",
@@ -194,7 +209,11 @@ impl Rules {
 pub fn problem(owner: Owner, label: &str, value: &str) -> Option<String> {
     let reason = match SETTINGS.iter().find(|it| it.name == label) {
         Some(known) if known.owners.contains(&owner) => (known.problem)(value)?,
-        _ if owner == Owner::Node || !label.starts_with(placement::PREFIX) => return None,
+        Some(known) if owner == Owner::Service && known.owners.contains(&Owner::Container) => {
+            "it belongs to the container; set it with --container-label, or under `labels` beside `image` in a stack file"
+                .to_owned()
+        }
+        _ if matches!(owner, Owner::Node | Owner::Container) || !label.starts_with(placement::PREFIX) => return None,
         Some(_) => format!("only services can have it; the cluster can have {STRATEGY}"),
         None => format!("unknown; the labels are {STRATEGY}, {CONSTRAINTS} and {AFFINITIES}"),
     };
@@ -203,12 +222,6 @@ pub fn problem(owner: Owner, label: &str, value: &str) -> Option<String> {
 
 /// Returns a warning for each label of a service that looks like a setting and has no effect.
 pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
-    let names = || {
-        let settings = SETTINGS
-            .iter()
-            .filter(|it| it.owners.contains(&Owner::Service));
-        settings.map(|it| it.name)
-    };
     let warn = move |(label, value): (&String, &String)| {
         if let Some(problem) = problem(Owner::Service, label, value) {
             return Some(format!("{problem}; it has no effect"));
@@ -220,26 +233,41 @@ pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
                 "the label {label} has no effect on a service; set it on the {owner}"
             ));
         }
-        let start = String::from_iter(label.chars().take(MAX_NAME)).to_lowercase();
-        let is_meant = start.starts_with(PREFIX) || start.starts_with("skep_");
-        let nearest =
-            is_meant.then(|| names().min_by_key(|it| strsim::levenshtein(it, &start)))??;
-        (nearest != label).then(|| {
-            format!("the label {label} is not known and has no effect; did you mean {nearest}?")
-        })
+        mistyped(Owner::Service, label)
     };
     // In a stack file, this is an easy mistake.
-    let misplaced = names().filter(|name| {
+    let misplaced = names(Owner::Service).filter(|name| {
         container(spec.task()).is_some_and(|container| container.labels.contains_key(*name))
     });
     let misplaced = misplaced.map(|label| {
         format!("the label {label} has no effect on a container; set it on the service (deploy.labels in a stack file)")
     });
+    let of_container = container(spec.task())
+        .into_iter()
+        .flat_map(|it| it.labels.keys());
+    let unknown = of_container.filter(|label| SETTINGS.iter().all(|it| it.name != *label));
     spec.annotations()
         .labels
         .iter()
         .filter_map(warn)
         .chain(misplaced)
+        .chain(unknown.filter_map(|label| mistyped(Owner::Container, label)))
+}
+
+fn names(owner: Owner) -> impl Iterator<Item = &'static str> {
+    let settings = SETTINGS.iter().filter(move |it| it.owners.contains(&owner));
+    settings.map(|it| it.name)
+}
+
+/// Returns a warning with the nearest known name, if a label has the prefix of the settings and is none of them.
+fn mistyped(owner: Owner, label: &str) -> Option<String> {
+    let start = String::from_iter(label.chars().take(MAX_NAME)).to_lowercase();
+    let is_meant = start.starts_with(PREFIX) || start.starts_with("skep_");
+    let nearest =
+        is_meant.then(|| names(owner).min_by_key(|it| strsim::levenshtein(it, &start)))??;
+    (nearest != label).then(|| {
+        format!("the label {label} is not known and has no effect; did you mean {nearest}?")
+    })
 }
 
 #[cfg(test)]

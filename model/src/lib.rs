@@ -4,10 +4,12 @@
 //! - Every function is pure. It sees one object or request, and never the cluster.
 //! - A rule that two crates need belongs here. `skep-proto` keeps the rules that it has released, and gets no new ones.
 
+pub mod ability;
 pub mod caller;
 pub mod constraint;
 pub mod executor;
 pub mod features;
+pub mod host_access;
 pub mod image;
 pub mod labels;
 pub mod node;

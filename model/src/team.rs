@@ -13,7 +13,7 @@ use skep_proto::v1::{
     task_spec::Runtime,
 };
 
-use crate::{executor::PROCESS_IMAGE, labels::STACK};
+use crate::{executor::PROCESS_IMAGE, host_access, labels::STACK};
 
 /// The ports below 1024 that a stack may publish. All others can belong to services of the hosts, such as SSH.
 const LOW_PORTS: [u32; 2] = [80, 443];
@@ -25,7 +25,8 @@ const CLUSTER_PORTS: [u32; 6] = [2375, 2376, 2377, 4242, 4789, 7946];
 const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
 
 /// The options of these drivers that concern only the files.
-const LOG_OPTIONS: [&str; 8] = [
+const LOG_OPTIONS: [&str; 9] = [
+    "mode",
     "max-size",
     "max-file",
     "compress",
@@ -194,7 +195,7 @@ fn check_container<'a>(
         init: _,
         isolation,
         pids_limit: _,
-        // Engines accept only sysctls that are limited to the container's own namespaces.
+        // Nodes accept only sysctls that are limited to the container's own namespaces.
         sysctls: _,
         capability_add,
         capability_drop: _,
@@ -211,6 +212,9 @@ fn check_container<'a>(
         "containers with the label of another stack",
         label.is_some_and(|label| label != stack),
     )?;
+    if let Some(label) = host_access::first_label(container) {
+        refuse(&format!("the label {label}"), true)?;
+    }
     refuse("additional capabilities", !capability_add.is_empty())?;
     refuse("isolation", *isolation != i32::from(Isolation::Default))?;
     // With a negative value, the OOM killer would kill the processes of other stacks first.

@@ -85,6 +85,15 @@ pub fn check_payload(data: &[u8]) -> Result<(), Error> {
     engine::parse(&bytes::to_text(data), &functions).map(drop)
 }
 
+/// Expands a template that can use these fields, such as the tag of a log.
+pub fn expand_fields(text: &str, fields: &[(&str, &str)]) -> Result<String, Error> {
+    let fields = fields.iter();
+    let fields = fields.map(|&(name, value)| (name.into(), Value::String(value.into())));
+    let context = Value::Map(Arc::new(fields.collect()));
+    let expanded = engine::expand(text.as_bytes(), &context, functions::of_task())?;
+    Ok(String::from_utf8_lossy(&expanded).into_owned())
+}
+
 fn environment(task: &v1::Task) -> Vec<String> {
     match &task.spec().runtime {
         Some(v1::task_spec::Runtime::Container(spec)) => spec.env.clone(),

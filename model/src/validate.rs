@@ -105,7 +105,7 @@ pub fn new_values(spec: &ServiceSpec, stored: Option<&ServiceSpec>) -> Result<()
     limits::service(spec, stored)
 }
 
-/// Checks the settings in the new or changed labels of a service.
+/// Checks the settings in the new or changed labels of a service and of its containers.
 pub fn labels(spec: &ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), Error> {
     let is_new = |(name, value): &(&String, &String)| {
         stored.is_none_or(|it| it.annotations().labels.get(*name) != Some(value))
@@ -121,7 +121,13 @@ pub fn labels(spec: &ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), Er
             )));
         }
     }
-    Ok(())
+    fn of_container(spec: &ServiceSpec) -> Option<&Labels> {
+        crate::service::container(spec.task()).map(|it| &it.labels)
+    }
+    let old = stored.and_then(of_container);
+    let mut new = of_container(spec).cloned().unwrap_or_default();
+    new.retain(|name, value| old.is_none_or(|old| old.get(name) != Some(value)));
+    all_labels(Owner::Container, &new)
 }
 
 /// Checks a node spec.

@@ -8,7 +8,8 @@ mod status;
 use std::sync::Arc;
 
 use skep_model::{
-    features::{MODES, NULL_OPTIONS, lacks},
+    features::{HOST_ACCESS, MODES, NULL_OPTIONS, lacks},
+    host_access,
     service::{is_job, service_networks},
     validate,
 };
@@ -116,6 +117,7 @@ pub(super) fn problems(tx: &Tx, service: &Service) -> Vec<ApiError> {
 pub(super) fn create_in(tx: &mut Tx, mut spec: ServiceSpec) -> Result<Arc<Service>, ApiError> {
     validate::new_values(&spec, None)?;
     check_managers(tx, &spec)?;
+    admit(tx, &mut spec, None)?;
     as_engines_store(tx, &mut spec);
     networks::resolve(tx, &mut spec)?;
     ports::check(tx, &spec, None)?;
@@ -160,6 +162,18 @@ fn check_managers(tx: &Tx, spec: &ServiceSpec) -> Result<(), ApiError> {
     }
 }
 
+/// Accepts the labels that give rights on the host. An older manager may have forwarded them for a team.
+fn admit(tx: &Tx, spec: &mut ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), ApiError> {
+    let is_new = host_access::admit(spec.task_mut(), stored.map(ServiceSpec::task));
+    let old = is_new.then(|| managers_without(tx.find(By::All), HOST_ACCESS));
+    match old.flatten() {
+        None => Ok(()),
+        Some(names) => Err(ApiError::FailedPrecondition(format!(
+            "the version of swarmd on {names} has no privileged containers and devices; upgrade all managers first"
+        ))),
+    }
+}
+
 /// An update of a service with an accepted spec.
 pub(super) struct Update {
     service_id: String,
@@ -200,6 +214,7 @@ pub(super) fn update_in(tx: &mut Tx, update: Update) -> Result<Arc<Service>, Api
     } = update;
     let mut service = stored::<Service>(tx, &update.service_id)?;
     validate::new_values(&spec, Some(service.spec()))?;
+    admit(tx, &mut spec, Some(service.spec()))?;
     networks::resolve(tx, &mut spec)?;
     if spec.task != service.spec().task {
         as_engines_store(tx, &mut spec);

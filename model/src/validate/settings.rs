@@ -12,9 +12,6 @@ use skep_proto::v1::{
 use super::{Error, is_absolute};
 use crate::{executor, signal};
 
-/// A word in `hosts` that an engine replaces by the address of its host.
-const HOST_GATEWAY: &str = "host-gateway";
-
 /// The capabilities of Linux, without `CAP_` (capabilities(7)).
 const CAPABILITIES: [&str; 41] = [
     "AUDIT_CONTROL",
@@ -93,7 +90,9 @@ fn wrong(spec: &ContainerSpec) -> Option<String> {
     let has_address = |line: &&String| {
         let mut words = line.split_whitespace();
         let address = words.next().unwrap_or_default();
-        words.next().is_none() || address == HOST_GATEWAY || address.parse::<IpAddr>().is_ok()
+        words.next().is_none()
+            || address == executor::HOST_GATEWAY
+            || address.parse::<IpAddr>().is_ok()
     };
     if let Some(line) = spec.hosts.iter().find(|line| !has_address(line)) {
         return Some(format!(

@@ -272,6 +272,45 @@ fn a_node_without_the_plugin_is_passed_over() {
 }
 
 #[test]
+fn a_task_goes_to_a_node_that_supports_its_settings_or_waits_with_that_reason() {
+    use skep_model::ability::{self, Ability};
+    use skep_proto::v1::{ContainerSpec, task_spec::Runtime};
+
+    for mode in [
+        Mode::Replicated(ReplicatedService { replicas: 1 }),
+        Mode::Global(GlobalService {}),
+    ] {
+        // This node has no abilities in its labels, like a Docker engine.
+        let mut world = World::with_nodes(1);
+        let mut service = service_of(mode);
+        service.spec_mut().task_mut().runtime = Some(Runtime::Container(ContainerSpec {
+            image: "web".to_owned(),
+            labels: [("skep.devices".to_owned(), "/dev/fuse".to_owned())].into(),
+            ..Default::default()
+        }));
+        world.create(service);
+        world.rest();
+        let why = world.tasks()[0].status().err.clone();
+        assert!(
+            why.contains("unsupported settings") && why.contains("devices"),
+            "{why}"
+        );
+
+        let mut own = node("n1");
+        let description = own.description.get_or_insert_default();
+        description.engine.get_or_insert_default();
+        ability::report(description, [Ability::HostAccess]);
+        world.create(own);
+        world.settle();
+        let live = world
+            .tasks()
+            .into_iter()
+            .filter(|it| it.desired_state() == TaskState::Running);
+        assert_eq!(Vec::from_iter(live.map(|it| it.node_id.clone())), ["n1"]);
+    }
+}
+
+#[test]
 fn without_nodes_tasks_say_so_and_wait() {
     let mut world = world(0, 1);
     assert_eq!(world.tasks()[0].status().err, "no suitable node");

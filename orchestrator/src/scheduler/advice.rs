@@ -30,6 +30,7 @@ pub(super) fn explain(reason: String, needs: &Needs, nodes: &[NodeInfo]) -> Stri
     let facts = [
         missing_resources(needs, nodes),
         missing_plugin(needs, nodes),
+        missing_ability(needs, nodes),
         missing_overlay(needs, nodes),
         missing_constraints(needs, nodes),
         missing_platform(needs, nodes),
@@ -139,6 +140,15 @@ fn missing_plugin(needs: &Needs, nodes: &[NodeInfo]) -> Option<String> {
     Some(format!(
         "no available node has the {kind} driver {name}{help}"
     ))
+}
+
+/// Names the settings that otherwise suitable nodes do not support.
+fn missing_ability(needs: &Needs, nodes: &[NodeInfo]) -> Option<String> {
+    let nodes = almost(Filter::Ability, needs, nodes);
+    let missing = needs.abilities.iter();
+    let missing = missing.filter(|it| nodes.clone().any(|info| !it.is_on(&info.node)));
+    let advice: Vec<_> = missing.map(|it| it.advice()).collect();
+    (!advice.is_empty()).then(|| advice.join("; "))
 }
 
 /// Tells why a node with overlay networks cannot have those of the task.

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use skep_model::{
+    ability::Ability,
     constraint::{self, Constraint, Subject, go_architecture},
     executor::{self, Image},
     features::{self, ISOLATION},
@@ -33,6 +34,7 @@ pub(super) enum Filter {
     Resource,
     Plugin,
     Executor,
+    Ability,
     Constraint,
     Platform,
     Overlay,
@@ -43,12 +45,13 @@ pub(super) enum Filter {
 }
 
 impl Filter {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::Available,
         Self::Ready,
         Self::Resource,
         Self::Plugin,
         Self::Executor,
+        Self::Ability,
         Self::Constraint,
         Self::Platform,
         Self::Overlay,
@@ -71,6 +74,7 @@ impl Filter {
             Self::Resource => on("insufficient resources"),
             Self::Plugin => on("missing plugin"),
             Self::Executor => on("no executor for the image"),
+            Self::Ability => on("unsupported settings"),
             Self::Constraint => on("scheduling constraints not satisfied"),
             Self::Platform => on("unsupported platform"),
             Self::Overlay => on("overlay network not available"),
@@ -119,6 +123,7 @@ pub(super) struct Needs {
     pub reservations: Option<Resources>,
     pub plugins: Needed,
     runtime: Image,
+    pub abilities: Vec<Ability>,
     pub constraints: Vec<Constraint>,
     pub platforms: Vec<Platform>,
     host_ports: Vec<HostPort>,
@@ -149,6 +154,7 @@ impl Needs {
             reservations: reservations(task).cloned(),
             plugins: Needed::of(task),
             runtime: Image::of(task.spec()),
+            abilities: Ability::needed(task.spec()),
             // The API refuses invalid constraints. SwarmKit ignores those that it cannot read, too.
             constraints: placement
                 .and_then(|placement| constraint::parse(&placement.constraints).ok())
@@ -212,6 +218,7 @@ impl Needs {
             }
             Filter::Plugin => self.plugins.are_on(info),
             Filter::Executor => self.runtime.runs_on(&info.node),
+            Filter::Ability => self.abilities.iter().all(|it| it.is_on(&info.node)),
             Filter::Constraint => {
                 let mut rules = self.label_rules.constraints();
                 self.constraints.iter().all(|c| c.matches(&info.node))

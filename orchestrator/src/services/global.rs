@@ -1,6 +1,7 @@
 //! The slots of global services: one on each suitable node.
 
 use skep_model::{
+    ability::Ability,
     constraint::{self, Constraint},
     executor::Image,
     overlay::OVERLAY,
@@ -62,6 +63,7 @@ pub(super) fn is_stuck(context: &Context<'_>, slot: &Slot<'_>) -> bool {
 pub(super) struct Requirements {
     constraints: Vec<Constraint>,
     image: Image,
+    abilities: Vec<Ability>,
     needs_overlay: bool,
     networks: Demands,
     side: Option<Side>,
@@ -79,10 +81,17 @@ impl Requirements {
         let mut requirements = Self {
             constraints: constraints.unwrap_or_default(),
             image: Image::of(spec),
+            abilities: Ability::needed(spec),
             needs_overlay: !networks.is_empty() || ports.any(native::is_in_mesh),
             networks: Demands::new(Policy::of(context.snapshot), spec, endpoint, &networks),
             side: None,
         };
+        // If no node supports the settings, all get a task, which waits with that reason.
+        if !requirements.abilities.is_empty()
+            && !(context.snapshot.all::<Node>()).any(|node| requirements.are_met_by(node))
+        {
+            requirements.abilities.clear();
+        }
         let side = match context.sides.of_service(context.snapshot, context.service) {
             Home::On(side) => Some(side),
             Home::Undecided => Some(Side::Engines),
@@ -106,6 +115,7 @@ impl Requirements {
         !is_invalid(Some(node))
             && self.constraints.iter().all(|it| it.matches(node))
             && self.image.runs_on(node)
+            && self.abilities.iter().all(|it| it.is_on(node))
             && (!self.needs_overlay || has_network_driver(node, OVERLAY))
             && self.networks.obstacle(node).is_none()
             && !self.is_on_other_side(node)

@@ -321,6 +321,33 @@ mod tests {
     }
 
     #[test]
+    fn devices_and_privileges_are_labels_of_the_container() {
+        let mut spec = service();
+        let mut labels = |line: &[&str]| {
+            edits(line).apply(&mut spec).unwrap();
+            let labels = container_of(&spec).labels.iter();
+            Vec::from_iter(labels.map(|(name, value)| format!("{name}={value}")))
+        };
+        assert_eq!(
+            labels(&[
+                "--privileged",
+                "--shm-size=1k",
+                "--device=/a:r",
+                "--device-add=a.com/gpu=0:1"
+            ]),
+            [
+                "skep.devices=/a:r,a.com/gpu=0:1",
+                "skep.privileged=true",
+                "skep.shm-size=1024"
+            ]
+        );
+        assert_eq!(
+            labels(&["--privileged=false", "--shm-size=0", "--device-rm=/a"]),
+            ["skep.devices=a.com/gpu=0:1"]
+        );
+    }
+
+    #[test]
     fn force_counts_up() {
         let mut spec = service();
         edits(&["--force"]).apply(&mut spec).unwrap();

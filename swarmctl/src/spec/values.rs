@@ -3,6 +3,7 @@
 use std::{net::IpAddr, time::Duration};
 
 use skep_model::executor::ULIMITS;
+pub use skep_model::units::memory;
 use skep_proto::v1::{
     DiscreteGenericResource, PlacementPreference, SpreadOver, container_spec::Ulimit,
     placement_preference::Preference,
@@ -48,42 +49,6 @@ pub fn cpus(text: &str) -> Result<i64, String> {
         return Err("expected a number of CPUs such as 0.5 or 1/4".to_owned());
     }
     Ok(nano as i64)
-}
-
-/// Reads an amount of memory such as `64MiB`, `64m` or `67108864`. Returns bytes. Units are powers of 1024 in
-/// every spelling.
-pub fn memory(text: &str) -> Result<i64, String> {
-    let expected = || "expected an amount of memory such as 512M or 64MiB".to_owned();
-    // This includes `5e8`, which is a number of bytes.
-    let digits = match text.starts_with(|c: char| c.is_ascii_digit()) && text.parse::<f64>().is_ok()
-    {
-        true => text.len(),
-        false => text
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .unwrap_or(text.len()),
-    };
-    let (number, unit) = text.split_at(digits);
-    let unit = unit.trim().to_ascii_lowercase();
-    let prefix = unit.strip_suffix('b').unwrap_or(&unit);
-    let shift = match prefix.strip_suffix('i').unwrap_or(prefix) {
-        "" if prefix.is_empty() => 0,
-        "k" => 10,
-        "m" => 20,
-        "g" => 30,
-        "t" => 40,
-        "p" => 50,
-        _ => return Err(expected()),
-    };
-    if let Ok(whole) = number.parse::<i64>() {
-        return whole.checked_mul(1 << shift).ok_or_else(expected);
-    }
-    let bytes = number.parse::<f64>().map_err(|_| expected())? * (1_i64 << shift) as f64;
-    // Above this limit, an f64 is not exact.
-    if bytes <= 9e15 {
-        Ok(bytes.round() as i64)
-    } else {
-        Err(expected())
-    }
 }
 
 /// Reads the sum of memory and swap in bytes, or -1 for no limit.

@@ -98,6 +98,18 @@ fn nothing_of_the_host_is_in_reach() {
             "capabilities",
         ),
         (
+            with(json!({"Labels": {"skep.privileged": "true"}})),
+            "skep.privileged",
+        ),
+        (
+            with(json!({"Labels": {"skep.devices": "/dev/sda"}})),
+            "skep.devices",
+        ),
+        (
+            with(json!({"Labels": {"skep.shm-size": "1t"}})),
+            "skep.shm-size",
+        ),
+        (
             with(json!({"Privileges": {"Seccomp": {"Mode": "unconfined"}}})),
             "seccomp",
         ),

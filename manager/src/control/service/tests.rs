@@ -495,6 +495,51 @@ async fn contradictory_settings_are_accepted_with_a_warning() {
 }
 
 #[tokio::test]
+async fn rights_on_the_host_wait_for_the_upgrade_of_all_managers() {
+    let swarm = Swarm::new();
+    let privileged = |spec: &mut ServiceSpec, value: &str| {
+        if let Some(task_spec::Runtime::Container(container)) = &mut spec.task_mut().runtime {
+            container.labels = [("skep.privileged".to_owned(), value.to_owned())].into();
+        }
+    };
+    let mut spec = service_spec("first");
+    privileged(&mut spec, "true");
+    let first = create(&swarm, spec).await;
+    assert!(
+        skep_model::host_access::HostAccess::granted(first.spec().task())
+            .unwrap()
+            .privileged
+    );
+
+    let old = Node {
+        id: "old".to_owned(),
+        role: NodeRole::Manager.into(),
+        description: Some(NodeDescription::default()),
+        ..Default::default()
+    };
+    swarm.put(old).await;
+    let second = create(&swarm, service_spec("second")).await;
+    let misplaced = update(&second, |spec| {
+        spec.annotations_mut().labels =
+            [("skep.devices".to_owned(), "/dev/fuse".to_owned())].into();
+    });
+    for (request, expected) in [
+        (
+            update(&second, |spec| privileged(spec, "true")),
+            "upgrade all managers",
+        ),
+        (
+            update(&second, |spec| privileged(spec, "yes")),
+            "true or false",
+        ),
+        (misplaced, "belongs to the container"),
+    ] {
+        let (_, why) = refusal(swarm.control.update_service(ask(request)).await);
+        assert!(why.contains(expected), "{why}");
+    }
+}
+
+#[tokio::test]
 async fn a_service_that_an_engine_has_stored_with_odd_values_can_shrink() {
     let swarm = Swarm::new();
     let mut spec = service_spec("web");

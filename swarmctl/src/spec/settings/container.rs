@@ -3,6 +3,10 @@
 use std::time::Duration;
 
 use clap::{Args, value_parser};
+use skep_model::{
+    host_access::Device,
+    labels::{DEVICES, PRIVILEGED, SHM_SIZE},
+};
 use skep_proto::v1::ContainerSpec;
 
 use super::capabilities;
@@ -60,6 +64,19 @@ pub struct ContainerFlags {
     /// Drop a kernel capability, or undo an earlier --cap-add
     #[arg(long, value_name = "CAPABILITY", value_parser = capabilities::name)]
     pub cap_drop: Vec<String>,
+    /// Give the containers all capabilities and devices of their node
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
+        default_missing_value = "true")]
+    pub privileged: Option<bool>,
+    /// Add a device of the node: /PATH[:/PATH][:rwm], or a CDI name such as nvidia.com/gpu=all
+    #[arg(long, visible_alias = "device-add", value_name = "DEVICE", value_parser = device)]
+    pub device: Vec<String>,
+    /// Remove a device, by its path on the node or its CDI name
+    #[arg(long, value_name = "DEVICE")]
+    pub device_rm: Vec<String>,
+    /// Size of /dev/shm, 0 for the default [default: 64MiB]
+    #[arg(long, value_name = "BYTES", value_parser = values::memory)]
+    pub shm_size: Option<i64>,
 }
 
 impl ContainerFlags {
@@ -93,8 +110,46 @@ impl ContainerFlags {
         if !self.cap_add.is_empty() || !self.cap_drop.is_empty() {
             capabilities::change(container, &self.cap_add, &self.cap_drop);
         }
+        self.apply_labels(container)
+    }
+
+    /// Applies the settings that Swarm has no field for.
+    fn apply_labels(&self, container: &mut ContainerSpec) -> Result<(), Error> {
+        let old = container
+            .labels
+            .get(DEVICES.name)
+            .cloned()
+            .unwrap_or_default();
+        let mut devices: Vec<_> = old.split(',').map(str::trim).collect();
+        for name in &self.device_rm {
+            let is_meant = |it: &&str| it == name || it.split(':').next() == Some(name);
+            if !devices.iter().any(is_meant) {
+                let text = format!("--device-rm: the service has no device {name}");
+                return Err(Error::Usage(text));
+            }
+            devices.retain(|it| !is_meant(it));
+        }
+        devices.retain(|old| !old.is_empty() && self.device.iter().all(|new| new != old));
+        devices.extend(self.device.iter().map(String::as_str));
+        let mut change = |name: &str, value: String, default: &str| match value == default {
+            true => container.labels.remove(name),
+            false => container.labels.insert(name.to_owned(), value),
+        };
+        if !self.device.is_empty() || !self.device_rm.is_empty() {
+            change(DEVICES.name, devices.join(","), "");
+        }
+        if let Some(privileged) = self.privileged {
+            change(PRIVILEGED.name, privileged.to_string(), "false");
+        }
+        if let Some(size) = self.shm_size {
+            change(SHM_SIZE.name, size.to_string(), "0");
+        }
         Ok(())
     }
+}
+
+fn device(text: &str) -> Result<String, String> {
+    Device::parse(text).map(|_| text.to_owned())
 }
 
 fn set<T: Clone>(place: &mut T, said: Option<&T>) {

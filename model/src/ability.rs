@@ -1,0 +1,153 @@
+//! The settings of containers that not every node supports. The scheduler places a task where its settings work.
+
+use skep_proto::v1::{
+    ContainerSpec, Driver, Mount, Node, NodeDescription, TaskSpec, container_spec::Isolation,
+    mount::bind_options::Propagation, privileges::seccomp_opts::SeccompMode,
+};
+
+use crate::{
+    executor::{self, OCI, PLUGIN, PROCESS},
+    host_access::HostAccess,
+    node::{has_plugin, label},
+    service::container,
+};
+
+/// The engine label with the abilities of a Skep node, separated by commas.
+pub const LABEL: &str = "skep.abilities";
+
+/// A group of settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ability {
+    /// Privileged containers, devices, and the size of `/dev/shm`.
+    HostAccess,
+    /// A terminal, and an open standard input.
+    Terminal,
+    /// Options of local volumes, and subpaths.
+    VolumeOptions,
+    /// Other options of log files than their size and number.
+    LogOptions,
+    /// A filter for system calls that the service defines.
+    SeccompProfiles,
+    /// Mounts that a container shares with the host.
+    SharedMounts,
+    /// SELinux labels.
+    Selinux,
+    /// A connection to syslog over TLS.
+    SyslogTls,
+    /// Isolation and credential specs.
+    Windows,
+}
+
+impl Ability {
+    /// All abilities.
+    pub const ALL: [Self; 9] = [
+        Self::HostAccess,
+        Self::Terminal,
+        Self::VolumeOptions,
+        Self::LogOptions,
+        Self::SeccompProfiles,
+        Self::SharedMounts,
+        Self::Selinux,
+        Self::SyslogTls,
+        Self::Windows,
+    ];
+
+    /// Returns the word in the label, the name for users, and the nodes that have the ability.
+    fn texts(self) -> (&'static str, &'static str, &'static str) {
+        const NEWER: &str = "a Docker engine or a newer swarmd";
+        const RUNTIME: &str = "a Docker engine, or swarmd with the runtime crun or runc";
+        const ENGINE: &str = "a Docker engine";
+        match self {
+            Self::HostAccess => (
+                "host-access",
+                "privileged, devices or shm-size",
+                "a current swarmd, because engines in a swarm cannot set them",
+            ),
+            Self::Terminal => ("terminal", "a terminal or an open input", NEWER),
+            Self::VolumeOptions => ("volume-options", "volume options or a subpath", NEWER),
+            Self::LogOptions => ("log-options", "further log options", NEWER),
+            Self::SeccompProfiles => ("seccomp", "a seccomp profile of its own", RUNTIME),
+            Self::SharedMounts => ("shared-mounts", "a shared mount", RUNTIME),
+            Self::Selinux => ("selinux", "SELinux labels", ENGINE),
+            Self::SyslogTls => ("syslog-tls", "syslog over TLS", ENGINE),
+            Self::Windows => ("windows", "settings of Windows", "an engine in the swarm"),
+        }
+    }
+
+    /// Returns a sentence that tells users which node a task with this ability needs.
+    pub fn advice(self) -> String {
+        let (_, what, nodes) = self.texts();
+        format!("a task with {what} needs {nodes}")
+    }
+
+    /// Returns the abilities that a task needs.
+    pub fn needed(task: &TaskSpec) -> Vec<Self> {
+        let Some(spec) = container(task) else {
+            return Vec::new();
+        };
+        let is_needed = |it: &Self| it.is_needed(spec, task.log_driver.as_ref());
+        Self::ALL.into_iter().filter(is_needed).collect()
+    }
+
+    fn is_needed(self, spec: &ContainerSpec, log: Option<&Driver>) -> bool {
+        let privileges = spec.privileges.as_ref();
+        match self {
+            Self::HostAccess => !HostAccess::asked(spec).is_empty(),
+            Self::Terminal => spec.tty || spec.open_stdin,
+            Self::VolumeOptions => spec.mounts.iter().any(has_volume_options),
+            Self::LogOptions => log.is_some_and(|log| {
+                matches!(&*log.name, "" | "json-file" | "local")
+                    && (log.options.keys()).any(|it| !matches!(&**it, "max-size" | "max-file"))
+            }),
+            Self::SeccompProfiles => executor::seccomp_mode(spec) == SeccompMode::Custom,
+            Self::SharedMounts => spec.mounts.iter().any(is_shared),
+            Self::Selinux => {
+                let context = privileges.and_then(|it| it.selinux_context.as_ref());
+                context.is_some_and(|it| {
+                    let parts = [&it.user, &it.role, &it.r#type, &it.level];
+                    parts.iter().any(|part| !part.is_empty())
+                })
+            }
+            Self::SyslogTls => log
+                .and_then(|log| log.options.get("syslog-address"))
+                .is_some_and(|address| address.starts_with("tcp+tls:")),
+            Self::Windows => {
+                spec.isolation() != Isolation::Default
+                    || privileges.and_then(executor::credential_spec).is_some()
+            }
+        }
+    }
+
+    /// Whether a node has this ability. A node without the label is a Docker engine or has an older version.
+    pub fn is_on(self, node: &Node) -> bool {
+        match label(node, LABEL) {
+            Some(words) => words.split(',').any(|it| it == self.texts().0),
+            None => {
+                let has_engine =
+                    !has_plugin(node, PLUGIN, OCI) && !has_plugin(node, PLUGIN, PROCESS);
+                has_engine && self != Self::HostAccess
+            }
+        }
+    }
+}
+
+/// Whether a bind mount passes the mounts of the container on to the host.
+pub fn is_shared(mount: &Mount) -> bool {
+    let propagation = mount.bind_options.unwrap_or_default().propagation();
+    matches!(propagation, Propagation::Shared | Propagation::Rshared)
+}
+
+fn has_volume_options(mount: &Mount) -> bool {
+    mount.volume_options.as_ref().is_some_and(|options| {
+        let driver = options.driver_config.as_ref();
+        !options.subpath.is_empty() || driver.is_some_and(|it| !it.options.is_empty())
+    })
+}
+
+/// Adds the abilities of an executor to the description of its node.
+pub fn report(description: &mut NodeDescription, abilities: impl IntoIterator<Item = Ability>) {
+    let words: Vec<_> = abilities.into_iter().map(|it| it.texts().0).collect();
+    if let Some(engine) = &mut description.engine {
+        engine.labels.insert(LABEL.to_owned(), words.join(","));
+    }
+}

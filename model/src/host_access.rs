@@ -1,0 +1,247 @@
+//! What Swarm has no field for: privileged containers, devices, and the size of `/dev/shm`.
+//!
+//! Labels of the container set these. They are part of the task's spec, so a change replaces the tasks.
+//!
+//! Earlier versions let teams with limited rights set any label. So the labels that give rights on the host count only
+//! in a spec with a mark, which the leader adds when it accepts them. No version has let a team set that mark.
+
+use skep_proto::v1::{ContainerSpec, ResourceReference, TaskSpec};
+
+use crate::{
+    labels::{DEVICES, Owner, PRIVILEGED, SETTINGS, SHM_SIZE, Value, problem},
+    service::container,
+};
+
+/// The ID of the reference that marks a spec. Docker's API does not show references, and dispatchers skip this type.
+const MARK: &str = "skep.host-access";
+/// The largest number of devices in the label.
+const MAX_DEVICES: usize = 256;
+
+/// The settings of a container.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HostAccess {
+    /// Whether the container has all capabilities and devices, and no filter for system calls.
+    pub privileged: bool,
+    /// The devices that it has in addition to the usual ones.
+    pub devices: Vec<Device>,
+    /// The size of `/dev/shm` in bytes.
+    pub shm_size: Option<i64>,
+}
+
+/// A device, in the forms of `docker run --device`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Device {
+    /// A device file, or a directory of them.
+    Path {
+        /// The path on the node.
+        source: String,
+        /// The path in the container.
+        target: String,
+        /// Some of the letters `r` (read), `w` (write) and `m` (create the file).
+        access: String,
+    },
+    /// A device of the Container Device Interface, such as `nvidia.com/gpu=0`.
+    Cdi(String),
+}
+
+/// An amount of memory in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Size(pub i64);
+
+impl Value for Size {
+    const FORM: &'static str = "a size such as 256m";
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let size = crate::units::memory(text).ok().filter(|it| *it > 0);
+        size.map(Self)
+            .ok_or_else(|| format!("'{text}' is not {}", Self::FORM))
+    }
+}
+
+impl Device {
+    /// Reads `PATH[:PATH][:rwm]` or `VENDOR/CLASS=NAME`.
+    ///
+    /// # Errors
+    /// Names these forms.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let is_access = |it: &str| {
+            (1..=3).contains(&it.len()) && it.bytes().all(|letter| b"rwm".contains(&letter))
+        };
+        let is_path = |it: &str| it.starts_with('/') && !it.contains(['\0', ',']);
+        let is_name = |it: &str| {
+            it.starts_with(|first: char| first.is_ascii_alphanumeric())
+                && (it.bytes()).all(|byte| byte.is_ascii_alphanumeric() || b"_-.:".contains(&byte))
+        };
+        if let Some((vendor, rest)) = text.split_once('/')
+            && let Some((class, name)) = rest.split_once('=')
+            && [vendor, class, name].into_iter().all(is_name)
+        {
+            return Ok(Self::Cdi(text.to_owned()));
+        }
+        let (source, target, access) = match text.split(':').collect::<Vec<_>>()[..] {
+            [path] => (path, path, "rwm"),
+            [path, access] if is_access(access) => (path, path, access),
+            [source, target] => (source, target, "rwm"),
+            [source, target, access] => (source, target, access),
+            _ => ("", "", ""),
+        };
+        if !(is_path(source) && is_path(target) && is_access(access)) {
+            return Err(format!(
+                "'{text}' is not a device; write /PATH[:/PATH][:rwm], or VENDOR/CLASS=NAME for a CDI device"
+            ));
+        }
+        Ok(Self::Path {
+            source: source.to_owned(),
+            target: target.to_owned(),
+            access: access.to_owned(),
+        })
+    }
+}
+
+impl Value for Vec<Device> {
+    const FORM: &'static str = "devices such as `/dev/fuse,nvidia.com/gpu=all`";
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let devices = text.split(',').map(str::trim).filter(|it| !it.is_empty());
+        if devices.clone().count() > MAX_DEVICES {
+            return Err(format!(
+                "more than {MAX_DEVICES} devices; name their directory instead"
+            ));
+        }
+        devices.map(Device::parse).collect()
+    }
+}
+
+impl HostAccess {
+    /// Returns what the labels of a container ask for. A value that cannot be read counts as absent.
+    pub fn asked(spec: &ContainerSpec) -> Self {
+        Self {
+            privileged: PRIVILEGED.get(&spec.labels).unwrap_or_default(),
+            devices: DEVICES.get(&spec.labels).unwrap_or_default(),
+            shm_size: SHM_SIZE.get(&spec.labels).map(|size| size.0),
+        }
+    }
+
+    /// Returns what a task gets.
+    ///
+    /// # Errors
+    /// When a value cannot be read, or the leader has not accepted it.
+    pub fn granted(task: &TaskSpec) -> Result<Self, String> {
+        let Some(spec) = container(task) else {
+            return Ok(Self::default());
+        };
+        let mut labels = spec.labels.iter();
+        if let Some(why) = labels.find_map(|(name, value)| problem(Owner::Container, name, value)) {
+            return Err(why);
+        }
+        if rights(task).is_some() && !is_marked(task) {
+            return Err(format!(
+                "a Docker manager or an older swarmd has stored the label {PRIVILEGED} or {DEVICES} without checking who \
+                 set it; remove it from the service, and set it again"
+            ));
+        }
+        Ok(Self::asked(spec))
+    }
+
+    /// Whether the container has none of these settings.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// Returns the first of these labels that a container has, with any value.
+pub fn first_label(spec: &ContainerSpec) -> Option<&'static str> {
+    let settings = SETTINGS.iter();
+    let mut settings = settings.filter(|it| it.owners.contains(&Owner::Container));
+    let found = settings.find(|it| spec.labels.contains_key(it.name));
+    found.map(|it| it.name)
+}
+
+/// Returns the settings that give rights on the host, if there are any.
+fn rights(task: &TaskSpec) -> Option<(bool, Vec<Device>)> {
+    let access = HostAccess::asked(container(task)?);
+    (access.privileged || !access.devices.is_empty()).then_some((access.privileged, access.devices))
+}
+
+fn is_marked(task: &TaskSpec) -> bool {
+    let mut references = task.resource_references.iter();
+    references.any(|it| it.resource_id == MARK)
+}
+
+/// Gives a spec its mark, or removes it. Unchanged labels keep the state that they have in `stored`. Returns whether the
+/// spec has new rights.
+pub fn admit(task: &mut TaskSpec, stored: Option<&TaskSpec>) -> bool {
+    let asked = rights(task);
+    let is_new = asked.is_some() && asked != stored.and_then(rights);
+    task.resource_references.retain(|it| it.resource_id != MARK);
+    if is_new || (asked.is_some() && stored.is_some_and(is_marked)) {
+        task.resource_references.push(ResourceReference {
+            resource_id: MARK.to_owned(),
+            ..Default::default()
+        });
+    }
+    is_new
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::v1::task_spec::Runtime;
+
+    use super::*;
+
+    fn task(labels: &[(&str, &str)]) -> TaskSpec {
+        let labels = labels.iter().map(|&(a, b)| (a.to_owned(), b.to_owned()));
+        TaskSpec {
+            runtime: Some(Runtime::Container(ContainerSpec {
+                labels: labels.collect(),
+                ..Default::default()
+            })),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_label_from_before_an_upgrade_gives_no_rights() {
+        let stored = task(&[(PRIVILEGED.name, "true")]);
+        let mut changed = task(&[(PRIVILEGED.name, "true"), ("other", "")]);
+        assert!(!admit(&mut changed, Some(&stored)));
+        for spec in [&stored, &changed] {
+            assert!(HostAccess::granted(spec).unwrap_err().contains("again"));
+        }
+    }
+
+    #[test]
+    fn accepted_rights_last_as_long_as_their_labels() {
+        let mut stored = task(&[(DEVICES.name, "/dev/fuse")]);
+        assert!(admit(&mut stored, None));
+        assert_eq!(HostAccess::granted(&stored).unwrap().devices.len(), 1);
+        let mut again = task(&[(DEVICES.name, "/dev/fuse")]);
+        assert!(!admit(&mut again, Some(&stored)));
+        assert_eq!(again, stored, "the same request replaces no task");
+        again.runtime = task(&[]).runtime;
+        admit(&mut again, Some(&stored));
+        assert_eq!(again, task(&[]));
+    }
+
+    #[test]
+    fn devices_are_written_as_for_docker() {
+        let path = |source: &str, target: &str, access: &str| Device::Path {
+            source: source.to_owned(),
+            target: target.to_owned(),
+            access: access.to_owned(),
+        };
+        assert_eq!(
+            Vec::<Device>::parse("/a, /a:r,/a:/b,/a:/b:rw,nvidia.com/gpu=0:1,").unwrap(),
+            [
+                path("/a", "/a", "rwm"),
+                path("/a", "/a", "r"),
+                path("/a", "/b", "rwm"),
+                path("/a", "/b", "rw"),
+                Device::Cdi("nvidia.com/gpu=0:1".to_owned())
+            ]
+        );
+        for wrong in ["fuse", "/a:b", "/a:/b:x", "/a:/b:r:w", "/a:", "a/b=", "a=b"] {
+            assert!(Device::parse(wrong).is_err(), "{wrong}");
+        }
+    }
+}
