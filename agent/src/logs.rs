@@ -25,7 +25,7 @@ use tonic::{Code, Status, transport::Channel};
 
 use crate::{
     error::Error,
-    executor::{Executor, Failure, LogLine},
+    executor::{Executor, Failure, LogLine, local::logs::Routing},
     worker::{self, MatchingTask},
 };
 
@@ -134,8 +134,8 @@ async fn publish(
     }
 }
 
-/// A line with its origin. `None` marks the end of a task's log.
-type Line = Option<(LogContext, Result<LogLine, Failure>)>;
+/// A line with its origin and its details. `None` marks the end of a task's log.
+type Line = Option<(LogContext, Vec<v1::LogAttr>, Result<LogLine, Failure>)>;
 
 impl Source {
     /// Sends all lines of a subscription, and then a message that closes it.
@@ -225,19 +225,21 @@ impl Source {
         let lines = self.executor.logs(&context, options)?;
         // The log of a task that has not started looks like that of a task that has ended. So a follower waits until
         // the task starts or is removed.
-        let started = async move {
-            if follow {
-                let _ = state.wait_for(|state| *state >= TaskState::Starting).await;
-            }
-            lines
-        };
-        let lines = stream::once(started).flatten();
         let origin = LogContext {
             service_id: context.task.service_id.clone(),
             node_id: self.node_id.clone(),
             task_id: context.task.id.clone(),
         };
-        let lines = lines.map(move |line| Some((origin.clone(), line)));
+        let started = async move {
+            if follow {
+                let _ = state.wait_for(|state| *state >= TaskState::Starting).await;
+            }
+            let routing =
+                Routing::load(&context.dir).or_else(|| Routing::of(&context.task, None).ok());
+            let details = routing.unwrap_or_default().details();
+            lines.map(move |line| Some((origin.clone(), details.clone(), line)))
+        };
+        let lines = stream::once(started).flatten();
         Some(lines.chain(stream::once(async { None })).boxed())
     }
 }
@@ -255,17 +257,18 @@ fn gather(first: Line, streams: &mut SelectAll<BoxStream<'static, Line>>) -> Vec
     let mut next = Some(first);
     while let Some(line) = next {
         match line {
-            Some((context, Ok(line))) => {
-                bytes += line.data.len();
+            Some((context, attrs, Ok(line))) => {
+                let details = attrs.iter().map(|it| it.key.len() + it.value.len());
+                bytes += line.data.len() + details.sum::<usize>();
                 messages.push(LogMessage {
                     context: Some(context),
                     timestamp: Some(line.timestamp),
                     stream: line.stream.into(),
                     data: line.data,
-                    attrs: Vec::new(),
+                    attrs,
                 });
             }
-            Some((context, Err(failure))) => {
+            Some((context, _, Err(failure))) => {
                 tracing::warn!(task_id = context.task_id, %failure, "a task's log cannot be read");
             }
             // The caller can now read the log of the next task.

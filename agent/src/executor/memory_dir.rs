@@ -20,16 +20,22 @@ const PLACES: [&str; 2] = ["/run", "/dev/shm"];
 const MEMORY: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// Creates the directory of a task. An existing one is removed first. If no file system in memory
-/// is available, the directory is `fallback`, which is on disk.
+/// is available, the directory is `fallback`, which is on disk. With `has_program`, a file system that
+/// allows programs is preferred. `/run` usually does not.
 ///
 /// This function is not async, so it cannot be cancelled. A cancelled call could otherwise write
 /// files after [`remove`].
-pub(super) fn make(task_id: &str, fallback: &Path) -> io::Result<PathBuf> {
+pub(super) fn make(task_id: &str, fallback: &Path, has_program: bool) -> io::Result<PathBuf> {
     remove(task_id, Some(fallback))?;
     // The directory must not exist yet. Every user can write to some of these places, and could
     // have created it.
     let new = |dir: &Path| DirBuilder::new().mode(0o700).create(dir);
-    if let Some(dir) = in_memory(task_id).find(|dir| is_memory(dir) && new(dir).is_ok()) {
+    let mut places: Vec<_> = in_memory(task_id).collect();
+    places.sort_by_key(|dir| has_program && forbids_programs(dir));
+    if let Some(dir) = places
+        .into_iter()
+        .find(|dir| is_memory(dir) && new(dir).is_ok())
+    {
         return Ok(dir);
     }
     tracing::warn!(
@@ -104,6 +110,11 @@ fn is_memory(path: &Path) -> bool {
     })
 }
 
+fn forbids_programs(path: &Path) -> bool {
+    let parent = path.parent().map(rustix::fs::statvfs).and_then(Result::ok);
+    parent.is_some_and(|it| it.f_flag.contains(rustix::fs::StatVfsMountFlags::NOEXEC))
+}
+
 fn is_ours(dir: &Path) -> bool {
     // If the daemon runs as root, the directory may belong to the user of the task.
     fs::symlink_metadata(dir)
@@ -122,7 +133,7 @@ mod tests {
         let fallback = disk.path().join("files");
         let task_id = skep_proto::id::random();
         assert_eq!(find(&task_id, &fallback), None);
-        let dir = make(&task_id, &fallback).unwrap();
+        let dir = make(&task_id, &fallback, false).unwrap();
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o7777;
         assert_eq!(mode(&dir), 0o700);
         if is_memory(Path::new("/dev/shm/x")) {
@@ -136,7 +147,7 @@ mod tests {
         assert_eq!(find(&task_id, &fallback), Some(dir.clone()));
 
         // The directory already exists, for example after an interrupted start.
-        assert_eq!(make(&task_id, &fallback).unwrap(), dir);
+        assert_eq!(make(&task_id, &fallback, false).unwrap(), dir);
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
         remove(&task_id, Some(&fallback)).unwrap();
         assert!(!dir.exists());
@@ -153,7 +164,7 @@ mod tests {
         let task_id = skep_proto::id::random();
         // If this fails, the daemon cannot create its directory there either.
         in_memory(&task_id).for_each(|link| drop(symlink(&theirs, link)));
-        let made = make(&task_id, &fallback);
+        let made = make(&task_id, &fallback, false);
         let found = find(&task_id, &fallback);
         let removed = remove(&task_id, Some(&fallback));
         in_memory(&task_id).for_each(|link| drop(fs::remove_file(link)));

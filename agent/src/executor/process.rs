@@ -24,13 +24,16 @@ pub use super::local::launcher::Launcher;
 use std::path::Path;
 
 use futures_util::stream::BoxStream;
-use skep_model::executor;
+use skep_model::{
+    ability::{self, Ability},
+    executor,
+};
 use skep_proto::v1;
 
 use self::{host::Host, spec::ProcessSpec, task::ProcessTask};
 use super::{
     Controller, Executor, Failure, LogLine, TaskContext,
-    local::{LocalController, logs},
+    local::{LocalController, logs, signal},
 };
 
 /// Runs tasks as processes of this host.
@@ -63,13 +66,15 @@ impl Executor for ProcessExecutor {
                 plugin(executor::PLUGIN, executor::PROCESS),
                 // Processes use the network of their host. They cannot join any other.
                 plugin("Network", "host"),
-                plugin("Log", "json-file"),
-                plugin("Log", "local"),
             ];
+            let drivers = logs::DRIVERS.map(|name| plugin("Log", name));
+            engine.plugins.extend(drivers);
         }
+        ability::report(description, [Ability::LogOptions]);
     }
 
     fn resume(&self, _node_id: &str, state_dir: &Path, tasks: &[String]) {
+        signal::catch_ignored();
         if let Err(error) = marks::end_unknown(state_dir, tasks) {
             tracing::error!(%error, "cannot end the processes of removed tasks");
         }

@@ -124,7 +124,8 @@ pub(crate) fn write(
     if files.is_empty() {
         return Ok(Vec::new());
     }
-    let dir = memory_dir::make(task_id, &dir.join("files")).map_err(|error| {
+    let has_program = files.iter().any(|file| file.mode & 0o111 != 0);
+    let dir = memory_dir::make(task_id, &dir.join("files"), has_program).map_err(|error| {
         FileError::Other(format!(
             "cannot create files for secrets and configs: {error}"
         ))

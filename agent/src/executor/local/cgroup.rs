@@ -78,6 +78,25 @@ impl Cgroups {
         })
     }
 
+    /// Whether the kernel can limit the swap of a task.
+    pub(crate) fn limits_swap(&self) -> bool {
+        if !self.unified {
+            return self
+                .root
+                .join("memory/memory.memsw.limit_in_bytes")
+                .exists();
+        }
+        self.enable("memory").is_ok() && self.base("memory").join("memory.swap.max").exists()
+    }
+
+    /// Keeps a task from using swap. Only version 2 has a file for this.
+    pub(crate) fn forbid_swap(&self, task_id: &str) -> io::Result<()> {
+        fs::write(
+            self.base("memory").join(task_id).join("memory.swap.max"),
+            "0",
+        )
+    }
+
     fn base(&self, controller: &str) -> PathBuf {
         if self.unified {
             self.root.join("skep")

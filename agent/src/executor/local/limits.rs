@@ -8,7 +8,7 @@ use skep_proto::v1;
 use super::cgroup::GroupLimits;
 
 /// The names of resource limits without the prefix `RLIMIT_`.
-const RESOURCES: [(&str, Resource); 15] = [
+const RESOURCES: [(&str, Resource); 16] = [
     ("as", Resource::As),
     ("core", Resource::Core),
     ("cpu", Resource::Cpu),
@@ -22,6 +22,7 @@ const RESOURCES: [(&str, Resource); 15] = [
     ("nproc", Resource::Nproc),
     ("rss", Resource::Rss),
     ("rtprio", Resource::Rtprio),
+    ("rttime", Resource::Rttime),
     ("sigpending", Resource::Sigpending),
     ("stack", Resource::Stack),
 ];
@@ -42,7 +43,9 @@ impl Limits {
     pub(crate) fn of(task: &v1::Task, spec: &v1::ContainerSpec) -> Result<Self, String> {
         let mut ulimits = Vec::new();
         for ulimit in &spec.ulimits {
-            let known = RESOURCES.iter().find(|(name, _)| *name == ulimit.name);
+            let known = RESOURCES
+                .iter()
+                .find(|(name, _)| ulimit.name.eq_ignore_ascii_case(name));
             let Some((name, _)) = known else {
                 return Err(format!(
                     "ulimit {:?} is not known on this host",
@@ -137,6 +140,14 @@ fn resource(name: &str) -> Result<Resource, String> {
     known
         .map(|(_, resource)| *resource)
         .ok_or_else(|| format!("ulimit {name:?} is not known on this host"))
+}
+
+/// Keeps a new process from inheriting the daemon's protection against the OOM killer.
+pub(crate) fn reset_score(pid: Pid) {
+    if own_score() < 0 {
+        // An error means that the process has ended.
+        let _ = fs::write(format!("/proc/{}/oom_score_adj", pid.as_raw_nonzero()), "0");
+    }
 }
 
 fn own_score() -> i64 {

@@ -4,22 +4,29 @@
 //! While no daemon runs, the output waits in the pipes. If a pipe is full, the task is blocked until the next daemon
 //! reads it.
 //!
-//! The daemon adds a timestamp to each line and writes it to files, which are rotated by size.
+//! The daemon adds a timestamp to each line and writes it to files, which are rotated by size. With the drivers
+//! `journald` and `syslog`, it also forwards the lines.
 
 mod collector;
 mod files;
+mod forwarder;
 pub(crate) mod line;
 mod options;
 pub(crate) mod pieces;
 mod reader;
+mod routing;
 
 pub(crate) use self::reader::read;
 pub(crate) use self::{
     collector::{Collector, Pipes},
     options::Options,
+    routing::{ImageFacts, Routing},
 };
 
 use std::{fs, io, path::Path};
+
+/// The names of the log drivers.
+pub(crate) const DRIVERS: [&str; 4] = ["journald", "json-file", "local", "syslog"];
 
 /// This file exists if the log is complete.
 pub(crate) const END: &str = "log.end";

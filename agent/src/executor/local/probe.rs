@@ -3,6 +3,7 @@
 use std::{
     io::{self, PipeReader},
     os::fd::OwnedFd,
+    path::PathBuf,
     process::{Command, ExitStatus},
     time::Duration,
 };
@@ -10,7 +11,7 @@ use std::{
 use rustix::process::{Pid, Signal};
 use tokio::{io::AsyncReadExt as _, net::unix::pipe::Receiver, time::timeout};
 
-use super::handle;
+use super::{handle, procfs};
 
 /// The number of bytes of a check's output that an error contains.
 const MAX_OUTPUT: usize = 500;
@@ -40,6 +41,8 @@ pub(crate) struct Probe {
     group: Pid,
     pipe: Receiver,
     output: Vec<u8>,
+    /// A file with the ID of a descendant that has left the group.
+    pid_file: Option<PathBuf>,
 }
 
 impl Probe {
@@ -69,9 +72,24 @@ impl Probe {
             group,
             pipe,
             output: Vec::new(),
+            pid_file: None,
         };
         release(group)?;
         Ok(probe)
+    }
+
+    /// Also kills the process whose ID is in this file. A runtime starts it in a session of its own.
+    pub(crate) fn with_pid_file(mut self, path: PathBuf) -> Self {
+        self.pid_file = Some(path);
+        self
+    }
+
+    /// Returns the process of the file, if its parent is in the group. Otherwise the file is from an earlier check.
+    fn detached(&self) -> Option<Pid> {
+        let text = std::fs::read_to_string(self.pid_file.as_ref()?).ok()?;
+        let pid = Pid::from_raw(text.trim().parse().ok().filter(|it| *it > 0)?)?;
+        let parent = procfs::stat(Pid::from_raw(procfs::stat(pid)?.ppid)?)?;
+        (parent.pgrp == self.group.as_raw_pid()).then_some(pid)
     }
 
     async fn wait(&mut self) -> io::Result<ExitStatus> {
@@ -97,6 +115,11 @@ impl Drop for Probe {
     fn drop(&mut self) {
         // After the child was reaped, its process ID can belong to another process.
         if self.child.id().is_some() {
+            if let Some(pid) = self.detached() {
+                handle::kill_group(pid, Signal::KILL);
+                // An error means that the process has ended.
+                let _ = rustix::process::kill_process(pid, Signal::KILL);
+            }
             handle::kill_group(self.group, Signal::KILL);
         }
     }

@@ -151,7 +151,8 @@ pub(super) fn place(
         return remove(task_id, dir).map_err(|error| format!("cannot remove old files: {error}"));
     }
     let trouble = |error| format!("cannot make files for secrets and configs: {error}");
-    let root = memory_dir::make(task_id, &on_disk(dir)).map_err(trouble)?;
+    let has_program = files.iter().any(|file| file.mode & 0o111 != 0);
+    let root = memory_dir::make(task_id, &on_disk(dir), has_program).map_err(trouble)?;
     if root == on_disk(dir) && owner.is_some() {
         return Err(
             "secrets and configs cannot be given to another user: neither /run nor /dev/shm is in \

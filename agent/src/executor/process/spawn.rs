@@ -21,6 +21,7 @@ use super::{
 };
 use crate::executor::local::{
     handle::{ProcessHandle, kill_group},
+    limits,
     logs::Pipes,
     procfs,
     record::{ProcessIdentity, Record},
@@ -150,8 +151,9 @@ impl<'a> Start<'a> {
         Ok((command, socket))
     }
 
-    /// Sets the limits of a spawned launcher, and then lets it run the command. Does nothing without a launcher.
+    /// Sets the limits of a spawned launcher, and then lets it run the command. Without a launcher, the command runs already.
     pub(super) fn release(&self, pid: Pid, socket: Option<UnixStream>) -> Result<(), String> {
+        limits::reset_score(pid);
         let Some(socket) = socket else {
             return Ok(());
         };

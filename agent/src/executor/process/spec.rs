@@ -35,6 +35,7 @@ pub(super) struct ProcessSpec {
     pub(super) files: Vec<File>,
     pub(super) groups: Vec<String>,
     pub(super) limits: Limits,
+    pub(super) routing: logs::Routing,
 }
 
 impl ProcessSpec {
@@ -102,6 +103,7 @@ impl ProcessSpec {
             files: files::of(spec)?,
             groups: spec.groups.clone(),
             limits: Limits::of(task, spec)?,
+            routing: logs::Routing::of(task, None)?,
         };
         if process.strings().any(|string| string.contains('\0')) {
             return Err("the command, environment or directory has a zero byte in it".to_owned());

@@ -36,6 +36,7 @@ impl ProcessTask {
     pub(super) fn create(&self, spec: &ProcessSpec) -> Result<(), String> {
         let owner = user::resolve(&spec.user)?;
         let id = &self.task_id;
+        spec.routing.save(&self.dir)?;
         files::place(&spec.files, id, &self.dir, &self.dependencies, owner)?;
         self.host.cgroups.create(id, &spec.limits.group)
     }

@@ -25,7 +25,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{Options, files::Writer, pieces::Pieces};
+use super::{Options, Routing, files::Writer, forwarder::Forwarder, pieces::Pieces};
 
 /// The size of a pipe in bytes, four times the kernel's default. A task can write this much while no daemon runs.
 const PIPE_SIZE: usize = 256 << 10;
@@ -157,6 +157,7 @@ impl Collector {
         let (ended, receiver) = oneshot::channel();
         let work = Work {
             writer: Some(Writer::open(dir, options)?),
+            forwarder: Routing::load(dir).and_then(Forwarder::start),
             dir: dir.to_owned(),
             stdout: Stream::new(pipes.stdout, LogStream::Stdout)?,
             stderr: Stream::new(pipes.stderr, LogStream::Stderr)?,
@@ -192,6 +193,7 @@ impl Drop for Collector {
 struct Work {
     /// `None` while a thread writes.
     writer: Option<Writer>,
+    forwarder: Option<Forwarder>,
     dir: std::path::PathBuf,
     stdout: Stream,
     stderr: Stream,
@@ -220,6 +222,9 @@ impl Work {
             stream.rest(&mut lines);
         }
         self.write(&mut lines).await;
+        if let Some(forwarder) = self.forwarder.take() {
+            forwarder.finish().await;
+        }
         if is_paused {
             return;
         }
@@ -246,6 +251,9 @@ impl Work {
             return;
         };
         self.writer = Some(writer);
+        if let Some(forwarder) = &self.forwarder {
+            forwarder.send(&taken).await;
+        }
         taken.clear();
         *lines = taken;
         if let Err(error) = done {

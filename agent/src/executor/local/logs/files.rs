@@ -1,11 +1,14 @@
-//! The files of a log. `log` is the newest one, `log.1` the previous one, and so on.
+//! The files of a log. `log` is the newest one, `log.1` the previous one, and so on. A compressed file keeps its
+//! name.
 
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read as _, Seek as _, SeekFrom, Write as _},
-    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+    os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
+
+use flate2::{Compression, GzBuilder, read::GzDecoder};
 
 use super::Options;
 
@@ -84,7 +87,71 @@ impl Writer {
         }
         self.file = open_append(&path(&self.dir, 0))?;
         self.size = 0;
+        if self.options.compress && self.options.max_files > 1 {
+            compress(&path(&self.dir, 1))?;
+        }
         Ok(())
+    }
+}
+
+/// Replaces a file by its compressed form. The header keeps the old inode number, by which followers find their place.
+fn compress(path: &Path) -> io::Result<()> {
+    let mut plain = File::open(path)?;
+    let beside = path.with_extension("new");
+    let packed = open_append(&beside)?;
+    packed.set_len(0)?;
+    let header = GzBuilder::new().comment(plain.metadata()?.ino().to_string());
+    let mut encoder = header.write(packed, Compression::fast());
+    io::copy(&mut plain, &mut encoder)?;
+    encoder.finish()?;
+    fs::rename(beside, path)
+}
+
+/// An open file of a log.
+pub(super) struct Part {
+    /// The inode number that the file had when it was written. It stays the same after a rotation.
+    pub(super) number: u64,
+    file: File,
+    /// `None` if the file is not compressed.
+    decoder: Option<Box<GzDecoder<File>>>,
+}
+
+impl Part {
+    fn new(file: File) -> io::Result<Self> {
+        let (mut number, mut start) = (file.metadata()?.ino(), [0; 2]);
+        file.read_at(&mut start, 0)?;
+        let mut decoder = None;
+        if start == *b"\x1f\x8b" {
+            let opened = decoder.insert(Box::new(GzDecoder::new(file.try_clone()?)));
+            let comment = opened.header().and_then(|it| it.comment());
+            let old = comment.and_then(|it| str::from_utf8(it).ok()?.parse().ok());
+            number = old.unwrap_or(number);
+        }
+        Ok(Self {
+            number,
+            file,
+            decoder,
+        })
+    }
+
+    /// Continues to read at this offset of the text.
+    pub(super) fn seek(&mut self, offset: u64) -> io::Result<()> {
+        let Some(decoder) = &mut self.decoder else {
+            return self.file.seek(SeekFrom::Start(offset)).map(drop);
+        };
+        self.file.rewind()?;
+        **decoder = GzDecoder::new(self.file.try_clone()?);
+        io::copy(&mut decoder.take(offset), &mut io::sink()).map(drop)
+    }
+}
+
+impl io::Read for Part {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match &mut self.decoder {
+            // After a power cut, the end of a file can be missing.
+            Some(decoder) => Ok(decoder.read(buffer).unwrap_or(0)),
+            None => self.file.read(buffer),
+        }
     }
 }
 
@@ -97,14 +164,14 @@ fn open_append(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Opens all files of the log in `dir`, oldest first. Each has its inode number, which stays the same after a rotation.
-pub(super) fn open_all(dir: &Path) -> io::Result<Vec<(u64, File)>> {
+/// Opens all files of the log in `dir`, oldest first.
+pub(super) fn open_all(dir: &Path) -> io::Result<Vec<Part>> {
     loop {
-        let mut files: Vec<(u64, File)> = Vec::new();
+        let mut files = Vec::new();
         let newest = number(&path(dir, 0))?;
         for age in 0.. {
             match File::open(path(dir, age)) {
-                Ok(file) => files.push((file.metadata()?.ino(), file)),
+                Ok(file) => files.push(Part::new(file)?),
                 // During a rotation, the newest file can be missing for a moment.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && age == 0 => {}
                 Err(error) if error.kind() == io::ErrorKind::NotFound => break,

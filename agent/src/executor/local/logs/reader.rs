@@ -2,8 +2,7 @@
 
 use std::{
     collections::VecDeque,
-    fs::File,
-    io::{self, Read as _, Seek as _, SeekFrom},
+    io::{self, Read as _},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -12,7 +11,11 @@ use futures_util::stream::{self, BoxStream, StreamExt as _};
 use skep_proto::v1::{LogStream, LogSubscriptionOptions};
 use tokio::time::sleep;
 
-use super::{END, files, line};
+use super::{
+    END,
+    files::{self, Part},
+    line,
+};
 use crate::executor::{Failure, LogLine};
 
 /// The number of bytes that are read at once.
@@ -86,8 +89,8 @@ struct Reader {
     /// The number of last lines to return. It applies only to the lines that exist at the start.
     tail: Option<u64>,
     follow: bool,
-    /// The files that are not read completely, oldest first, with their inode numbers. `None` before the start.
-    files: Option<VecDeque<(u64, File)>>,
+    /// The files that are not read completely, oldest first. `None` before the start.
+    files: Option<VecDeque<Part>>,
     /// An incomplete line at the end of the last chunk.
     rest: Vec<u8>,
     /// The selected lines of the last chunk.
@@ -144,7 +147,7 @@ impl Reader {
                 return Ok(if over { More::End } else { More::Nothing });
             }
             if let Some(tail) = self.tail.take() {
-                let all = count(&files, &self.filter)?;
+                let all = count(&mut files, &self.filter)?;
                 skip(&mut files, &self.filter, all.saturating_sub(tail))?;
             }
             self.files = Some(files);
@@ -152,7 +155,8 @@ impl Reader {
         let Some(files) = &mut self.files else {
             return Ok(More::End);
         };
-        while let Some(&mut (number, ref mut file)) = files.front_mut() {
+        while let Some(file) = files.front_mut() {
+            let number = file.number;
             // This must come before the read. If the file was rotated already, the read returns all that is left of it.
             let is_rotated = is_rotated(number, &self.dir)?;
             if read_chunk(file, &mut self.rest)? {
@@ -176,7 +180,8 @@ impl Reader {
             // Continues with the files that are newer than this one. If this one is already removed, all others are
             // newer.
             let all = files::open_all(&self.dir)?;
-            let at = all.iter().position(|(other, _)| *other == number);
+            // An older file that was compressed can have had the same number.
+            let at = all.iter().rposition(|other| other.number == number);
             let next = at.map_or(0, |at| at + 1);
             if next >= all.len() {
                 return Ok(if over { More::End } else { More::Nothing });
@@ -208,7 +213,7 @@ fn is_rotated(number: u64, dir: &Path) -> io::Result<bool> {
 }
 
 /// Appends a chunk to `rest`. Returns `false` at the end of the file.
-fn read_chunk(file: &File, rest: &mut Vec<u8>) -> io::Result<bool> {
+fn read_chunk(file: &mut Part, rest: &mut Vec<u8>) -> io::Result<bool> {
     Ok(file.take(CHUNK).read_to_end(rest)? > 0)
 }
 
@@ -228,23 +233,22 @@ fn split(rest: &mut Vec<u8>, mut each: impl FnMut(LogLine)) {
 }
 
 /// Counts the selected lines. Afterwards, the files are at their starts again.
-fn count(files: &VecDeque<(u64, File)>, filter: &LineFilter) -> io::Result<u64> {
+fn count(files: &mut VecDeque<Part>, filter: &LineFilter) -> io::Result<u64> {
     let mut count = 0;
-    for (_, file) in files {
-        let mut file = file;
+    for file in files {
         let mut rest = Vec::new();
         while read_chunk(file, &mut rest)? {
             split(&mut rest, |line| count += u64::from(filter.matches(&line)));
         }
-        file.seek(SeekFrom::Start(0))?;
+        file.seek(0)?;
     }
     Ok(count)
 }
 
 /// Skips this number of selected lines.
-fn skip(files: &mut VecDeque<(u64, File)>, filter: &LineFilter, mut lines: u64) -> io::Result<()> {
+fn skip(files: &mut VecDeque<Part>, filter: &LineFilter, mut lines: u64) -> io::Result<()> {
     while lines > 0 {
-        let Some((_, file)) = files.front_mut() else {
+        let Some(file) = files.front_mut() else {
             return Ok(());
         };
         let mut at = 0_u64;
@@ -264,7 +268,7 @@ fn skip(files: &mut VecDeque<(u64, File)>, filter: &LineFilter, mut lines: u64) 
             rest.drain(..start);
             at += start as u64;
             if lines == 0 {
-                file.seek(SeekFrom::Start(at))?;
+                file.seek(at)?;
                 return Ok(());
             }
         }

@@ -39,7 +39,35 @@ async fn numbers(dir: &TempDir, options: LogSubscriptionOptions) -> Vec<i64> {
 const SMALL: Options = Options {
     max_size: 400,
     max_files: 3,
+    compress: false,
 };
+
+#[tokio::test]
+async fn compressed_files_are_read_and_followed_like_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options {
+        max_files: 100,
+        compress: true,
+        ..SMALL
+    };
+    log(&dir, options, 0, 50);
+    assert!(
+        fs::read(dir.path().join("log.1"))
+            .unwrap()
+            .starts_with(b"\x1f\x8b")
+    );
+    let last = LogSubscriptionOptions {
+        tail: -31,
+        follow: true,
+        ..Default::default()
+    };
+    let mut follower = read(dir.path().to_owned(), last).map(number);
+    let seen: Vec<_> = follower.by_ref().take(30).collect().await;
+    assert_eq!(seen, Vec::from_iter(20..50));
+    log(&dir, options, 50, 50);
+    end(dir.path()).unwrap();
+    assert_eq!(follower.collect::<Vec<_>>().await, Vec::from_iter(50..100));
+}
 
 #[tokio::test]
 async fn r48_an_old_since_returns_all_remaining_lines() {
