@@ -1,5 +1,6 @@
 //! Code that the executors for containers share: names, labels, the environment, and files for secrets and configs.
 
+pub(crate) mod cdi;
 pub(crate) mod files;
 
 use std::collections::HashMap;

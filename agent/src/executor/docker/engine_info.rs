@@ -6,11 +6,17 @@ use bollard::{
     models::{GenericResourcesInner, SystemInfo},
     query_parameters::ListPluginsOptions,
 };
-use skep_model::executor;
+use skep_model::{
+    ability::{self, Ability},
+    executor,
+};
 use skep_proto::v1::{self, generic_resource::Resource};
 
 use super::engine::Engine;
-use crate::executor::Failure;
+use crate::executor::{
+    Failure,
+    container::cdi::{Catalogue, kind},
+};
 
 /// The properties of the engine.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -22,6 +28,8 @@ pub(super) struct EngineInfo {
     processors: i64,
     memory: i64,
     generic: Vec<v1::GenericResource>,
+    /// Whether the engine gives CDI devices to containers.
+    has_cdi: bool,
     architecture: String,
     os: String,
 }
@@ -77,6 +85,7 @@ impl EngineInfo {
             processors: info.ncpu.unwrap_or_default(),
             memory: info.mem_total.unwrap_or_default(),
             generic: generic.into_iter().filter_map(resource).collect(),
+            has_cdi: info.cdi_spec_dirs.is_some_and(|it| !it.is_empty()),
             architecture: info.architecture.unwrap_or_default(),
             os: info.os_type.unwrap_or_default(),
         }
@@ -117,6 +126,11 @@ impl EngineInfo {
         if !self.os.is_empty() {
             platform.os.clone_from(&self.os);
         }
+        if self.has_cdi {
+            Catalogue::load().describe(description);
+        }
+        let abilities = Ability::ALL.into_iter();
+        ability::report(description, abilities.filter(|it| *it != Ability::Windows));
     }
 }
 
@@ -148,13 +162,6 @@ fn resource(inner: GenericResourcesInner) -> Option<v1::GenericResource> {
     });
     let resource = Some(named.or(counted)?);
     Some(v1::GenericResource { resource })
-}
-
-fn kind(resource: &v1::GenericResource) -> Option<String> {
-    Some(match resource.resource.as_ref()? {
-        Resource::NamedResourceSpec(it) => it.kind.clone(),
-        Resource::DiscreteResourceSpec(it) => it.kind.clone(),
-    })
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! Converts a task to the requests that create its container.
 //!
-//! The conversion is pure. It fails if no engine supports a setting of the task. [`ContainerRequest::check`] then
+//! The conversion only reads the descriptions of CDI devices. It fails if no engine supports a setting of the task. [`ContainerRequest::check`] then
 //! checks that the engine of this node is new enough.
 
+mod devices;
 mod mounts;
 mod networks;
 mod resources;
@@ -19,11 +20,11 @@ use bollard::{
 use skep_proto::v1::{self, container_spec::Isolation, task_spec};
 
 pub(super) use self::networks::Attachment;
-use skep_model::task::name;
+use skep_model::{host_access::HostAccess, task::name};
 
 use crate::{
     executor::container::{
-        environment,
+        cdi, environment,
         files::{self, File},
         labels,
     },
@@ -117,6 +118,8 @@ impl ContainerRequest {
             ..HostConfig::default()
         };
         resources::convert(task, spec, &mut host)?;
+        let access = HostAccess::granted(task.spec())?;
+        devices::convert(access, cdi::reserved(task), &mut host, &mut requirements);
         let body = ContainerCreateBody {
             image: Some(spec.image.clone()),
             entrypoint: some(spec.command.clone()),

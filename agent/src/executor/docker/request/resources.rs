@@ -1,4 +1,4 @@
-//! Converts limits and reservations.
+//! Converts limits. As in Swarm, reservations only matter to the scheduler.
 
 use bollard::models::{HostConfig, ResourcesUlimits};
 use skep_proto::v1;
@@ -24,16 +24,6 @@ pub(super) fn convert(
     if let Some(limits) = &resources.limits {
         host.nano_cpus = set(limits.nano_cpus);
         host.memory = set(limits.memory_bytes);
-    }
-    // A reservation of CPUs only matters to the scheduler. The kernel uses a reservation of memory too: when memory is
-    // short, it first reclaims memory from containers that use more than they have reserved.
-    if let Some(reserved) = &resources.reservations {
-        // A reservation can be above the limit, but the engine refuses that.
-        let reserved = match host.memory {
-            Some(limit) => reserved.memory_bytes.min(limit),
-            None => reserved.memory_bytes,
-        };
-        host.memory_reservation = set(reserved);
     }
     host.memory_swappiness = resources.memory_swappiness;
     host.memory_swap = match (resources.swap_bytes, host.memory) {

@@ -195,7 +195,7 @@ fn limits_and_security_are_passed_on() {
     let host = request.body.host_config.unwrap();
     assert_eq!(host.nano_cpus, Some(500_000_000));
     assert_eq!(host.memory, Some(64 << 20));
-    assert_eq!(host.memory_reservation, Some(32 << 20));
+    assert_eq!(host.memory_reservation, None);
     assert_eq!(host.memory_swap, Some(65 << 20), "memory and swap together");
     assert_eq!(host.memory_swappiness, Some(0));
     assert_eq!((host.pids_limit, host.oom_score_adj), (Some(9), Some(-5)));
@@ -382,27 +382,6 @@ fn n23_an_empty_credential_spec_counts_as_none() {
     let task = task(|_, spec| spec.privileges = Some(with_credentials(None)));
     let request = ContainerRequest::new(&task).unwrap();
     assert_eq!(request.body.host_config.unwrap().security_opt, None);
-}
-
-#[test]
-fn a_reservation_above_the_limit_is_cut_to_it() {
-    let amount = |memory_bytes| v1::Resources {
-        memory_bytes,
-        ..Default::default()
-    };
-    let task = task(|task, _| {
-        task.spec_mut().resources = Some(v1::ResourceRequirements {
-            limits: Some(amount(32 << 20)),
-            reservations: Some(amount(64 << 20)),
-            ..Default::default()
-        });
-    });
-    let host = ContainerRequest::new(&task)
-        .unwrap()
-        .body
-        .host_config
-        .unwrap();
-    assert_eq!(host.memory_reservation, Some(32 << 20));
 }
 
 #[test]
