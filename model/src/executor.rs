@@ -1,9 +1,9 @@
 //! The executors of nodes: their names, and the settings that each of them supports.
 
 pub use skep_proto::executor::*;
-use skep_proto::v1::{
-    self, container_spec::Isolation, port_config::PublishMode, privileges::seccomp_opts,
-};
+use skep_proto::v1::{self, port_config::PublishMode, privileges::seccomp_opts};
+
+use crate::host_access;
 
 /// A word in the extra hosts of a container that a node replaces by its own address.
 pub const HOST_GATEWAY: &str = "host-gateway";
@@ -14,43 +14,6 @@ pub fn seccomp_mode(spec: &v1::ContainerSpec) -> seccomp_opts::SeccompMode {
     seccomp
         .map(v1::privileges::SeccompOpts::mode)
         .unwrap_or_default()
-}
-
-/// Returns the settings that the executor [`OCI`] lacks, by the names that users know.
-pub fn beyond_oci(task: &v1::Task, spec: &v1::ContainerSpec) -> Vec<&'static str> {
-    let resources = task.spec().resources.as_ref();
-    let limits = resources.and_then(|resources| resources.limits.as_ref());
-    let privileges = spec.privileges.as_ref();
-    let selinux = privileges.and_then(|it| it.selinux_context.as_ref());
-    let selinux = selinux.is_some_and(|it| {
-        [&it.user, &it.role, &it.r#type, &it.level]
-            .iter()
-            .any(|part| !part.is_empty())
-    });
-    let settings = [
-        ("cluster volumes", !task.volumes.is_empty()),
-        (
-            "isolation (a setting of Windows)",
-            spec.isolation() != Isolation::Default,
-        ),
-        (
-            "a credential spec (a setting of Windows)",
-            privileges.is_some_and(|it| credential_spec(it).is_some()),
-        ),
-        ("SELinux labels", selinux),
-        (
-            "a seccomp profile of its own",
-            seccomp_mode(spec) == seccomp_opts::SeccompMode::Custom,
-        ),
-        ("a terminal", spec.tty),
-        ("an open standard input", spec.open_stdin),
-        (
-            "limits of generic resources",
-            limits.is_some_and(|limits| !limits.generic.is_empty()),
-        ),
-    ];
-    let asked = settings.into_iter().filter(|(_, asked)| *asked);
-    asked.map(|(name, _)| name).collect()
 }
 
 /// Returns the settings that the executor [`PROCESS`] lacks, by the names that users know.
@@ -89,6 +52,7 @@ pub fn beyond_process(task: &v1::Task, spec: &v1::ContainerSpec) -> Vec<&'static
     let of_task = of_task.into_iter().filter(|(_, asked)| *asked);
     let mut all = container_only_settings(spec);
     all.extend(of_task.map(|(name, _)| name));
+    all.extend(host_access::first_label(spec));
     all
 }
 

@@ -1,7 +1,7 @@
 //! The executor that runs tasks as containers without an engine.
 //!
-//! Images come from the store of [`skep_images`]. A runtime creates the containers: the built-in one, or a program such
-//! as `runc`. Each container has a monitor, a small process that waits for its end and stores its exit code. Monitors
+//! Images come from the store of [`skep_images`]. A runtime creates the containers: a program such as `crun` or
+//! `runc`, or the built-in one. Each container has a monitor, a small process that waits for its end and stores its exit code. Monitors
 //! and containers continue to run when the daemon ends.
 //!
 //! Tasks with the image `process` run as processes of the host, as with the [process executor](super::process).
@@ -12,11 +12,15 @@ mod checkpoint;
 mod config;
 mod confinement;
 mod criu;
+mod devices;
 mod etc;
 mod host;
 mod leftovers;
 mod monitor;
 mod mounts;
+mod programs;
+mod resources;
+mod rootfs;
 mod run_dir;
 mod runtime;
 mod scratch;
@@ -35,7 +39,7 @@ use ipnet::Ipv4Net;
 use oci_spec::runtime::Capability;
 use rustix::process::geteuid;
 use skep_images::Store;
-use skep_model::executor;
+use skep_model::{ability, executor};
 use skep_network::Networks;
 use skep_proto::v1::{self, task_spec};
 
@@ -44,10 +48,15 @@ use self::{
     backend::OciBackend, confinement::Confinement, host::Host, sealed_program::SealedProgram,
     setup::ContainerSetup,
 };
-pub use self::{monitor::monitor, volumes::volumes_dir};
+pub use self::{
+    monitor::monitor,
+    programs::{find_program, installed_runtime},
+    volumes::volumes_dir,
+};
 use super::{
     Controller, Executor, Failure, LogLine, TaskContext,
-    local::{LocalController, cgroup::Cgroups, launcher::Launcher},
+    container::cdi::Catalogue,
+    local::{LocalController, cgroup::Cgroups, launcher::Launcher, logs},
     process::ProcessExecutor,
 };
 use crate::overlays;
@@ -94,14 +103,10 @@ impl OciExecutor {
             let program = program.display();
             return Err(Failure::Fatal(format!("runtime {program} does not exist")));
         }
-        let mut capabilities = host::capabilities()
+        let capabilities = host::capabilities()
             .map_err(|error| Failure::Fatal(format!("cannot read capabilities: {error}")))?;
         let cgroups = Cgroups::of_host();
-        let confinement = Confinement::of_host(&cgroups, settings.runtime.is_none());
-        if confinement.lacks_device_filter {
-            // A container that creates device files could read the disks of the host.
-            capabilities.remove(&Capability::Mknod);
-        }
+        let confinement = Confinement::of_host(&cgroups);
         let path = criu::search_path(settings.criu.as_deref());
         let checkpoints = criu::check(settings.runtime.as_deref(), &path);
         let bridge = overlays::bridge(&settings.state_dir, settings.subnet);
@@ -126,6 +131,7 @@ impl OciExecutor {
             checkpoints,
             program: SealedProgram::new(settings.launcher),
             runtime: settings.runtime,
+            init: programs::init(),
             capabilities,
             confinement,
             cgroups,
@@ -186,9 +192,9 @@ impl Executor for OciExecutor {
                 plugin("Network", "host"),
                 plugin("Network", "null"),
                 plugin("Volume", "local"),
-                plugin("Log", "json-file"),
-                plugin("Log", "local"),
             ];
+            let drivers = logs::DRIVERS.map(|name| plugin("Log", name));
+            engine.plugins.extend(drivers);
             match &self.host.checkpoints {
                 Ok(()) => {
                     for name in [executor::CHECKPOINTS, executor::MOVES] {
@@ -204,6 +210,8 @@ impl Executor for OciExecutor {
                 engine.plugins.push(plugin("Network", "bridge"));
             }
         }
+        ability::report(description, setup::abilities(self.host.runtime.is_none()));
+        Catalogue::load().describe(description);
         overlays::describe(&self.networks, description);
     }
 

@@ -126,6 +126,31 @@ async fn a_counter_goes_on_where_it_was() {
 }
 
 #[tokio::test]
+async fn a_checkpoint_contains_the_volumes_of_the_image() {
+    let Some(bench) = checkpoint_bench().await else {
+        return;
+    };
+    let mut task = bench.shell(&format!("echo honey >/state/order; {COUNTER}"));
+    let spec = std::sync::Arc::make_mut(&mut task.task).spec_mut();
+    if let Some(skep_proto::v1::task_spec::Runtime::Container(container)) = &mut spec.runtime {
+        (container.init, container.open_stdin) = (Some(true), true);
+    }
+    let mut controller = bench.started(&task).await;
+    counts_to(&task, 1).await;
+    checkpoint(&bench, &task, controller.as_mut(), false)
+        .await
+        .unwrap();
+    // Another node would not have the file.
+    let file = task.dir.join("volumes/image-0/order");
+    fs::remove_file(&file).unwrap();
+    let saved = checkpoints(&bench, &task).open("").unwrap();
+    controller.restore(saved).await.unwrap();
+    assert_eq!(fs::read_to_string(file).unwrap(), "honey\n");
+    controller.remove().await.unwrap();
+    bench.assert_clean(&task);
+}
+
+#[tokio::test]
 async fn a_server_continues_behind_its_published_port() {
     let Some(bench) = checkpoint_bench().await else {
         return;

@@ -149,7 +149,7 @@ fn archive(dir: &Path, busybox: &str) -> PathBuf {
         # The same files make the same image on every node.
         tar -C "$1/root" --owner=0 --group=0 --mtime=@0 --sort=name -cf "$1/image/layer.tar" .
         layer=$(sha256sum "$1/image/layer.tar" | cut -d' ' -f1)
-        printf '{"architecture":"%s","os":"linux","config":{"Env":["PATH=/bin","FROM=image"],"Cmd":["echo","hello"]},"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
+        printf '{"architecture":"%s","os":"linux","config":{"Env":["PATH=/bin","FROM=image"],"Cmd":["echo","hello"],"Volumes":{"/state":{}}},"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
             "$4" "$layer" > "$1/image/config.json"
         config=$(sha256sum "$1/image/config.json" | cut -d' ' -f1)
         mv "$1/image/config.json" "$1/image/$config.json"

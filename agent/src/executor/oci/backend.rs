@@ -32,6 +32,7 @@ use super::{
     runtime::{Container, Images},
     scratch,
     setup::ContainerSetup,
+    volumes::attached,
 };
 use crate::{
     checkpoint::{CheckpointError, Checkpoints, Description, Draft, Held, Saved},
@@ -143,10 +144,11 @@ impl OciBackend {
             }
         }
         // A restored container can have a different address, and its node can have different name servers.
-        etc::write(setup, Path::new("/etc"), &self.container.bundle.join("etc"))
+        let etc = self.container.bundle.join("etc");
+        etc::write(setup, Path::new("/etc"), &etc, self.gateway(setup)?)
             .map_err(|error| format!("cannot write the files for /etc: {error}"))?;
         let (network, _namespace) = self.connect(setup, prepared.network)?;
-        let (mut command, socket) = self.host.monitor()?;
+        let (mut command, socket) = self.host.monitor(&self.container)?;
         let mut pipes = None;
         if setup.logs.is_some() {
             let owner = (prepared.owner != (0, 0)).then_some(prepared.owner);
@@ -179,6 +181,8 @@ impl OciBackend {
                     end: self.end(),
                     network,
                     images,
+                    terminal: setup.spec().tty.then_some(prepared.owner.0),
+                    has_input: setup.spec().open_stdin,
                 });
                 self.host.send_within(socket, &request, limit)?;
                 let process = monitor::process(&self.container);
@@ -344,13 +348,14 @@ impl Backend for OciBackend {
         let spec: Spec = serde_json::from_slice(&spec.unwrap_or_default())
             .map_err(|error| failed(error.into()))?;
         let mut process: Process = spec.process().clone().unwrap_or_default();
-        process.set_args(Some(command));
+        process.set_args(Some(command)).set_terminal(Some(false));
         let path = bundle.join("check.json");
         let json = serde_json::to_vec(&process).map_err(|error| failed(error.into()))?;
         disk::write_volatile(&path, &json).map_err(failed)?;
-        let (command, socket) = self.host.monitor()?;
+        let (command, socket) = self.host.monitor(&self.container)?;
         let request = Request::Exec(self.container.clone(), path);
-        Probe::start(command, |_| self.host.send(socket, &request))
+        let probe = Probe::start(command, |_| self.host.send(socket, &request))?;
+        Ok(probe.with_pid_file(self.container.exec_pid_file()))
     }
 
     fn signal(&self, _pid: Pid, signal: Signal) {
@@ -415,6 +420,7 @@ impl Backend for OciBackend {
             blocking(move || {
                 memory_dir::remove(&own, None)?;
                 scratch::remove(&bundle)?;
+                attached::remove(&bundle)?;
                 remove_dir(&bundle)
             })
             .await?;

@@ -41,16 +41,23 @@ pub(super) fn of(spec: &v1::ContainerSpec, all: &Capabilities) -> Result<Capabil
         names.map(|name| parse(name)).collect()
     };
     let (added, dropped) = (named(&spec.capability_add)?, named(&spec.capability_drop)?);
-    let mut capabilities: Capabilities = if has_all(&spec.capability_add) {
+    let is_all = has_all(&spec.capability_add);
+    let mut capabilities: Capabilities = if is_all {
         all.clone()
     } else if has_all(&spec.capability_drop) {
         Capabilities::new()
     } else {
         DEFAULT.into()
     };
-    capabilities.extend(&added);
     capabilities.retain(|capability| !dropped.contains(capability));
-    if let Some(missing) = added.iter().find(|it| !all.contains(it)) {
+    if !is_all {
+        capabilities.extend(&added);
+    }
+    // A service that names a default gets what a service without any names gets.
+    if let Some(missing) = added
+        .iter()
+        .find(|it| !all.contains(it) && !DEFAULT.contains(it))
+    {
         return Err(format!("capability {missing} cannot be given by this node"));
     }
     capabilities.retain(|capability| all.contains(capability));

@@ -6,6 +6,7 @@
 
 use std::{
     io,
+    path::Path,
     process::Child,
     thread,
     time::{Duration, Instant},
@@ -17,9 +18,11 @@ use super::{
     backend::{CRIU_TIMEOUT, OciBackend, prepare::Prepared},
     host::Host,
     monitor::{self, Request},
+    rootfs,
     runtime::{Container, Images},
     scratch::{self, Scratch},
     setup::{ContainerSetup, Network},
+    volumes,
 };
 use crate::{
     checkpoint::{CheckpointError, Description, Draft, Held, Saved},
@@ -43,7 +46,7 @@ impl Paused {
     /// Pauses the container and writes the images of its processes.
     fn new(host: &Host, container: &Container, images: Images) -> Result<Self, CheckpointError> {
         let failed = |error: io::Error| CheckpointError::io("cannot start the checkpoint", &error);
-        let (mut command, socket) = host.monitor().map_err(CheckpointError::failed)?;
+        let (mut command, socket) = host.monitor(container).map_err(CheckpointError::failed)?;
         let (reader, writer) = io::pipe().map_err(failed)?;
         command.stdout(reader);
         let since = Instant::now();
@@ -134,8 +137,13 @@ impl OciBackend {
         let store = &self.host.images;
         draft.description.image = store.image_of(id).map_err(failed)?;
         let prepared = self.load_prepared();
+        if prepared.as_ref().is_some_and(|it| it.has_terminal) {
+            return Err(CheckpointError::refused("its container has a terminal"));
+        }
         if draft.description.options.empty_network
-            && prepared.is_some_and(|prepared| prepared.network == Network::Host)
+            && prepared
+                .as_ref()
+                .is_some_and(|prepared| prepared.network == Network::Host)
         {
             return Err(CheckpointError::refused(
                 "its container has the network of the node, which cannot be created anew",
@@ -145,6 +153,12 @@ impl OciBackend {
             .map_err(|error| CheckpointError::io("cannot reserve memory", &error))?;
         let images = Images::new(&scratch, &draft.description.options);
         let paused = Paused::new(&self.host, &self.container, images)?;
+        if let Some(prepared) = &prepared {
+            let copied = copy_volumes(prepared, volumes::replace);
+            copied.map_err(|error| {
+                CheckpointError::io("cannot copy the volumes of the image", &error)
+            })?;
+        }
         draft.write(1, |out| store.pack_changes(id, out).map_err(failed))?;
         let paused = if hold {
             Some(paused)
@@ -182,6 +196,10 @@ impl OciBackend {
         let files = saved.read(1).map_err(|error| failed(error.to_string()))?;
         let files = store.replace_changes(id, files);
         files.map_err(|error| failed(error.to_string()))?;
+        let copied = copy_volumes(prepared, |volume, covered| {
+            volumes::replace(covered, volume)
+        });
+        copied.map_err(|error| failed(format!("cannot fill the volumes of the image: {error}")))?;
         let scratch = Scratch::new(&self.container.bundle);
         let scratch = scratch.map_err(|error| failed(format!("cannot reserve memory: {error}")))?;
         let images = saved.read(0).and_then(|mut part| scratch.unpack(&mut part));
@@ -218,6 +236,24 @@ impl OciBackend {
     fn has_ended(&self) -> bool {
         ends(monitor::process(&self.container), RESUME_TIMEOUT)
     }
+}
+
+/// Calls `copy` with each volume of the image, and with the directory that it covers in the root.
+///
+/// The service does not name these volumes, so managers let its tasks move. Their files travel in those directories.
+fn copy_volumes(
+    prepared: &Prepared,
+    copy: impl Fn(&Path, &Path) -> io::Result<()>,
+) -> io::Result<()> {
+    // A volume inside another one comes later, so the copy of the outer one does not delete it.
+    let mut all = prepared.image_volumes.clone();
+    all.sort();
+    for (target, volume) in &all {
+        let covered = rootfs::locate(&prepared.root, target)?;
+        rootfs::create_dirs(&covered)?;
+        copy(volume, &covered)?;
+    }
+    Ok(())
 }
 
 /// Waits for the end of a process. Returns `false` if it still runs after `limit`. Blocks.

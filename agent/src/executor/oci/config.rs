@@ -8,18 +8,17 @@ use std::{
 
 use oci_spec::OciSpecError;
 use oci_spec::runtime::{
-    Capabilities, Linux, LinuxBuilder, LinuxCapabilitiesBuilder, LinuxCpuBuilder,
-    LinuxDeviceCgroupBuilder, LinuxMemoryBuilder, LinuxNamespaceBuilder, LinuxNamespaceType,
-    LinuxPidsBuilder, LinuxResources, LinuxResourcesBuilder, Mount, PosixRlimitBuilder,
-    PosixRlimitType, Process, ProcessBuilder, RootBuilder, Spec, SpecBuilder, UserBuilder,
+    Capabilities, Capability, Linux, LinuxBuilder, LinuxCapabilitiesBuilder, LinuxNamespaceBuilder,
+    LinuxNamespaceType, Mount, PosixRlimitBuilder, PosixRlimitType, Process, ProcessBuilder,
+    RootBuilder, Spec, SpecBuilder, UserBuilder,
 };
 use skep_images::{ImageConfig, User};
-use skep_proto::v1;
 
 use super::{
     capabilities,
     confinement::Confinement,
-    mounts, runtime, seccomp,
+    devices::Devices,
+    mounts, resources, runtime, seccomp,
     setup::{ContainerSetup, Network},
 };
 use crate::executor::{
@@ -30,10 +29,10 @@ use crate::executor::{
 /// The version of the specification that the configuration follows. Older runtimes know it.
 const VERSION: &str = "1.0.2";
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// The period of a CPU limit in microseconds.
-const PERIOD: i64 = 100_000;
+/// The path of the init program in a container, as in Docker.
+const INIT: &str = "/sbin/docker-init";
 /// Files of the kernel that show secrets of the host, or let a container change it.
-const MASKED: [&str; 11] = [
+const MASKED: [&str; 12] = [
     "/proc/acpi",
     "/proc/asound",
     "/proc/interrupts",
@@ -43,6 +42,7 @@ const MASKED: [&str; 11] = [
     "/proc/sched_debug",
     "/proc/scsi",
     "/proc/timer_list",
+    "/proc/timer_stats",
     "/sys/devices/virtual/powercap",
     "/sys/firmware",
 ];
@@ -76,14 +76,9 @@ pub(super) struct ConfigInputs<'a> {
     /// The capabilities that this node can give.
     pub(super) capabilities: &'a Capabilities,
     pub(super) confinement: &'a Confinement,
-}
-
-/// Returns the host name of a container.
-pub(super) fn hostname(setup: &ContainerSetup) -> &str {
-    match setup.spec().hostname.as_str() {
-        "" => &setup.task.id,
-        name => name,
-    }
+    pub(super) devices: &'a Devices,
+    /// The init program, if the container needs one that its runtime lacks.
+    pub(super) init: Option<&'a Path>,
 }
 
 /// Returns the configuration of a container.
@@ -93,35 +88,61 @@ pub(super) fn hostname(setup: &ContainerSetup) -> &str {
 pub(super) fn build(setup: &ContainerSetup, around: &ConfigInputs<'_>) -> Result<Spec, String> {
     let spec = setup.spec();
     let invalid = |error: OciSpecError| error.to_string();
-    let granted = capabilities::of(spec, around.capabilities)?;
-    let mut mounts = Vec::new();
+    let host = around.confinement;
+    let mut granted = capabilities::of(spec, around.capabilities)?;
+    let mut mounts = around.mounts.to_vec();
+    if setup.access.privileged {
+        granted.clone_from(around.capabilities);
+    } else if host.lacks_device_filter() {
+        // A container that creates or reaches device files could read the disks of the host.
+        granted.remove(&Capability::Mknod);
+        host.restrict(&mut mounts)?;
+    }
+    for file in around.files {
+        mounts.push(mounts::of_file(file, host.is_built_in)?);
+    }
+    let mut provided = around.devices.mounts.clone();
     for name in ["hosts", "resolv.conf", "hostname"] {
-        mounts.push(mounts::of_generated(
+        let source = around.bundle.join("etc").join(name);
+        provided.push(mounts::of_node(
             &format!("/etc/{name}"),
-            &around.bundle.join("etc").join(name),
+            &source,
+            spec.read_only,
         )?);
     }
-    let mut asked = around.mounts.to_vec();
-    around.confinement.restrict(&mut asked)?;
-    mounts.extend(asked);
-    for file in around.files {
-        mounts.push(mounts::of_file(file)?);
-    }
+    provided.extend(
+        around
+            .init
+            .map(|it| mounts::of_node(INIT, it, true))
+            .transpose()?,
+    );
+    provided.retain(|it| {
+        mounts
+            .iter()
+            .all(|own| own.destination() != it.destination())
+    });
+    mounts.extend(provided);
+    mounts.splice(..0, mounts::system(&mounts, &setup.access)?);
     // Runtimes mount in this order, so a later parent would cover its children. Their data would then be lost.
-    mounts.sort_by_key(mounts::depth);
-    mounts.splice(..0, mounts::system()?);
+    mounts.sort_by_key(|it| it.destination().components().count());
     let root = RootBuilder::default()
         .path(around.root)
         .readonly(spec.read_only)
         .build()
         .map_err(invalid)?;
     let mut labels = container::labels(&setup.task, spec, &skep_model::task::name(&setup.task));
-    // Runtimes pass the name of this file on to CRIU. Users must not be able to override it with a label.
+    // Runtimes obey annotations, for example one that replaces the filter for system calls. So users set none.
+    labels.retain(|name, _| name.starts_with("com.docker.swarm."));
+    // Runtimes pass the name of this file on to CRIU.
     let criu = runtime::criu_config(around.bundle);
     labels.insert("org.criu.config".to_owned(), criu.display().to_string());
-    SpecBuilder::default()
+    let mut builder = SpecBuilder::default();
+    if let Some(hooks) = &around.devices.hooks {
+        builder = builder.hooks(hooks.clone());
+    }
+    builder
         .version(VERSION)
-        .hostname(hostname(setup))
+        .hostname(&setup.hostname)
         .root(root)
         .mounts(mounts)
         .process(process(setup, around, &granted)?)
@@ -138,19 +159,22 @@ fn process(
 ) -> Result<Process, String> {
     let (spec, image) = (setup.spec(), around.image);
     let invalid = |error: OciSpecError| error.to_string();
-    let entrypoint = (!spec.command.is_empty()).then_some(spec.command.as_slice());
-    let args = image.command_line(entrypoint, &spec.args);
+    let entrypoint = match spec.command.as_slice() {
+        [] => None,
+        // This removes the entry point of the image.
+        [word] if word.is_empty() => Some(&[][..]),
+        words => Some(words),
+    };
+    let mut args = image.command_line(entrypoint, &spec.args);
     if args.first().is_none_or(String::is_empty) {
         return Err(format!(
             "image {:?} has no command: set the command or the arguments of the service",
             spec.image
         ));
     }
-    let dir = match spec.dir.as_str() {
-        "" => Path::new(&image.working_dir),
-        dir => Path::new(dir),
-    };
-    let dir = Path::new("/").join(dir);
+    if around.init.is_some() {
+        args.splice(..0, [INIT, "--"].map(str::to_owned));
+    }
     let none = Capabilities::new;
     let sets = LinuxCapabilitiesBuilder::default()
         .bounding(granted.clone())
@@ -165,6 +189,7 @@ fn process(
         .user
         .groups
         .iter()
+        .chain(&around.devices.groups)
         .filter(|it| **it != around.user.gid);
     let groups: Vec<_> = [&around.user.gid]
         .into_iter()
@@ -192,15 +217,19 @@ fn process(
     let privileges = spec.privileges.as_ref();
     let score = setup.limits.oom_score_adj.unwrap_or_default();
     let mut process = ProcessBuilder::default();
-    if let Some(profile) = around.confinement.profile(spec)? {
+    if let Some(profile) = around
+        .confinement
+        .profile(spec)?
+        .filter(|_| !setup.access.privileged)
+    {
         process = process.apparmor_profile(profile);
     }
     process
-        .terminal(false)
+        .terminal(spec.tty)
         .user(user)
         .args(args)
         .env(environment(setup, around))
-        .cwd(dir)
+        .cwd(working_dir(setup, image))
         .capabilities(sets)
         .rlimits(limits)
         .no_new_privileges(privileges.is_some_and(|it| it.no_new_privileges))
@@ -209,17 +238,34 @@ fn process(
         .map_err(invalid)
 }
 
+/// Returns the working directory of a container.
+pub(super) fn working_dir(setup: &ContainerSetup, image: &ImageConfig) -> PathBuf {
+    super::rootfs::clean(Path::new(match setup.spec().dir.as_str() {
+        "" => image.working_dir.as_str(),
+        dir => dir,
+    }))
+}
+
 /// Returns the environment: first the defaults, then the variables of the image, then those of the task. Later ones
 /// replace earlier ones. An entry without `=` removes a variable.
 fn environment(setup: &ContainerSetup, around: &ConfigInputs<'_>) -> Vec<String> {
+    let home = format!("HOME={}", around.user.home);
     let defaults = [
         DEFAULT_PATH.to_owned(),
-        format!("HOSTNAME={}", hostname(setup)),
-        format!("HOME={}", around.user.home),
+        format!("HOSTNAME={}", setup.hostname),
+        home.clone(),
     ];
+    let terminal = setup.spec().tty.then(|| "TERM=xterm".to_owned());
     let own = container::environment(&setup.task, setup.spec());
     let mut variables: Vec<String> = Vec::new();
-    for entry in defaults.iter().chain(&around.image.env).chain(&own) {
+    let all = defaults
+        .iter()
+        .chain(&terminal)
+        .chain(&around.image.env)
+        .chain(&own);
+    for entry in all.chain(&around.devices.env) {
+        // runc replaces an empty home, so the other runtimes must do the same.
+        let entry = if entry == "HOME=" { &home } else { entry };
         let (name, has_value) = match entry.split_once('=') {
             Some((name, _)) => (name, true),
             None => (entry.as_str(), false),
@@ -256,6 +302,10 @@ fn linux(
         namespaces
             .push(namespace(LinuxNamespaceType::Network).path(skep_network::bridge::path(bundle)));
     }
+    if around.confinement.is_unified {
+        // Programs then find their limits in /sys/fs/cgroup.
+        namespaces.push(namespace(LinuxNamespaceType::Cgroup));
+    }
     let namespaces = namespaces.into_iter().map(|it| it.build());
     let namespaces: Vec<_> = namespaces.collect::<Result<_, _>>().map_err(invalid)?;
     let texts = |paths: &[&str]| {
@@ -266,17 +316,23 @@ fn linux(
     };
     let mut read_only = texts(&READ_ONLY);
     read_only.extend(around.confinement.read_only(around.mounts));
-    let mut linux = LinuxBuilder::default()
+    let mut masked = texts(&MASKED);
+    if setup.access.privileged {
+        (read_only, masked) = Default::default();
+    }
+    let linux = LinuxBuilder::default()
         .namespaces(namespaces)
         .cgroups_path(PathBuf::from("/skep").join(&setup.task.id))
-        .resources(resources(setup)?)
-        .masked_paths(texts(&MASKED))
+        .resources(resources::of(setup, around.devices, around.confinement)?)
+        .devices(around.devices.files.clone())
+        .masked_paths(masked)
         .readonly_paths(read_only)
         .sysctl(sysctls(setup));
-    if setup.seccomp {
-        linux = linux.seccomp(seccomp::for_runtimes(granted).map_err(invalid)?);
-    }
-    linux.build().map_err(invalid)
+    let mut linux = linux.build().map_err(invalid)?;
+    let propagation = mounts::propagation(around.mounts, around.confinement.is_built_in);
+    linux.set_rootfs_propagation(propagation.map(str::to_owned));
+    linux.set_seccomp(seccomp::of(setup, granted)?);
+    Ok(linux)
 }
 
 fn sysctls(setup: &ContainerSetup) -> HashMap<String, String> {
@@ -284,71 +340,6 @@ fn sysctls(setup: &ContainerSetup) -> HashMap<String, String> {
     let defaults = defaults.filter(|_| setup.network != Network::Host);
     let defaults = defaults.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
     defaults.chain(setup.spec().sysctls.clone()).collect()
-}
-
-fn resources(setup: &ContainerSetup) -> Result<LinuxResources, String> {
-    let invalid = |error: OciSpecError| error.to_string();
-    let group = setup.limits.group;
-    let no_device = LinuxDeviceCgroupBuilder::default()
-        .allow(false)
-        .access("rwm")
-        .build()
-        .map_err(invalid)?;
-    let mut resources = LinuxResourcesBuilder::default().devices(vec![no_device]);
-    if let Some(memory) = memory(setup)? {
-        resources = resources.memory(memory);
-    }
-    if let Some(nano_cpus) = group.nano_cpus {
-        let quota = (nano_cpus / (1_000_000_000 / PERIOD)).max(1000);
-        let cpu = LinuxCpuBuilder::default()
-            .period(PERIOD.unsigned_abs())
-            .quota(quota);
-        resources = resources.cpu(cpu.build().map_err(invalid)?);
-    }
-    if let Some(pids) = group.pids {
-        let pids = LinuxPidsBuilder::default().limit(pids);
-        resources = resources.pids(pids.build().map_err(invalid)?);
-    }
-    resources.build().map_err(invalid)
-}
-
-fn memory(setup: &ContainerSetup) -> Result<Option<oci_spec::runtime::LinuxMemory>, String> {
-    let empty = v1::ResourceRequirements::default();
-    let asked = setup.task.spec().resources.as_ref().unwrap_or(&empty);
-    let limit = setup.limits.group.memory;
-    let reserved = asked.reservations.as_ref().map_or(0, |it| it.memory_bytes);
-    let swap = match (asked.swap_bytes, limit) {
-        (None, _) => None,
-        (Some(-1), _) => Some(-1),
-        // The runtime counts memory and swap together.
-        (Some(swap), Some(limit)) if swap >= 0 => Some(limit.saturating_add(swap)),
-        (Some(_), Some(_)) => return Err("the limit of swap is negative".to_owned()),
-        (Some(_), None) => {
-            return Err("a limit of swap needs a limit of memory; set one".to_owned());
-        }
-    };
-    let swappiness = asked
-        .memory_swappiness
-        .and_then(|it| u64::try_from(it).ok());
-    if limit.is_none() && reserved <= 0 && swap.is_none() && swappiness.is_none() {
-        return Ok(None);
-    }
-    let mut memory = LinuxMemoryBuilder::default();
-    if let Some(limit) = limit {
-        memory = memory.limit(limit);
-    }
-    if reserved > 0 {
-        // When memory is short, the kernel first reclaims it from containers that use more than they have reserved. A
-        // reservation above the limit has no meaning for it.
-        memory = memory.reservation(limit.map_or(reserved, |limit| limit.min(reserved)));
-    }
-    if let Some(swap) = swap {
-        memory = memory.swap(swap);
-    }
-    if let Some(swappiness) = swappiness {
-        memory = memory.swappiness(swappiness);
-    }
-    memory.build().map(Some).map_err(|error| error.to_string())
 }
 
 /// Returns the signal that stops the container: that of the task, of its image, or SIGTERM.

@@ -20,21 +20,34 @@ const CGROUPS: &str = "/sys/fs/cgroup";
 /// The numbers of the devices that every container has: null, zero, full, random, urandom and tty.
 const HARMLESS: [(u32, u32); 6] = [(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0)];
 
-/// The protections that this node must add to the configuration of each container.
+/// What the host and the runtime of a container can do, and the protections that this node must add for the rest.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Confinement {
-    /// Whether the runtime lets containers use any device file that they can reach. The built-in one does with control
-    /// groups of version 2.
-    pub(super) lacks_device_filter: bool,
-    /// The hierarchies of control groups that the runtime would leave writable. The built-in one does with version 1.
-    writable_cgroups: Vec<PathBuf>,
+    pub(super) is_built_in: bool,
+    /// Whether the host has version 2 of control groups.
+    pub(super) is_unified: bool,
+    /// Whether the kernel can limit the swap of a container.
+    pub(super) limits_swap: bool,
+    /// The hierarchies of version 1. The built-in runtime would leave them writable.
+    hierarchies: Vec<PathBuf>,
     /// Whether the AppArmor profile is loaded, or why not. `None` if the host has no AppArmor.
     apparmor: Option<Result<(), String>>,
 }
 
+/// Whether the kernel has at least this version, such as `[5, 12]`.
+pub(super) fn has_kernel(least: &[u32]) -> bool {
+    version(&rustix::system::uname().release().to_string_lossy()).as_slice() >= least
+}
+
+/// Returns the first two numbers of a version.
+pub(super) fn version(text: &str) -> Vec<u32> {
+    let numbers = text.split(|it: char| !it.is_ascii_digit()).take(2);
+    numbers.map_while(|it| it.parse().ok()).collect()
+}
+
 impl Confinement {
     /// Examines the host, and loads the AppArmor profile.
-    pub(super) fn of_host(cgroups: &Cgroups, is_built_in: bool) -> Self {
+    pub(super) fn of_host(cgroups: &Cgroups) -> Self {
         let entries = fs::read_dir(CGROUPS).into_iter().flatten().flatten();
         let hierarchies = entries.filter(|it| it.file_type().is_ok_and(|it| it.is_dir()));
         let is_enabled = fs::read("/sys/module/apparmor/parameters/enabled")
@@ -48,16 +61,31 @@ impl Confinement {
             );
         }
         Self {
-            lacks_device_filter: is_built_in && cgroups.is_unified(),
-            writable_cgroups: match is_built_in && !cgroups.is_unified() {
-                true => hierarchies
+            is_built_in: false,
+            is_unified: cgroups.is_unified(),
+            limits_swap: cgroups.limits_swap(),
+            hierarchies: match cgroups.is_unified() {
+                true => Vec::new(),
+                false => hierarchies
                     .map(|it| it.path())
                     .chain([CGROUPS.into()])
                     .collect(),
-                false => Vec::new(),
             },
             apparmor,
         }
+    }
+
+    /// Returns the confinement of a container with the built-in runtime or with another one.
+    pub(super) fn with_runtime(&self, is_built_in: bool) -> Self {
+        Self {
+            is_built_in,
+            ..self.clone()
+        }
+    }
+
+    /// Whether the runtime lets containers use any device file that they can reach.
+    pub(super) fn lacks_device_filter(&self) -> bool {
+        self.is_built_in && self.is_unified
     }
 
     /// Returns the name of the AppArmor profile of a container. Fails if it asks for one that is not there.
@@ -80,9 +108,9 @@ impl Confinement {
         let is_covered =
             |path: &&PathBuf| mounts.iter().any(|it| path.starts_with(it.destination()));
         let paths = self
-            .writable_cgroups
+            .hierarchies
             .iter()
-            .filter(move |path| !is_covered(path));
+            .filter(move |path| self.is_built_in && !is_covered(path));
         paths.map(|path| path.display().to_string())
     }
 
@@ -92,11 +120,11 @@ impl Confinement {
             .iter_mut()
             .filter(|it| it.typ().as_deref() == Some("bind"));
         for mount in binds.filter(|it| {
-            self.lacks_device_filter && !it.source().as_deref().is_some_and(is_harmless)
+            self.lacks_device_filter() && !it.source().as_deref().is_some_and(is_harmless)
         }) {
             if mount.destination() == Path::new("/dev") {
                 return Err(
-                    "the built-in runtime cannot mount a directory at /dev; start swarmd with --runtime /usr/sbin/runc"
+                    "the built-in runtime cannot mount a directory at /dev; install crun, and start swarmd with --runtime crun"
                         .to_owned(),
                 );
             }

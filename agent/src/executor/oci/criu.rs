@@ -19,17 +19,18 @@ pub(super) fn search_path(first: Option<&Path>) -> OsString {
 
 /// Checks that containers can have checkpoints. Takes some milliseconds.
 ///
-/// The built-in runtime cannot continue from a checkpoint. It is not replaced by another runtime that happens to be
-/// installed, because then a new package would change how all containers of the node run.
-///
 /// # Errors
 /// A message that tells users why checkpoints are unavailable.
 pub(super) fn check(runtime: Option<&Path>, path: &OsStr) -> Result<(), String> {
-    if runtime.is_none() {
+    let Some(runtime) = runtime else {
         return Err(
-            "the built-in runtime has no checkpoints; start swarmd with --runtime /usr/sbin/runc"
-                .to_owned(),
+            "the built-in runtime has no checkpoints; start swarmd with --runtime runc".to_owned(),
         );
+    };
+    let version = Command::new(runtime).arg("--version").output();
+    let version = version.map(|it| String::from_utf8_lossy(&it.stdout).into_owned());
+    if version.is_ok_and(|it| it.starts_with("crun") && !it.contains("+CRIU")) {
+        return Err("this crun has no checkpoints; install criu and runc, and start swarmd with --runtime runc".to_owned());
     }
     match Command::new("criu").env("PATH", path).arg("check").output() {
         Ok(output) if output.status.success() => Ok(()),

@@ -8,16 +8,16 @@ use std::{
     path::Path,
 };
 
-use super::{
-    config::hostname,
-    setup::{ContainerSetup, Network},
-};
+use skep_model::executor::HOST_GATEWAY;
+
+use super::setup::{ContainerSetup, Network};
 use crate::disk;
 
 /// The largest accepted file of the host in bytes.
 const MAX_FILE: u64 = 1 << 20;
-/// The hosts file of a container without a network.
-const LOCAL: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n";
+/// The start of the hosts file of a container that does not use the network of the host.
+const LOCAL: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nfe00::\tip6-localnet\n\
+                     ff00::\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n";
 
 /// The files with name servers, relative to `/etc`. If the host has a resolver of its own, the last two contain the
 /// servers that this resolver asks. They belong to systemd-resolved and NetworkManager.
@@ -27,8 +27,14 @@ const RESOLVERS: [&str; 3] = [
     "../run/NetworkManager/no-stub-resolv.conf",
 ];
 
-/// Writes the files of a container. `host` is the directory with the files of the host.
-pub(super) fn write(setup: &ContainerSetup, host: &Path, dir: &Path) -> io::Result<()> {
+/// Writes the files of a container. `host` is the directory with the files of the host, and `gateway` is the address
+/// at which the container reaches the host.
+pub(super) fn write(
+    setup: &ContainerSetup,
+    host: &Path,
+    dir: &Path,
+    gateway: Ipv4Addr,
+) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     let read = |name: &str| -> io::Result<String> {
         let bytes = disk::read(&host.join(name), MAX_FILE)?;
@@ -50,9 +56,9 @@ pub(super) fn write(setup: &ContainerSetup, host: &Path, dir: &Path) -> io::Resu
         resolv = with_resolver(&resolv);
     }
     let files = [
-        ("hosts", with_hosts(setup, hosts)),
+        ("hosts", with_hosts(setup, hosts, gateway)),
         ("resolv.conf", resolv),
-        ("hostname", format!("{}\n", hostname(setup))),
+        ("hostname", format!("{}\n", setup.hostname)),
     ];
     for (name, content) in files {
         let path = dir.join(name);
@@ -103,16 +109,32 @@ fn has_server(resolv: &str) -> bool {
     lines.any(|line| line.split_whitespace().next() == Some("nameserver"))
 }
 
-fn with_hosts(setup: &ContainerSetup, mut hosts: String) -> String {
+/// Returns the names of a container for its hosts file: its host name, and the first part of one with dots.
+pub(super) fn names(setup: &ContainerSetup) -> String {
+    match setup.hostname.split_once('.') {
+        Some((short, _)) => format!("{} {short}", setup.hostname),
+        None => setup.hostname.clone(),
+    }
+}
+
+/// Whether the extra hosts need the address of the host.
+pub(super) fn needs_gateway(setup: &ContainerSetup) -> bool {
+    let mut lines = setup.spec().hosts.iter();
+    lines.any(|line| line.split_whitespace().next() == Some(HOST_GATEWAY))
+}
+
+fn with_hosts(setup: &ContainerSetup, mut hosts: String, gateway: Ipv4Addr) -> String {
     if !hosts.is_empty() && !hosts.ends_with('\n') {
         hosts.push('\n');
     }
     // If the container has an address of its own, the monitor adds this entry.
-    let own = matches!(setup.network, Network::Host | Network::None)
-        .then(|| format!("127.0.1.1\t{}", hostname(setup)));
+    let own = (setup.network == Network::None).then(|| format!("127.0.1.1 {}", names(setup)));
     for line in own.iter().chain(&setup.spec().hosts) {
-        hosts.push_str(line);
-        hosts.push('\n');
+        hosts += &match &line.split_whitespace().collect::<Vec<_>>()[..] {
+            [] | [_] => continue,
+            [HOST_GATEWAY, names @ ..] => format!("{gateway}\t{}\n", names.join(" ")),
+            [address, names @ ..] => format!("{address}\t{}\n", names.join(" ")),
+        };
     }
     hosts
 }
@@ -129,8 +151,15 @@ fn with_dns(setup: &ContainerSetup, host: String) -> String {
     ];
     let mut lines: Vec<String> = host.lines().map(str::to_owned).collect();
     for (name, values, separator) in settings.iter().filter(|(_, values, _)| !values.is_empty()) {
-        lines.retain(|line| line.split_whitespace().next() != Some(name));
-        lines.push(format!("{name} {}", values.join(separator)));
+        // `domain` is an older form of `search`.
+        let is_replaced = |word: &str| word == *name || (word, *name) == ("domain", "search");
+        lines.retain(|line| !line.split_whitespace().next().is_some_and(is_replaced));
+        // A dot stands for an empty list.
+        let words = values.iter().flat_map(|it| it.split_whitespace());
+        let words: Vec<_> = words.filter(|it| *it != ".").collect();
+        if !words.is_empty() {
+            lines.push(format!("{name} {}", words.join(separator)));
+        }
     }
     let mut text = lines.join("\n");
     text.push('\n');
@@ -155,14 +184,14 @@ mod tests {
         let own = tempfile::tempdir().unwrap();
         let files = |change: fn(&mut v1::ContainerSpec)| {
             let setup = ContainerSetup::new(&task(|_, spec| change(spec)), false).unwrap();
-            write(&setup, host.path(), own.path()).unwrap();
+            write(&setup, host.path(), own.path(), Ipv4Addr::LOCALHOST).unwrap();
             let read = |name: &str| fs::read_to_string(own.path().join(name)).unwrap();
             (read("hosts"), read("resolv.conf"), read("hostname"))
         };
-        let (hosts, dns, name) = files(|_| ());
-        assert_eq!(hosts, "10.0.0.1 db\n127.0.1.1\ttid\n");
+        let (hosts, dns, name) = files(|spec| spec.hostname = "own".to_owned());
+        assert_eq!(hosts, "10.0.0.1 db\n");
         assert_eq!(dns, "search a\nnameserver 1.1.1.1\n");
-        assert_eq!(name, "tid\n");
+        assert_eq!(name, "own\n");
         let (hosts, dns, _) = files(|spec| {
             spec.hosts = vec!["10.0.0.2 web".to_owned()];
             spec.dns_config = Some(v1::container_spec::DnsConfig {
@@ -170,7 +199,7 @@ mod tests {
                 ..Default::default()
             });
         });
-        assert!(hosts.ends_with("10.0.0.2 web\n"), "{hosts}");
+        assert!(hosts.ends_with("10.0.0.2\tweb\n"), "{hosts}");
         assert_eq!(dns, "search a\nnameserver 8.8.8.8\nnameserver 9.9.9.9\n");
     }
 
@@ -185,7 +214,7 @@ mod tests {
         let setup = ContainerSetup::new(&task(|_, _| ()), true).unwrap();
         let dns = |text: &str| {
             fs::write(host.join("resolv.conf"), text).unwrap();
-            write(&setup, &host, &own).unwrap();
+            write(&setup, &host, &own, Ipv4Addr::LOCALHOST).unwrap();
             fs::read_to_string(own.join("resolv.conf")).unwrap()
         };
         let upstream = "nameserver 192.0.2.1\n";

@@ -76,6 +76,8 @@ pub(super) struct Host {
     pub(super) program: SealedProgram,
     /// The program of the runtime. `None` means the built-in one.
     pub(super) runtime: Option<PathBuf>,
+    /// The init program for containers of that runtime.
+    pub(super) init: Option<PathBuf>,
     /// The capabilities that containers can have.
     pub(super) capabilities: Capabilities,
     pub(super) confinement: Confinement,
@@ -106,14 +108,22 @@ impl Host {
         Container::load(&bundle).unwrap_or_else(|| Container {
             id: task_id.to_owned(),
             bundle,
-            program: self.runtime.clone(),
+            // Only the built-in runtime has an init of its own.
+            program: self
+                .runtime
+                .clone()
+                .filter(|_| !init || self.init.is_some()),
             init,
         })
     }
 
     /// Returns the command that starts a monitor without output, and the socket for its request.
-    pub(super) fn monitor(&self) -> Result<(Command, UnixStream), String> {
-        let launcher = self.program.launcher();
+    pub(super) fn monitor(&self, container: &Container) -> Result<(Command, UnixStream), String> {
+        let launcher = match container.program {
+            // With another runtime, the program of the monitor never runs inside the container.
+            Some(_) => Ok(self.program.original.clone()),
+            None => self.program.launcher(),
+        };
         let (mut command, socket) = launcher
             .map_err(|error| format!("cannot copy the program of the monitor to memory: {error}"))?
             .command()
@@ -154,7 +164,7 @@ impl Host {
         if !container.exists() {
             return Ok(());
         }
-        let (mut command, socket) = self.monitor()?;
+        let (mut command, socket) = self.monitor(container)?;
         let child = command.spawn();
         drop(command);
         let mut child = child.map_err(|error| format!("the monitor cannot be started: {error}"))?;

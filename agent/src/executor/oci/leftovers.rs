@@ -10,7 +10,10 @@ use std::{
 
 use rustix::mount::{UnmountFlags, unmount};
 
-use super::{backend::remove_dir, host::Host, run_dir::run_dir, runtime::Container, scratch};
+use super::{
+    backend::remove_dir, host::Host, run_dir::run_dir, runtime::Container, scratch,
+    volumes::attached,
+};
 use crate::{
     executor::{local::cgroup::Cgroups, memory_dir},
     task_store::is_safe,
@@ -53,6 +56,7 @@ pub(super) async fn remove(
             owner.delete(&container).map_err(io::Error::other)?;
             memory_dir::remove(&container.id, None)?;
             scratch::remove(&container.bundle)?;
+            attached::remove(&container.bundle)?;
             remove_dir(&container.bundle)
         });
         match removed.await {
@@ -95,6 +99,7 @@ pub(crate) fn end_leftovers(state_dir: &Path) -> io::Result<()> {
     for id in unknown(state_dir, &[])? {
         cgroups.remove(&id)?;
         memory_dir::remove(&id, None)?;
+        attached::remove(&run_dir(state_dir).join(&id))?;
         containers.extend(Container::load(&run_dir(state_dir).join(id)));
     }
     // The monitor of a container stores its exit code, and then removes the state of the runtime. The caller cannot

@@ -4,6 +4,8 @@
 //! A runtime forks, which is only safe in a process with one thread. And only the parent of a process can read its exit
 //! code, so each container needs a parent that outlives the daemon.
 
+mod terminal;
+
 use std::{
     fs::{self, File},
     io::{self, Read as _, Write as _},
@@ -17,10 +19,12 @@ use rustix::{
     io::Errno,
     process::{Pid, WaitOptions, getpid, set_child_subreaper, setsid, wait},
     stdio::{dup2_stdin, dup2_stdout},
+    thread::{disable_transparent_huge_pages, set_name},
 };
 use serde::{Deserialize, Serialize};
 use skep_network::bridge::{self, Connection, Namespace};
 
+use self::terminal::Terminal;
 use super::runtime::{Container, Images, Runtime};
 use crate::{
     disk,
@@ -61,6 +65,10 @@ pub(super) struct Creation {
     pub(super) network: Option<bridge::Request>,
     /// The CRIU images to restore the container from.
     pub(super) images: Option<Images>,
+    /// The user of its terminal, if it has one.
+    pub(super) terminal: Option<u32>,
+    /// Whether its standard input stays open.
+    pub(super) has_input: bool,
 }
 
 /// How a container has ended.
@@ -105,6 +113,10 @@ pub(super) fn process(container: &Container) -> Option<ProcessIdentity> {
 ///
 /// The program of the executor's launcher must call this before it does anything else.
 pub fn monitor() -> ExitCode {
+    // The name does not contain that of the daemon, because `pkill swarmd` must not end containers.
+    let _ = set_name(c"skep-monitor");
+    // The allocator of the daemon turns huge pages off, and a container would inherit that.
+    let _ = disable_transparent_huge_pages(false);
     let Ok((request, socket)) = launcher::receive::<Request>() else {
         // The daemon has stopped.
         return ExitCode::FAILURE;
@@ -185,7 +197,9 @@ fn checkpoint(container: &Container, images: &Images, null: &File, socket: &Unix
 fn run(creation: &Creation, socket: &UnixStream) -> bool {
     let container = &creation.container;
     let runtime = container.runtime();
-    let (pid, network) = match start(creation, runtime.as_ref()) {
+    let started =
+        open_input(creation).and_then(|input| Ok((input, start(creation, runtime.as_ref())?)));
+    let (_input, (pid, network, terminal)) = match started {
         Ok(started) => started,
         Err(why) => {
             Connection::end(&container.bundle);
@@ -200,6 +214,9 @@ fn run(creation: &Creation, socket: &UnixStream) -> bool {
     // This process keeps the pipes of the container open. The next daemon finds them here.
     answer(socket, Ok(()));
     let (code, signal) = wait_for(pid);
+    if let Some(terminal) = terminal {
+        terminal.finish();
+    }
     let ended = ContainerExit {
         code,
         signal,
@@ -214,7 +231,21 @@ fn run(creation: &Creation, socket: &UnixStream) -> bool {
     runtime.delete().is_ok() && stored.is_ok()
 }
 
-fn start(creation: &Creation, runtime: &dyn Runtime) -> Result<(Pid, Option<Namespace>), String> {
+/// Makes a pipe the standard input, if the container needs one. It stays open while the returned end exists.
+fn open_input(creation: &Creation) -> Result<Option<io::PipeWriter>, String> {
+    let open = || {
+        let (reader, writer) = io::pipe()?;
+        dup2_stdin(reader)?;
+        Ok::<_, io::Error>(writer)
+    };
+    let opened = creation.has_input.then(open).transpose();
+    opened.map_err(|error| format!("cannot open the standard input: {error}"))
+}
+
+fn start(
+    creation: &Creation,
+    runtime: &dyn Runtime,
+) -> Result<(Pid, Option<Namespace>, Option<Terminal>), String> {
     // Signals for the group of the daemon must not end a container.
     let _ = setsid();
     // The process of a container becomes a child of this one when its runtime has ended.
@@ -223,10 +254,23 @@ fn start(creation: &Creation, runtime: &dyn Runtime) -> Result<(Pid, Option<Name
     let network = creation.network.as_ref();
     let network = network.map(|network| network.create(&container.id, &container.bundle));
     let mut network = network.transpose()?;
+    let no_terminal = |error: io::Error| format!("cannot open the terminal: {error}");
+    let console = creation.terminal.map(|_| container.bundle.join("console"));
+    let listener = console
+        .as_deref()
+        .map(terminal::listen)
+        .transpose()
+        .map_err(no_terminal)?;
     let pid = match &creation.images {
         Some(images) => runtime.restore(images)?,
-        None => runtime.create()?,
+        None => runtime.create(console.as_deref())?,
     };
+    // This starts a thread, so it must come after the last fork.
+    let terminal = listener
+        .zip(creation.terminal)
+        .map(|(listener, user)| Terminal::receive(&listener, user))
+        .transpose()
+        .map_err(no_terminal)?;
     // This must come after the creation. Otherwise the init process of the container would inherit the open sockets.
     if let Some(network) = &mut network {
         network.publish(&container.bundle)?;
@@ -238,7 +282,7 @@ fn start(creation: &Creation, runtime: &dyn Runtime) -> Result<(Pid, Option<Name
     if creation.images.is_none() {
         runtime.start()?;
     }
-    Ok((pid, network))
+    Ok((pid, network, terminal))
 }
 
 /// Waits for the end of a container, and reaps other children meanwhile. Returns its exit code or the signal that has

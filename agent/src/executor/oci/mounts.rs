@@ -3,11 +3,17 @@
 use std::path::{Component, Path, PathBuf};
 
 use oci_spec::runtime::{Mount, MountBuilder};
+use skep_model::{ability::is_shared, host_access::HostAccess};
 use skep_proto::v1::{
     self,
     mount::{Type, bind_options::Propagation},
 };
 
+use super::{
+    confinement::has_kernel,
+    rootfs::clean,
+    volumes::{Options, Volume},
+};
 use crate::executor::container::{files::FileMount, tmpfs_options};
 
 /// The file systems that every container has: the target, the type, the source, and the options.
@@ -36,7 +42,7 @@ const SYSTEM: [(&str, &str, &str, &[&str]); 7] = [
         "/dev/shm",
         "tmpfs",
         "shm",
-        &["nosuid", "noexec", "nodev", "mode=1777", "size=65536k"],
+        &["nosuid", "noexec", "nodev", "mode=1777"],
     ),
     (
         "/dev/mqueue",
@@ -58,124 +64,200 @@ const SYSTEM: [(&str, &str, &str, &[&str]); 7] = [
     ),
 ];
 
-/// A directory that must exist before the container is created.
+/// The default size of `/dev/shm` in bytes.
+const SHM_SIZE: i64 = 64 << 20;
+
+/// What a mount shows in the container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Source {
-    /// A directory or file of the host. The flag tells whether a missing directory is created.
-    Host(PathBuf, bool),
-    /// A volume of this node. A new one gets the content of the image at this path, unless it is `None`.
-    Volume(PathBuf, Option<PathBuf>),
+    /// A directory or file of the host.
+    Host {
+        path: PathBuf,
+        /// Whether a missing directory is created.
+        create: bool,
+        /// Whether it must be on a shared mount.
+        shared: bool,
+    },
+    Volume(Volume),
+    Memory,
 }
 
-/// The mounts that a service asks for.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ServiceMounts {
-    pub(super) mounts: Vec<Mount>,
-    pub(super) sources: Vec<Source>,
-}
-
-/// Converts the mounts of a service. `volumes` is the directory for named volumes. `own` is the directory for anonymous
-/// volumes, which are removed with the task.
+/// Converts the mounts of a service, and adds the volumes of its image. `volumes` is the directory for named volumes.
+/// `own` is the directory for anonymous volumes, which are removed with the task.
 pub(super) fn of_service(
     mounts: &[v1::Mount],
+    of_image: &[String],
     volumes: &Path,
     own: &Path,
-) -> Result<ServiceMounts, String> {
-    let mut converted = ServiceMounts::default();
+) -> Result<Vec<(Mount, Source)>, String> {
+    let mut all: Vec<(Mount, Source)> = Vec::new();
+    let has = |all: &[(Mount, Source)], target: &str| {
+        let target = clean(Path::new(target));
+        all.iter().any(|(mount, _)| *mount.destination() == target)
+    };
     for (number, mount) in mounts.iter().enumerate() {
-        let target = &mount.target;
-        let refused = |why: &str| format!("mount {target:?}: {why}");
-        if !Path::new(target).is_absolute() || target.contains('\0') {
-            return Err(refused("the target is not an absolute path"));
-        }
-        let read_only = if mount.readonly { "ro" } else { "rw" };
-        let (kind, source, options) = match Type::try_from(mount.r#type) {
-            Ok(Type::Bind) => {
-                let path = PathBuf::from(&mount.source);
-                if !path.is_absolute() {
-                    return Err(refused("the source is not an absolute path"));
-                }
-                let options = mount.bind_options.unwrap_or_default();
-                let create = options.createmountpoint;
-                converted.sources.push(Source::Host(path.clone(), create));
-                (
-                    "bind",
-                    path,
-                    bind_options(mount.readonly, &options).map_err(refused)?,
-                )
-            }
-            Ok(Type::Volume) => {
-                let options = mount.volume_options.as_ref();
-                check_volume(options).map_err(refused)?;
-                let path = if mount.source.is_empty() {
-                    own.join(number.to_string())
-                } else if is_volume_name(&mount.source) {
-                    volumes.join(&mount.source)
-                } else {
-                    return Err(refused(
-                        "the name of the volume has other characters than a-z, 0-9, _, . and -",
-                    ));
-                };
-                let no_copy = options.is_some_and(|options| options.nocopy);
-                let copied = (!no_copy).then(|| PathBuf::from(target));
-                converted.sources.push(Source::Volume(path.clone(), copied));
-                ("bind", path, vec!["rbind".to_owned(), read_only.to_owned()])
-            }
-            Ok(Type::Tmpfs) => {
-                let options = memory_options(mount.tmpfs_options.as_ref(), read_only);
-                let options = options.map_err(|why| refused(&why))?;
-                ("tmpfs", PathBuf::from("tmpfs"), options)
-            }
-            Ok(Type::Npipe) => return Err(refused("named pipes exist on Windows only")),
-            Ok(Type::Cluster) => {
-                return Err(refused("the oci executor does not support cluster volumes"));
-            }
-            Err(_) => return Err(refused("its type is unknown")),
+        let converted = match has(&all, &mount.target) {
+            true => Err("another mount has the same target".to_owned()),
+            false => convert(mount, volumes, own.join(number.to_string())),
         };
-        converted
-            .mounts
-            .push(build(Path::new(target), kind, &source, options)?);
+        all.push(converted.map_err(|why| format!("mount {:?}: {why}", mount.target))?);
     }
-    Ok(converted)
+    for (number, target) in of_image.iter().enumerate() {
+        let mount = v1::Mount {
+            r#type: Type::Volume.into(),
+            target: clean(Path::new(target)).to_string_lossy().into_owned(),
+            ..Default::default()
+        };
+        if !has(&all, target) {
+            let converted = convert(&mount, volumes, own.join(format!("image-{number}")));
+            all.push(converted.map_err(|why| format!("volume {target:?} of the image: {why}"))?);
+        }
+    }
+    Ok(all)
 }
 
-/// Returns the file systems that every container has.
-pub(super) fn system() -> Result<Vec<Mount>, String> {
-    let mounts = SYSTEM.iter().map(|(target, kind, source, options)| {
-        let options = options.iter().map(|option| (*option).to_owned()).collect();
+fn convert(mount: &v1::Mount, volumes: &Path, own: PathBuf) -> Result<(Mount, Source), String> {
+    if !mount.target.starts_with('/') || mount.target.contains('\0') {
+        return Err("the target is not an absolute path".to_owned());
+    }
+    let target = clean(Path::new(&mount.target));
+    let (kind, path, options, source) = match Type::try_from(mount.r#type) {
+        Ok(Type::Bind) => {
+            let path = PathBuf::from(&mount.source);
+            if !path.is_absolute() {
+                return Err("the source is not an absolute path".to_owned());
+            }
+            let mut options = mount.bind_options.unwrap_or_default();
+            // A private copy of the node's mounts would keep the root directories of ended containers in use.
+            if mount.bind_options.is_none() && volumes.starts_with(&path) {
+                options.set_propagation(Propagation::Rslave);
+            }
+            let source = Source::Host {
+                path: path.clone(),
+                create: options.createmountpoint,
+                shared: is_shared(mount),
+            };
+            (
+                "bind",
+                path,
+                bind_options(mount.readonly, &options)?,
+                source,
+            )
+        }
+        Ok(Type::Volume) => {
+            let volume = volume(mount, &target, volumes, own)?;
+            let options = bind_options(mount.readonly, &Default::default())?;
+            ("bind", volume.dir.clone(), options, Source::Volume(volume))
+        }
+        Ok(Type::Tmpfs) => {
+            let options = memory_options(mount.tmpfs_options.as_ref(), mount.readonly)?;
+            ("tmpfs", "tmpfs".into(), options, Source::Memory)
+        }
+        Ok(Type::Npipe) => return Err("named pipes exist on Windows only".to_owned()),
+        Ok(Type::Cluster) => {
+            return Err("the oci executor does not support cluster volumes".to_owned());
+        }
+        Err(_) => return Err("its type is unknown".to_owned()),
+    };
+    Ok((build(&target, kind, &path, options)?, source))
+}
+
+fn volume(
+    mount: &v1::Mount,
+    target: &Path,
+    volumes: &Path,
+    own: PathBuf,
+) -> Result<Volume, String> {
+    let options = mount.volume_options.clone().unwrap_or_default();
+    let driver = options.driver_config.unwrap_or_default();
+    if !matches!(driver.name.as_str(), "" | "local") {
+        return Err("the oci executor only has the volume driver \"local\"".to_owned());
+    }
+    let subpath = Some(PathBuf::from(options.subpath)).filter(|it| it != Path::new(""));
+    let dir = match mount.source.as_str() {
+        "" if subpath.is_some() => {
+            return Err("a volume without a name is new, so it has no subpath".to_owned());
+        }
+        "" => own,
+        name if is_volume_name(name) => volumes.join(name),
+        _ => {
+            return Err(
+                "the name of the volume has other characters than a-z, 0-9, _, . and -".to_owned(),
+            );
+        }
+    };
+    Ok(Volume {
+        dir,
+        filled_from: (!options.nocopy).then(|| target.to_owned()),
+        options: Options::of(&driver.options)?,
+        subpath,
+    })
+}
+
+/// Returns the file systems that every container has, except those that `own` replace.
+pub(super) fn system(own: &[Mount], access: &HostAccess) -> Result<Vec<Mount>, String> {
+    let has = |target: &str| own.iter().any(|it| it.destination() == Path::new(target));
+    let is_replaced = |target: &str| has(target) || (target.starts_with("/dev/") && has("/dev"));
+    let mounts = SYSTEM.iter().filter(|(target, ..)| !is_replaced(target));
+    let mounts = mounts.map(|(target, kind, source, options)| {
+        let options = options
+            .iter()
+            .filter(|it| !access.privileged || **it != "ro");
+        let mut options: Vec<_> = options.map(|option| (*option).to_owned()).collect();
+        if *target == "/dev/shm" {
+            options.push(format!("size={}", access.shm_size.unwrap_or(SHM_SIZE)));
+        }
         build(Path::new(target), kind, Path::new(source), options)
     });
     mounts.collect()
 }
 
-/// Returns the number of directories that lead to the target of a mount.
-pub(super) fn depth(mount: &Mount) -> usize {
-    let parts = mount.destination().components();
-    parts.fold(0, |depth, part| match part {
-        Component::Normal(_) => depth + 1,
-        Component::ParentDir => depth.saturating_sub(1),
-        _ => depth,
-    })
+/// Returns the propagation of the root directory that lets the mounts have theirs.
+pub(super) fn propagation(mounts: &[Mount], is_built_in: bool) -> Option<&'static str> {
+    let has = |kind: &str| {
+        let mut options = mounts.iter().flat_map(|it| it.options().iter().flatten());
+        options.any(|it| it.trim_start_matches('r') == kind)
+    };
+    match (has("shared"), has("slave"), is_built_in) {
+        (true, ..) => Some("shared"),
+        (_, true, false) => Some("rslave"),
+        // The built-in runtime ignores the propagation of each mount, and makes slaves of all by default.
+        (_, false, true) => Some("private"),
+        _ => None,
+    }
 }
 
-/// Returns the read-only mount of a file.
-pub(super) fn of_file(file: &FileMount) -> Result<Mount, String> {
-    let options = ["bind", "ro", "nosuid", "noexec", "nodev"].map(str::to_owned);
+/// Returns the read-only mount of a file. It can be a program, although `/run` of the host usually forbids that.
+pub(super) fn of_file(file: &FileMount, is_built_in: bool) -> Result<Mount, String> {
+    let exec = if is_built_in { "rexec" } else { "exec" };
+    let options = ["bind", "rprivate", "ro", "nosuid", "nodev", exec].map(str::to_owned);
     build(
-        Path::new(&file.target),
+        &clean(Path::new(&file.target)),
         "bind",
         &file.source,
         options.into(),
     )
 }
 
-/// Returns the writable mount of a file that the daemon has generated, such as `/etc/hosts`.
-pub(super) fn of_generated(target: &str, source: &Path) -> Result<Mount, String> {
-    let options = ["bind", "rprivate"].map(str::to_owned);
-    build(Path::new(target), "bind", source, options.into())
+/// Returns the mount of a file that the node provides, such as `/etc/hosts`.
+pub(super) fn of_node(target: &str, source: &Path, read_only: bool) -> Result<Mount, String> {
+    let options = ["bind", "rprivate"]
+        .into_iter()
+        .chain(read_only.then_some("ro"));
+    build(
+        Path::new(target),
+        "bind",
+        source,
+        options.map(str::to_owned).collect(),
+    )
 }
 
-fn build(target: &Path, kind: &str, source: &Path, options: Vec<String>) -> Result<Mount, String> {
+pub(super) fn build(
+    target: &Path,
+    kind: &str,
+    source: &Path,
+    options: Vec<String>,
+) -> Result<Mount, String> {
     let mount = MountBuilder::default()
         .destination(target)
         .typ(kind)
@@ -193,38 +275,25 @@ fn bind_options(
         Propagation::Private => "private",
         Propagation::Rslave => "rslave",
         Propagation::Slave => "slave",
-        Propagation::Rshared | Propagation::Shared => {
-            return Err(
-                "the oci executor cannot share mounts of a container with the host; use rslave",
-            );
-        }
+        Propagation::Rshared => "rshared",
+        Propagation::Shared => "shared",
     };
     let bind = if options.nonrecursive {
         "bind"
     } else {
         "rbind"
     };
-    let mut words = vec![bind, propagation, if read_only { "ro" } else { "rw" }];
-    if read_only && !options.nonrecursive && !options.readonlynonrecursive {
-        // This also applies to mounts below the source.
-        words.push("rro");
+    let mut words = vec![bind, propagation];
+    words.extend(read_only.then_some("ro"));
+    // This also applies to mounts below the source.
+    let is_recursive = !options.readonlynonrecursive && has_kernel(&[5, 12]);
+    if options.readonlyforcerecursive && !is_recursive {
+        return Err(
+            "it cannot be forced to be read-only throughout; that needs Linux 5.12, and no contrary option",
+        );
     }
+    words.extend((read_only && is_recursive).then_some("rro"));
     Ok(words.into_iter().map(str::to_owned).collect())
-}
-
-fn check_volume(options: Option<&v1::mount::VolumeOptions>) -> Result<(), &'static str> {
-    let Some(options) = options else {
-        return Ok(());
-    };
-    if !options.subpath.is_empty() {
-        return Err("the oci executor cannot mount a part of a volume");
-    }
-    let driver = options.driver_config.as_ref();
-    if driver.is_some_and(|it| !matches!(it.name.as_str(), "" | "local") || !it.options.is_empty())
-    {
-        return Err("the oci executor only has the volume driver \"local\" without options");
-    }
-    Ok(())
 }
 
 /// Whether a name can be used for a directory. These are the rules of Docker.
@@ -238,8 +307,9 @@ fn is_volume_name(name: &str) -> bool {
 
 fn memory_options(
     options: Option<&v1::mount::TmpfsOptions>,
-    read_only: &str,
+    read_only: bool,
 ) -> Result<Vec<String>, String> {
+    let read_only = if read_only { "ro" } else { "rw" };
     let mut words: Vec<_> = ["noexec", "nosuid", "nodev", read_only]
         .map(str::to_owned)
         .into();
@@ -249,16 +319,14 @@ fn memory_options(
     if options.size_bytes > 0 {
         words.push(format!("size={}", options.size_bytes));
     }
-    let mode = if options.mode == 0 {
-        0o1777
-    } else {
-        options.mode & 0o7777
-    };
-    words.push(format!("mode={mode:o}"));
+    if options.mode != 0 {
+        words.push(format!("mode={:o}", options.mode & 0o7777));
+    }
+    // crun ignores an option that contradicts an earlier one.
     for option in tmpfs_options(&options.options) {
         // Runtimes would also obey `dev`, `suid` and `bind`, which give a container rights on the host.
         match &*option.join("=") {
-            word @ ("exec" | "noexec") => words.push(word.to_owned()),
+            word @ ("exec" | "noexec") => word.clone_into(&mut words[0]),
             word => {
                 return Err(format!(
                     "the tmpfs option {word:?} is not supported; only exec and noexec are"
@@ -273,10 +341,9 @@ fn memory_options(
 mod tests {
     use super::*;
 
-    fn one(mount: v1::Mount) -> Result<(Vec<String>, Option<Source>), String> {
-        let mut all = of_service(&[mount], Path::new("/volumes"), Path::new("/own"))?;
-        let options = all.mounts.remove(0).options().clone();
-        Ok((options.unwrap_or_default(), all.sources.pop()))
+    fn one(mount: v1::Mount) -> Result<(Mount, Source), String> {
+        let all = of_service(&[mount], &[], Path::new("/volumes"), Path::new("/own"));
+        all.map(|mut all| all.remove(0))
     }
 
     fn mount(r#type: Type, source: &str) -> v1::Mount {
@@ -289,46 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn each_type_has_its_source() {
-        let (options, source) = one(mount(Type::Bind, "/srv")).unwrap();
-        assert_eq!(options, ["rbind", "rprivate", "rw"]);
-        assert_eq!(source, Some(Source::Host("/srv".into(), false)));
-        let (options, _) = one(v1::Mount {
-            readonly: true,
-            ..mount(Type::Bind, "/srv")
-        })
-        .unwrap();
-        assert_eq!(options, ["rbind", "rprivate", "ro", "rro"]);
-
-        let copied = Some(PathBuf::from("/data"));
-        let (_, source) = one(mount(Type::Volume, "db")).unwrap();
-        assert_eq!(
-            source,
-            Some(Source::Volume("/volumes/db".into(), copied.clone()))
-        );
-        let (_, source) = one(mount(Type::Volume, "")).unwrap();
-        assert_eq!(source, Some(Source::Volume("/own/0".into(), copied)));
-
-        let tmpfs = v1::mount::TmpfsOptions {
-            size_bytes: 4096,
-            options: "exec".to_owned(),
-            ..Default::default()
-        };
-        let tmpfs = v1::Mount {
-            tmpfs_options: Some(tmpfs),
-            ..mount(Type::Tmpfs, "")
-        };
-        let (options, source) = one(tmpfs).unwrap();
-        assert_eq!(options[3..], ["rw", "size=4096", "mode=1777", "exec"]);
-        assert_eq!(source, None);
-    }
-
-    #[test]
     fn impossible_mounts_are_refused_with_their_target() {
-        let shared = v1::mount::BindOptions {
-            propagation: Propagation::Rshared as i32,
-            ..Default::default()
-        };
         let driver = v1::mount::VolumeOptions {
             driver_config: Some(v1::Driver {
                 name: "nfs".to_owned(),
@@ -343,10 +371,6 @@ mod tests {
             mount(Type::Volume, "a/b"),
             mount(Type::Npipe, ""),
             mount(Type::Cluster, "x"),
-            v1::Mount {
-                bind_options: Some(shared),
-                ..mount(Type::Bind, "/srv")
-            },
             v1::Mount {
                 volume_options: Some(driver),
                 ..mount(Type::Volume, "x")

@@ -21,9 +21,9 @@ const NO_CHECKPOINTS: &str = "the built-in runtime has no checkpoints";
 /// Creates and removes one container. All methods block, and only the [monitor](super::monitor) calls them, because a
 /// runtime forks.
 pub(super) trait Runtime {
-    /// Creates the container. Its first process waits for [`Self::start`]. It has the standard output of this process,
-    /// and becomes a child of it.
-    fn create(&self) -> Result<Pid, String>;
+    /// Creates the container. Its first process waits for [`Self::start`]. It has the standard streams of this process,
+    /// and becomes a child of it. With `console`, it gets a terminal instead, whose other end is sent to that socket.
+    fn create(&self, console: Option<&Path>) -> Result<Pid, String>;
 
     /// Runs the command of the container.
     fn start(&self) -> Result<(), String>;
@@ -121,6 +121,11 @@ impl Container {
     /// Returns the directory in which runtimes store the states of containers.
     fn states(&self) -> PathBuf {
         self.bundle.join("state")
+    }
+
+    /// Returns the file in which the runtime names the process of the last [`Runtime::exec`].
+    pub(super) fn exec_pid_file(&self) -> PathBuf {
+        self.bundle.join("exec.pid")
     }
 
     /// Whether the runtime has state of the container.

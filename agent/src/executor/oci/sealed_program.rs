@@ -1,8 +1,8 @@
 //! A copy of the daemon's program that nobody can change.
 //!
-//! The first process of a container is a fork of its monitor, so the container can open that program as
-//! `/proc/self/exe`. If this were the file on the host, the container could overwrite it and become root there
-//! (CVE-2019-5736).
+//! With the built-in runtime, the first process of a container is a fork of its monitor. So the container can open that
+//! program as `/proc/self/exe`. If this were the file on the host, the container could overwrite it and become root
+//! there (CVE-2019-5736).
 
 use std::{fs::File, io, os::fd::AsRawFd as _};
 
@@ -13,7 +13,7 @@ use crate::executor::local::launcher::Launcher;
 
 /// The program of a launcher in memory. The first container creates the copy, and all monitors share it.
 pub(super) struct SealedProgram {
-    original: Launcher,
+    pub(super) original: Launcher,
     copy: Mutex<Option<File>>,
 }
 

@@ -4,6 +4,8 @@
 //! unless the container has the capability for them. Calls that this table does not know fail with `ENOSYS`, so that C
 //! libraries use an older one. One table serves both kinds of runtime.
 
+mod profile;
+
 use std::collections::BTreeMap;
 
 use oci_spec::OciSpecError;
@@ -16,6 +18,10 @@ use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
     SeccompRule,
 };
+use skep_model::executor::seccomp_mode;
+use skep_proto::v1::privileges::seccomp_opts::SeccompMode;
+
+use super::setup::ContainerSetup;
 
 /// The name of a system call with the prefix `SYS_`, and its number on this architecture.
 type Call = (&'static str, i64);
@@ -80,6 +86,43 @@ const FREE_NEW: &[Call] = &[
     ("SYS_futex_wake", 454),
     ("SYS_futex_wait", 455),
     ("SYS_futex_requeue", 456),
+    ("SYS_statmount", 457),
+    ("SYS_listmount", 458),
+    ("SYS_setxattrat", 463),
+    ("SYS_getxattrat", 464),
+    ("SYS_listxattrat", 465),
+    ("SYS_removexattrat", 466),
+    #[cfg(target_arch = "x86_64")]
+    ("SYS_uretprobe", 335),
+    (
+        "SYS_io_pgetevents",
+        if cfg!(target_arch = "x86_64") {
+            333
+        } else {
+            292
+        },
+    ),
+];
+/// Calls that only 32-bit programs have. Runtimes skip the names that an architecture lacks.
+const FREE_32: &str = "_llseek _newselect arm_fadvise64_64 arm_sync_file_range breakpoint cacheflush fadvise64_64 \
+    fcntl64 fstat64 fstatat64 fstatfs64 ftruncate64 lstat64 mmap2 recv send sendfile64 set_tls sigprocmask sigreturn \
+    stat64 statfs64 truncate64 ugetrlimit waitpid";
+/// Calls that 32-bit programs have in a second form with wider IDs or times, by the suffix of that form.
+const WIDER: [(&str, &str); 3] = [
+    (
+        "32",
+        "chown fchown getegid geteuid getgid getgroups getresgid getresuid getuid lchown setfsgid setfsuid setgid \
+         setgroups setregid setresgid setresuid setreuid setuid",
+    ),
+    (
+        "64",
+        "clock_adjtime clock_gettime timer_gettime timer_settime timerfd_gettime timerfd_settime",
+    ),
+    (
+        "_time64",
+        "clock_getres clock_nanosleep futex io_pgetevents mq_timedreceive mq_timedsend ppoll pselect6 recvmmsg \
+         rt_sigtimedwait sched_rr_get_interval semtimedop utimensat",
+    ),
 ];
 
 /// Calls that need a capability.
@@ -170,17 +213,39 @@ impl Table {
         // Some calls need one of two capabilities.
         denied.retain(|call| !granted.contains(call));
         denied.extend(FORBIDDEN);
+        let namespaces = capabilities.contains(&Capability::SysAdmin);
+        let clone3 = namespaces.then_some(("SYS_clone3", libc::SYS_clone3));
         let free = FREE.iter().chain(FREE_OLD).chain(FREE_NEW).copied();
         Self {
-            allowed: free.chain(granted).collect(),
+            allowed: free.chain(granted).chain(clone3).collect(),
             denied,
-            namespaces: capabilities.contains(&Capability::SysAdmin),
+            namespaces,
         }
     }
 }
 
-/// Returns the filter for the configuration of an OCI runtime.
-pub(super) fn for_runtimes(capabilities: &Capabilities) -> Result<LinuxSeccomp, OciSpecError> {
+/// Returns the filter for the configuration of a container, if it has one.
+pub(super) fn of(
+    setup: &ContainerSetup,
+    capabilities: &Capabilities,
+) -> Result<Option<LinuxSeccomp>, String> {
+    let seccomp = setup
+        .spec()
+        .privileges
+        .as_ref()
+        .and_then(|it| it.seccomp.as_ref());
+    match (seccomp_mode(setup.spec()), seccomp) {
+        (SeccompMode::Custom, Some(seccomp)) => profile::convert(&seccomp.profile, capabilities)
+            .map_err(|error| format!("the seccomp profile is invalid: {error}")),
+        (SeccompMode::Default, _) if !setup.access.privileged => for_runtimes(capabilities)
+            .map(Some)
+            .map_err(|it| it.to_string()),
+        _ => Ok(None),
+    }
+}
+
+/// Returns the default filter in the form of the OCI runtimes.
+fn for_runtimes(capabilities: &Capabilities) -> Result<LinuxSeccomp, OciSpecError> {
     let table = Table::new(capabilities);
     let arg = |index: usize, op, value: u64, two: Option<u64>| {
         let mut arg = LinuxSeccompArgBuilder::default()
@@ -205,7 +270,11 @@ pub(super) fn for_runtimes(capabilities: &Capabilities) -> Result<LinuxSeccomp, 
     let is_plain = |name: &String| {
         !matches!(name.as_str(), "personality" | "socket") && (table.namespaces || name != "clone")
     };
-    let plain = table.allowed.iter().map(name).filter(is_plain).collect();
+    let mut plain: Vec<_> = table.allowed.iter().map(name).filter(is_plain).collect();
+    plain.extend(FREE_32.split(' ').map(str::to_owned));
+    for (suffix, names) in WIDER {
+        plain.extend(names.split(' ').map(|name| format!("{name}{suffix}")));
+    }
     let mut calls = vec![allow(plain, Vec::new())?];
     for value in PERSONALITIES {
         let arg = arg(0, LinuxSeccompOperator::ScmpCmpEq, value, None)?;
@@ -221,12 +290,14 @@ pub(super) fn for_runtimes(capabilities: &Capabilities) -> Result<LinuxSeccomp, 
         let none = arg(0, LinuxSeccompOperator::ScmpCmpMaskedEq, mask, Some(0))?;
         calls.push(allow(vec!["clone".to_owned()], vec![none])?);
     }
-    // C libraries use `clone` instead, whose flags a filter can see.
-    let clone3 = LinuxSyscallBuilder::default()
-        .names(vec!["clone3".to_owned()])
-        .action(LinuxSeccompAction::ScmpActErrno)
-        .errno_ret(libc::ENOSYS.unsigned_abs());
-    calls.push(clone3.build()?);
+    if !table.namespaces {
+        // C libraries use `clone` instead, whose flags a filter can see.
+        let clone3 = LinuxSyscallBuilder::default()
+            .names(vec!["clone3".to_owned()])
+            .action(LinuxSeccompAction::ScmpActErrno)
+            .errno_ret(libc::ENOSYS.unsigned_abs());
+        calls.push(clone3.build()?);
+    }
     let mut seccomp = LinuxSeccompBuilder::default()
         .default_action(LinuxSeccompAction::ScmpActErrno)
         .default_errno_ret(libc::EPERM.unsigned_abs())

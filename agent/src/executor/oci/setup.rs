@@ -1,14 +1,15 @@
 //! Derives the container to run from a task, or the reason why this executor cannot run it.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use skep_model::{
-    executor::{beyond_oci, seccomp_mode},
+    ability::Ability,
+    host_access::HostAccess,
     labels::{PREDEFINED, STACK},
 };
 use skep_network::bridge::Port;
-use skep_proto::v1::{self, port_config::PublishMode, privileges::seccomp_opts, task_spec};
+use skep_proto::v1::{self, port_config::PublishMode, task_spec};
 
 use super::capabilities;
 use crate::{
@@ -18,6 +19,21 @@ use crate::{
     },
     overlays::{self, Joined},
 };
+
+/// The longest host name that the kernel accepts.
+const MAX_HOSTNAME: usize = 64;
+/// The parameters of the kernel that belong to the IPC and UTS namespaces of a container.
+const OWN_SYSCTLS: [&str; 9] = [
+    "kernel.domainname",
+    "kernel.msgmax",
+    "kernel.msgmnb",
+    "kernel.msgmni",
+    "kernel.sem",
+    "kernel.shm_rmid_forced",
+    "kernel.shmall",
+    "kernel.shmmax",
+    "kernel.shmmni",
+];
 
 /// The network of a container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,8 +60,10 @@ pub(super) struct ContainerSetup {
     pub(super) logs: Option<logs::Options>,
     /// Secrets and configs.
     pub(super) files: Vec<File>,
-    /// Whether the container has a filter for system calls.
-    pub(super) seccomp: bool,
+    pub(super) access: HostAccess,
+    pub(super) hostname: String,
+    /// The name servers of the service.
+    pub(super) servers: Vec<IpAddr>,
     /// The published ports. On the bridge, the published port can be 0, which means a free one.
     pub(super) ports: Vec<v1::PortConfig>,
 }
@@ -72,13 +90,10 @@ impl ContainerSetup {
         if spec.image.is_empty() {
             return Err("the task has no image".to_owned());
         }
-        let unsupported = beyond_oci(task, spec);
-        if !unsupported.is_empty() {
-            return Err(format!(
-                "the oci executor does not support: {}; leave it out, or use a node with the docker executor",
-                unsupported.join(", ")
-            ));
+        if !task.volumes.is_empty() {
+            return Err("the oci executor does not support cluster volumes".to_owned());
         }
+        check_abilities(task, false)?;
         if !spec.stop_signal.is_empty() && signal::parse(&spec.stop_signal).is_none() {
             let text = &spec.stop_signal;
             return Err(format!("stop signal {text:?} is not known on this host"));
@@ -86,6 +101,14 @@ impl ContainerSetup {
         capabilities::check(spec)?;
         let network = network(task, has_bridge)?;
         let ports = ports(task, network)?;
+        spec.sysctls
+            .keys()
+            .try_for_each(|name| check_sysctl(name, network))?;
+        let servers = spec.dns_config.iter().flat_map(|it| &it.nameservers);
+        let servers = servers.map(|it| {
+            it.parse()
+                .map_err(|_| format!("DNS server {it:?} is not an IP address"))
+        });
         let setup = Self {
             task: Arc::clone(task),
             network,
@@ -94,7 +117,21 @@ impl ContainerSetup {
             logs: logs::Options::of(task)?,
             files: files::convert(spec)?,
             ports,
-            seccomp: seccomp_mode(spec) != seccomp_opts::SeccompMode::Unconfined,
+            access: HostAccess::granted(task.spec())?,
+            hostname: match (spec.hostname.as_str(), network) {
+                ("", Network::Host) => rustix::system::uname()
+                    .nodename()
+                    .to_string_lossy()
+                    .into_owned(),
+                ("", _) => task.id.clone(),
+                (name, _) if name.len() > MAX_HOSTNAME => {
+                    return Err(format!(
+                        "host name {name:?} is longer than {MAX_HOSTNAME} bytes"
+                    ));
+                }
+                (name, _) => name.to_owned(),
+            },
+            servers: servers.collect::<Result<_, _>>()?,
         };
         let words = spec.command.iter().chain(&spec.args).chain(&spec.env);
         if words.chain([&spec.dir]).any(|text| text.contains('\0')) {
@@ -112,6 +149,41 @@ impl ContainerSetup {
             // `new` has checked this.
             _ => &EMPTY,
         }
+    }
+}
+
+/// Returns the abilities of the executor with the built-in runtime or with another one.
+pub(super) fn abilities(is_built_in: bool) -> impl Iterator<Item = Ability> {
+    Ability::ALL
+        .into_iter()
+        .filter(move |ability| match ability {
+            Ability::HostAccess
+            | Ability::Terminal
+            | Ability::VolumeOptions
+            | Ability::LogOptions => true,
+            Ability::SeccompProfiles | Ability::SharedMounts => !is_built_in,
+            Ability::Selinux | Ability::SyslogTls | Ability::Windows => false,
+        })
+}
+
+/// Fails if the executor lacks an ability of the task. A Docker manager does not check that.
+pub(super) fn check_abilities(task: &v1::Task, is_built_in: bool) -> Result<(), String> {
+    let mut needed = Ability::needed(task.spec()).into_iter();
+    let missing = needed.find(|it| !abilities(is_built_in).any(|own| own == *it));
+    missing.map_or(Ok(()), |it| Err(it.advice()))
+}
+
+/// Fails if a parameter of the kernel concerns more than the container. The built-in runtime would set any.
+fn check_sysctl(name: &str, network: Network) -> Result<(), String> {
+    let dotted = name.replace('/', ".");
+    let is_own = OWN_SYSCTLS.contains(&dotted.as_str())
+        || dotted.starts_with("fs.mqueue.")
+        || (dotted.starts_with("net.") && network != Network::Host);
+    match is_own && !dotted.contains("..") {
+        true => Ok(()),
+        false => Err(format!(
+            "sysctl {name:?} would change the whole node; set it on the node instead"
+        )),
     }
 }
 
@@ -250,8 +322,12 @@ pub(super) mod tests {
             ("cluster volumes", |task, _| {
                 task.volumes.push(Default::default())
             }),
-            ("a terminal", |_, spec| spec.tty = true),
-            ("an open standard input", |_, spec| spec.open_stdin = true),
+            ("whole node", |_, spec| {
+                spec.sysctls = [("kernel.core_pattern".to_owned(), "core".to_owned())].into();
+            }),
+            ("whole node", |_, spec| {
+                spec.sysctls = [("fs.mqueue/../file-max".to_owned(), "1".to_owned())].into();
+            }),
             ("no image", |_, spec| spec.image.clear()),
             ("\"NOPE\"", |_, spec| spec.stop_signal = "NOPE".to_owned()),
             ("\"CAP_FLY\"", |_, spec| {

@@ -1,131 +1,252 @@
 //! Volumes of this node: directories that outlive their containers.
+//!
+//! A volume with options is an empty directory. Its options are in a file beside it, and each task mounts what they
+//! name. No volume can have `~` in its name, so such files never collide with one.
+
+pub(super) mod attached;
+mod options;
 
 use std::{
-    fs::{self, Permissions},
+    fs::{self, File},
     io,
-    os::{
-        fd::{AsFd as _, AsRawFd as _},
-        unix::fs::{MetadataExt as _, PermissionsExt as _, chown, lchown, symlink},
-    },
+    os::fd::{AsFd as _, OwnedFd},
     path::{Path, PathBuf},
 };
 
-use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use oci_spec::runtime::Mount;
+use rustix::{
+    fs::{Dir, Mode, OFlags, ResolveFlags, StatVfsMountFlags, openat2, statvfs},
+    io::Errno,
+};
 
-use super::mounts::Source;
+pub(super) use self::options::Options;
+use super::{mounts::Source, rootfs};
+use crate::disk;
 
-/// How deep the copied directories can be.
-const MAX_DEPTH: usize = 64;
+const MAX_FILE: u64 = 1 << 20;
+
+/// A volume, as one mount uses it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Volume {
+    pub(super) dir: PathBuf,
+    /// The directory of the image whose content an empty volume gets.
+    pub(super) filled_from: Option<PathBuf>,
+    pub(super) options: Option<Options>,
+    /// The part of the volume that the container gets.
+    pub(super) subpath: Option<PathBuf>,
+}
 
 /// Returns the directory of the named volumes in a state directory.
 pub fn volumes_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("worker").join("volumes")
 }
 
-/// Creates what a container mounts. `root` is its root directory. Blocks.
-pub(super) fn create(sources: &[Source], root: &Path) -> Result<(), String> {
-    for source in sources {
+/// Creates the sources of mounts, and returns the mounts with their paths on the host. `root` and `bundle` are the
+/// directories of the container. Blocks.
+pub(super) fn provide(
+    asked: &[(Mount, Source)],
+    root: &Path,
+    bundle: &Path,
+) -> Result<Vec<Mount>, String> {
+    let failed = |volume: &Volume, error: io::Error| {
+        let name = volume.dir.file_name().unwrap_or_default().display();
+        format!("volume {name}: {error}")
+    };
+    // All volumes are created first, because only one of their mounts may have the options.
+    for (_, source) in asked {
         match source {
-            Source::Host(path, true) if !path.exists() => fs::create_dir_all(path)
-                .map_err(|error| format!("cannot create {}: {error}", path.display()))?,
-            Source::Host(path, _) => {
-                // The text is that of Docker, which users search for.
-                fs::metadata(path)
-                    .map_err(|_| format!("bind source path does not exist: {}", path.display()))?;
-            }
-            Source::Volume(path, copied) => volume(path, copied.as_deref(), root)
-                .map_err(|error| format!("cannot create volume {}: {error}", path.display()))?,
+            Source::Host {
+                path,
+                create,
+                shared,
+            } => check_host(path, *create, *shared)?,
+            Source::Volume(volume) => volume.create(root).map_err(|it| failed(volume, it))?,
+            Source::Memory => {}
         }
     }
-    Ok(())
+    let mounts = asked.iter().enumerate().map(|(number, (mount, source))| {
+        let mut mount = mount.clone();
+        if let Source::Volume(volume) = source {
+            let opened = volume.open(&mut mount, number, root, bundle);
+            opened.map_err(|it| failed(volume, it))?;
+        }
+        if *source != Source::Memory {
+            keep_restrictions(&mut mount);
+        }
+        Ok(mount)
+    });
+    mounts.collect()
 }
 
-/// Creates a volume if it does not exist. It gets the content of the image at `copied`.
-fn volume(path: &Path, copied: Option<&Path>, root: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        return Ok(());
-    }
-    // The replicas of a service start at the same time, and all of them find that the volume is missing.
-    let parent = path.parent().unwrap_or(path);
-    fs::create_dir_all(parent)?;
-    let lock = fs::File::open(parent)?;
-    lock.lock()?;
-    if path.is_dir() {
-        return Ok(());
-    }
-    // A volume is complete or does not exist, even after a crash.
-    let mut beside = path.as_os_str().to_owned();
-    // No volume can have `~` in its name.
-    beside.push("~new");
-    let beside = PathBuf::from(beside);
-    match fs::remove_dir_all(&beside) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    fs::create_dir_all(&beside)?;
-    fs::set_permissions(&beside, Permissions::from_mode(0o755))?;
-    if let Some(copied) = copied {
-        copy_from_image(root, copied, &beside)?;
-    }
-    fs::rename(&beside, path)
+/// Adds the restrictions that the source of a bind mount has on the host. crun would lift them.
+fn keep_restrictions(mount: &mut Mount) {
+    let found = mount.source().as_ref().and_then(|it| statvfs(it).ok());
+    let flags = found.map_or(StatVfsMountFlags::empty(), |it| it.f_flag);
+    let all = [
+        (StatVfsMountFlags::RDONLY, "ro"),
+        (StatVfsMountFlags::NOSUID, "nosuid"),
+        (StatVfsMountFlags::NODEV, "nodev"),
+        (StatVfsMountFlags::NOEXEC, "noexec"),
+    ];
+    let mut options = mount.options().clone().unwrap_or_default();
+    options.extend(
+        all.iter()
+            .filter(|(flag, _)| flags.contains(*flag))
+            .map(|(_, word)| (*word).to_owned()),
+    );
+    mount.set_options(Some(options));
 }
 
-fn copy_from_image(root: &Path, path: &Path, target: &Path) -> io::Result<()> {
-    let root = fs::File::open(root)?;
-    let flags = OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC;
-    // Links in an image can point anywhere. This lookup cannot leave the image.
-    let dir = match openat2(
-        root.as_fd(),
-        path,
-        flags,
-        Mode::empty(),
-        ResolveFlags::IN_ROOT,
-    ) {
-        Ok(dir) => dir,
-        // The image has no such directory.
-        Err(rustix::io::Errno::NOENT | rustix::io::Errno::NOTDIR) => return Ok(()),
-        Err(error) => return Err(error.into()),
-    };
-    copy(
-        Path::new(&format!("/proc/self/fd/{}", dir.as_raw_fd())),
-        target,
-        0,
-    )
-}
-
-/// Copies the content of a directory with owners and permissions.
-fn copy(from: &Path, to: &Path, depth: usize) -> io::Result<()> {
-    if depth > MAX_DEPTH {
-        return Err(io::Error::other(
-            "the directories of the image are too deep",
+fn check_host(path: &Path, create: bool, shared: bool) -> Result<(), String> {
+    let name = path.display();
+    if create && !path.exists() {
+        rootfs::create_dirs(path).map_err(|error| format!("cannot create {name}: {error}"))?;
+    }
+    // The text is that of Docker, which users search for.
+    let real = path
+        .canonicalize()
+        .map_err(|_| format!("bind source path does not exist: {name}"))?;
+    if shared && !attached::is_shared(&real).map_err(|error| error.to_string())? {
+        return Err(format!(
+            "path {name} is not on a shared mount; run `mount --make-shared` for its mount point"
         ));
     }
-    let dir = fs::metadata(from)?;
-    chown(to, Some(dir.uid()), Some(dir.gid()))?;
-    fs::set_permissions(to, dir.permissions())?;
-    for entry in fs::read_dir(from)? {
+    Ok(())
+}
+
+impl Volume {
+    fn beside(&self, suffix: &str) -> PathBuf {
+        let mut path = self.dir.as_os_str().to_owned();
+        path.push(suffix);
+        path.into()
+    }
+
+    fn stored_options(&self) -> io::Result<Option<Options>> {
+        let bytes = disk::read(&self.beside("~options"), MAX_FILE)?;
+        Ok(bytes.map(|it| serde_json::from_slice(&it)).transpose()?)
+    }
+
+    /// Creates the volume if it does not exist, and stores its options.
+    fn create(&self, root: &Path) -> io::Result<()> {
+        if self.dir.is_dir() && self.options.is_none() {
+            return Ok(());
+        }
+        // The replicas of a service start at the same time, and all of them find that the volume is missing.
+        let parent = self.dir.parent().unwrap_or(&self.dir);
+        fs::create_dir_all(parent)?;
+        let lock = File::open(parent)?;
+        lock.lock()?;
+        let (stored, file) = (self.stored_options()?, self.beside("~options"));
+        if self.options.is_some() && self.options != stored {
+            if fs::read_dir(&self.dir).is_ok_and(|mut it| it.next().is_some()) {
+                return Err(io::Error::other(
+                    "it has data on this node, which its new options would hide; give the volume another name",
+                ));
+            }
+            disk::write(&file, &serde_json::to_vec(&self.options)?)?;
+        }
+        if self.dir.is_dir() {
+            return Ok(());
+        }
+        if self.options.is_none() && stored.is_some() {
+            // The operator has deleted the volume that had these options.
+            fs::remove_file(file)?;
+        }
+        // A new volume is complete or does not exist, even after a crash.
+        let new = self.beside("~new");
+        super::backend::remove_dir(&new)?;
+        rootfs::create_dirs(&new)?;
+        if self.options.is_none() && self.subpath.is_none() {
+            self.fill(&File::open(&new)?.into(), root)?;
+        }
+        fs::rename(&new, &self.dir)
+    }
+
+    /// Mounts what the options name, fills an empty volume, and points `mount` at the result.
+    fn open(&self, mount: &mut Mount, number: usize, root: &Path, bundle: &Path) -> io::Result<()> {
+        let lock = File::open(&self.dir)?;
+        lock.lock()?;
+        let mut path = match self.stored_options()? {
+            None => self.dir.clone(),
+            Some(options) => match options.bind() {
+                Some((path, mut flags)) => {
+                    check_host(path, false, false).map_err(io::Error::other)?;
+                    let own = mount.options().iter().flatten();
+                    flags.extend(own.filter(|it| *it != "rbind").cloned());
+                    mount.set_options(Some(flags));
+                    path.to_owned()
+                }
+                None => attached::file_system(bundle, &self.dir, &options)?,
+            },
+        };
+        if let Some(subpath) = &self.subpath {
+            // A running container can put a link into the volume at any time. So the open file is mounted, not its path.
+            let flags = OFlags::PATH | OFlags::CLOEXEC;
+            let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
+            let part = openat2(File::open(&path)?, subpath, flags, Mode::empty(), resolve);
+            let part = part.map_err(|error| match error {
+                Errno::XDEV => io::Error::other(format!("subpath {subpath:?} leads out of it")),
+                _ => io::Error::other(format!(
+                    "subpath {subpath:?}: {error}; create it in the volume first"
+                )),
+            })?;
+            path = attached::part(bundle, number, &part)?;
+        }
+        if path.is_dir() {
+            self.fill(&File::open(&path)?.into(), root)?;
+        }
+        mount.set_source(Some(path));
+        Ok(())
+    }
+
+    /// Gives an empty directory the content, owner and mode of the directory in the image.
+    fn fill(&self, dir: &OwnedFd, root: &Path) -> io::Result<()> {
+        let from = self.filled_from.as_ref().map(|it| rootfs::locate(root, it));
+        let Some(from) = from.transpose()?.filter(|it| it.is_dir()) else {
+            return Ok(());
+        };
+        for entry in Dir::read_from(dir)? {
+            if !matches!(entry?.file_name().to_bytes(), b"." | b"..") {
+                return Ok(());
+            }
+        }
+        skep_images::copy_tree(File::open(from)?.as_fd(), dir.as_fd()).map_err(|error| {
+            io::Error::other(format!(
+                "cannot copy the files of the image to it: {error}; set volume-nocopy to leave it empty"
+            ))
+        })
+    }
+}
+
+/// Replaces the content of a directory by that of another one. No container may use either meanwhile.
+pub(super) fn replace(from: &Path, to: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(to)? {
         let entry = entry?;
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
-        let found = entry.metadata()?;
-        if found.is_dir() {
-            fs::create_dir(&to)?;
-            copy(&from, &to, depth + 1)?;
-        } else if found.is_symlink() {
-            symlink(fs::read_link(&from)?, &to)?;
-            lchown(&to, Some(found.uid()), Some(found.gid()))?;
-        } else if found.is_file() {
-            fs::copy(&from, &to)?;
-            chown(&to, Some(found.uid()), Some(found.gid()))?;
-            // A change of owner clears some permissions.
-            fs::set_permissions(&to, found.permissions())?;
+        match entry.file_type()?.is_dir() {
+            true => fs::remove_dir_all(entry.path())?,
+            false => fs::remove_file(entry.path())?,
         }
     }
-    Ok(())
+    skep_images::copy_tree(File::open(from)?.as_fd(), File::open(to)?.as_fd())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::{
+        fs::Permissions,
+        os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink},
+    };
+
     use super::*;
+
+    fn create(volume: &Path, filled_from: &str, root: &Path) {
+        let source = Source::Volume(Volume {
+            dir: volume.to_owned(),
+            filled_from: Some(filled_from.into()),
+            ..Default::default()
+        });
+        provide(&[(Mount::default(), source)], root, root).unwrap();
+    }
 
     #[test]
     fn a_new_volume_has_the_content_of_the_image() {
@@ -137,9 +258,7 @@ mod tests {
         symlink("/data", root.join("link")).unwrap();
         symlink("/etc", root.join("data/etc")).unwrap();
         let volume = dir.path().join("volumes/db");
-        let create = |path: &str| {
-            create(&[Source::Volume(volume.clone(), Some(path.into()))], &root).unwrap();
-        };
+        let create = |path: &str| create(&volume, path, &root);
         create("/link");
         assert_eq!(fs::read(volume.join("deep/a")).unwrap(), b"1");
         assert_eq!(
@@ -169,17 +288,10 @@ mod tests {
         symlink(dir.path().join("secret"), root.join("absolute")).unwrap();
         for path in ["/up", "/absolute", "/none", "/../secret"] {
             let volume = dir.path().join("volume");
-            let source = Source::Volume(volume.clone(), Some(path.into()));
-            create(&[source], &root).unwrap();
+            create(&volume, path, &root);
             assert_eq!(fs::read_dir(&volume).unwrap().count(), 0, "{path}");
             fs::remove_dir(&volume).unwrap();
         }
-        let missing = Source::Host(dir.path().join("none"), false);
-        assert!(
-            create(&[missing], &root)
-                .unwrap_err()
-                .contains("does not exist")
-        );
     }
 
     #[test]
@@ -192,10 +304,9 @@ mod tests {
         }
         let (volume, other) = (dir.path().join("db"), dir.path().join("db.new"));
         fs::create_dir(&other).unwrap();
-        let sources = [Source::Volume(volume.clone(), Some("/data".into()))];
         std::thread::scope(|scope| {
             for _ in 0..8 {
-                scope.spawn(|| create(&sources, &root).unwrap());
+                scope.spawn(|| create(&volume, "/data", &root));
             }
         });
         assert_eq!(fs::read_dir(&volume).unwrap().count(), 200);

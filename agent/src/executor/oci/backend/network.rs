@@ -1,6 +1,6 @@
 //! Connects a container to its networks.
 
-use std::fs::File;
+use std::{fs::File, net::Ipv4Addr};
 
 use skep_network::{
     Attachment, Sandbox, Upstream,
@@ -12,7 +12,7 @@ use super::OciBackend;
 use crate::executor::{
     Failure,
     oci::{
-        config,
+        etc,
         setup::{ContainerSetup, Network},
     },
 };
@@ -32,6 +32,15 @@ impl OciBackend {
             all.push(network.attachment(networks, &self.container.id).await?);
         }
         Ok(all)
+    }
+
+    /// Returns the address at which a container reaches this host, if its extra hosts need it. Blocks.
+    pub(super) fn gateway(&self, setup: &ContainerSetup) -> Result<Ipv4Addr, String> {
+        if setup.network == Network::Host || !etc::needs_gateway(setup) {
+            return Ok(Ipv4Addr::LOCALHOST);
+        }
+        let bridge = self.host.bridge.as_ref()?.ensure();
+        bridge.map(|it| it.gateway()).map_err(|it| it.to_string())
     }
 
     /// Connects the overlay networks, and returns what remains for the monitor. The returned namespace must stay open
@@ -70,7 +79,7 @@ impl OciBackend {
         let request = Request {
             bridge: bridge.transpose()?,
             ports: setup.ports.iter().map(Port::of).collect::<Result<_, _>>()?,
-            hostname: config::hostname(setup).to_owned(),
+            hostname: etc::names(setup),
             overlays: attachments
                 .iter()
                 .take(named)
@@ -80,16 +89,7 @@ impl OciBackend {
         let (Ok(networks), Network::Overlay) = (&self.networks, network) else {
             return Ok((Some(request), None));
         };
-        let servers = setup
-            .spec()
-            .dns_config
-            .iter()
-            .flat_map(|it| &it.nameservers);
-        let servers = servers.map(|it| {
-            it.parse()
-                .map_err(|_| format!("DNS server {it:?} is not an IP address"))
-        });
-        let upstream = match servers.collect::<Result<Vec<_>, _>>()? {
+        let upstream = match setup.servers.clone() {
             servers if servers.is_empty() && has_way_out => Upstream::Host,
             servers => Upstream::Servers(servers),
         };

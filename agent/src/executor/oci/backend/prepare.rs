@@ -17,12 +17,19 @@ use crate::{
     executor::{
         Failure,
         container::files,
-        local::{Backend as _, blocking, health_check::HealthCheck, procfs},
+        local::{
+            Backend as _, blocking,
+            health_check::HealthCheck,
+            logs::{ImageFacts, Routing},
+            procfs,
+        },
         oci::{
             config::{self, ConfigInputs},
-            mounts,
-            setup::{ContainerSetup, Network},
-            volumes,
+            devices::Devices,
+            mounts::{self, Source},
+            rootfs,
+            setup::{self, ContainerSetup, Network},
+            volumes::{self, attached},
         },
     },
 };
@@ -46,6 +53,14 @@ pub(in super::super) struct Prepared {
     /// Defaults to the host network, the only one that earlier versions supported.
     #[serde(default)]
     pub(in super::super) network: Network,
+    /// The path in the container and the directory of each volume that the image asks for.
+    #[serde(default)]
+    pub(in super::super) image_volumes: Vec<(PathBuf, PathBuf)>,
+    /// The root directory. Earlier versions did not store it, and had no volumes of images.
+    #[serde(default)]
+    pub(in super::super) root: PathBuf,
+    #[serde(default)]
+    pub(in super::super) has_terminal: bool,
 }
 
 impl OciBackend {
@@ -125,7 +140,15 @@ impl OciBackend {
 
     /// Writes everything that the monitor needs. Blocks.
     fn write(&self, setup: &ContainerSetup, image: &Image, root: &Path) -> Result<(), String> {
-        let image = image.config();
+        let is_built_in = self.container.program.is_none();
+        setup::check_abilities(&setup.task, is_built_in).map_err(|why| {
+            match self.host.runtime {
+                Some(_) => format!("{why}; with --init, that runtime needs the package tini"),
+                None => why,
+            }
+        })?;
+        let (id, image) = (image.id(), image.config());
+        Routing::of(&setup.task, Some(ImageFacts { id, config: image }))?.save(&self.dir)?;
         let spec = setup.spec();
         let user = if spec.user.is_empty() {
             &image.user
@@ -143,25 +166,45 @@ impl OciBackend {
         let written = written.map_err(|error| match error {
             files::FileError::Missing(why) | files::FileError::Other(why) => why,
         })?;
-        let asked = mounts::of_service(&spec.mounts, &self.volumes, &self.dir.join("volumes"))?;
-        volumes::create(&asked.sources, root)?;
+        rootfs::complete(root, &config::working_dir(setup, image))?;
+        let asked = mounts::of_service(
+            &spec.mounts,
+            &image.volumes,
+            &self.volumes,
+            &self.dir.join("volumes"),
+        )?;
+        attached::remove(bundle).map_err(|error| format!("cannot unmount old volumes: {error}"))?;
+        let mounts = volumes::provide(&asked, root, bundle)?;
+        let image_volumes = asked.into_iter().skip(spec.mounts.len());
+        let image_volumes = image_volumes.filter_map(|(mount, source)| match source {
+            Source::Volume(volume) => Some((mount.destination().clone(), volume.dir)),
+            _ => None,
+        });
+        let needs_init = self.container.init && !is_built_in;
         let around = ConfigInputs {
             image,
             user: &user,
             root,
             bundle,
             files: &written,
-            mounts: &asked.mounts,
+            mounts: &mounts,
             capabilities: &self.host.capabilities,
-            confinement: &self.host.confinement,
+            confinement: &self.host.confinement.with_runtime(is_built_in),
+            devices: &Devices::find(setup)?,
+            init: self.host.init.as_deref().filter(|_| needs_init),
         };
-        let config = config::build(setup, &around)?;
+        let mut config = config::build(setup, &around)?;
+        // The files for /etc do not exist yet, so they count as files.
+        rootfs::fit(root, config.mounts_mut().get_or_insert_default())?;
         let prepared = Prepared {
             boot_id: procfs::boot_id().map_err(|error| error.to_string())?,
             stop_signal: config::stop_signal(setup, image).as_raw(),
             health_check: config::health_check(setup, image)?,
             owner: (user.uid, user.gid),
             network: setup.network,
+            image_volumes: image_volumes.collect(),
+            root: root.to_owned(),
+            has_terminal: spec.tty,
         };
         let store = |path: &Path, json: serde_json::Result<Vec<u8>>| {
             let stored = json

@@ -28,6 +28,8 @@ fn built(
         home: "/home/web".to_owned(),
     };
     let all = [Capability::Chown, Capability::SysAdmin].into();
+    let mut confinement = Confinement::default();
+    confinement.limits_swap = true;
     let around = ConfigInputs {
         image,
         user: &user,
@@ -39,7 +41,9 @@ fn built(
         }],
         mounts: &[],
         capabilities: &all,
-        confinement: &Confinement::default(),
+        confinement: &confinement,
+        devices: &Devices::default(),
+        init: None,
     };
     build(&setup, &around)
 }
@@ -50,7 +54,7 @@ fn words(words: &[&str]) -> Vec<String> {
 
 #[test]
 fn the_task_replaces_settings_of_the_image() {
-    let spec = built(&image(), |_, _| ()).unwrap();
+    let spec = built(&image(), |_, spec| spec.hostname = "tid".to_owned()).unwrap();
     let process = spec.process().clone().unwrap();
     assert_eq!(process.args().as_deref().unwrap(), ["/entry", "serve"]);
     assert_eq!(process.cwd(), Path::new("/srv"));
@@ -128,7 +132,7 @@ fn secrets_are_read_only_and_the_network_decides_the_namespaces() {
 }
 
 #[test]
-fn limits_and_reservations_are_for_the_kernel() {
+fn limits_are_for_the_kernel_and_reservations_are_not() {
     let spec = built(&image(), |task, spec| {
         spec.pids_limit = 10;
         spec.oom_score_adj = 100;
@@ -154,7 +158,7 @@ fn limits_and_reservations_are_for_the_kernel() {
     let memory = resources.memory().unwrap();
     assert_eq!(
         (memory.limit(), memory.reservation(), memory.swap()),
-        (Some(1 << 20), Some(1 << 20), Some(2 << 20))
+        (Some(1 << 20), None, Some(2 << 20))
     );
     assert_eq!(resources.cpu().as_ref().unwrap().quota(), Some(150_000));
     assert_eq!(resources.pids().unwrap().limit(), 10);

@@ -2,6 +2,7 @@
 
 use std::{
     cell::RefCell,
+    fs::{self, File},
     io::{self, PipeReader, PipeWriter, Read as _, Write as _},
     os::unix::process::CommandExt as _,
     path::Path,
@@ -16,12 +17,15 @@ use libcontainer::{
 };
 use oci_spec::runtime::{Capabilities, Spec};
 use rustix::{
+    fs::fstat,
     io::Errno,
-    process::{Pid, Signal, WaitOptions, set_parent_process_death_signal, waitpid},
+    process::{Pid, Signal, WaitOptions, geteuid, set_parent_process_death_signal, waitpid},
+    stdio,
+    thread::{CapabilitySet, CapabilitySets, set_capabilities},
 };
 
 use super::{Container, Runtime, init};
-use crate::executor::oci::seccomp;
+use crate::executor::{local::cgroup::Cgroups, oci::seccomp};
 
 /// The largest text of an error in bytes.
 const MAX_ERROR: u64 = 1000;
@@ -48,10 +52,12 @@ impl<'a> Builtin<'a> {
             .map_err(|error| causes(&error))
     }
 
+    fn spec(&self) -> Result<Spec, String> {
+        Spec::load(self.container.bundle.join("config.json")).map_err(|error| causes(&error))
+    }
+
     /// Returns the entry point for a process of the container.
-    fn entry(&self, is_main: bool) -> Result<Entry, String> {
-        let path = self.container.bundle.join("config.json");
-        let spec = Spec::load(&path).map_err(|error| causes(&error))?;
+    fn entry(&self, spec: &Spec, is_main: bool) -> Result<Entry, String> {
         let filter = spec
             .linux()
             .as_ref()
@@ -86,13 +92,40 @@ impl<'a> Builtin<'a> {
 }
 
 impl Runtime for Builtin<'_> {
-    fn create(&self) -> Result<Pid, String> {
-        let builder = self.builder(self.entry(true)?)?;
-        let state = builder
-            .as_init(&self.container.bundle)
-            .with_systemd(false)
-            .build()
-            .map_err(|error| causes(&error))?;
+    fn create(&self, console: Option<&Path>) -> Result<Pid, String> {
+        let spec = self.spec()?;
+        let builder = self.builder(self.entry(&spec, true)?)?;
+        let builder = builder
+            .with_console_socket(console)
+            .as_init(&self.container.bundle);
+        // The errors of the library name only a step. Its forks log the path and the cause.
+        let log = self.container.bundle.join("runtime.log");
+        let subscriber = tracing_subscriber::fmt()
+            .with_writer(File::create(&log).map_err(|error| error.to_string())?)
+            .with_max_level(tracing::Level::ERROR)
+            .with_ansi(false)
+            .with_level(false)
+            .with_target(false)
+            .without_time();
+        let built = tracing::subscriber::with_default(subscriber.finish(), || {
+            builder.with_systemd(false).build()
+        });
+        let state = built.map_err(|error| {
+            let log = fs::read_to_string(&log).unwrap_or_default();
+            let mut why = Vec::from_iter(log.lines().take(2)).join("; ");
+            why.truncate(why.floor_char_boundary(MAX_ERROR as usize));
+            if why.is_empty() { causes(&error) } else { why }
+        })?;
+        // The library takes a limit of no swap for no limit.
+        let resources = spec.linux().as_ref().and_then(|it| it.resources().as_ref());
+        let memory = resources.and_then(|it| *it.memory());
+        let cgroups = Cgroups::of_host();
+        if cgroups.is_unified()
+            && memory.is_some_and(|it| it.swap().is_some() && it.swap() == it.limit())
+        {
+            let set = cgroups.forbid_swap(&self.container.id);
+            set.map_err(|error| format!("cannot limit swap: {error}"))?;
+        }
         let pid = state.pid().and_then(|pid| Pid::from_raw(pid.as_raw()));
         pid.ok_or_else(|| "the container has no process".to_owned())
     }
@@ -103,7 +136,7 @@ impl Runtime for Builtin<'_> {
     }
 
     fn exec(&self, process: &Path) -> Result<i32, String> {
-        let builder = self.builder(self.entry(false)?)?;
+        let builder = self.builder(self.entry(&self.spec()?, false)?)?;
         let pid = builder
             .as_tenant()
             .with_process(Some(process))
@@ -156,6 +189,17 @@ impl Entry {
             // The command of a health check must end with the process that waits for it.
             set_parent_process_death_signal(Some(Signal::KILL)).map_err(|it| it.to_string())?;
         }
+        open_null().map_err(|error| format!("cannot open /dev/null: {error}"))?;
+        if !geteuid().is_root() {
+            // A command loses these by itself, but an init process would keep them.
+            let none = CapabilitySet::empty();
+            let sets = CapabilitySets {
+                effective: none,
+                permitted: none,
+                inheritable: none,
+            };
+            set_capabilities(None, sets).map_err(|it| it.to_string())?;
+        }
         if let Some(capabilities) = &self.filter {
             let programs = seccomp::programs(capabilities).map_err(|it| it.to_string())?;
             for program in &programs {
@@ -170,6 +214,16 @@ impl Entry {
         }
         Err(failed(command.exec()))
     }
+}
+
+/// Makes the outputs writable that lead to `/dev/null`. The library opens them again, but only for reading.
+fn open_null() -> io::Result<()> {
+    let null = File::options().read(true).write(true).open("/dev/null")?;
+    if fstat(stdio::stdout())?.st_rdev == fstat(&null)?.st_rdev {
+        stdio::dup2_stdout(&null)?;
+        stdio::dup2_stderr(&null)?;
+    }
+    Ok(())
 }
 
 impl Executor for Entry {

@@ -50,9 +50,11 @@ impl<'a> External<'a> {
             .arg(&log)
             .args(["--log-format", "json"]);
         command.args(args).arg(&self.container.id);
-        command.stdin(Stdio::null());
         if quiet {
-            command.stdout(Stdio::null()).stderr(Stdio::null());
+            command
+                .stdin(Stdio::null())
+                .stdout(Stdio::null())
+                .stderr(Stdio::null());
         }
         let status = command.status();
         status.map_err(|error| format!("runtime {name} cannot be started: {error}"))
@@ -146,17 +148,14 @@ fn criu_errors(log: &str) -> String {
 }
 
 impl Runtime for External<'_> {
-    fn create(&self) -> Result<Pid, String> {
-        if self.container.init {
-            return Err(format!(
-                "runtime {} has no init process: leave out --init, or use the built-in runtime",
-                self.program.display()
-            ));
-        }
+    fn create(&self, console: Option<&Path>) -> Result<Pid, String> {
         let bundle = &self.container.bundle;
         let file = bundle.join("runtime.pid");
         let (bundle, path) = (bundle.to_string_lossy(), file.to_string_lossy());
-        self.succeed(&["create", "--bundle", &bundle, "--pid-file", &path], false)?;
+        let mut args = vec!["create", "--bundle", &bundle, "--pid-file", &path];
+        let console = console.map(Path::to_string_lossy);
+        args.extend(console.iter().flat_map(|it| ["--console-socket", it]));
+        self.succeed(&args, false)?;
         self.pid(&file)
     }
 
@@ -166,7 +165,15 @@ impl Runtime for External<'_> {
 
     fn exec(&self, process: &Path) -> Result<i32, String> {
         let process = process.to_string_lossy();
-        let status = self.run(&["exec", "--process", &process], false)?;
+        let file = self.container.exec_pid_file();
+        let args = [
+            "exec",
+            "--process",
+            &process,
+            "--pid-file",
+            &file.to_string_lossy(),
+        ];
+        let status = self.run(&args, false)?;
         Ok(status.code().unwrap_or(255))
     }
 
