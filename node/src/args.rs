@@ -161,9 +161,9 @@ pub struct Run {
     /// Executor for tasks.
     #[arg(long, value_enum, env = "SWARM_EXECUTOR", default_value_t = Executor::Auto)]
     pub executor: Executor,
-    /// Program that creates the containers of the executor `oci`, such as /usr/sbin/runc or /usr/bin/crun [default: a
-    /// runtime that is built in].
-    #[arg(long, value_name = "PATH", env = "SWARM_RUNTIME")]
+    /// Runtime that creates the containers of the executor `oci`: `crun`, `runc`, the path of such a program, or
+    /// `builtin` [default: the one that the node has chosen at its first start].
+    #[arg(long, value_name = "NAME|PATH", env = "SWARM_RUNTIME")]
     pub runtime: Option<PathBuf>,
     /// Subnet for containers of the executor `oci`, such as 10.20.0.0/22 [default: a free private one].
     #[arg(long, value_name = "SUBNET", env = "SWARM_CONTAINER_SUBNET")]

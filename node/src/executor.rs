@@ -2,13 +2,10 @@
 
 mod engine;
 mod memory;
+mod runtime;
 
 use std::{
-    fs::DirBuilder,
-    os::unix::fs::DirBuilderExt as _,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
+    fs::DirBuilder, os::unix::fs::DirBuilderExt as _, path::Path, sync::Arc, time::Duration,
 };
 
 use anyhow::{Context as _, bail};
@@ -220,6 +217,7 @@ async fn containers(args: &args::Run) -> anyhow::Result<Arc<dyn Executor>> {
         .mode(0o700)
         .create(&args.state_dir)
         .with_context(|| format!("cannot create {}", args.state_dir.display()))?;
+    let runtime = runtime::choose(args.runtime.as_deref(), &args.state_dir)?;
     let settings = skep_images::Settings {
         insecure_registries: args
             .insecure_registry
@@ -236,10 +234,7 @@ async fn containers(args: &args::Run) -> anyhow::Result<Arc<dyn Executor>> {
         state_dir: args.state_dir.clone(),
         subnet: subnet(args)?,
         launcher: launcher("monitor"),
-        runtime: args
-            .runtime
-            .clone()
-            .filter(|program: &PathBuf| !program.as_os_str().is_empty()),
+        runtime,
         criu: None,
     };
     let executor = OciExecutor::new(settings, images, processes())?;
