@@ -2,9 +2,11 @@
 
 import http.client
 import json
+import os
 import re
 import socket
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Self
 from urllib.parse import quote
 
@@ -34,11 +36,15 @@ def lines_with(text: str, *words: str) -> list[str]:
 
 
 class Node(Server):
-    """A server of the kind `oci` (only swarmd), `docker` (swarmd beside an engine) or `stock` (only an engine)."""
+    """A server of one of the kinds that README.md lists."""
 
     def __init__(self, bed: Bed, number: int, kind: str) -> None:
         super().__init__(bed, f"node{number}", number)
         self.kind = kind
+        self.has_engine = kind in ("docker", "stock")
+        if kind == "package":
+            assert os.getenv("SKEP_BED_EMULATED"), "servers with systemd run only in the emulated machine"
+            self.environment["BED_SYSTEMD"] = "1"
         self.api_socket = ENGINE if kind == "stock" else "/run/swarmd-docker.sock"
         self.environment |= {"DOCKER_HOST": f"unix://{self.api_socket}", "REGISTRY": f"{REGISTRY}/"}
         # The content of /etc/default/swarmd. The daemon chooses its executor itself.
@@ -51,18 +57,32 @@ class Node(Server):
             return request(connection, quote(f"/v1.41/{path}", safe="/?=&"))
 
     def start_engine(self) -> None:
-        if self.kind != "oci":
+        if self.has_engine:
             # Tests read in the log what a member knows about the others.
             level = "info" if self.kind == "stock" else "warn"
             self.start("dockerd", f"dockerd --log-level {level} --insecure-registry {REGISTRY}")
 
     def start_swarmd(self) -> None:
         """Starts swarmd when the engine is ready, as the systemd unit does."""
-        if self.kind != "oci":
+        if self.has_engine:
             wait("the engine", lambda: self.api("info", ENGINE))
-        if self.kind != "stock":
+        if self.kind == "package":
+            self.install()
+        elif self.kind != "stock":
             self.run("mkdir -p -m 700 /var/lib/swarmd")
             self.start("swarmd", f"env {' '.join(map('='.join, self.settings.items()))} swarmd")
+
+    def install(self) -> None:
+        """Installs and enables the package, unless the server has it already. systemd starts it at each later boot."""
+        wait("systemd", lambda: self.run("systemctl is-active multi-user.target"))
+        self.start("swarmd", "journalctl --follow --output cat --unit swarmd")
+        if not self.path("/etc/default/swarmd").exists():
+            # The server has the packages of its host.
+            self.run("mkdir -p /var/lib/dpkg/info /var/lib/dpkg/updates")
+            self.path("/var/lib/dpkg/status").write_bytes(Path("/var/lib/dpkg/status").read_bytes())
+            self.run(f"dpkg --no-triggers --install {os.environ['SKEP_BED_PACKAGE']}")
+            self.path("/etc/default/swarmd").write_text("".join(f"{a}={b}\n" for a, b in self.settings.items()))
+            self.run("systemctl enable --now swarmd")
 
     def namespaces(self) -> list[str]:
         """Returns the files of Skep's network namespaces."""

@@ -58,6 +58,10 @@ def _layer(patterns: str, texts: dict[str, str] | None = None) -> bytes:
 
 
 def _store(storage: Path, image: str, layer: bytes, command: list[str], stop_signal: str = "SIGTERM") -> None:
+    store(storage, image, layer, {"Env": [f"PATH={SYSTEM_PATH}"], "Cmd": command, "StopSignal": stop_signal})
+
+
+def store(storage: Path, image: str, layer: bytes, settings: dict[str, object]) -> None:
     """Writes an image in the storage format of docker-registry."""
     name, tag = image.split(":")
 
@@ -76,7 +80,7 @@ def _store(storage: Path, image: str, layer: bytes, command: list[str], stop_sig
     config = {
         "os": "linux",
         "architecture": execute(["dpkg", "--print-architecture"]),
-        "config": {"Env": [f"PATH={SYSTEM_PATH}"], "Cmd": command, "StopSignal": stop_signal},
+        "config": settings,
         "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]},
     }
     media = "distribution.manifest.v2+json"

@@ -1,0 +1,62 @@
+"""The package on a server with systemd, control groups of version 2 and AppArmor."""
+
+import pytest
+from cluster import PROBE_IMAGE, Cluster
+from servers import Bed
+from stacks import create_probe
+from waiting import wait
+
+pytestmark = pytest.mark.packaged
+
+
+@pytest.fixture
+def server(bed: Bed) -> Cluster:
+    return Cluster(bed, "package", 1).start()
+
+
+def test_tasks_outlive_a_restart_of_the_unit(server: Cluster) -> None:
+    node = server.manager
+    create_probe(server, "web", "--limit-memory 64m --init")
+    node.run("swarmctl service create --detach --name clock -- sleep 100000")
+    [web], [clock] = server.tasks("web"), server.tasks("clock")
+    assert node.run("cat /var/lib/swarmd/runtime") == "crun"
+    assert (web.proc / "attr/current").read_text() == "skep-default (enforce)\n"
+    assert web.run("cat /sys/fs/cgroup/memory.max") == str(64 << 20)
+    assert [(it.proc / "oom_score_adj").read_text() for it in (web, clock)] == ["0\n", "0\n"]
+    assert node.run("cat /proc/$(systemctl show --value -p MainPID swarmd)/oom_score_adj") == "-500"
+    assert node.run("systemctl show --value -p TasksMax swarmd") == "infinity"
+
+    node.run("systemctl daemon-reload; systemctl restart swarmd")
+    server.wait_ready()
+    assert server.tasks("web") == [web]
+    assert web.run("cat /sys/fs/cgroup/memory.max") == str(64 << 20)
+    wait("the program", lambda: web.ask("127.0.0.1"))
+
+
+@pytest.mark.parametrize("runtime", ["builtin", "crun"])
+def test_a_service_can_forbid_swap(bed: Bed, runtime: str) -> None:
+    server = Cluster(bed, "package", 1)
+    server.manager.settings["SWARM_RUNTIME"] = runtime
+    options = "--limit-memory 64m --memory-swap 0 --memory-swappiness 1"
+    server.start().manager.run(f"swarmctl service create --detach --name web {options} {PROBE_IMAGE}")
+    assert server.tasks("web")[0].run("cat /sys/fs/cgroup/memory.swap.max") == "0"
+
+
+def test_a_volume_can_be_on_a_server_for_nfs(server: Cluster) -> None:
+    storage = server.bed.client
+    storage.run("mkdir /var/lib/orders; mount -t tmpfs orders /var/lib/orders; mkdir /var/lib/orders/part")
+    storage.run("mkdir -p /var/lib/nfs; touch /var/lib/nfs/etab; modprobe -a nfsd nfsv3; mount -t nfsd nfsd /proc/fs/nfsd")
+    storage.start("rpcbind", "rpcbind -f")
+    wait("rpcbind", lambda: storage.reaches("127.0.0.1", 111))
+    storage.run("exportfs -o rw,no_root_squash,fsid=1 '*:/var/lib/orders'; rpc.mountd; rpc.nfsd --no-nfs-version 4")
+    try:
+        server.manager.run(f"echo {storage.address} nas >>/etc/hosts")
+        options = 'volume-opt=type=nfs,volume-opt=device=:/var/lib/orders,"volume-opt=o=addr=nas,vers=3,nolock"'
+        create_probe(server, "db", f"--mount 'src=orders,dst=/m,volume-subpath=part,{options}'")
+        server.tasks("db")[0].run("echo honey >/m/order")
+        server.docker("service rm db")
+        wait("the unmount", lambda: "orders" not in (server.manager.proc / "mounts").read_text())
+        assert storage.run("cat /var/lib/orders/part/order") == "honey"
+    finally:
+        server.manager.halt()
+        storage.run("rpc.nfsd 0")
