@@ -12,6 +12,7 @@ pub mod features;
 pub mod host_access;
 pub mod image;
 pub mod labels;
+pub mod login;
 pub mod node;
 pub mod overlay;
 pub mod placement;

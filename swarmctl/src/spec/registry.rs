@@ -7,22 +7,16 @@ use std::{
     process::{Command, Stdio},
 };
 
-use base64::{
-    Engine as _,
-    engine::general_purpose::{STANDARD, URL_SAFE},
-};
+use base64::{Engine as _, engine::general_purpose::URL_SAFE};
 use clap::Args;
-use serde_json::{Value, json};
-use skep_model::image::{self, Reference};
+use serde_json::Value;
+use skep_model::{
+    image::{DOCKER_HUB, Reference},
+    login::{self, Helper, Source},
+};
 use skep_proto::v1::{ServiceSpec, task_spec::Runtime};
 
 use crate::{Error, json_file};
-
-/// The name of Docker Hub in docker's configuration.
-const DOCKER_HUB: &str = "https://index.docker.io/v1/";
-
-/// The user name that a credential helper returns if the secret is a token and not a password.
-const TOKEN_USER: &str = "<token>";
 
 /// The flag that sends credentials to the nodes.
 #[derive(Debug, Clone, Default, Args)]
@@ -58,12 +52,8 @@ impl RegistryFlags {
     }
 }
 
-/// Returns the name of an image's registry in docker's configuration.
 fn registry(image: &str) -> &str {
-    let registry = Reference::parse(image).map(|it| it.registry());
-    registry
-        .filter(|it| *it != image::DOCKER_HUB)
-        .unwrap_or(DOCKER_HUB)
+    Reference::parse(image).map_or(DOCKER_HUB, |it| it.registry())
 }
 
 fn config_file() -> Option<PathBuf> {
@@ -78,96 +68,36 @@ fn read(path: &Path, registry: &str) -> Result<Option<Value>, String> {
     let Some(config) = json_file::read(path)? else {
         return Ok(None);
     };
-    let helper = entry(&config["credHelpers"], registry)
-        .as_str()
-        .or_else(|| config["credsStore"].as_str());
-    match helper.filter(|helper| !helper.is_empty()) {
-        Some(helper) => ask(helper, registry),
-        None => stored(entry(&config["auths"], registry), registry),
+    match login::find(&config, registry)? {
+        Source::Stored(login) => Ok(login),
+        Source::Helper(helper) => ask(&helper),
     }
 }
 
-/// Returns the entry of a registry. Its key can also be a URL, which older clients have written.
-fn entry<'a>(entries: &'a Value, registry: &str) -> &'a Value {
-    fn host(key: &str) -> Option<&str> {
-        key.split_once("://")
-            .map_or(key, |(_, rest)| rest)
-            .split('/')
-            .next()
-    }
-    let mut all = entries.as_object().into_iter().flatten();
-    let similar = all.find(|(key, _)| host(key) == host(registry));
-    entries
-        .get(registry)
-        .or(similar.map(|(_, entry)| entry))
-        .unwrap_or(&Value::Null)
-}
-
-/// Returns the credentials that the configuration itself contains.
-fn stored(entry: &Value, registry: &str) -> Result<Option<Value>, String> {
-    let wrong = || format!("the entry of {registry} in auths cannot be read; log in again");
-    let text = |key: &str| entry[key].as_str().filter(|text| !text.is_empty());
-    let mut auth = json!({ "serveraddress": registry });
-    for key in ["username", "password", "identitytoken", "registrytoken"] {
-        if let Some(value) = text(key) {
-            auth[key] = value.into();
-        }
-    }
-    if let Some(pair) = text("auth") {
-        // The program `base64` breaks long lines.
-        let pair = STANDARD
-            .decode(pair.replace(['\r', '\n'], ""))
-            .map_err(|_| wrong())?;
-        let pair = String::from_utf8(pair).map_err(|_| wrong())?;
-        let (user, password) = pair.split_once(':').ok_or_else(wrong)?;
-        auth["username"] = user.into();
-        // Old versions of docker wrote a zero byte at the end.
-        auth["password"] = password.trim_end_matches('\0').into();
-    }
-    let found = auth.as_object().is_some_and(|auth| auth.len() > 1);
-    Ok(found.then_some(auth))
-}
-
-/// Asks a credential helper. It reads the registry from its standard input and writes JSON.
-fn ask(helper: &str, registry: &str) -> Result<Option<Value>, String> {
-    if helper.contains(['/', '\\']) {
-        return Err(format!("{helper:?} is not the name of a credential helper"));
-    }
-    let program = format!("docker-credential-{helper}");
+/// Asks a credential helper. It has no time limit and keeps the standard error, because it may prompt the user.
+fn ask(helper: &Helper) -> Result<Option<Value>, String> {
+    let Helper { program, server } = helper;
     let failed = |error: io::Error| format!("{program}: {error}");
-    let mut child = Command::new(&program)
+    let mut child = Command::new(program)
         .arg("get")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
-        .stderr(Stdio::null())
         .spawn()
         .map_err(failed)?;
     if let Some(mut input) = child.stdin.take() {
         // If the helper does not read its input, its exit code will show the error.
-        let _ = writeln!(input, "{registry}");
+        let _ = writeln!(input, "{server}");
     }
     let output = child.wait_with_output().map_err(failed)?;
-    if !output.status.success() {
-        // Helpers also exit with an error if they have no credentials for the registry.
-        let said = String::from_utf8_lossy(&output.stdout);
-        return match said.contains("credentials not found") {
-            true => Ok(None),
-            false => Err(format!("{program} has failed: {}", said.trim())),
-        };
-    }
-    let answer: Value =
-        serde_json::from_slice(&output.stdout).map_err(|error| format!("{program}: {error}"))?;
-    let (user, secret) = (&answer["Username"], &answer["Secret"]);
-    Ok(Some(if user.as_str() == Some(TOKEN_USER) {
-        json!({ "serveraddress": registry, "identitytoken": secret })
-    } else {
-        json!({ "serveraddress": registry, "username": user, "password": secret })
-    }))
+    helper.read(output.status.success(), &output.stdout)
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs;
+
+    use base64::engine::general_purpose::STANDARD;
+    use serde_json::json;
 
     use super::*;
 
@@ -250,5 +180,21 @@ mod tests {
             );
         }
         assert_eq!(found(String::new()), None);
+        for key in [
+            "https://index.docker.io/v1/",
+            "index.docker.io",
+            "docker.io",
+        ] {
+            fs::write(
+                &path,
+                json!({ "auths": { key: { "auth": "bWU6cHc=" } } }).to_string(),
+            )
+            .unwrap();
+            let login = read(&path, registry("nginx")).unwrap().unwrap();
+            assert_eq!(
+                login["serveraddress"], "https://index.docker.io/v1/",
+                "{key}"
+            );
+        }
     }
 }
