@@ -1,8 +1,12 @@
 //! Reads untrusted tar archives. Headers are limited in size, so that an archive cannot exhaust the memory.
 
+mod sparse;
+
 use std::io::{self, Read};
 
 use tar::{EntryType, Header};
+
+use sparse::{Records, Sparse};
 
 use crate::{Error, error::invalid};
 
@@ -12,6 +16,8 @@ const BLOCK: usize = 512;
 const MAX_EXTENSION: u64 = 1 << 20;
 /// The longest path. It is the limit of the kernel.
 const MAX_PATH: usize = 4096;
+/// The latest time that Docker sets. Times outside of 1970 to 2262 become 1970.
+const MAX_TIME: i64 = i64::MAX / 1_000_000_000;
 
 /// An entry of an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,8 +34,7 @@ pub(crate) struct Entry {
     /// The time of the last change: seconds and nanoseconds.
     pub(crate) changed: (i64, i64),
     pub(crate) attributes: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The major and minor number of a device.
-    pub(crate) device: (u32, u32),
+    pub(crate) sparse: Option<Sparse>,
 }
 
 /// The entries of an archive.
@@ -38,6 +43,7 @@ pub(crate) struct Entries<R> {
     /// The number of unread bytes in the current entry, and the number of padding bytes after them.
     unread: u64,
     padding: u64,
+    has_end_marker: bool,
     /// Skips unread content.
     skip: fn(&mut R, u64) -> io::Result<()>,
 }
@@ -57,6 +63,7 @@ impl<R: Read> Entries<R> {
             reader,
             unread: 0,
             padding: 0,
+            has_end_marker: false,
             skip,
         }
     }
@@ -70,16 +77,26 @@ impl<R: Read> Entries<R> {
             let Some(header) = self.header()? else {
                 return Ok(None);
             };
-            let size = header.entry_size();
-            let size = size.map_err(|error| invalid!("a header has no valid size: {error}"))?;
+            let size = field(&header.as_old().size).and_then(|size| u64::try_from(size).ok());
+            let size = size.ok_or_else(|| invalid!("a header has no valid size"))?;
             match header.entry_type() {
                 EntryType::GNULongName => name = Some(text(self.extension(size)?)),
                 EntryType::GNULongLink => link = Some(text(self.extension(size)?)),
                 EntryType::XHeader => extension = Extension::parse(&self.extension(size)?)?,
                 EntryType::XGlobalHeader => drop(self.extension(size)?),
                 _ => {
-                    let entry = entry(&header, size, name, link, extension)?;
+                    let mut sparse = extension.sparse.take();
+                    // A sparse file is stored under a substitute name.
+                    let name = sparse.as_mut().and_then(|it| it.name.take()).or(name);
+                    let mut entry = entry(&header, size, name, link, extension)?;
                     self.start(entry.size);
+                    if let Some(records) = sparse.filter(|_| entry.kind == EntryType::Regular) {
+                        let layout = records.layout(self.content(), entry.size);
+                        entry.sparse =
+                            Some(layout.ok_or_else(|| {
+                                invalid!("the map of a sparse file is not valid")
+                            })?);
+                    }
                     return Ok(Some(entry));
                 }
             }
@@ -96,6 +113,11 @@ impl<R: Read> Entries<R> {
         &mut self.reader
     }
 
+    /// Returns whether the archive has ended with a block of zeros, and was not merely cut off.
+    pub(crate) fn has_end_marker(&self) -> bool {
+        self.has_end_marker
+    }
+
     pub(crate) fn into_inner(self) -> R {
         self.reader
     }
@@ -108,31 +130,53 @@ impl<R: Read> Entries<R> {
     /// Reads the next header. Returns `None` at the end of the archive.
     fn header(&mut self) -> Result<Option<Header>, Error> {
         let damaged = |error| invalid!("the archive is damaged: {error}");
-        let rest = self.unread.checked_add(self.padding);
-        let rest = rest.ok_or_else(|| invalid!("an entry is larger than any disk"))?;
-        (self.skip)(&mut self.reader, rest).map_err(damaged)?;
+        (self.skip)(&mut self.reader, self.unread).map_err(damaged)?;
+        let padding = self.padding;
         self.start(0);
-        let mut header = Header::new_old();
-        let block = header.as_mut_bytes();
-        let mut filled = 0;
-        while filled < BLOCK {
-            match self.reader.read(&mut block[filled..]).map_err(damaged)? {
-                // Some writers leave out the blocks that mark the end.
-                0 if filled == 0 => return Ok(None),
-                0 => return Err(invalid!("the archive ends in the middle of a header")),
-                count => filled += count,
-            }
+        match (self.skip)(&mut self.reader, padding) {
+            // Some writers end the archive with the last byte of its last file.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+            skipped => skipped.map_err(damaged)?,
         }
-        if block.iter().all(|byte| *byte == 0) {
-            return Ok(None);
-        }
-        let sum = |bytes: &[u8]| bytes.iter().map(|byte| u32::from(*byte)).sum::<u32>();
-        let actual = sum(&block[..148]) + 8 * u32::from(b' ') + sum(&block[156..]);
-        if header.cksum().ok() != Some(actual) {
+        let Some(header) = self.block()? else {
+            // A damaged header would otherwise hide all later entries.
+            return match self.block()? {
+                None => Ok(None),
+                Some(_) => Err(invalid!("the archive is damaged: it has an empty header")),
+            };
+        };
+        // Old writers have summed signed bytes.
+        let bytes = header.as_bytes();
+        let sum = |value: fn(u8) -> i64| {
+            let others = bytes[..148].iter().chain(&bytes[156..]);
+            others.chain(&[b' '; 8]).copied().map(value).sum::<i64>()
+        };
+        let stated = field(&header.as_old().cksum);
+        if stated != Some(sum(i64::from)) && stated != Some(sum(|byte| byte.cast_signed().into())) {
             return Err(invalid!(
                 "a header has a wrong checksum, or this is no tar archive"
             ));
         }
+        Ok(Some(header))
+    }
+
+    /// Reads a block. Returns `None` if it has only zeros, or if there is none: some writers omit the end marker.
+    fn block(&mut self) -> Result<Option<Header>, Error> {
+        let mut header = Header::new_old();
+        let mut block = Vec::with_capacity(BLOCK);
+        let read = self
+            .reader
+            .by_ref()
+            .take(BLOCK as u64)
+            .read_to_end(&mut block);
+        read.map_err(|error| invalid!("the archive is damaged: {error}"))?;
+        if block.iter().all(|byte| *byte == 0) {
+            self.has_end_marker |= block.len() == BLOCK;
+            return Ok(None);
+        }
+        let block = block.try_into();
+        *header.as_mut_bytes() =
+            block.map_err(|_| invalid!("the archive ends in the middle of a header"))?;
         Ok(Some(header))
     }
 
@@ -181,8 +225,9 @@ struct Extension {
     path: Option<Vec<u8>>,
     link: Option<Vec<u8>>,
     size: Option<u64>,
-    uid: Option<u32>,
-    gid: Option<u32>,
+    uid: Option<i64>,
+    gid: Option<i64>,
+    sparse: Option<Records>,
     changed: Option<(i64, i64)>,
     attributes: Vec<(Vec<u8>, Vec<u8>)>,
 }
@@ -209,16 +254,19 @@ impl Extension {
     /// Returns `None` if the value is not valid.
     fn set(&mut self, key: &[u8], value: &[u8]) -> Option<()> {
         match key {
+            // An empty value leaves the field of the header in effect.
+            _ if value.is_empty() && !key.starts_with(b"SCHILY.xattr.") => {}
             b"path" => self.path = Some(value.to_vec()),
             b"linkpath" => self.link = Some(value.to_vec()),
             b"size" => self.size = Some(number(value)?),
             b"uid" => self.uid = Some(number(value)?),
             b"gid" => self.gid = Some(number(value)?),
             b"mtime" => self.changed = Some(time(value)?),
-            key if key.starts_with(b"GNU.sparse.") => return None,
             key => {
                 if let Some(name) = key.strip_prefix(b"SCHILY.xattr.") {
                     self.attributes.push((name.to_vec(), value.to_vec()));
+                } else if let Some(key) = key.strip_prefix(b"GNU.sparse.") {
+                    self.sparse.get_or_insert_default().set(key, value)?;
                 }
             }
         }
@@ -228,6 +276,22 @@ impl Extension {
 
 fn number<N: std::str::FromStr>(digits: &[u8]) -> Option<N> {
     std::str::from_utf8(digits).ok()?.parse().ok()
+}
+
+/// Reads a number of a header. It is octal, or binary if its first bit is set. An empty field means 0.
+fn field(bytes: &[u8]) -> Option<i64> {
+    if let [first @ 0x80..=0xff, rest @ ..] = bytes {
+        // The second bit is the sign.
+        let first = i64::from((first << 1).cast_signed() >> 1);
+        return rest.iter().try_fold(first, |sum, byte| {
+            sum.checked_mul(256)?.checked_add((*byte).into())
+        });
+    }
+    let digits = std::str::from_utf8(bytes).ok()?.trim_matches([' ', '\0']);
+    match digits.split('\0').next()? {
+        "" => Some(0),
+        digits => i64::from_str_radix(digits, 8).ok(),
+    }
 }
 
 /// Reads seconds with a fraction, such as `1700000000.25`. Times before 1970 lose their fraction.
@@ -248,11 +312,11 @@ fn entry(
     link: Option<Vec<u8>>,
     extension: Extension,
 ) -> Result<Entry, Error> {
-    let path = extension.path.or(name);
+    let path = name.or(extension.path);
     let path = path.unwrap_or_else(|| header.path_bytes().into_owned());
     let shown = String::from_utf8_lossy(&path[..path.len().min(200)]).into_owned();
     let wrong = |what: &str| invalid!("{shown:?} has no valid {what}");
-    let link = extension.link.or(link);
+    let link = link.or(extension.link);
     let link = link.or_else(|| header.link_name_bytes().map(|link| link.into_owned()));
     let link = link.unwrap_or_default();
     if path.len() > MAX_PATH || path.contains(&0) {
@@ -263,38 +327,40 @@ fn entry(
     }
     let kind = match header.entry_type() {
         // The oldest format has no type for directories.
-        EntryType::Regular if path.ends_with(b"/") => EntryType::Directory,
+        _ if header.as_old().linkflag == [0] && path.ends_with(b"/") => EntryType::Directory,
         EntryType::Continuous => EntryType::Regular,
         kind => kind,
     };
-    let id = |given: Option<u32>, own: io::Result<u64>, what| {
-        let own = || own.ok().and_then(|id| u32::try_from(id).ok());
-        // `chown` treats the ID `u32::MAX` as "do not change".
-        let id = given.or_else(own).filter(|id| *id != u32::MAX);
-        id.ok_or_else(|| wrong(what))
+    let fields = header.as_old();
+    let id = |given: Option<i64>, own: &[u8], what| {
+        let id = given.or_else(|| field(own));
+        // `chown` treats -1 as "do not change", so Docker leaves such a file to root.
+        let id = id.map(|id| {
+            if id == -1 || id == i64::from(u32::MAX) {
+                0
+            } else {
+                id
+            }
+        });
+        id.and_then(|id| u32::try_from(id).ok())
+            .ok_or_else(|| wrong(what))
     };
-    let is_device = matches!(kind, EntryType::Char | EntryType::Block);
-    let part = |number: io::Result<Option<u32>>| number.ok().flatten().unwrap_or(0);
+    let changed = extension
+        .changed
+        .or_else(|| Some((field(&fields.mtime)?, 0)));
     Ok(Entry {
         size: match kind {
             EntryType::Regular => extension.size.unwrap_or(size),
             _ => 0,
         },
-        mode: header.mode().map_err(|_| wrong("mode"))? & 0o7777,
-        uid: id(extension.uid, header.uid(), "owner")?,
-        gid: id(extension.gid, header.gid(), "group")?,
-        changed: extension.changed.unwrap_or_else(|| {
-            let seconds = header
-                .mtime()
-                .ok()
-                .and_then(|time| i64::try_from(time).ok());
-            (seconds.unwrap_or(0), 0)
-        }),
+        mode: (field(&fields.mode).ok_or_else(|| wrong("mode"))? & 0o7777) as u32,
+        uid: id(extension.uid, &fields.uid, "owner")?,
+        gid: id(extension.gid, &fields.gid, "group")?,
+        changed: changed
+            .filter(|time| (0..=MAX_TIME).contains(&time.0))
+            .unwrap_or_default(),
         attributes: extension.attributes,
-        device: match is_device {
-            true => (part(header.device_major()), part(header.device_minor())),
-            false => (0, 0),
-        },
+        sparse: None,
         path,
         link,
         kind,

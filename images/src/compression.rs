@@ -2,7 +2,8 @@
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
-use flate2::read::MultiGzDecoder;
+use flate2::bufread::MultiGzDecoder;
+use lzma_rust2::XzReader;
 use ruzstd::decoding::{
     BlockDecodingStrategy, FrameDecoder,
     errors::{FrameDecoderError, ReadFrameHeaderError::SkipFrame},
@@ -10,33 +11,62 @@ use ruzstd::decoding::{
 
 use crate::{Error, error::invalid};
 
-/// The most memory that a zstd stream can ask for. It is what the `zstd` program accepts without a special option.
-const MAX_WINDOW: u64 = 128 << 20;
+/// The largest window of a zstd or xz stream, which must be in memory. Docker has the same limit for zstd.
+const MAX_WINDOW: u32 = 512 << 20;
+/// The number of bytes that show how a stream is compressed.
+pub(crate) const MAGIC: u64 = 6;
+const BUFFER: usize = 64 << 10;
+
+enum Format {
+    Gzip,
+    Zstd,
+    Xz,
+    Bzip2,
+}
+
+fn format(start: &[u8]) -> Option<Format> {
+    match start {
+        [0x1f, 0x8b, 8, ..] => Some(Format::Gzip),
+        // The second form is a skippable frame.
+        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Some(Format::Zstd),
+        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Some(Format::Xz),
+        [b'B', b'Z', b'h', b'1'..=b'9', b'1', b'A', ..] => Some(Format::Bzip2),
+        _ => None,
+    }
+}
 
 /// Returns a reader of the content. The first bytes of the stream say how it is compressed, because the media types of
 /// registries and archives are not always right.
-pub(crate) fn decompress<'a>(mut packed: impl Read + 'a) -> Result<Box<dyn Read + 'a>, Error> {
-    let mut magic = Vec::new();
-    let taken = packed.by_ref().take(4).read_to_end(&mut magic);
+pub(crate) fn decompress<'a>(
+    mut packed: impl Read + Send + 'a,
+) -> Result<Box<dyn Read + Send + 'a>, Error> {
+    let mut start = Vec::new();
+    let taken = packed.by_ref().take(MAGIC).read_to_end(&mut start);
     taken.map_err(|error| invalid!("it cannot be read: {error}"))?;
-    let start = magic.clone();
-    let whole = Cursor::new(magic).chain(packed);
-    Ok(match &*start {
-        [0x1f, 0x8b, ..] => Box::new(BufReader::new(MultiGzDecoder::new(BufReader::new(whole)))),
-        [0x28, 0xb5, 0x2f, 0xfd] => {
-            let zstd = Zstd::new(BufReader::new(whole));
-            Box::new(zstd.map_err(|error| invalid!("the zstd stream is damaged: {error}"))?)
+    let format = format(&start);
+    let whole = BufReader::with_capacity(BUFFER, Cursor::new(start).chain(packed));
+    Ok(match format {
+        Some(Format::Gzip) => Box::new(MultiGzDecoder::new(whole)),
+        Some(Format::Zstd) => Box::new(
+            Zstd::new(whole)
+                .map_err(|error| invalid!("the zstd stream cannot be read: {error}"))?,
+        ),
+        // The limit is in KiB, and it includes the decoder's other memory.
+        Some(Format::Xz) => Box::new(XzReader::new_mem_limit(
+            whole,
+            true,
+            (MAX_WINDOW >> 10) + 1024,
+        )),
+        Some(Format::Bzip2) => {
+            return Err(invalid!("bzip2 is not supported; use gzip, zstd or xz"));
         }
-        [b'B', b'Z', b'h', ..] | [0xfd, b'7', b'z', b'X'] => {
-            return Err(invalid!("bzip2 and xz are not supported; use gzip or zstd"));
-        }
-        _ => Box::new(BufReader::new(whole)),
+        None => Box::new(whole),
     })
 }
 
 /// Returns whether a stream that begins with these bytes is compressed.
 pub(crate) fn is_compressed(start: &[u8]) -> bool {
-    start.starts_with(&[0x1f, 0x8b]) || start.starts_with(&[0x28, 0xb5, 0x2f, 0xfd])
+    format(start).is_some()
 }
 
 /// A zstd stream. It can consist of several frames, including skippable frames with tool-specific metadata.
@@ -49,7 +79,7 @@ struct Zstd<R> {
 impl<R: BufRead> Zstd<R> {
     fn new(packed: R) -> io::Result<Self> {
         let mut frame = FrameDecoder::new();
-        frame.set_max_window_size(MAX_WINDOW);
+        frame.set_max_window_size(MAX_WINDOW.into());
         let mut zstd = Self {
             packed,
             frame,

@@ -121,7 +121,12 @@ impl<R: Read> Measured<R> {
     /// Reads the remainder and returns the digest of everything.
     pub(crate) fn finish(mut self) -> io::Result<Digest> {
         io::copy(&mut self, &mut io::sink())?;
-        Ok(self.hasher.finish())
+        Ok(self.digest())
+    }
+
+    /// Returns the digest of what was read.
+    pub(crate) fn digest(self) -> Digest {
+        self.hasher.finish()
     }
 }
 

@@ -39,6 +39,7 @@ mod manifest;
 mod overlay;
 mod pack;
 mod platform;
+mod read_ahead;
 mod registry;
 mod search;
 mod store;

@@ -12,7 +12,7 @@ use crate::{
     compression::decompress,
     digest::Digest,
     tree::{self, Marks},
-    unpack::{Rules, unpack},
+    unpack::{Origin, Rules, unpack},
 };
 
 fn marks() -> Marks {
@@ -39,6 +39,7 @@ pub fn unpack_layer(
         .map(|path| open(path))
         .collect::<Result<Vec<_>, _>>()?;
     let rules = Rules {
+        origin: Origin::Image,
         marks: marks(),
         limits,
         check: &|| Ok(()),

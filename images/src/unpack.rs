@@ -2,18 +2,21 @@
 //!
 //! Archives are untrusted. Every file is created relative to a directory handle. That directory is opened one path
 //! component at a time without following links, so no link can escape the layer. Links in the path of an entry are
-//! resolved as a container would see them, in the merged files of all layers.
+//! resolved with the layer as the root. As in Docker, links of lower layers are not followed: a directory hides them.
+
+mod metadata;
 
 use std::{
+    collections::HashSet,
     ffi::{CStr, CString},
     fs::File,
-    io::{self, Read, Write as _},
+    io::{self, Read, Seek as _, SeekFrom, Write as _},
     os::fd::{AsFd as _, OwnedFd},
     rc::Rc,
 };
 
 use rustix::{
-    fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid},
+    fs::{self, AtFlags, FileType, Mode, OFlags, Timestamps},
     io::Errno,
 };
 use tar::EntryType;
@@ -30,19 +33,24 @@ use crate::{
 const MAX_DEPTH: usize = 128;
 /// How many links the path of an entry can contain. It is the limit of the kernel.
 const MAX_LINKS: usize = 40;
-/// The memory limit for directory timestamps that are not set yet.
-const MAX_DIRECTORY_TIMES: usize = 64 << 20;
 /// The number of bytes, and of entries, between two calls of `check`.
 const CHECK_BYTES: u64 = 32 << 20;
 const CHECK_ENTRIES: u64 = 1024;
+/// The memory limit for the paths of device nodes.
+const MAX_DEVICE_PATHS: usize = 16 << 20;
 
-/// The devices that every container has in its own `/dev`, so an image need not bring them.
-const STANDARD_DEVICES: &[&str] = &[
-    "console", "full", "null", "ptmx", "random", "tty", "urandom", "zero",
-];
+/// The source of an archive.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A layer of an image. Its digest shows whether it is complete.
+    Image,
+    /// The changes of a container, from [`pack`](crate::pack). They must be restored exactly, including the root.
+    Container,
+}
 
 /// The settings and limits for unpacking.
 pub(crate) struct Rules<'a> {
+    pub(crate) origin: Origin,
     pub(crate) marks: Marks,
     pub(crate) limits: &'a Limits,
     /// Called regularly. An error ends the work: the disk is nearly full, or nobody waits for the result.
@@ -57,11 +65,8 @@ pub(crate) fn unpack(
     lower: &[OwnedFd],
     rules: &Rules<'_>,
 ) -> Result<u64, Error> {
-    match lower.first() {
-        Some(below) => tree::copy_attributes(below, &directory, rules.marks),
-        None => fs::fchmod(&directory, Mode::from_raw_mode(0o755)).map_err(io::Error::from),
-    }
-    .map_err(|error| Error::io("cannot prepare the directory", error))?;
+    let prepared = fs::fchmod(&directory, Mode::from_raw_mode(0o755));
+    prepared.map_err(|error| Error::io("cannot prepare the directory", error))?;
     let mut layer = Layer {
         own: directory,
         lower,
@@ -69,6 +74,9 @@ pub(crate) fn unpack(
         parent: None,
         times: Vec::new(),
         times_size: 0,
+        devices: HashSet::new(),
+        devices_size: 0,
+        buffer: vec![0; 128 << 10],
         bytes: 0,
         unchecked: 0,
     };
@@ -85,6 +93,9 @@ pub(crate) fn unpack(
         let added = layer.add(&entry, &mut entries.content());
         added.map_err(|error| error.of(format!("{:?}", String::from_utf8_lossy(&entry.path))))?;
     }
+    if rules.origin == Origin::Container && !entries.has_end_marker() {
+        return Err(invalid!("the archive is not complete"));
+    }
     layer.set_times()?;
     Ok(layer.bytes)
 }
@@ -98,6 +109,12 @@ struct Parent {
     handle: OwnedFd,
 }
 
+impl Parent {
+    fn child(&self, name: &CStr) -> Vec<CString> {
+        [&*self.path, &[name.to_owned()]].concat()
+    }
+}
+
 struct Layer<'a> {
     own: OwnedFd,
     lower: &'a [OwnedFd],
@@ -107,33 +124,29 @@ struct Layer<'a> {
     /// The times of directories. They are set last, because each new file changes them.
     times: Vec<(Vec<CString>, Timestamps)>,
     times_size: usize,
+    /// The device nodes, which are left out. So are hard links to them.
+    devices: HashSet<Vec<CString>>,
+    devices_size: usize,
+    buffer: Vec<u8>,
     bytes: u64,
     unchecked: u64,
 }
 
 impl Layer<'_> {
     fn add(&mut self, entry: &Entry, content: &mut impl Read) -> Result<(), Error> {
-        let names = names(&entry.path)?;
-        if names.iter().any(|name| name.to_bytes() == b"..") {
-            return Err(invalid!("the path contains `..`"));
-        }
+        let names = clean(&entry.path)?;
         // Old versions of Docker stored files of their own with this prefix.
         let own = |name: &CString| name.to_bytes().starts_with(b".wh..wh.");
         let Some((name, parents)) = names.split_last() else {
-            return match entry.kind {
-                EntryType::Directory => self.describe(&self.own, entry),
-                _ => Err(invalid!("the root is not a directory")),
+            return match (self.rules.origin, entry.kind) {
+                (Origin::Container, EntryType::Directory) => self.describe(&self.own, entry),
+                // Docker ignores the root of a layer. Archives of temporary directories often give it the mode 700.
+                _ => Ok(()),
             };
         };
         let is_opaque = name.to_bytes() == b".wh..wh..opq";
         if parents.iter().any(own) || own(name) && !is_opaque {
             return Ok(());
-        }
-        if parents
-            .iter()
-            .any(|name| name.to_bytes().starts_with(b".wh."))
-        {
-            return Err(invalid!("it lies in a deleted directory"));
         }
         let parent = self.parent(parents)?;
         let failed = |error| Error::io("cannot be created", error);
@@ -147,7 +160,7 @@ impl Layer<'_> {
             EntryType::Directory => {
                 let (directory, _) = self.make_directory(&parent.handle, name).map_err(failed)?;
                 self.describe(&directory, entry)?;
-                self.remember_times(&parent.path, name, entry);
+                self.remember_times(parent.child(name), entry);
                 Ok(())
             }
             EntryType::Regular => {
@@ -157,7 +170,7 @@ impl Layer<'_> {
                     fs::openat(handle, name, flags | OFlags::NOFOLLOW, mode)
                 })?;
                 let mut file = File::from(file);
-                self.write(content, &mut file)?;
+                self.write(entry, content, &mut file)?;
                 self.describe(&file.into(), entry)
             }
             EntryType::Symlink => {
@@ -167,28 +180,37 @@ impl Layer<'_> {
                 self.describe_name(&parent, name, entry)
             }
             EntryType::Fifo => {
-                let mode = Mode::from_raw_mode(entry.mode);
                 self.replace(&parent, name, |handle, name| {
-                    fs::mknodat(handle, name, FileType::Fifo, mode, 0)?;
-                    fs::chmodat(handle, name, mode, AtFlags::empty())
+                    fs::mknodat(handle, name, FileType::Fifo, Mode::empty(), 0)
                 })?;
-                self.describe_name(&parent, name, entry)
+                self.describe_name(&parent, name, entry)?;
+                let mode = Mode::from_raw_mode(entry.mode);
+                let set = fs::chmodat(&parent.handle, name, mode, AtFlags::empty());
+                set.map_err(|error| failed(error.into()))
             }
             EntryType::Link => self.link(entry, &parent, name),
-            EntryType::Char | EntryType::Block => {
-                let is_standard = STANDARD_DEVICES
-                    .iter()
-                    .any(|known| name.to_bytes() == known.as_bytes());
-                match parents {
-                    [dev] if dev.to_bytes() == b"dev" && is_standard && entry.device.0 != 0 => {
-                        Ok(())
-                    }
-                    _ => Err(invalid!("images cannot contain device nodes")),
-                }
-            }
-            EntryType::GNUSparse => Err(invalid!("sparse files are not supported")),
+            EntryType::Char | EntryType::Block => self.leave_out_device(&parent, name),
+            EntryType::GNUSparse => Err(invalid!(
+                "sparse files need the pax format; use `tar --format=pax`"
+            )),
             other => Err(invalid!("unknown type {:?}", char::from(other.as_byte()))),
         }
+    }
+
+    /// Deletes whatever has the name of a device node. The node itself would give access to a device of the host.
+    ///
+    /// The device with the number 0 is the whiteout of overlayfs, so for it this is the exact meaning.
+    fn leave_out_device(&mut self, parent: &Parent, name: &CStr) -> Result<(), Error> {
+        let path = parent.child(name);
+        self.devices_size += memory(&path);
+        if self.devices_size > MAX_DEVICE_PATHS {
+            return Err(invalid!("the layer has too many device nodes"));
+        }
+        self.devices.insert(path);
+        self.parent = None;
+        let removed = tree::remove(parent.handle.as_fd(), name);
+        removed.map_err(|error| Error::io("cannot be deleted", error))?;
+        self.hide(parent, name.to_bytes())
     }
 
     /// Creates a file with `create`. Replaces an earlier entry with the same name.
@@ -239,6 +261,8 @@ impl Layer<'_> {
         let name = name.ok_or_else(|| invalid!("it is a whiteout with an invalid name"))?;
         let failed = |error| Error::io("cannot be deleted", error);
         let hidden = match tree::look(&parent.handle, &name).map_err(failed)? {
+            // overlayfs would list the whiteout as a file if no other layer has its directory.
+            None if self.find(&parent.child(&name)).map_err(failed)?.is_none() => Ok(()),
             None => {
                 let kind = FileType::CharacterDevice;
                 fs::mknodat(&parent.handle, &name, kind, Mode::empty(), 0).map_err(io::Error::from)
@@ -255,34 +279,41 @@ impl Layer<'_> {
     /// Creates a hard link. If the target is in a lower layer, it is copied to this one first, as overlayfs does.
     fn link(&mut self, entry: &Entry, parent: &Parent, name: &CStr) -> Result<(), Error> {
         let shown = String::from_utf8_lossy(&entry.link).into_owned();
-        let target = names(&entry.link)?;
+        let target =
+            clean(&entry.link).map_err(|error| error.of(format!("its target {shown:?}")))?;
         let missing = || invalid!("it is a hard link to {shown:?}, which is no file of the image");
         let (last, parents) = target.split_last().ok_or_else(missing)?;
-        if target.iter().any(|name| name.to_bytes() == b"..") {
-            return Err(invalid!("it is a hard link to {shown:?}, a path with `..`"));
-        }
         let failed = |error| Error::io("cannot be linked", error);
         let from = self.parent(parents)?;
-        match tree::look(&from.handle, last).map_err(failed)? {
-            Some(stat) if tree::is_whiteout(&stat) => return Err(missing()),
-            Some(stat) if tree::kind(&stat) == FileType::Directory => return Err(missing()),
-            Some(_) if from.path == parent.path && **last == *name => return Ok(()),
-            Some(_) => {}
-            None => {
-                let path = [&*from.path, std::slice::from_ref(last)].concat();
-                let found = self.find(&path).map_err(failed)?.ok_or_else(missing)?;
-                if tree::kind(&found.stat) == FileType::Directory {
-                    return Err(missing());
-                }
+        let path = from.child(last);
+        let stat = match self.find(&path).map_err(failed)? {
+            None if self.devices.contains(&path) => return self.leave_out_device(parent, name),
+            None => return Err(missing()),
+            Some(found) if tree::kind(&found.stat) == FileType::Directory => return Err(missing()),
+            Some(found) if tree::look(&from.handle, last).map_err(failed)?.is_some() => found.stat,
+            Some(found) => {
+                self.count(u64::try_from(found.stat.st_size).unwrap_or(0))?;
                 let (to, marks) = (from.handle.as_fd(), self.rules.marks);
                 let copied = tree::copy_node(found.parent.as_fd(), last, &found.stat, to, marks);
                 copied.map_err(failed)?;
-                self.count(u64::try_from(found.stat.st_size).unwrap_or(0))?;
+                found.stat
             }
+        };
+        if path != parent.child(name) {
+            self.replace(parent, name, |handle, name| {
+                fs::linkat(&from.handle, last, handle, name, AtFlags::empty())
+            })?;
         }
-        self.replace(parent, name, |handle, name| {
-            fs::linkat(&from.handle, last, handle, name, AtFlags::empty())
-        })
+        if self.rules.origin == Origin::Container {
+            return Ok(());
+        }
+        // As in Docker, the owner and mode of the last name apply to the file.
+        if tree::kind(&stat) != FileType::RegularFile {
+            return self.describe_name(parent, name, entry);
+        }
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let file = fs::openat(&parent.handle, name, flags, Mode::empty());
+        self.describe(&file.map_err(|error| failed(error.into()))?, entry)
     }
 
     /// Returns the directory with this path. Creates it in this layer.
@@ -291,18 +322,26 @@ impl Layer<'_> {
             return Ok(Rc::clone(parent));
         }
         let failed = |error| Error::io("its directory cannot be created", error);
-        let path = self.resolve(names)?;
-        let mut handle = self.own.try_clone().map_err(failed)?;
-        for (depth, name) in path.iter().enumerate() {
-            let (next, is_new) = self.make_directory(&handle, name).map_err(failed)?;
-            if is_new && let Some(below) = self.find_below(&path[..=depth]).map_err(failed)? {
-                let below = tree::open_directory(&below.parent, name);
-                let copied =
-                    below.and_then(|below| tree::copy_attributes(below, &next, self.rules.marks));
-                copied.map_err(failed)?;
+        let root = || self.own.try_clone().map_err(failed);
+        // Most directories exist, and have no link in their path. Those need one system call for each name.
+        let existing = names
+            .iter()
+            .try_fold(root()?, |parent, name| tree::open_directory(parent, name));
+        let (path, handle) = match existing {
+            Ok(handle) if names.len() < MAX_DEPTH => (names.to_vec(), handle),
+            _ => {
+                let (path, mut handle) = (self.resolve(names)?, root()?);
+                for (depth, name) in path.iter().enumerate() {
+                    let (next, is_new) = self.make_directory(&handle, name).map_err(failed)?;
+                    if is_new {
+                        self.describe_implied(&next, &path[..=depth])
+                            .map_err(failed)?;
+                    }
+                    handle = next;
+                }
+                (path, handle)
             }
-            handle = next;
-        }
+        };
         let names = names.to_vec();
         let parent = Rc::new(Parent {
             names,
@@ -313,19 +352,15 @@ impl Layer<'_> {
         Ok(parent)
     }
 
-    /// Resolves the links in the path of a directory, which need not exist.
+    /// Resolves the links of this layer in the path of a directory, which need not exist.
     fn resolve(&self, names: &[CString]) -> Result<Vec<CString>, Error> {
-        let mut waiting: Vec<_> = names
-            .iter()
-            .rev()
-            .map(|name| (name.clone(), false))
-            .collect();
+        let mut waiting: Vec<_> = names.iter().rev().cloned().collect();
         let mut path: Vec<CString> = Vec::new();
         let mut links = 0;
-        while let Some((name, is_from_link)) = waiting.pop() {
+        while let Some(name) = waiting.pop() {
             if name.to_bytes() == b".." {
-                let up = path.pop();
-                up.ok_or_else(|| invalid!("its path has a link that leads out of the image"))?;
+                // The parent of the root is the root, as in a container.
+                path.pop();
                 continue;
             }
             path.push(name);
@@ -333,10 +368,9 @@ impl Layer<'_> {
                 return Err(invalid!("it lies in more than {MAX_DEPTH} directories"));
             }
             let failed = |error| Error::io("its directory cannot be read", error);
-            let Some(found) = self.find(&path).map_err(failed)? else {
-                if is_from_link {
-                    return Err(invalid!("its path has a link to nothing in the image"));
-                }
+            let Search::Found(found) =
+                find_in(&self.own, &path, self.rules.marks).map_err(failed)?
+            else {
                 continue;
             };
             match tree::kind(&found.stat) {
@@ -352,8 +386,7 @@ impl Layer<'_> {
                     if target.starts_with(b"/") {
                         path.clear();
                     }
-                    let parts = self::names(&target)?;
-                    waiting.extend(parts.into_iter().rev().map(|name| (name, true)));
+                    waiting.extend(self::names(&target)?.into_iter().rev());
                 }
                 _ => return Err(invalid!("its parent is not a directory")),
             }
@@ -363,16 +396,16 @@ impl Layer<'_> {
 
     /// Finds what a container would see at this path. The path must not be empty.
     fn find(&self, path: &[CString]) -> io::Result<Option<Found>> {
-        match find_in(&self.own, path, self.rules.marks)? {
-            Search::Found(found) => Ok(Some(found)),
-            Search::Hidden => Ok(None),
-            Search::Missing => self.find_below(path),
-        }
+        self.find_in_all([&self.own].into_iter().chain(self.lower), path)
     }
 
-    /// Like [`find`](Self::find), but without this layer.
-    fn find_below(&self, path: &[CString]) -> io::Result<Option<Found>> {
-        for layer in self.lower {
+    /// Searches layers, the highest first.
+    fn find_in_all<'a>(
+        &self,
+        layers: impl IntoIterator<Item = &'a OwnedFd>,
+        path: &[CString],
+    ) -> io::Result<Option<Found>> {
+        for layer in layers {
             match find_in(layer, path, self.rules.marks)? {
                 Search::Found(found) => return Ok(Some(found)),
                 Search::Hidden => return Ok(None),
@@ -382,23 +415,41 @@ impl Layer<'_> {
         Ok(None)
     }
 
-    fn write(&mut self, content: &mut impl Read, file: &mut File) -> Result<(), Error> {
-        let mut buffer = vec![0; 64 * 1024];
+    fn write(
+        &mut self,
+        entry: &Entry,
+        content: &mut impl Read,
+        file: &mut File,
+    ) -> Result<(), Error> {
+        let Some(sparse) = &entry.sparse else {
+            return self.copy(content, file);
+        };
+        let failed = |error| Error::io("cannot be written", error);
+        // Holes count, because a copy of the file can fill them.
+        self.count(sparse.size - sparse.parts.iter().map(|part| part.1).sum::<u64>())?;
+        for (offset, length) in &sparse.parts {
+            file.seek(SeekFrom::Start(*offset)).map_err(failed)?;
+            self.copy(&mut content.take(*length), file)?;
+        }
+        file.set_len(sparse.size).map_err(failed)
+    }
+
+    fn copy(&mut self, content: &mut impl Read, file: &mut File) -> Result<(), Error> {
         loop {
-            let count = content.read(&mut buffer);
+            let count = content.read(&mut self.buffer);
             let count = count.map_err(|error| invalid!("its content cannot be read: {error}"))?;
             if count == 0 {
                 return Ok(());
             }
             self.count(count as u64)?;
-            let written = file.write_all(&buffer[..count]);
+            let written = file.write_all(&self.buffer[..count]);
             written.map_err(|error| Error::io("cannot be written", error))?;
         }
     }
 
     fn count(&mut self, bytes: u64) -> Result<(), Error> {
-        self.bytes += bytes;
-        self.unchecked += bytes;
+        self.bytes = self.bytes.saturating_add(bytes);
+        self.unchecked = self.unchecked.saturating_add(bytes);
         if self.bytes > self.rules.limits.unpacked_bytes {
             let limit = self.rules.limits.unpacked_bytes;
             return Err(invalid!("the layer is larger than {limit} bytes"));
@@ -406,69 +457,6 @@ impl Layer<'_> {
         if self.unchecked > CHECK_BYTES {
             self.unchecked = 0;
             (self.rules.check)()?;
-        }
-        Ok(())
-    }
-
-    /// Sets owner, mode, attributes and times of an open file or directory.
-    fn describe(&self, file: &OwnedFd, entry: &Entry) -> Result<(), Error> {
-        let failed = |error: Errno| Error::io("its owner, mode or time cannot be set", error);
-        let mut mode = entry.mode;
-        if self.rules.marks.has_owners() {
-            // `chown` clears the setuid and setgid bits, so it must come before `chmod`.
-            let (uid, gid) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
-            fs::fchown(file, Some(uid), Some(gid)).map_err(failed)?;
-        } else {
-            // An unprivileged owner needs these bits to read the file or to write to the directory.
-            let is_directory = entry.kind == EntryType::Directory;
-            mode |= if is_directory { 0o700 } else { 0o400 };
-        }
-        fs::fchmod(file, Mode::from_raw_mode(mode)).map_err(failed)?;
-        for (name, value) in &entry.attributes {
-            if let (true, Ok(name)) = (tree::is_content(name), CString::new(&**name)) {
-                let set = tree::set_attribute(file, &name, value);
-                set.map_err(|error| {
-                    Error::io(format!("its attribute {name:?} cannot be set"), error)
-                })?;
-            }
-        }
-        fs::futimens(file, &times(entry)).map_err(failed)
-    }
-
-    /// Sets the owner and times of an entry that cannot be opened, such as a symbolic link.
-    fn describe_name(&self, parent: &Parent, name: &CStr, entry: &Entry) -> Result<(), Error> {
-        let failed = |error: Errno| Error::io("its owner or time cannot be set", error);
-        let flags = AtFlags::SYMLINK_NOFOLLOW;
-        if self.rules.marks.has_owners() {
-            let (uid, gid) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
-            fs::chownat(&parent.handle, name, Some(uid), Some(gid), flags).map_err(failed)?;
-        }
-        fs::utimensat(&parent.handle, name, &times(entry), flags).map_err(failed)
-    }
-
-    fn remember_times(&mut self, parent: &[CString], name: &CString, entry: &Entry) {
-        let path = [parent, std::slice::from_ref(name)].concat();
-        let size = path
-            .iter()
-            .map(|name| name.as_bytes().len() + 32)
-            .sum::<usize>()
-            + 64;
-        if self.times_size + size <= MAX_DIRECTORY_TIMES {
-            self.times_size += size;
-            self.times.push((path, times(entry)));
-        }
-    }
-
-    fn set_times(&self) -> Result<(), Error> {
-        let failed = |error| Error::io("the time of a directory cannot be set", error);
-        for (path, times) in &self.times {
-            // A later entry can have replaced the directory.
-            let found = find_in(&self.own, path, self.rules.marks).map_err(failed)?;
-            if let (Search::Found(found), Some(name)) = (found, path.last()) {
-                let flags = AtFlags::SYMLINK_NOFOLLOW;
-                let set = fs::utimensat(&found.parent, name, times, flags);
-                set.map_err(|error| failed(error.into()))?;
-            }
         }
         Ok(())
     }
@@ -483,11 +471,23 @@ fn names(path: &[u8]) -> Result<Vec<CString>, Error> {
     names.collect()
 }
 
-fn times(entry: &Entry) -> Timestamps {
-    let (tv_sec, tv_nsec) = entry.changed;
-    let time = Timespec { tv_sec, tv_nsec };
-    Timestamps {
-        last_access: time,
-        last_modification: time,
+/// Splits the path of an entry, and resolves `..` without regard to links, as Docker does.
+fn clean(path: &[u8]) -> Result<Vec<CString>, Error> {
+    let mut cleaned = Vec::new();
+    for name in names(path)? {
+        if name.to_bytes() != b".." {
+            cleaned.push(name);
+        } else if cleaned.pop().is_none() {
+            return Err(invalid!("the path leads out of the image with `..`"));
+        }
     }
+    Ok(cleaned)
+}
+
+/// Estimates the bytes that a path takes in a collection.
+fn memory(path: &[CString]) -> usize {
+    path.iter()
+        .map(|name| name.as_bytes().len() + 32)
+        .sum::<usize>()
+        + 64
 }

@@ -14,7 +14,8 @@ use crate::{
     digest::{Digest, Measured},
     directory::{Pin, Record, delete},
     error::invalid,
-    unpack::{Rules, unpack},
+    read_ahead::read_ahead,
+    unpack::{Origin, Rules, unpack},
 };
 
 /// An image that is being added.
@@ -67,7 +68,7 @@ impl Inner {
         &self,
         add: &Add,
         position: usize,
-        packed: impl io::Read,
+        packed: impl io::Read + Send,
         is_cancelled: &AtomicBool,
     ) -> Result<(), Error> {
         let layer = &add.layers[position];
@@ -90,7 +91,7 @@ impl Inner {
         new: &std::path::Path,
         add: &Add,
         position: usize,
-        packed: impl io::Read,
+        packed: impl io::Read + Send,
         is_cancelled: &AtomicBool,
     ) -> Result<(), Error> {
         let failed = |error| Error::io(format!("cannot use {}", new.display()), error);
@@ -107,6 +108,7 @@ impl Inner {
             false => self.check_space(0),
         };
         let rules = Rules {
+            origin: Origin::Image,
             marks: self.directory.marks,
             limits,
             check: &check,
@@ -115,18 +117,22 @@ impl Inner {
         let limit = limits
             .unpacked_bytes
             .saturating_add(limits.files.saturating_mul(2048));
-        let mut archive = Measured::new(decompress(packed)?, limit);
         let directory = File::open(&files).map_err(failed)?.into();
-        let bytes = unpack(&mut archive, directory, &below, &rules)?;
-        let digest = archive
-            .finish()
-            .map_err(|error| invalid!("it cannot be read: {error}"))?;
         let expected = &add.layers[position].digest;
-        if digest != *expected {
-            return Err(invalid!(
-                "its content has the digest {digest} instead of {expected}"
-            ));
-        }
+        let unpacked = read_ahead(decompress(packed)?, |archive| {
+            let mut archive = Measured::new(archive, limit);
+            let bytes = unpack(&mut archive, directory, &below, &rules)?;
+            // Damage after the content does not matter, because the digest proves that the content is complete.
+            let remainder = io::copy(&mut archive, &mut io::sink());
+            match (archive.digest(), remainder) {
+                (digest, _) if digest == *expected => Ok(bytes),
+                (_, Err(error)) => Err(invalid!("it cannot be read: {error}")),
+                (digest, Ok(_)) => Err(invalid!(
+                    "its content has the digest {digest} instead of {expected}"
+                )),
+            }
+        });
+        let bytes = unpacked.map_err(|error| Error::io("cannot start a thread", error))??;
         fs::write(new.join("bytes"), bytes.to_string()).map_err(failed)
     }
 

@@ -14,7 +14,7 @@ use crate::{
     overlay,
     pack::{open, pack},
     tree,
-    unpack::{Rules, unpack},
+    unpack::{Origin, Rules, unpack},
 };
 
 impl Store {
@@ -74,6 +74,7 @@ impl Inner {
         let lower = lower.collect::<Result<Vec<_>, _>>().map_err(failed)?;
         let marks = self.directory.marks;
         let rules = Rules {
+            origin: Origin::Container,
             marks,
             limits: &self.settings.limits,
             check: &|| self.check_space(0),

@@ -17,7 +17,7 @@ use super::{Cancelled, Inner, Store, Summary, add::Add, parse_reference};
 use crate::{
     Error, Limits, Platform,
     archive::Entries,
-    compression::{decompress, is_compressed},
+    compression::{MAGIC, decompress, is_compressed},
     digest::Digest,
     directory::Pin,
     error::invalid,
@@ -31,7 +31,7 @@ const PIECE: u64 = 32 << 20;
 
 impl Store {
     /// Loads all images from a `docker save` archive or an OCI layout. The layout can be a tar archive or a directory.
-    /// An archive can be compressed with gzip or zstd, and it can be a pipe. For a multi-platform image, only this
+    /// An archive can be compressed with gzip, zstd or xz, and it can be a pipe. For a multi-platform image, only this
     /// machine's platform is loaded.
     pub async fn load(&self, path: &Path) -> Result<Vec<Summary>, Error> {
         let (path, shown) = (path.to_owned(), path.display().to_string());
@@ -110,7 +110,10 @@ impl Inner {
         let mut file = File::open(path).map_err(failed)?;
         let mut start = Vec::new();
         let is_regular = file.metadata().map_err(failed)?.is_file();
-        (&file).take(4).read_to_end(&mut start).map_err(failed)?;
+        (&file)
+            .take(MAGIC)
+            .read_to_end(&mut start)
+            .map_err(failed)?;
         if !is_regular || is_compressed(&start) {
             // The archive must be seekable, because its files are not in the order in which they are needed.
             file = self.unpack_source(&pin.scratch("archive"), start.chain(file))?;
@@ -120,7 +123,7 @@ impl Inner {
     }
 
     /// Decompresses an archive into a temporary file.
-    fn unpack_source(&self, path: &Path, packed: impl Read) -> Result<File, Error> {
+    fn unpack_source(&self, path: &Path, packed: impl Read + Send) -> Result<File, Error> {
         let failed = |error| Error::io("cannot be unpacked", error);
         let mut file = File::create_new(path)
             .and_then(|_| File::options().read(true).write(true).open(path))
@@ -202,7 +205,7 @@ impl Source {
     }
 
     /// Opens a file. Its name comes from the archive, so it must not lead out of a directory.
-    fn open(&self, name: &str) -> Result<Box<dyn Read + '_>, Error> {
+    fn open(&self, name: &str) -> Result<Box<dyn Read + Send + '_>, Error> {
         let missing = || invalid!("there is no file {name:?}");
         let name = plain(name).ok_or_else(missing)?;
         match self {

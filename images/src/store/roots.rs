@@ -3,7 +3,10 @@
 use std::{
     fs::{self, DirBuilder, File},
     io,
-    os::{fd::AsFd as _, unix::fs::DirBuilderExt as _},
+    os::{
+        fd::AsFd as _,
+        unix::fs::{DirBuilderExt as _, PermissionsExt as _},
+    },
     path::{Path, PathBuf},
 };
 
@@ -118,6 +121,8 @@ impl Inner {
             }
             _ => {
                 let root = File::open(new.join("root"))?;
+                // An image can have no layers.
+                root.set_permissions(fs::Permissions::from_mode(0o755))?;
                 for layer in layers {
                     tree::merge(files(layer)?.as_fd(), root.as_fd(), marks)?;
                 }

@@ -52,7 +52,7 @@ fn is_refused(layer: Layer, expected: &str) {
 fn paths_cannot_lead_out() {
     is_refused(Layer::new().file("../secret", "x"), "`..`");
     is_refused(Layer::new().file("a/../../secret", "x"), "`..`");
-    is_refused(Layer::new().directory("a/.."), "`..`");
+    is_refused(Layer::new().directory("a/../.."), "`..`");
     is_refused(
         Layer::new()
             .pax(&[("path", b"../secret")])
@@ -62,7 +62,6 @@ fn paths_cannot_lead_out() {
     is_refused(Layer::new().file(".wh...", ""), "invalid name");
     is_refused(Layer::new().file(".wh..", ""), "invalid name");
     is_refused(Layer::new().file(".wh.", ""), "invalid name");
-    is_refused(Layer::new().file(".wh.a/b", ""), "deleted directory");
 }
 
 #[test]
@@ -79,14 +78,28 @@ fn an_absolute_path_is_one_in_the_image() {
 
 #[test]
 fn links_cannot_lead_out() {
-    let out = Layer::new().symlink("out", "..");
-    is_refused(out.file("out/secret", "x"), "leads out of the image");
-    let out = Layer::new().directory("a").symlink("a/out", "../../secret");
-    is_refused(out.file("a/out/x", "x"), "leads out of the image");
-    let absolute = Layer::new().symlink("absolute", "/tmp");
+    for target in ["..", "../../..", "/", "a/../../"] {
+        let place = Place::new();
+        let layer = Layer::new().symlink("out", target).file("out/secret", "x");
+        place
+            .unpack(&layer.hard_link("out/twin", "out/secret").finish(), &[])
+            .unwrap();
+        assert_eq!(
+            fs::read_to_string(place.layer.join("twin")).unwrap(),
+            "x",
+            "{target}"
+        );
+    }
+    let place = Place::new();
+    let outside = place.directory.path().to_str().unwrap();
+    let absolute = || Layer::new().symlink("absolute", outside);
+    place
+        .unpack(&absolute().file("absolute/secret", "x").finish(), &[])
+        .unwrap();
+    assert!(place.layer.join(&outside[1..]).join("secret").exists());
     is_refused(
-        absolute.file("absolute/file", "x"),
-        "a link to nothing in the image",
+        absolute().hard_link("file", "absolute/secret"),
+        "no file of the image",
     );
     let circle = Layer::new().symlink("a", "b").symlink("b", "a");
     is_refused(circle.file("a/file", "x"), "more than 40 links");
@@ -124,49 +137,42 @@ fn a_file_replaces_a_link_and_not_its_target() {
 }
 
 #[test]
-fn links_within_the_image_are_followed() {
-    let below = tempfile::tempdir().unwrap();
-    fs::create_dir_all(below.path().join("run/lock")).unwrap();
-    fs::create_dir_all(below.path().join("var")).unwrap();
-    std::os::unix::fs::symlink("/run", below.path().join("var/run")).unwrap();
-    fs::write(below.path().join("run/old"), "old").unwrap();
-    let place = Place::new();
-    let layer = Layer::new()
-        .file("var/run/lock/file", "x")
-        .hard_link("var/new", "/var/run/old")
-        .file("var/run/.wh.lock", "");
-    place.unpack(&layer.finish(), &[below.path()]).unwrap();
-    assert_eq!(
-        fs::read_to_string(place.layer.join("run/lock/file")).unwrap(),
-        "x"
-    );
-    assert!(!place.layer.join("var/run").exists());
-    let (new, old) = (place.layer.join("var/new"), place.layer.join("run/old"));
-    assert_eq!(new.metadata().unwrap().ino(), old.metadata().unwrap().ino());
-    assert_eq!(fs::read_to_string(new).unwrap(), "old");
+fn links_of_lower_layers_are_not_followed() {
+    let (place, below) = (Place::new(), tempfile::tempdir().unwrap());
+    std::os::unix::fs::symlink(place.directory.path(), below.path().join("out")).unwrap();
+    let stolen = Layer::new().hard_link("file", "out/secret").finish();
+    let error = place.unpack(&stolen, &[below.path()]).unwrap_err();
+    assert!(error.contains("no file of the image"), "{error}");
+    place
+        .unpack(
+            &Layer::new().file("out/secret", "x").finish(),
+            &[below.path()],
+        )
+        .unwrap();
+    assert!(place.layer.join("out").symlink_metadata().unwrap().is_dir());
 }
 
 #[test]
-fn device_nodes_are_refused() {
-    is_refused(
-        Layer::new().device(EntryType::Block, "dev/sda", (8, 0)),
-        "device nodes",
-    );
-    is_refused(
-        Layer::new().device(EntryType::Char, "null", (1, 3)),
-        "device nodes",
-    );
-    // overlayfs would treat this device as a whiteout.
-    is_refused(
-        Layer::new().device(EntryType::Char, "dev/null", (0, 0)),
-        "device nodes",
-    );
+fn a_hard_link_does_not_change_a_lower_layer() {
+    let (place, below) = (Place::new(), tempfile::tempdir().unwrap());
+    let lower = below.path().join("old");
+    fs::write(&lower, "old").unwrap();
+    let layer = Layer::new().entry(EntryType::Link, "new", "old", 0o4777, b"");
+    place.unpack(&layer.finish(), &[below.path()]).unwrap();
+    let [new, old] = ["new", "old"].map(|name| place.layer.join(name).metadata().unwrap());
+    assert_eq!((new.ino(), new.size()), (old.ino(), 3));
+    assert_eq!(lower.metadata().unwrap().mode() & 0o4000, 0);
+}
+
+#[test]
+fn device_nodes_are_left_out() {
     let place = Place::new();
     let layer = Layer::new()
-        .directory("dev")
-        .device(EntryType::Char, "dev/null", (1, 3));
+        .device(EntryType::Block, "sda", (8, 0))
+        .device(EntryType::Char, "null", (1, 3))
+        .hard_link("twin", "sda");
     place.unpack(&layer.finish(), &[]).unwrap();
-    assert!(!place.layer.join("dev/null").exists());
+    assert_eq!(fs::read_dir(&place.layer).unwrap().count(), 0);
 }
 
 #[test]
@@ -175,6 +181,8 @@ fn sizes_and_numbers_are_limited() {
         Layer::new().file("zeros", vec![0; 2 << 20]),
         "larger than 1048576 bytes",
     );
+    let holes = Layer::new().pax(&[("GNU.sparse.size", b"18446744073709551615")]);
+    is_refused(holes.file("holes", ""), "larger than 1048576 bytes");
     let many = (0..101).fold(Layer::new(), |layer, at| layer.file(&at.to_string(), ""));
     is_refused(many, "more than 100 files");
     let long = vec![b'a'; 2 << 20];
@@ -218,7 +226,7 @@ fn damaged_archives_are_refused() {
         "sparse",
     );
     let sparse = Layer::new().pax(&[("GNU.sparse.major", b"1")]);
-    is_refused(sparse.file("x", ""), "pax header");
+    is_refused(sparse.file("x", "9\n".repeat(256)), "map of a sparse file");
 }
 
 #[test]

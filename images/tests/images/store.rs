@@ -50,7 +50,7 @@ async fn containers_change_only_their_own_files() {
     use std::os::unix::fs::PermissionsExt as _;
     assert_eq!(
         one.path().metadata().unwrap().permissions().mode() & 0o7777,
-        0o751
+        0o755
     );
     // A restart of swarmd finds the container with its changes.
     drop(store);
@@ -333,6 +333,8 @@ async fn changes_move_to_another_store() {
     fs::remove_dir_all(path("old")).unwrap();
     fs::create_dir(path("old")).unwrap();
     fs::write(path("old/other"), "other").unwrap();
+    use std::os::unix::fs::PermissionsExt as _;
+    fs::set_permissions(root.path(), fs::Permissions::from_mode(0o751)).unwrap();
 
     let mut packed = Vec::new();
     from.pack_changes("one", &mut packed).unwrap();
@@ -341,7 +343,9 @@ async fn changes_move_to_another_store() {
     fs::write(target.path().join("gone"), "").unwrap();
     assert_eq!(from.image_of("one").unwrap(), to.image_of("two").unwrap());
     // A damaged archive changes nothing.
-    assert!(to.replace_changes("two", &packed[..700]).is_err());
+    for length in [700, packed.len() - 1024] {
+        assert!(to.replace_changes("two", &packed[..length]).is_err());
+    }
     assert!(target.path().join("gone").exists());
     to.replace_changes("two", &*packed).unwrap();
 
@@ -366,6 +370,7 @@ async fn changes_move_to_another_store() {
     assert_eq!(inode("dir/new"), inode("dir/second"));
     let changed = |root: &std::path::Path| root.join("a").metadata().unwrap().modified().unwrap();
     assert_eq!(changed(target.path()), changed(root.path()));
+    assert_eq!(target.path().metadata().unwrap().mode() & 0o7777, 0o751);
     from.release_root("one").await.unwrap();
     to.release_root("two").await.unwrap();
 }
