@@ -21,7 +21,7 @@ pub struct ImageConfig {
     pub health_check: Option<HealthCheck>,
     /// Ports that the image listens on, such as `80/tcp`.
     pub exposed_ports: Vec<String>,
-    /// Absolute paths that need a volume each.
+    /// The paths that need a volume each, sorted. They are as the image has them, and can be relative.
     pub volumes: Vec<String>,
     /// Labels.
     pub labels: BTreeMap<String, String>,
@@ -34,7 +34,7 @@ pub struct ImageConfig {
 /// The health check of an image. `None` means that the image does not set the value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HealthCheck {
-    /// The command in Docker's form: `["NONE"]`, `["CMD", args…]` or `["CMD-SHELL", command]`.
+    /// The command in Docker's form: `["NONE"]`, `["CMD", args…]` or `["CMD-SHELL", command]`. It can be empty.
     pub test: Vec<String>,
     /// The time between two checks.
     pub interval: Option<Duration>,

@@ -33,6 +33,7 @@ mod config;
 mod digest;
 mod directory;
 mod error;
+mod json;
 mod login;
 mod lookup;
 mod manifest;

@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, de::DeserializeOwned};
 
-use crate::{Error, HealthCheck, ImageConfig, Limits, Platform, digest::Digest, error::invalid};
+use crate::{
+    Error, HealthCheck, ImageConfig, Limits, Platform, digest::Digest, error::invalid, json,
+};
 
 /// The largest index, manifest or configuration that is read. Registries accept at most 4 MiB.
 pub(crate) const MAX_DOCUMENT: u64 = 8 << 20;
@@ -13,7 +15,11 @@ pub(crate) const MAX_DOCUMENT: u64 = 8 << 20;
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Descriptor {
     pub(crate) digest: Digest,
+    #[serde(default)]
     pub(crate) size: u64,
+    /// Other addresses of the content. As in Docker for Linux, they are never asked.
+    #[serde(default)]
+    pub(crate) urls: Vec<String>,
     pub(crate) platform: Option<Platform>,
     #[serde(default)]
     pub(crate) annotations: BTreeMap<String, String>,
@@ -27,7 +33,7 @@ pub(crate) enum Document {
 }
 
 /// The manifest of an image for one platform.
-#[derive(Debug, Deserialize)]
+#[derive(Debug)]
 pub(crate) struct Manifest {
     pub(crate) config: Descriptor,
     pub(crate) layers: Vec<Descriptor>,
@@ -38,62 +44,64 @@ impl Document {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, Error> {
         #[derive(Deserialize)]
         struct Any {
-            manifests: Option<serde::de::IgnoredAny>,
-            layers: Option<serde::de::IgnoredAny>,
+            manifests: Option<Vec<Descriptor>>,
+            config: Option<Descriptor>,
+            #[serde(default)]
+            layers: Vec<Descriptor>,
         }
-        #[derive(Deserialize)]
-        struct Index {
-            manifests: Vec<Descriptor>,
-        }
-        let any: Any = parse(bytes, "manifest")?;
-        match (any.manifests, any.layers) {
-            (Some(_), _) => Ok(Self::Index(parse::<Index>(bytes, "index")?.manifests)),
-            (None, Some(_)) => Ok(Self::Image(parse(bytes, "manifest")?)),
+        let Any {
+            manifests,
+            config,
+            layers,
+        } = parse(bytes, "manifest")?;
+        match (manifests, config) {
+            (Some(entries), _) => Ok(Self::Index(entries)),
+            (None, Some(config)) => Ok(Self::Image(Manifest { config, layers })),
             (None, None) => Err(invalid!(
-                "the manifest has no layers; images of the format before 2016 must be built again"
+                "the manifest has no configuration; images of the format before 2016 must be built again"
             )),
         }
     }
 }
 
 pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, Error> {
-    serde_json::from_slice(bytes).map_err(|error| invalid!("the {what} is not valid: {error}"))
+    json::from_slice(bytes).map_err(|error| invalid!("the {what} is not valid: {error}"))
+}
+
+impl Descriptor {
+    /// Returns how well the image runs on a platform, or `None` if it does not. Less is better.
+    pub(crate) fn distance(&self, platform: &Platform) -> Option<u32> {
+        platform.distance(self.platform.as_ref().unwrap_or(&Platform::default()))
+    }
 }
 
 impl Platform {
-    /// Returns how well an image fits, or `None` if it does not run here.
-    fn fit(&self, described: &Self) -> Option<u8> {
-        if described.os != self.os || described.architecture != self.architecture {
-            return None;
-        }
-        if described.variant == self.variant {
-            return Some(2);
-        }
-        // An ARM processor also runs images for older versions. Comparing strings works, because there is no `v10`.
-        let is_older = described.variant.is_empty() || described.variant < self.variant;
-        is_older.then_some(if described.variant.is_empty() { 0 } else { 1 })
-    }
-
     /// Returns the images of an index that run on this platform, best match first.
     pub(crate) fn select<'a>(&self, index: &'a [Descriptor]) -> Vec<&'a Descriptor> {
-        let fit = |image: &Descriptor| match &image.platform {
-            Some(platform) => self.fit(platform),
-            // An index with a single image may omit the platform.
-            None => (index.len() == 1).then_some(0),
-        };
-        let mut fitting: Vec<_> = index.iter().filter(|image| fit(image).is_some()).collect();
-        fitting.sort_by_key(|image| std::cmp::Reverse(fit(image)));
+        let mut fitting: Vec<_> = index
+            .iter()
+            .filter(|it| it.distance(self).is_some())
+            .collect();
+        fitting.sort_by_key(|image| image.distance(self));
         fitting
     }
 }
 
-impl std::fmt::Display for Platform {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.os, self.architecture)?;
-        match &*self.variant {
-            "" => Ok(()),
-            variant => write!(f, "/{variant}"),
-        }
+/// Checks the configuration of an image that is to be added. Returns the digests of its unpacked layers.
+pub(crate) fn check_config(
+    bytes: &[u8],
+    layers: usize,
+    limits: &Limits,
+) -> Result<Vec<Digest>, Error> {
+    let (ImageConfig { os, .. }, digests) = parse_config(bytes, limits)?;
+    if !os.is_empty() && !os.eq_ignore_ascii_case("linux") {
+        return Err(invalid!("the image is for {os:?}; use one for Linux"));
+    }
+    match digests.len() == layers {
+        true => Ok(digests),
+        false => Err(invalid!(
+            "the configuration does not describe the layers of the manifest"
+        )),
     }
 }
 
@@ -110,25 +118,22 @@ pub(crate) fn parse_config(
             "the image has {count} layers; the limit is {limit}"
         ));
     }
-    let run = raw.config.unwrap_or_default();
+    let run = raw.config;
     let config = ImageConfig {
-        entrypoint: run.entrypoint.unwrap_or_default(),
-        command: run.cmd.unwrap_or_default(),
-        env: run.env.unwrap_or_default(),
+        entrypoint: run.entrypoint,
+        command: run.cmd,
+        env: run.env,
         working_dir: match run.working_dir {
-            Some(path) if path.starts_with('/') => path,
-            Some(path) => format!("/{path}"),
-            None => "/".to_owned(),
+            path if path.starts_with('/') => path,
+            path => format!("/{path}"),
         },
-        user: run.user.unwrap_or_default(),
-        stop_signal: run.stop_signal.filter(|signal| !signal.is_empty()),
-        health_check: run
-            .healthcheck
-            .filter(|check| !check.test.is_empty())
-            .map(Into::into),
-        exposed_ports: run.exposed_ports.unwrap_or_default().into_keys().collect(),
-        volumes: run.volumes.unwrap_or_default().into_keys().collect(),
-        labels: run.labels.unwrap_or_default(),
+        user: run.user,
+        stop_signal: Some(run.stop_signal).filter(|signal| !signal.is_empty()),
+        // Without a test, the times still apply to the test of a service.
+        health_check: Some(run.healthcheck.into()).filter(|it| *it != HealthCheck::default()),
+        exposed_ports: run.exposed_ports.into_keys().collect(),
+        volumes: run.volumes.into_keys().collect(),
+        labels: run.labels,
         os: raw.os,
         architecture: raw.architecture,
     };
@@ -141,7 +146,8 @@ struct RawConfig {
     architecture: String,
     #[serde(default)]
     os: String,
-    config: Option<RawRun>,
+    #[serde(default)]
+    config: RawRun,
     rootfs: RawLayers,
 }
 
@@ -154,42 +160,46 @@ struct RawLayers {
 type Set = BTreeMap<String, serde::de::IgnoredAny>;
 
 #[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase")]
+#[serde(rename_all = "PascalCase", default)]
 struct RawRun {
-    user: Option<String>,
-    exposed_ports: Option<Set>,
-    env: Option<Vec<String>>,
-    entrypoint: Option<Vec<String>>,
-    cmd: Option<Vec<String>>,
-    volumes: Option<Set>,
-    working_dir: Option<String>,
-    labels: Option<BTreeMap<String, String>>,
-    stop_signal: Option<String>,
-    healthcheck: Option<RawCheck>,
+    user: String,
+    exposed_ports: Set,
+    env: Vec<String>,
+    #[serde(deserialize_with = "json::words")]
+    entrypoint: Vec<String>,
+    #[serde(deserialize_with = "json::words")]
+    cmd: Vec<String>,
+    volumes: Set,
+    working_dir: String,
+    labels: BTreeMap<String, String>,
+    stop_signal: String,
+    healthcheck: RawCheck,
 }
 
-/// Durations are nanoseconds. 0 means that the image does not set one.
+/// Durations are nanoseconds. Only positive numbers count as set.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct RawCheck {
     test: Vec<String>,
-    interval: u64,
-    timeout: u64,
-    start_period: u64,
-    start_interval: u64,
-    retries: u32,
+    interval: i64,
+    timeout: i64,
+    start_period: i64,
+    start_interval: i64,
+    retries: i64,
 }
 
 impl From<RawCheck> for HealthCheck {
     fn from(raw: RawCheck) -> Self {
-        let duration = |nanos| Some(Duration::from_nanos(nanos)).filter(|time| !time.is_zero());
+        let duration = |nanos: i64| (nanos > 0).then(|| Duration::from_nanos(nanos.unsigned_abs()));
         Self {
             test: raw.test,
             interval: duration(raw.interval),
             timeout: duration(raw.timeout),
             start_period: duration(raw.start_period),
             start_interval: duration(raw.start_interval),
-            retries: Some(raw.retries).filter(|retries| *retries > 0),
+            retries: u32::try_from(raw.retries)
+                .ok()
+                .filter(|retries| *retries > 0),
         }
     }
 }
@@ -237,6 +247,8 @@ mod tests {
         assert_eq!(selected(("linux", "arm", "v6"), &index), Some(1));
         assert_eq!(selected(("linux", "arm", "v5"), &index), None);
         assert_eq!(selected(("linux", "arm64", "v8"), &index), Some(3));
+        assert_eq!(selected(("linux", "arm64", "v8"), &index[..3]), Some(2));
+        assert_eq!(selected(("linux", "amd64", "v3"), &index), Some(0));
         assert_eq!(selected(("linux", "s390x", ""), &index), None);
     }
 

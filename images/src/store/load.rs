@@ -21,7 +21,7 @@ use crate::{
     digest::Digest,
     directory::Pin,
     error::invalid,
-    manifest::{Descriptor, Document, MAX_DOCUMENT, parse_config},
+    manifest::{Descriptor, Document, MAX_DOCUMENT, check_config, parse, parse_config},
 };
 
 /// How many files an archive of images can have. An image has about three for each layer.
@@ -76,12 +76,7 @@ impl Inner {
         found: Found,
         is_cancelled: &AtomicBool,
     ) -> Result<(), Error> {
-        let (_, layers) = parse_config(&found.config, &self.settings.limits)?;
-        if layers.len() != found.layers.len() {
-            return Err(invalid!(
-                "the configuration does not describe the layers of the manifest"
-            ));
-        }
+        let layers = check_config(&found.config, found.layers.len(), &self.settings.limits)?;
         let add = Add::new(
             Digest::of(&found.config),
             found.config,
@@ -282,8 +277,13 @@ impl Source {
                 .extend(image.names);
         }
         let mut images = Vec::new();
-        for entry in &index {
-            if platform.select(std::slice::from_ref(entry)).is_empty() {
+        let mut best = BTreeMap::new();
+        for entry in platform.select(&index) {
+            // A name can have images for several platforms that run here.
+            let distance = entry.distance(platform);
+            if entry.platform.is_some()
+                && *best.entry(oci_name(entry)).or_insert(distance) != distance
+            {
                 continue;
             }
             let mut image = self.oci_image(entry, platform)?;
@@ -316,11 +316,6 @@ impl Source {
         let Document::Image(manifest) = document else {
             return Err(invalid!("nested image indexes are not supported"));
         };
-        let annotation = |name: &str| entry.annotations.get(name);
-        let name = annotation("io.containerd.image.name").or_else(|| {
-            // This annotation is often only a tag, which is not enough to name an image.
-            annotation("org.opencontainers.image.ref.name").filter(|name| name.contains(['/', ':']))
-        });
         Ok(Found {
             config: self.blob(&manifest.config.digest)?,
             layers: manifest
@@ -328,7 +323,7 @@ impl Source {
                 .iter()
                 .map(|layer| blob_name(&layer.digest))
                 .collect(),
-            names: complete(name)?,
+            names: complete(oci_name(entry))?,
             digests,
         })
     }
@@ -343,8 +338,7 @@ impl Source {
             #[serde(default)]
             layers: Option<Vec<String>>,
         }
-        let items: Vec<Item> = serde_json::from_slice(&self.document("manifest.json")?)
-            .map_err(|error| invalid!("manifest.json is not valid: {error}"))?;
+        let items: Vec<Item> = parse(&self.document("manifest.json")?, "file manifest.json")?;
         let found = items.into_iter().map(|item| {
             let config = self.document(&item.config)?;
             let name = item.config.rsplit('/').next().unwrap_or_default();
@@ -364,6 +358,14 @@ impl Source {
         });
         found.collect()
     }
+}
+
+fn oci_name(entry: &Descriptor) -> Option<&String> {
+    let annotation = |name: &str| entry.annotations.get(name);
+    annotation("io.containerd.image.name").or_else(|| {
+        // This annotation is often only a tag, which is not enough to name an image.
+        annotation("org.opencontainers.image.ref.name").filter(|name| name.contains(['/', ':']))
+    })
 }
 
 fn blob_name(digest: &Digest) -> String {

@@ -165,3 +165,30 @@ async fn wrong_archives_are_refused_and_leave_nothing() {
     crate::support::open(directory.path()).await;
     assert!(files(directory.path(), "layers").is_empty());
 }
+
+#[tokio::test]
+async fn a_name_with_several_platforms_gets_the_best_one() {
+    let images = ["best", "any"].map(|content| TestImage::with_file("file", content));
+    let entry = |image: &TestImage, platform| {
+        json!({
+            "digest": sha256(&image.manifest), "size": image.manifest.len(), "platform": platform,
+            "annotations": {"io.containerd.image.name": "app:1"},
+        })
+    };
+    let entries = [
+        entry(&images[0], json!(skep_images::Platform::host())),
+        entry(&images[1], json!({})),
+    ];
+    let mut archive = Layer::new().file("index.json", json!({"manifests": entries}).to_string());
+    for image in &images {
+        for blob in [&image.layers[0], &image.config, &image.manifest] {
+            archive = archive.file(&format!("blobs/sha256/{}", &sha256(blob)[7..]), blob);
+        }
+    }
+    let (directory, store) = store().await;
+    let loaded = store
+        .load(&write(directory.path(), "two.tar", &archive.finish()))
+        .await;
+    let ids: Vec<_> = loaded.unwrap().into_iter().map(|image| image.id).collect();
+    assert_eq!(ids, [images[0].id()]);
+}
