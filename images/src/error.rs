@@ -57,18 +57,24 @@ impl Error {
 
     /// Prefixes the message with the name of the affected object.
     pub(crate) fn of(self, object: impl std::fmt::Display) -> Self {
-        match self {
-            Self::NotFound(text) => Self::NotFound(format!("{object}: {text}")),
-            Self::Invalid(text) => Self::Invalid(format!("{object}: {text}")),
-            Self::Denied(text) => Self::Denied(format!("{object}: {text}")),
-            Self::Registry(text) => Self::Registry(format!("{object}: {text}")),
-            Self::InUse(text) => Self::InUse(format!("{object}: {text}")),
-            Self::DiskFull(text) => Self::DiskFull(format!("{object}: {text}")),
-            Self::Io { action, source } => Self::Io {
-                action: format!("{object}: {action}"),
-                source,
-            },
-        }
+        self.map(|text| format!("{object}: {text}"))
+    }
+
+    /// Adds a remedy or a second reason to the message.
+    pub(crate) fn and(self, note: impl std::fmt::Display) -> Self {
+        self.map(|text| format!("{text}; {note}"))
+    }
+
+    fn map(mut self, change: impl FnOnce(&str) -> String) -> Self {
+        let (Self::NotFound(text)
+        | Self::Invalid(text)
+        | Self::Denied(text)
+        | Self::Registry(text)
+        | Self::InUse(text)
+        | Self::DiskFull(text)
+        | Self::Io { action: text, .. }) = &mut self;
+        *text = change(text);
+        self
     }
 }
 

@@ -22,6 +22,8 @@
 //! - An image is in the catalogue only when all its layers are unpacked and durable. Incomplete files left by a crash
 //!   are never used, and the next [`Store::open`] deletes them. Partial downloads are kept for a day, so that they can
 //!   be resumed.
+//! - Layers, documents and registries are treated as a Docker engine treats them. `tests/docker` compares both, and
+//!   lists the deliberate differences.
 //! - Several processes can use one directory. `swarmd image load` works while `swarmd` runs.
 //! - An [`Image`] and a prepared root file system keep their content from being removed.
 //! - Everything that comes from a registry or an archive is checked against its digest and is limited in size and
@@ -53,7 +55,7 @@ mod user;
 pub use config::{HealthCheck, ImageConfig};
 pub use error::Error;
 pub use login::Credentials;
-pub use lookup::{Published, look_up};
+pub use lookup::{Published, look_up, look_up_with};
 pub use platform::Platform;
 pub use store::{Image, Limits, Removed, Root, Settings, Store, Summary};
 pub use tree::copy_tree;

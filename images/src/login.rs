@@ -1,5 +1,7 @@
 //! Credentials for a registry.
 
+mod node;
+
 use base64::{
     Engine as _,
     alphabet::{STANDARD, URL_SAFE},
@@ -7,10 +9,12 @@ use base64::{
 };
 use serde::Deserialize;
 
-use crate::{Error, error::invalid};
+pub(crate) use node::NodeLogins;
+
+use crate::{Error, json};
 
 /// Credentials for a registry.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub enum Credentials {
     /// No credentials.
     #[default]
@@ -30,8 +34,15 @@ pub enum Credentials {
 
 impl Credentials {
     /// Reads the value of `PullOptions.registry_auth` and of the header `X-Registry-Auth`: JSON in URL-safe or standard
-    /// base64. An empty text means no credentials.
+    /// base64. As in Docker, a text that is empty or cannot be read means no credentials, so public images still work.
     pub fn from_registry_auth(encoded: &str) -> Result<Self, Error> {
+        Ok(match encoded.trim() {
+            "" => Self::Anonymous,
+            encoded => Self::from_json(&decode(encoded).unwrap_or_default()),
+        })
+    }
+
+    fn from_json(text: &[u8]) -> Self {
         #[derive(Default, Deserialize)]
         #[serde(default)]
         struct Auth {
@@ -41,21 +52,18 @@ impl Credentials {
             identitytoken: String,
             registrytoken: String,
         }
-        let encoded = encoded.trim();
-        if encoded.is_empty() {
-            return Ok(Self::Anonymous);
-        }
-        // The text may be a secret, so errors do not contain it.
-        let wrong = || invalid!("the credentials for the registry are not valid");
-        let json = decode(encoded).ok_or_else(wrong)?;
-        let mut auth: Auth = serde_json::from_slice(&json).map_err(|_| wrong())?;
-        if auth.username.is_empty() && !auth.auth.is_empty() {
-            let pair = decode(&auth.auth).and_then(|pair| String::from_utf8(pair).ok());
-            let pair = pair.ok_or_else(wrong)?;
-            let (user, password) = pair.split_once(':').ok_or_else(wrong)?;
+        let Ok(mut auth) = json::from_slice::<Auth>(text) else {
+            // The error could contain a secret.
+            tracing::warn!("credentials for a registry cannot be read; continuing without them");
+            return Self::Anonymous;
+        };
+        let pair = decode(&auth.auth).and_then(|pair| String::from_utf8(pair).ok());
+        if let Some((user, password)) = pair.as_ref().and_then(|pair| pair.split_once(':'))
+            && auth.username.is_empty()
+        {
             (auth.username, auth.password) = (user.to_owned(), password.to_owned());
         }
-        Ok(if !auth.registrytoken.is_empty() {
+        if !auth.registrytoken.is_empty() {
             Self::RegistryToken(auth.registrytoken)
         } else if !auth.identitytoken.is_empty() {
             Self::IdentityToken(auth.identitytoken)
@@ -66,7 +74,7 @@ impl Credentials {
             }
         } else {
             Self::Anonymous
-        })
+        }
     }
 }
 
@@ -132,7 +140,7 @@ mod tests {
             }
         }
         assert!(Credentials::from_registry_auth("").unwrap() == Credentials::Anonymous);
-        assert!(Credentials::from_registry_auth("%").is_err());
+        assert!(Credentials::from_registry_auth("%").unwrap() == Credentials::Anonymous);
         assert!(!format!("{:?}", password("u", "secret")).contains("secret"));
     }
 }

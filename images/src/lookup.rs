@@ -1,12 +1,14 @@
 //! Asks a registry about an image without pulling it.
 
+use std::sync::Arc;
+
 use serde::Deserialize;
 
 use crate::{
-    Credentials, Error, Platform,
+    Credentials, Error, Platform, Settings,
     digest::Digest,
     manifest::{Document, parse},
-    registry::{Registry, client},
+    registry::{Registries, Registry},
     store::{parse_reference, run},
 };
 
@@ -23,24 +25,38 @@ pub struct Published {
     pub platforms: Vec<Platform>,
 }
 
-/// Looks up the manifest or index of an image in its registry. The registries in `insecure` are reached without TLS.
-///
-/// # Errors
-/// Fails if the name is invalid, or the registry does not answer, refuses the login or lacks the image.
+/// Calls [`look_up_with`] with the default settings and these insecure registries.
 pub async fn look_up(
     reference: &str,
     credentials: &Credentials,
     insecure: &[String],
 ) -> Result<Published, Error> {
-    let named = parse_reference(reference)?;
-    let registry = Registry::new(run(client).await?, &named, credentials, insecure);
-    let version = named.version();
-    read(&registry, version)
-        .await
-        .map_err(|error| error.of(reference))
+    let settings = Settings {
+        insecure_registries: insecure.to_vec(),
+        ..Settings::default()
+    };
+    look_up_with(reference, credentials, &settings).await
 }
 
-async fn read(registry: &Registry, version: &str) -> Result<Published, Error> {
+/// Looks up the manifest or index of an image in its registry, which is reached as by a store with these settings.
+///
+/// # Errors
+/// Fails if the name or a setting is invalid, or the registry does not answer, refuses the login or lacks the image.
+pub async fn look_up_with(
+    reference: &str,
+    credentials: &Credentials,
+    settings: &Settings,
+) -> Result<Published, Error> {
+    let named = parse_reference(reference)?;
+    let settings = settings.clone();
+    let registries = run(move || Registries::new(&settings)).await?;
+    let found = registries.ask(&named, credentials, |registry| {
+        read(registry, named.version())
+    });
+    Box::pin(found).await.map_err(|error| error.of(reference))
+}
+
+async fn read(registry: Arc<Registry>, version: &str) -> Result<Published, Error> {
     #[derive(Deserialize)]
     struct Typed {
         #[serde(default, rename = "mediaType")]

@@ -2,6 +2,7 @@
 
 mod add;
 mod changes;
+mod download;
 mod load;
 mod pull;
 mod reclaim;
@@ -9,7 +10,7 @@ mod roots;
 
 use std::{
     fs,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -30,13 +31,21 @@ use crate::{
     directory::{Catalogue, Directory, Pin, Record},
     error::invalid,
     manifest::parse_config,
+    registry::Registries,
 };
 
 /// The settings of a store.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Registries that are reached without TLS, as `HOST[:PORT]`. Loopback registries need not be listed.
+    /// Registries that may have any certificate, or no TLS: `HOST[:PORT]`, or a subnet such as `10.0.0.0/8`. Loopback
+    /// registries need not be listed.
     pub insecure_registries: Vec<String>,
+    /// The URLs of mirrors, which are asked in this order before Docker Hub.
+    pub registry_mirrors: Vec<String>,
+    /// A directory with certificates for registries, in the layout of `/etc/docker/certs.d`. `None` means that one.
+    pub registry_certs: Option<PathBuf>,
+    /// A `config.json` of Docker with the node's own logins. Every task can use them.
+    pub registry_logins: Option<PathBuf>,
     /// The minimum free disk space in percent. Below it, unused images from registries are removed.
     pub min_free_percent: u8,
     /// The limits for images.
@@ -60,6 +69,9 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             insecure_registries: Vec::new(),
+            registry_mirrors: Vec::new(),
+            registry_certs: None,
+            registry_logins: None,
             min_free_percent: 10,
             limits: Limits::default(),
         }
@@ -78,7 +90,7 @@ impl Default for Limits {
     }
 }
 
-/// A directory with images and the root file systems of containers. Clones share it.
+/// A directory with images and the root file systems of containers, all for one platform. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Store {
     inner: Arc<Inner>,
@@ -88,8 +100,8 @@ pub struct Store {
 struct Inner {
     directory: Arc<Directory>,
     settings: Settings,
-    /// The client for all registries. It is created on first use, because it must read the system's root certificates.
-    http: OnceLock<reqwest::Client>,
+    registries: Registries,
+    turns: pull::Turns,
     /// Whether overlayfs works here.
     has_overlay: OnceLock<bool>,
 }
@@ -148,14 +160,19 @@ pub struct Summary {
 
 impl Store {
     /// Opens a store. Creates the directory if it does not exist. Deletes incomplete files left by a crash.
+    ///
+    /// # Errors
+    /// Also fails if a setting for registries is not valid, or names a file that cannot be read.
     pub async fn open(directory: &Path, settings: Settings) -> Result<Self, Error> {
-        let path = directory.to_owned();
+        let (path, checked) = (directory.to_owned(), settings.clone());
+        let registries = run(move || Registries::new(&checked)).await?;
         let directory = run(move || Directory::open(&path)).await?;
         Ok(Self {
             inner: Arc::new(Inner {
                 directory,
                 settings,
-                http: OnceLock::new(),
+                registries,
+                turns: pull::Turns::default(),
                 has_overlay: OnceLock::new(),
             }),
         })

@@ -8,6 +8,7 @@
 mod archive;
 mod hostile;
 mod load;
+mod logins;
 mod model;
 mod pull;
 mod registry;

@@ -281,6 +281,7 @@ async fn many_tasks_pull_an_image_once() {
     for pulled in pulls {
         assert_eq!(pulled.await.unwrap().unwrap(), image.id());
     }
+    assert_eq!(registry.manifest_downloads(), 1);
     assert_eq!(registry.take_requests(&image.layers[0]), 1);
     is_emptied(directory.path(), "work").await;
     assert!(files(directory.path(), "downloads").is_empty());
@@ -330,4 +331,28 @@ async fn a_server_that_a_registry_redirects_to_gets_no_credentials() {
         assert_eq!(storage.logins(), 0, "{login:?}");
         assert_eq!(pulled.is_ok(), login == Login::None, "{pulled:?}");
     }
+}
+
+#[tokio::test]
+async fn a_layer_is_not_fetched_from_its_urls() {
+    let (registry, other) = (
+        Registry::start(Login::None).await,
+        Registry::start(Login::None).await,
+    );
+    let mut image = TestImage::with_file("file", "x");
+    other.push("app:1", &image);
+    let layer = image.layers.remove(0);
+    let mut manifest: serde_json::Value = serde_json::from_slice(&image.manifest).unwrap();
+    let url = format!("http://{}/v2/app/blobs/{}", other.host, sha256(&layer));
+    manifest["layers"][0]["urls"] = json!([url]);
+    image.manifest = manifest.to_string().into();
+    let (_directory, store) = store().await;
+    let error = pull(&store, &registry.push("app:1", &image))
+        .await
+        .unwrap_err();
+    assert!(
+        error.to_string().contains("push it to the registry"),
+        "{error}"
+    );
+    assert_eq!(other.take_requests(&layer), 0);
 }

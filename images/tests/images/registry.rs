@@ -124,11 +124,10 @@ impl Registry {
     }
 
     pub(crate) fn set_manifest(&self, version: &str, manifest: &[u8]) {
-        self.state
-            .lock()
-            .unwrap()
-            .manifests
-            .insert(version.to_owned(), manifest.to_vec());
+        let manifests = &mut self.state.lock().unwrap().manifests;
+        for version in [sha256(manifest), version.to_owned()] {
+            manifests.insert(version, manifest.to_vec());
+        }
     }
 
     pub(crate) fn set_blob(&self, digest: &str, content: &[u8]) {
@@ -149,6 +148,15 @@ impl Registry {
 
     pub(crate) fn expire_tokens_after(&self, requests: usize) {
         self.state.lock().unwrap().expires_after = Some(requests);
+    }
+
+    /// Returns the number of downloads of manifests.
+    pub(crate) fn manifest_downloads(&self) -> usize {
+        let requests = &self.state.lock().unwrap().requests;
+        requests
+            .iter()
+            .filter(|it| it.starts_with("GET") && it.contains("/manifests/"))
+            .count()
     }
 
     /// Returns the number of requests for this content, and forgets all requests.
@@ -226,7 +234,7 @@ async fn answer(
         ));
     }
     let mut state = state.lock().unwrap();
-    state.requests.push(path.clone());
+    state.requests.push(format!("{} {path}", parts.method));
     if let Some(left) = &mut state.expires_after {
         if *left == 0 {
             state.token += 1;
@@ -277,7 +285,10 @@ async fn answer(
         .get(header::RANGE)
         .filter(|_| !state.ignores_ranges);
     let Some(range) = range else {
-        return Ok(reply(StatusCode::OK, content.clone()));
+        let mut answer = reply(StatusCode::OK, content.clone());
+        let digest = sha256(content).parse().unwrap();
+        answer.headers_mut().insert("docker-content-digest", digest);
+        return Ok(answer);
     };
     let start = range.to_str().unwrap().strip_prefix("bytes=").unwrap();
     let start: usize = start.trim_end_matches('-').parse().unwrap();
