@@ -52,7 +52,9 @@ def test_a_container_behaves_as_on_the_engine(targets: list[Target], name: str) 
         text = differences.expected(name, target.name)
         return outcome == oracle if text is None else outcome != oracle and text in outcome
 
-    wrong = [f"{it.name}: {it.reason} {outcome.compared(oracle)}" for it, outcome in results if not is_right(it, outcome)]
+    wrong = [
+        f"{it.name}: {it.reason} {outcome.compared(oracle)}" for it, outcome in results if not is_right(it, outcome)
+    ]
     if wrong:
         pytest.fail("\n".join(wrong), pytrace=False)
 
@@ -88,8 +90,10 @@ def missing(fields: list[str], used: set[str]) -> list[str]:
 
 def test_each_field_has_a_case() -> None:
     protocol = "".join((ROOT / f"proto/swarmkit/{it}.proto").read_text() for it in ["specs", "types"])
-    messages = re.findall(r"^message (?:ContainerSpec|Mount|Privileges|HealthConfig) \{.*?^\}", protocol, re.S | re.M)
-    fields = re.findall(r"^ *\w[\w.<>, ]* (\w+) = \d+", "\n".join(messages), re.M)
+    messages = re.findall(
+        r"^message (?:ContainerSpec|Mount|Privileges|HealthConfig) \{.*?^\}", protocol, re.DOTALL | re.MULTILINE
+    )
+    fields = re.findall(r"^ *\w[\w.<>, ]* (\w+) = \d+", "\n".join(messages), re.MULTILINE)
     assert len(messages) == 4
     assert not missing(fields, keys(list(CASES.values())) | {"Image"})
 

@@ -45,7 +45,9 @@ def test_a_service_can_forbid_swap(bed: Bed, runtime: str) -> None:
 def test_a_volume_can_be_on_a_server_for_nfs(server: Cluster) -> None:
     storage = server.bed.client
     storage.run("mkdir /var/lib/orders; mount -t tmpfs orders /var/lib/orders; mkdir /var/lib/orders/part")
-    storage.run("mkdir -p /var/lib/nfs; touch /var/lib/nfs/etab; modprobe -a nfsd nfsv3; mount -t nfsd nfsd /proc/fs/nfsd")
+    storage.run(
+        "mkdir -p /var/lib/nfs; touch /var/lib/nfs/etab; modprobe -a nfsd nfsv3; mount -t nfsd nfsd /proc/fs/nfsd"
+    )
     storage.start("rpcbind", "rpcbind -f")
     wait("rpcbind", lambda: storage.reaches("127.0.0.1", 111))
     storage.run("exportfs -o rw,no_root_squash,fsid=1 '*:/var/lib/orders'; rpc.mountd; rpc.nfsd --no-nfs-version 4")

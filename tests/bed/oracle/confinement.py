@@ -139,7 +139,9 @@ CASES = {
         shows="allowed\ndenied",
         beyond_swarm=True,
     ),
-    "devices-of-a-directory": Case("ls /dev/all", labels(devices="/run/host:/dev/all"), beyond_swarm=True, shows="gpu1"),
+    "devices-of-a-directory": Case(
+        "ls /dev/all", labels(devices="/run/host:/dev/all"), beyond_swarm=True, shows="gpu1"
+    ),
     "device-is-missing": Case("true", labels(devices="/dev/nothing"), ends="refused", beyond_swarm=True),
     "cdi-device": Case(
         "echo $DRIVER $GPU; cat /usr/lib/driver; stat -c '%n %t %T' /dev/gpu*",

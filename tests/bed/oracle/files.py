@@ -50,17 +50,26 @@ CASES = {
     ),
     "bind": Case(f"{flags_of('/m')}; {WRITES}", mounts(bind(PLAIN, "/m") | {"Consistency": "cached"}), shows="file"),
     "bind-read-only": Case(WRITES, mounts(bind(PLAIN, "/m", True)), shows="denied\ndenied"),
-    "bind-forced-read-only": Case(WRITES, mounts(bind(PLAIN, "/m", True, ReadOnlyForceRecursive=True)), shows="denied", beyond_swarm=True),
-    "bind-top-read-only": Case(WRITES, mounts(bind(PLAIN, "/m", True, ReadOnlyNonRecursive=True)), shows="allowed", beyond_swarm=True),
+    "bind-forced-read-only": Case(
+        WRITES, mounts(bind(PLAIN, "/m", True, ReadOnlyForceRecursive=True)), shows="denied", beyond_swarm=True
+    ),
+    "bind-top-read-only": Case(
+        WRITES, mounts(bind(PLAIN, "/m", True, ReadOnlyNonRecursive=True)), shows="allowed", beyond_swarm=True
+    ),
     "bind-read-only-in-conflict": Case(
-        "true", mounts(bind(PLAIN, "/m", True, ReadOnlyNonRecursive=True, ReadOnlyForceRecursive=True)), ends="refused", beyond_swarm=True
+        "true",
+        mounts(bind(PLAIN, "/m", True, ReadOnlyNonRecursive=True, ReadOnlyForceRecursive=True)),
+        ends="refused",
+        beyond_swarm=True,
     ),
     "bind-keeps-restrictions": Case(flags_of("/m"), mounts(bind("/var/lib/host/private", "/m")), shows="ro,nosuid"),
     "bind-not-recursive": Case("ls /m/below", mounts(bind(PLAIN, "/m", NonRecursive=True))),
     "bind-of-a-file": Case("cat /new/deep/file", mounts(bind(f"{PLAIN}/file", "/new/deep/file")), shows="the host"),
     "bind-of-a-file-on-a-directory": Case("true", mounts(bind(f"{PLAIN}/file", "/data")), ends="refused"),
     "bind-source-is-missing": Case("true", mounts(bind("/var/lib/host/none", "/m")), ends="refused"),
-    "bind-source-is-created": Case("stat -c %a /m", mounts(bind("/var/lib/host/a/b", "/m", CreateMountpoint=True)), beyond_swarm=True),
+    "bind-source-is-created": Case(
+        "stat -c %a /m", mounts(bind("/var/lib/host/a/b", "/m", CreateMountpoint=True)), beyond_swarm=True
+    ),
     "bind-through-links": Case(
         "ls /no/such/place /data/m", mounts(bind(PLAIN, "/dangling"), bind(PLAIN, "/linked/m")), shows="below"
     ),

@@ -5,7 +5,7 @@ from .case import Case, Json, tries
 ENV = "env | sed -E 's/^HOSTNAME=.{12,}/HOSTNAME=/' | sort"
 WHO = "id; grep Groups /proc/self/status; echo HOME=$HOME"
 # The first process of a container receives only the signals that it traps.
-TRAPS = "for s in 2 3 10 15 37; do trap \"echo signal $s; exit 5\" $s; done; echo ready; while :; do sleep 0.1; done"
+TRAPS = 'for s in 2 3 10 15 37; do trap "echo signal $s; exit 5" $s; done; echo ready; while :; do sleep 0.1; done'
 AWAIT_CHECK = "until [ -s /tmp/checked ]; do sleep 0.1; done; head -n 1 /tmp/checked"
 MILLI = 1_000_000
 
@@ -34,7 +34,9 @@ CASES = {
             **{it: [] for it in ["Command", "Env", "Groups", "Hosts", "Mounts", "Secrets", "Configs", "Ulimits"]},
             **{it: {} for it in ["Labels", "Sysctls", "DNSConfig", "Healthcheck", "Privileges"]},
             **{it: "" for it in ["Dir", "User", "Hostname", "StopSignal", "Isolation"]},
-            **{"Init": False, "CapabilityAdd": [], "CapabilityDrop": []},
+            "Init": False,
+            "CapabilityAdd": [],
+            "CapabilityDrop": [],
         },
         {"Resources": {"Limits": {}, "Reservations": {}}, "LogDriver": {}},
         {"Env": None, "Cmd": None, "Entrypoint": None, "Volumes": {}, "WorkingDir": "", "User": "", "Labels": None},
