@@ -74,7 +74,7 @@ pub(crate) fn docker(input: &[u8]) {
         let gateway = Gateway::new(skep_gateway::Config {
             control_socket: socket.to_owned(),
             engine: None,
-            insecure_registries: Vec::new(),
+            registries: Default::default(),
             version: "1",
             node: Arc::new(Manager),
             access: Access::default(),

@@ -36,8 +36,8 @@ pub struct Config {
     /// The socket of the Docker engine that gets all requests that do not concern the cluster. Only clients with full
     /// access reach it.
     pub engine: Option<PathBuf>,
-    /// The registries that are reached without TLS if there is no engine.
-    pub insecure_registries: Vec<String>,
+    /// How registries are reached if there is no engine.
+    pub registries: skep_images::Settings,
     /// The version of the daemon, for people.
     pub version: &'static str,
     /// The node that the gateway runs on.
@@ -57,8 +57,8 @@ pub struct Shared {
     access: Access,
     /// The engine for requests that do not concern the cluster.
     pub engine: Engine,
-    /// The registries that are reached without TLS if there is no engine.
-    pub insecure_registries: Vec<String>,
+    /// How registries are reached if there is no engine.
+    pub registries: skep_images::Settings,
     /// The version of the daemon, for people.
     pub version: &'static str,
 }
@@ -75,7 +75,7 @@ impl Shared {
             node: config.node,
             access: config.access,
             engine,
-            insecure_registries: config.insecure_registries,
+            registries: config.registries,
             version: config.version,
         }
     }

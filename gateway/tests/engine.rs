@@ -97,7 +97,7 @@ fn gateway(dir: &Path, engine: Option<PathBuf>) -> impl Future<Output = ()> + us
     let gateway = Gateway::new(Config {
         control_socket: dir.join("none.sock"),
         engine,
-        insecure_registries: Vec::new(),
+        registries: Default::default(),
         version: "0.0.0",
         node: Arc::new(Worker),
         access: Access::default(),
@@ -334,15 +334,20 @@ async fn without_an_engine_the_registry_is_asked_for_the_digest() {
     let mut serving = JoinSet::new();
     serving.spawn(gateway(dir.path(), None));
     serving.spawn(async move {
-        let mut stream = BufReader::new(registry.accept().await.unwrap().0);
-        let mut line = String::new();
-        stream.read_line(&mut line).await.unwrap();
-        assert_eq!(line, "GET /v2/shop/web/manifests/1 HTTP/1.1\r\n");
-        let answer = format!(
-            "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{index}",
-            index.len()
-        );
-        stream.write_all(answer.as_bytes()).await.unwrap();
+        loop {
+            let mut stream = BufReader::new(registry.accept().await.unwrap().0);
+            // The client tries TLS first.
+            if !stream.fill_buf().await.unwrap().starts_with(b"G") {
+                continue;
+            }
+            let mut line = String::new();
+            stream.read_line(&mut line).await.unwrap();
+            let is_manifest = line == "GET /v2/shop/web/manifests/1 HTTP/1.1\r\n";
+            let body = if is_manifest { &index } else { "{}" };
+            let head = format!("Connection: close\r\nContent-Length: {}", body.len());
+            let answer = format!("HTTP/1.1 200 OK\r\n{head}\r\n\r\n{body}");
+            stream.write_all(answer.as_bytes()).await.unwrap();
+        }
     });
     let fixture = Fixture {
         dir,
@@ -362,7 +367,7 @@ async fn a_limited_socket_cannot_unlock_although_no_manager_checks_it() {
     let gateway = Gateway::new(Config {
         control_socket: "/nonexistent".into(),
         engine: None,
-        insecure_registries: Vec::new(),
+        registries: Default::default(),
         version: "0.0.0",
         node: Arc::new(Worker),
         access: Access {

@@ -3,6 +3,7 @@
 mod docker_api;
 #[cfg(test)]
 mod reference;
+mod registries;
 
 use std::path::PathBuf;
 
@@ -10,6 +11,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum, builder::FalseyValueParser};
 use skep_manager::secret_drivers::PLUGIN_DIRS;
 
 pub use docker_api::DockerApi;
+pub use registries::Registries;
 
 /// Runs a node of a cluster: a worker that runs tasks, or a manager.
 ///
@@ -168,14 +170,6 @@ pub struct Run {
     /// Subnet for containers of the executor `oci`, such as 10.20.0.0/22 [default: a free private one].
     #[arg(long, value_name = "SUBNET", env = "SWARM_CONTAINER_SUBNET")]
     pub container_subnet: Option<String>,
-    /// Registry that swarmd itself reaches without TLS. Can be repeated. Those on this machine need no option.
-    #[arg(
-        long,
-        value_name = "HOST[:PORT]",
-        env = "SWARM_INSECURE_REGISTRY",
-        value_delimiter = ','
-    )]
-    pub insecure_registry: Vec<String>,
     /// Generic resource that tasks can reserve: a list of names, such as `gpu=GPU-1,GPU-2`, or an amount,
     /// such as `ssd=3`. Can be repeated for other kinds.
     #[arg(
@@ -222,9 +216,12 @@ pub struct Run {
     #[arg(long, hide = true)]
     pub vxlan_port: Option<u16>,
     /// The options of the Docker API.
-    // This field must come last, because its help heading also applies to all later options.
+    // These fields must come last, because a help heading also applies to all later options.
     #[command(flatten)]
     pub docker_api: DockerApi,
+    /// How the node reaches registries.
+    #[command(flatten)]
+    pub registries: Registries,
 }
 
 impl Run {

@@ -66,7 +66,7 @@ impl DockerApi {
             Gateway::new(Config {
                 control_socket: args.listen_control_api.clone(),
                 engine: engine.starts_with('/').then(|| engine.into()),
-                insecure_registries: args.insecure_registry.clone(),
+                registries: args.registries.settings(),
                 version: env!("CARGO_PKG_VERSION"),
                 node: node.clone(),
                 access,

@@ -218,16 +218,7 @@ async fn containers(args: &args::Run) -> anyhow::Result<Arc<dyn Executor>> {
         .create(&args.state_dir)
         .with_context(|| format!("cannot create {}", args.state_dir.display()))?;
     let runtime = runtime::choose(args.runtime.as_deref(), &args.state_dir)?;
-    let settings = skep_images::Settings {
-        insecure_registries: args
-            .insecure_registry
-            .iter()
-            .filter(|registry| !registry.is_empty())
-            .cloned()
-            .collect(),
-        ..Default::default()
-    };
-    let images = Store::open(&args.state_dir.join("images"), settings)
+    let images = Store::open(&args.state_dir.join("images"), args.registries.settings())
         .await
         .context("cannot open the images of this node")?;
     let settings = oci::Settings {

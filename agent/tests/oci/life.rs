@@ -152,10 +152,16 @@ async fn only_a_busy_registry_is_asked_again() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let registry = listener.local_addr().unwrap();
     std::thread::spawn(move || {
-        let answers = ["503 Service Unavailable", "404 Not Found", "403 Forbidden"];
-        for (stream, answer) in listener.incoming().zip(answers) {
-            let mut stream = stream.unwrap();
-            let _ = stream.read(&mut [0; 4096]);
+        let mut answers = ["503 Service Unavailable", "404 Not Found", "403 Forbidden"].into_iter();
+        for stream in listener.incoming() {
+            let (mut stream, mut request) = (stream.unwrap(), [0; 4096]);
+            let _ = stream.read(&mut request);
+            let answer = match request {
+                _ if request.starts_with(b"GET /v2/app/") => answers.next().unwrap(),
+                [b'G' | b'H', ..] => "200 OK",
+                // The client tries TLS first.
+                _ => continue,
+            };
             let head = "Content-Length: 0\r\nConnection: close";
             let _ = write!(stream, "HTTP/1.1 {answer}\r\n{head}\r\n\r\n");
         }

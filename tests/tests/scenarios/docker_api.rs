@@ -61,7 +61,7 @@ impl Docker {
         let gateway = Gateway::new(Config {
             control_socket: cluster.state_dir(manager).join("s.sock"),
             engine,
-            insecure_registries: Vec::new(),
+            registries: Default::default(),
             version: "0.0.0",
             node: Arc::new(Manager(id)),
             access,
