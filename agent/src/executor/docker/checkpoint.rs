@@ -14,6 +14,10 @@ use crate::{
     executor::Failure,
 };
 
+/// How often a restore is repeated while containerd has an old copy of the checkpoint, and the pause before each.
+const UPLOAD_ATTEMPTS: u32 = 30;
+const UPLOAD_PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// The time limit for creating or restoring a checkpoint. Containers with much memory need minutes.
 const TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -85,7 +89,18 @@ impl EngineCheckpoints<'_> {
                 .unwrap_or_default();
             request
         });
-        let started = docker.start_container(self.container, None).await;
+        // The engine uploads the checkpoint to containerd, which refuses it until it has collected its earlier copy.
+        let mut started = docker.start_container(self.container, None).await;
+        for _ in 0..UPLOAD_ATTEMPTS {
+            if !started
+                .as_ref()
+                .is_err_and(|it| it.to_string().ends_with("already exists"))
+            {
+                break;
+            }
+            tokio::time::sleep(UPLOAD_PAUSE).await;
+            started = docker.start_container(self.container, None).await;
+        }
         started.map_err(failure(&format!(
             "cannot continue from checkpoint {name:?}"
         )))?;
