@@ -211,7 +211,7 @@ impl Scheduler {
             let needs = Needs::find(&task, view.snapshot).at(home);
             if let Some(filter) = needs.obstacle(info) {
                 let mut reason = filter.explain(1);
-                if filter == Filter::Overlay {
+                if matches!(filter, Filter::Overlay | Filter::Ability) {
                     reason = advice::explain(reason, &needs, std::slice::from_ref(info));
                 }
                 reason.extend(advice::remedy(&task, &needs, view.snapshot, &self.nodes));

@@ -26,6 +26,7 @@ use std::{
     sync::Arc,
 };
 
+use skep_model::ability::Ability;
 use skep_proto::v1::{Node, Service, Task, TaskState};
 use skep_store::{By, Kind, Object as _, Snapshot};
 
@@ -155,7 +156,13 @@ impl Services {
         }
         for node in changed::<Node>(view)? {
             let slot = Some(SlotId::Node(NodeId::of(node).clone()));
-            scopes.extend(self.per_node.iter().map(|id| (id.clone(), slot.clone())));
+            // If a service needs abilities, the first node that has them changes the slots of all others.
+            let is_picky = |id: &ServiceId| {
+                let service = id.find(view.snapshot);
+                service.is_some_and(|it| !Ability::needed(it.spec().task()).is_empty())
+            };
+            let scope = |id: &ServiceId| (id.clone(), slot.clone().filter(|_| !is_picky(id)));
+            scopes.extend(self.per_node.iter().map(scope));
             scopes.extend(self.rebalancing.iter().map(|id| (id.clone(), None)));
         }
         scopes.extend(
