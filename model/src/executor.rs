@@ -5,6 +5,9 @@ use skep_proto::v1::{self, port_config::PublishMode, privileges::seccomp_opts};
 
 use crate::host_access;
 
+/// The engine label with the runtime of the executor [`OCI`].
+pub const RUNTIME: &str = "skep.runtime";
+
 /// A word in the extra hosts of a container that a node replaces by its own address.
 pub const HOST_GATEWAY: &str = "host-gateway";
 

@@ -130,13 +130,14 @@ settings! {
 }
 
 /// The engine labels that nodes report, with their values.
-pub const REPORTED: [(&str, &str); 11] = [
+pub const REPORTED: [(&str, &str); 12] = [
     (features::VERSION, "the version of `swarmd`"),
     (features::FEATURES, "its features, separated by commas"),
     (
         ability::LABEL,
         "the groups of settings that its executor supports",
     ),
+    (executor::RUNTIME, "the runtime of its new containers"),
     (
         executor::UNAVAILABLE,
         "why the node cannot run tasks at the moment",

@@ -195,6 +195,10 @@ impl Executor for OciExecutor {
             ];
             let drivers = logs::DRIVERS.map(|name| plugin("Log", name));
             engine.plugins.extend(drivers);
+            let runtime = self.host.runtime.as_deref().unwrap_or(Path::new("builtin"));
+            engine
+                .labels
+                .insert(executor::RUNTIME.to_owned(), runtime.display().to_string());
             match &self.host.checkpoints {
                 Ok(()) => {
                     for name in [executor::CHECKPOINTS, executor::MOVES] {

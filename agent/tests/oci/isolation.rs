@@ -63,7 +63,7 @@ async fn a_container_has_its_own_user_files_and_names() {
             "FROM=task\n",
             "HOME=/home/web\n",
             "Permission denied",
-            "10.1.2.3 extra",
+            "10.1.2.3\textra",
         ] {
             assert!(text.contains(part), "{part:?} in {text}");
         }

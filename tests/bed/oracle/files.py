@@ -65,6 +65,17 @@ CASES = {
     "bind-keeps-restrictions": Case(flags_of("/m"), mounts(bind("/var/lib/host/private", "/m")), shows="ro,nosuid"),
     "bind-not-recursive": Case("ls /m/below", mounts(bind(PLAIN, "/m", NonRecursive=True))),
     "bind-of-a-file": Case("cat /new/deep/file", mounts(bind(f"{PLAIN}/file", "/new/deep/file")), shows="the host"),
+    "bind-of-a-file-read-only": Case(
+        f"cat /f; stat -c %F /s; {tries('echo >>/f')}",
+        mounts(bind(f"{PLAIN}/file", "/f", True), bind("/run/host/syslog.sock", "/s", True)),
+        shows="socket\ndenied",
+    ),
+    "bind-of-the-hosts-sys": Case(
+        "cd /sys/fs/cgroup; cd pids 2>&-; ls -d */ | grep -cE '^(docker|skep)/'; " + tries("mkdir new"),
+        mounts(bind("/sys", "/sys", True)),
+        shows="1\ndenied",
+    ),
+    "bind-covers-sys": Case("ls /sys", mounts(bind(PLAIN, "/sys", True)), shows="file"),
     "bind-of-a-file-on-a-directory": Case("true", mounts(bind(f"{PLAIN}/file", "/data")), ends="refused"),
     "bind-source-is-missing": Case("true", mounts(bind("/var/lib/host/none", "/m")), ends="refused"),
     "bind-source-is-created": Case(

@@ -108,7 +108,7 @@ class Target:
             connection.connect(str(self.node.path(self.node.api_socket)))
             client = http.client.HTTPConnection("localhost")
             client.sock = connection
-            client.request(method, quote(f"/v1.47/{path}", safe="/?=&"), body and json.dumps(body), JSON)
+            client.request(method, quote(f"/v1.47/{path}", safe="/?=&"), json.dumps(body) if body else None, JSON)
             response = client.getresponse()
             content = response.read()
         if response.status >= 300:

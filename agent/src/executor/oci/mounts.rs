@@ -194,10 +194,12 @@ fn volume(
     })
 }
 
-/// Returns the file systems that every container has, except those that `own` replace.
+/// Returns the file systems that every container has, except those that `own` would cover.
 pub(super) fn system(own: &[Mount], access: &HostAccess) -> Result<Vec<Mount>, String> {
-    let has = |target: &str| own.iter().any(|it| it.destination() == Path::new(target));
-    let is_replaced = |target: &str| has(target) || (target.starts_with("/dev/") && has("/dev"));
+    let is_replaced = |target: &str| {
+        own.iter()
+            .any(|it| Path::new(target).starts_with(it.destination()))
+    };
     let mounts = SYSTEM.iter().filter(|(target, ..)| !is_replaced(target));
     let mounts = mounts.map(|(target, kind, source, options)| {
         let options = options

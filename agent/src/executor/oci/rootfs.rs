@@ -99,8 +99,12 @@ pub(super) fn fit(root: &Path, mounts: &mut [Mount]) -> Result<(), String> {
                 .iter_mut()
                 .filter(|it| ["rprivate", "rslave", "rshared"].contains(&it.as_str()));
             recursive.for_each(|it| it.replace_range(..1, ""));
-            mount.set_options(Some(options.clone()));
         }
+        let is_bind = mount.typ().as_deref() == Some("bind");
+        let is_dir = !is_bind || mount.source().as_deref().is_some_and(Path::is_dir);
+        // crun refuses this option for a file, which has no mounts below it anyway.
+        options.retain(|it| is_dir || it != "rro");
+        mount.set_options(Some(options.clone()));
         // The image says nothing about a target inside another mount.
         if covered.iter().any(|it| asked.starts_with(it)) {
             continue;
@@ -112,8 +116,6 @@ pub(super) fn fit(root: &Path, mounts: &mut [Mount]) -> Result<(), String> {
         }
         let found = fs::metadata(join(root, &target)).ok();
         let found = found.filter(|_| !covered.iter().any(|it| target.starts_with(it)));
-        let is_bind = mount.typ().as_deref() == Some("bind");
-        let is_dir = !is_bind || mount.source().as_deref().is_some_and(Path::is_dir);
         match found {
             Some(found) if found.is_dir() && !is_dir => {
                 return Err(refused(
