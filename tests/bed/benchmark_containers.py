@@ -1,0 +1,79 @@
+"""Measures how fast one node starts containers on an overlay, and its memory, beside a stock engine.
+
+The memory is the proportional set size of the node's own processes, and the sealed copy of swarmd if there is one.
+"""
+
+import argparse
+import re
+import statistics
+import time
+from collections import defaultdict
+from pathlib import Path
+
+from oracle.image import image
+from oracle.target import RUNTIMES, Target
+from servers import Bed
+from waiting import wait
+
+OWN = re.compile("swarmd|exe|skep-monitor|dockerd|containerd.*|docker-proxy")
+
+
+def megabytes(target: Target) -> float:
+    total, copies = 0, {}
+    for process in target.node.path("/proc").glob("[0-9]*"):
+        if not OWN.fullmatch((process / "comm").read_text().strip()):
+            continue
+        for mapping in re.split(r"\n(?=[0-9a-f]+-[0-9a-f]+ )", (process / "smaps").read_text()):
+            # The sealed copy counts as a whole, also the pages that no process has touched.
+            if "/memfd:swarmd" in mapping:
+                copies["swarmd"] = (process / "exe").stat().st_size
+            field = "Anonymous" if "/memfd:swarmd" in mapping else "Pss"
+            total += sum(int(it) * 1024 for it in re.findall(rf"^{field}: +(\d+)", mapping, re.MULTILINE))
+    return (total + sum(copies.values())) / 1e6
+
+
+def scale(target: Target, replicas: int) -> float:
+    """Returns the seconds until the service has this number of running tasks, and no others."""
+
+    def has_converged() -> bool:
+        status = target.get("services?status=true")[0]["ServiceStatus"]
+        return bool(status["RunningTasks"] == replicas)
+
+    start = time.monotonic()
+    wait("the change", lambda: target.node.run(f"docker service scale --detach sleepers={replicas}"))
+    wait("the tasks", has_converged, seconds=900, pause=0.2)
+    seconds = time.monotonic() - start
+    wait("the end of old tasks", lambda: len(target.tasks("sleepers")) == replicas, seconds=900, pause=1)
+    return seconds
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("programs", type=Path, help="directory with optimised builds of swarmd and swarmctl")
+    parser.add_argument("--rounds", type=int, default=3)
+    arguments = parser.parse_args()
+    results: dict[tuple[str, str], list[float]] = defaultdict(list)
+    with Bed(arguments.programs) as bed:
+        targets = [Target(bed, number, name) for number, name in enumerate(["stock", *RUNTIMES], 1)]
+        for target in targets:
+            target.start()
+            target.node.run(
+                "docker network create --driver overlay --subnet 10.9.0.0/22 bench; docker service create --detach "
+                f"--name sleepers --replicas 0 --network bench --stop-signal KILL {image({})} sleep 100000"
+            )
+        for _ in range(arguments.rounds):
+            for target in targets:
+                for replicas in 1, 10:
+                    scale(target, replicas)
+                    results[f"MB with {replicas}", target.name].append(megabytes(target))
+                scale(target, 0)
+                results["seconds for 200", target.name].append(scale(target, 200))
+                results["MB with 200", target.name].append(megabytes(target))
+                scale(target, 0)
+    print("| measurement | node | median | range |\n|---|---|---|---|")
+    for (what, name), values in sorted(results.items()):
+        print(f"| {what} | {name} | {statistics.median(values):.1f} | {min(values):.1f} to {max(values):.1f} |")
+
+
+if __name__ == "__main__":
+    main()
