@@ -37,7 +37,7 @@ def test_tasks_outlive_a_restart_of_the_unit(server: Cluster) -> None:
 def test_a_service_can_forbid_swap(bed: Bed, runtime: str) -> None:
     server = Cluster(bed, "package", 1)
     server.manager.settings["SWARM_RUNTIME"] = runtime
-    options = "--limit-memory 64m --memory-swap 0 --memory-swappiness 1"
+    options = "--env TASK=web --limit-memory 64m --memory-swap 0 --memory-swappiness 1"
     server.start().manager.run(f"swarmctl service create --detach --name web {options} {PROBE_IMAGE}")
     assert server.tasks("web")[0].run("cat /sys/fs/cgroup/memory.swap.max") == "0"
 

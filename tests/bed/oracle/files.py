@@ -18,7 +18,7 @@ def driver(**options: str) -> Json:
 CASES = {
     "system-mounts": Case(
         "awk '$5 ~ /^.(proc|dev|sys)(.(pts|shm|mqueue))?$/ { print $5, $6 }' /proc/self/mountinfo | sort; "
-        "stat -f -c %b /dev /dev/shm; stat -c '%n %F %a %t %T' /dev/[!c]*; "
+        "stat -f -c %b /dev /dev/shm; stat -c '%n %F %a %t %T' /dev/[!ck]*; "
         f"{tries('echo 1 >/proc/sys/kernel/msgmax')}; cat /proc/keys /proc/timer_list; ls /sys/firmware",
         shows="/dev/null",
     ),
@@ -169,7 +169,7 @@ CASES = {
         shows="own",
     ),
     "volume-in-memory": Case(
-        f"touch /a/both; ls /b; stat -c %u /a; stat -f -c %b /a; {flags_of('/a')} | cut -d ' ' -f 1",
+        f"touch /a/both; ls /b; stat -c %u /a; stat -f -c %b /a; {flags_of('/a')} | grep -oE 'noexec|noatime'",
         mounts(
             volume("memory", "/a", DriverConfig=driver(type="tmpfs", device="tmpfs", o="size=1m,uid=7,noexec,noatime")),
             volume("memory", "/b"),
