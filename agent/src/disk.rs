@@ -74,6 +74,14 @@ pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
+/// Deletes a directory with its content, if it exists.
+pub(crate) fn remove_dir(path: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
 /// Returns an identifier of a directory on this host: its device and inode. A copy of the directory has another
 /// identifier.
 pub(crate) fn identity(dir: &Path) -> io::Result<String> {

@@ -6,14 +6,11 @@ use skep_proto::v1::{
 };
 
 use crate::{
-    executor::{self, OCI, PLUGIN, PROCESS},
+    executor::{self, ABILITIES, OCI, PLUGIN, PROCESS},
     host_access::HostAccess,
     node::{has_plugin, label},
     service::container,
 };
-
-/// The engine label with the abilities of a Skep node, separated by commas.
-pub const LABEL: &str = "skep.abilities";
 
 /// A group of settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,7 +117,7 @@ impl Ability {
 
     /// Whether a node has this ability. A node without the label is a Docker engine or has an older version.
     pub fn is_on(self, node: &Node) -> bool {
-        match label(node, LABEL) {
+        match label(node, ABILITIES) {
             Some(words) => words.split(',').any(|it| it == self.texts().0),
             None => {
                 let has_engine =
@@ -148,6 +145,6 @@ fn has_volume_options(mount: &Mount) -> bool {
 pub fn report(description: &mut NodeDescription, abilities: impl IntoIterator<Item = Ability>) {
     let words: Vec<_> = abilities.into_iter().map(|it| it.texts().0).collect();
     if let Some(engine) = &mut description.engine {
-        engine.labels.insert(LABEL.to_owned(), words.join(","));
+        engine.labels.insert(ABILITIES.to_owned(), words.join(","));
     }
 }

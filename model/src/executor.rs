@@ -3,7 +3,8 @@
 pub use skep_proto::executor::*;
 use skep_proto::v1::{self, port_config::PublishMode, privileges::seccomp_opts};
 
-use crate::host_access;
+/// The engine label with the [abilities](crate::ability) of a Skep node, separated by commas.
+pub const ABILITIES: &str = "skep.abilities";
 
 /// The engine label with the runtime of the executor [`OCI`].
 pub const RUNTIME: &str = "skep.runtime";
@@ -55,7 +56,6 @@ pub fn beyond_process(task: &v1::Task, spec: &v1::ContainerSpec) -> Vec<&'static
     let of_task = of_task.into_iter().filter(|(_, asked)| *asked);
     let mut all = container_only_settings(spec);
     all.extend(of_task.map(|(name, _)| name));
-    all.extend(host_access::first_label(spec));
     all
 }
 

@@ -1,19 +1,20 @@
 //! All labels with the prefix `skep.`. They carry what SwarmKit's objects have no field for, so every client and stack
 //! file can set them. The tables of `docs/labels.md` come from here.
 
+mod devices;
 mod values;
 
 use std::{collections::BTreeMap, fmt, marker::PhantomData, net::IpAddr, time::Duration};
 
 use skep_proto::v1::{Annotations, ServiceSpec};
 
-pub use self::values::Value;
+pub use self::{
+    devices::{Device, Size},
+    values::Value,
+};
 use crate::{
-    ability,
     constraint::Subject,
-    executor, features,
-    host_access::{Device, Size},
-    overlay,
+    executor, features, overlay,
     placement::{self, Rule, Strategy, Target},
     service::container,
 };
@@ -134,7 +135,7 @@ pub const REPORTED: [(&str, &str); 12] = [
     (features::VERSION, "the version of `swarmd`"),
     (features::FEATURES, "its features, separated by commas"),
     (
-        ability::LABEL,
+        executor::ABILITIES,
         "the groups of settings that its executor supports",
     ),
     (executor::RUNTIME, "the runtime of its new containers"),

@@ -421,20 +421,13 @@ impl Backend for OciBackend {
                 memory_dir::remove(&own, None)?;
                 scratch::remove(&bundle)?;
                 attached::remove(&bundle)?;
-                remove_dir(&bundle)
+                disk::remove_dir(&bundle)
             })
             .await?;
             let released = backend.host.images.release_root(&id).await;
             released.map_err(|error| Failure::Temporary(error.to_string()))
         }
         .boxed()
-    }
-}
-
-pub(super) fn remove_dir(path: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
 
 use oci_spec::runtime::{Hook, Hooks, LinuxDevice, LinuxDeviceCgroup, LinuxDeviceType, Mount};
 use rustix::fs::{major, minor};
-use skep_model::host_access::Device;
+use skep_model::labels::Device;
 
 use super::{mounts, rootfs::clean, setup::ContainerSetup};
 use crate::executor::container::cdi::{self, Catalogue, DeviceNode};

@@ -10,11 +10,9 @@ use std::{
 
 use rustix::mount::{UnmountFlags, unmount};
 
-use super::{
-    backend::remove_dir, host::Host, run_dir::run_dir, runtime::Container, scratch,
-    volumes::attached,
-};
+use super::{host::Host, run_dir::run_dir, runtime::Container, scratch, volumes::attached};
 use crate::{
+    disk::remove_dir,
     executor::{local::cgroup::Cgroups, memory_dir},
     task_store::is_safe,
 };

@@ -12,7 +12,7 @@ use skep_proto::v1::{
 use super::{
     confinement::has_kernel,
     rootfs::clean,
-    volumes::{Options, Volume},
+    volumes::{Options, Source, Volume},
 };
 use crate::executor::container::{files::FileMount, tmpfs_options};
 
@@ -66,21 +66,6 @@ const SYSTEM: [(&str, &str, &str, &[&str]); 7] = [
 
 /// The default size of `/dev/shm` in bytes.
 const SHM_SIZE: i64 = 64 << 20;
-
-/// What a mount shows in the container.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Source {
-    /// A directory or file of the host.
-    Host {
-        path: PathBuf,
-        /// Whether a missing directory is created.
-        create: bool,
-        /// Whether it must be on a shared mount.
-        shared: bool,
-    },
-    Volume(Volume),
-    Memory,
-}
 
 /// Converts the mounts of a service, and adds the volumes of its image. `volumes` is the directory for named volumes.
 /// `own` is the directory for anonymous volumes, which are removed with the task.

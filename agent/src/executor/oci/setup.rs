@@ -101,9 +101,6 @@ impl ContainerSetup {
         capabilities::check(spec)?;
         let network = network(task, has_bridge)?;
         let ports = ports(task, network)?;
-        spec.sysctls
-            .keys()
-            .try_for_each(|name| check_sysctl(name, network))?;
         let servers = spec.dns_config.iter().flat_map(|it| &it.nameservers);
         let servers = servers.map(|it| {
             it.parse()
@@ -117,7 +114,7 @@ impl ContainerSetup {
             logs: logs::Options::of(task)?,
             files: files::convert(spec)?,
             ports,
-            access: HostAccess::granted(task.spec())?,
+            access: HostAccess::asked(spec),
             hostname: match (spec.hostname.as_str(), network) {
                 ("", Network::Host) => rustix::system::uname()
                     .nodename()
@@ -138,6 +135,13 @@ impl ContainerSetup {
             return Err("the command, environment or directory has a zero byte in it".to_owned());
         }
         Ok(setup)
+    }
+
+    /// Checks the rights of a new container. One that an earlier version has started stays under control without this.
+    pub(super) fn check_rights(&self) -> Result<(), String> {
+        HostAccess::granted(self.task.spec())?;
+        let mut names = self.spec().sysctls.keys();
+        names.try_for_each(|name| check_sysctl(name, self.network))
     }
 
     /// Returns the spec of the container.
@@ -369,7 +373,8 @@ pub(super) mod tests {
             }),
         ];
         for (expected, change) in cases {
-            let why = ContainerSetup::new(&task(change), false).unwrap_err();
+            let setup = ContainerSetup::new(&task(change), false);
+            let why = setup.and_then(|it| it.check_rights()).unwrap_err();
             assert!(why.contains(expected), "{expected} in {why}");
         }
     }

@@ -7,23 +7,41 @@ pub(super) mod attached;
 mod options;
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io,
     os::fd::{AsFd as _, OwnedFd},
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use oci_spec::runtime::Mount;
+use parking_lot::Mutex;
 use rustix::{
     fs::{Dir, Mode, OFlags, ResolveFlags, StatVfsMountFlags, openat2, statvfs},
     io::Errno,
 };
 
 pub(super) use self::options::Options;
-use super::{mounts::Source, rootfs};
+use super::rootfs;
 use crate::disk;
 
 const MAX_FILE: u64 = 1 << 20;
+
+/// What a mount shows in the container.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// A directory or file of the host.
+    Host {
+        path: PathBuf,
+        /// Whether a missing directory is created.
+        create: bool,
+        /// Whether it must be on a shared mount.
+        shared: bool,
+    },
+    Volume(Volume),
+    Memory,
+}
 
 /// A volume, as one mount uses it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -121,6 +139,14 @@ impl Volume {
         path.into()
     }
 
+    /// Returns the lock of the volume. It is no lock of its directory, because programs in containers take those.
+    fn lock(&self) -> Arc<Mutex<()>> {
+        static LOCKS: Mutex<BTreeMap<PathBuf, Arc<Mutex<()>>>> = Mutex::new(BTreeMap::new());
+        let mut locks = LOCKS.lock();
+        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+        Arc::clone(locks.entry(self.dir.clone()).or_default())
+    }
+
     fn stored_options(&self) -> io::Result<Option<Options>> {
         let bytes = disk::read(&self.beside("~options"), MAX_FILE)?;
         Ok(bytes.map(|it| serde_json::from_slice(&it)).transpose()?)
@@ -154,7 +180,7 @@ impl Volume {
         }
         // A new volume is complete or does not exist, even after a crash.
         let new = self.beside("~new");
-        super::backend::remove_dir(&new)?;
+        disk::remove_dir(&new)?;
         rootfs::create_dirs(&new)?;
         if self.options.is_none() && self.subpath.is_none() {
             self.fill(&File::open(&new)?.into(), root)?;
@@ -164,8 +190,8 @@ impl Volume {
 
     /// Mounts what the options name, fills an empty volume, and points `mount` at the result.
     fn open(&self, mount: &mut Mount, number: usize, root: &Path, bundle: &Path) -> io::Result<()> {
-        let lock = File::open(&self.dir)?;
-        lock.lock()?;
+        let lock = self.lock();
+        let _held = lock.lock();
         let mut path = match self.stored_options()? {
             None => self.dir.clone(),
             Some(options) => match options.bind() {
@@ -292,6 +318,23 @@ mod tests {
             assert_eq!(fs::read_dir(&volume).unwrap().count(), 0, "{path}");
             fs::remove_dir(&volume).unwrap();
         }
+    }
+
+    #[test]
+    fn a_program_that_locks_its_volume_delays_no_other_task() {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = dir.path().join("db");
+        fs::create_dir(&volume).unwrap();
+        let held = File::open(&volume).unwrap();
+        held.lock().unwrap();
+        let (done, ended) = std::sync::mpsc::sync_channel(1);
+        std::thread::spawn(move || {
+            create(&volume, "/data", dir.path());
+            done.send(())
+        });
+        ended
+            .recv_timeout(std::time::Duration::from_secs(20))
+            .unwrap();
     }
 
     #[test]

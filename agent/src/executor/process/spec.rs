@@ -64,7 +64,8 @@ impl ProcessSpec {
                 spec.image
             ));
         }
-        let unsupported = beyond_process(task, spec);
+        let mut unsupported = beyond_process(task, spec);
+        unsupported.extend(skep_model::host_access::first_label(spec));
         if !unsupported.is_empty() {
             return Err(format!(
                 "the process executor cannot give a task: {}; use a node with the docker executor",

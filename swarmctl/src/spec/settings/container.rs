@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, value_parser};
-use skep_model::{
-    host_access::Device,
-    labels::{DEVICES, PRIVILEGED, SHM_SIZE},
-};
+use skep_model::labels::{DEVICES, Device, PRIVILEGED, SHM_SIZE};
 use skep_proto::v1::ContainerSpec;
 
 use super::capabilities;

@@ -1,7 +1,7 @@
 //! Converts the settings that Swarm has no field for.
 
 use bollard::models::{DeviceMapping, DeviceRequest, HostConfig};
-use skep_model::host_access::{Device, HostAccess};
+use skep_model::{host_access::HostAccess, labels::Device};
 
 use super::{Requirement, some};
 

@@ -26,10 +26,9 @@ use crate::{
         oci::{
             config::{self, ConfigInputs},
             devices::Devices,
-            mounts::{self, Source},
-            rootfs,
+            mounts, rootfs,
             setup::{self, ContainerSetup, Network},
-            volumes::{self, attached},
+            volumes::{self, Source, attached},
         },
     },
 };
@@ -76,6 +75,7 @@ impl OciBackend {
     }
 
     pub(super) async fn prepare(self, setup: ContainerSetup) -> Result<(), Failure> {
+        setup.check_rights().map_err(Failure::Fatal)?;
         let spec = setup.spec();
         let login = spec.pull_options.as_ref();
         let login = login.map_or("", |options| options.registry_auth.as_str());
