@@ -41,9 +41,9 @@ pub(super) fn find_process(
         Some(process) => process.open(),
         None => {
             let mut found = spawn::find_marked(marks)?;
-            if found.is_none() && recorded {
+            if found.is_none() {
                 // The old daemon may have been killed between `fork` and `exec`. The process gets its marks with
-                // `exec`.
+                // `exec`, and shows none during a later `exec` of its own.
                 thread::sleep(EXEC_TIMEOUT);
                 found = spawn::find_marked(marks)?;
             }
