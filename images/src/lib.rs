@@ -55,7 +55,7 @@ mod user;
 pub use config::{HealthCheck, ImageConfig};
 pub use error::Error;
 pub use login::Credentials;
-pub use lookup::{Published, look_up, look_up_with};
+pub use lookup::{Published, look_up};
 pub use platform::Platform;
 pub use store::{Image, Limits, Removed, Root, Settings, Store, Summary};
 pub use tree::copy_tree;

@@ -25,24 +25,11 @@ pub struct Published {
     pub platforms: Vec<Platform>,
 }
 
-/// Calls [`look_up_with`] with the default settings and these insecure registries.
-pub async fn look_up(
-    reference: &str,
-    credentials: &Credentials,
-    insecure: &[String],
-) -> Result<Published, Error> {
-    let settings = Settings {
-        insecure_registries: insecure.to_vec(),
-        ..Settings::default()
-    };
-    look_up_with(reference, credentials, &settings).await
-}
-
 /// Looks up the manifest or index of an image in its registry, which is reached as by a store with these settings.
 ///
 /// # Errors
 /// Fails if the name or a setting is invalid, or the registry does not answer, refuses the login or lacks the image.
-pub async fn look_up_with(
+pub async fn look_up(
     reference: &str,
     credentials: &Credentials,
     settings: &Settings,

@@ -1,4 +1,4 @@
-//! What Swarm has no field for: privileged containers, devices, and the size of `/dev/shm`.
+//! The settings that Swarm has no field for: privileged containers, devices, and the size of `/dev/shm`.
 //!
 //! Labels of the container set these. They are part of the task's spec, so a change replaces the tasks.
 //!

@@ -7,7 +7,7 @@ use axum::{
     response::Response,
 };
 use http::StatusCode;
-use skep_images::{Credentials, look_up_with};
+use skep_images::{Credentials, look_up};
 use skep_model::executor::PROCESS_IMAGE;
 
 use super::services::registry_auth;
@@ -34,7 +34,7 @@ pub async fn inspect(
     }
     let credentials = registry_auth(request.headers()).unwrap_or_default();
     let credentials = Credentials::from_registry_auth(&credentials).map_err(refusal)?;
-    let found = look_up_with(name, &credentials, &shared.registries).await;
+    let found = look_up(name, &credentials, &shared.registries).await;
     let found = found.map_err(refusal)?;
     let answer = serde_json::json!({
         "Descriptor": { "mediaType": found.media_type, "digest": found.digest, "size": found.size },

@@ -30,7 +30,7 @@ const WORKER_ATTEMPTS: usize = 6;
 /// How much longer than the engine the store may wait for a registry. It allows for a busy machine.
 const SLACK: Duration = Duration::from_secs(20);
 
-/// What a task would run with.
+/// The settings that an image gives to a task.
 struct Container {
     image: String,
     config: ImageConfig,

@@ -39,7 +39,7 @@ struct Device {
     container_edits: Edits,
 }
 
-/// What a container needs for a device. A file with other edits is refused, because its devices would not work.
+/// The changes to a container that a device needs. A file with other edits is refused, because its devices would not work.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub(crate) struct Edits {

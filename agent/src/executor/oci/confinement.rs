@@ -20,7 +20,7 @@ const CGROUPS: &str = "/sys/fs/cgroup";
 /// The numbers of the devices that every container has: null, zero, full, random, urandom and tty.
 const HARMLESS: [(u32, u32); 6] = [(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0)];
 
-/// What the host and the runtime of a container can do, and the protections that this node must add for the rest.
+/// The features of the host and of a container's runtime, and the protections that this node adds where they lack one.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Confinement {
     pub(super) is_built_in: bool,

@@ -28,7 +28,7 @@ use crate::disk;
 
 const MAX_FILE: u64 = 1 << 20;
 
-/// What a mount shows in the container.
+/// The source of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     /// A directory or file of the host.

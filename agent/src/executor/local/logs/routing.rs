@@ -28,7 +28,7 @@ const FACILITIES: [&str; 24] = [
     "local6", "local7",
 ];
 
-/// What an image adds to the description of its container.
+/// The ID and the config of an image, which log options can use.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ImageFacts<'a> {
     /// The ID, with its algorithm.

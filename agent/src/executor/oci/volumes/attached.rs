@@ -45,7 +45,7 @@ pub(super) fn file_system(bundle: &Path, volume: &Path, options: &Options) -> io
             if is_mounted(&target)? {
                 return Ok(target);
             }
-            // That directory was empty, because its container is ending.
+            // The other container is ending, and has unmounted the volume already.
             unmount(&target, UnmountFlags::DETACH)?;
         }
     }

@@ -28,7 +28,7 @@ const FLAGS: [(&str, &str, MountFlags); 10] = [
     ("strictatime", "nostrictatime", MountFlags::STRICTATIME),
 ];
 
-/// What a volume mounts.
+/// The file system that a volume mounts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(in super::super) struct Options {
     r#type: String,
