@@ -8,7 +8,7 @@ mod registries;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum, builder::FalseyValueParser};
-use skep_manager::secret_drivers::PLUGIN_DIRS;
+use skep_security::PLUGIN_DIRS;
 
 pub use docker_api::DockerApi;
 pub use registries::Registries;
@@ -121,8 +121,8 @@ pub struct Run {
     /// Storage format of a new manager's Raft log. An existing log keeps its format.
     #[arg(long, value_enum, env = "SWARM_RAFT_LOG", default_value_t = RaftLog::Segments)]
     pub raft_log: RaftLog,
-    /// Directory in which a manager looks for plugins that provide the values of secrets. A plugin
-    /// is a socket NAME.sock, or a file NAME.spec with a URL. Can be repeated.
+    /// Directory with plugins that provide volumes, or the values of secrets. A plugin is a socket
+    /// NAME.sock, or a file NAME.spec with a URL. Can be repeated.
     #[arg(
         long,
         value_name = "DIR",
@@ -225,6 +225,12 @@ pub struct Run {
 }
 
 impl Run {
+    /// Returns the directories of plugins. A configuration file may contain the option with an empty value.
+    pub(crate) fn plugin_dirs(&self) -> Vec<PathBuf> {
+        let dirs = self.plugin_dir.iter().cloned();
+        dirs.filter(|dir| !dir.as_os_str().is_empty()).collect()
+    }
+
     /// Returns the address of the control API for other machines. A configuration file may contain the option with an
     /// empty value.
     pub(crate) fn control_port(&self) -> Option<&str> {

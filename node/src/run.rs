@@ -102,6 +102,7 @@ pub async fn run(mut args: Run) -> anyhow::Result<()> {
 }
 
 fn config(args: Run, executor: Arc<dyn Executor>) -> anyhow::Result<Config> {
+    let plugin_dirs = args.plugin_dirs();
     // A configuration file may contain both options with empty values.
     let token = args.join_token.filter(|token| !token.is_empty());
     let addr = args
@@ -128,11 +129,7 @@ fn config(args: Run, executor: Arc<dyn Executor>) -> anyhow::Result<Config> {
             args::RaftLog::Segments => LogKind::Segments,
             args::RaftLog::Sled => LogKind::Sled,
         },
-        plugin_dirs: args
-            .plugin_dir
-            .into_iter()
-            .filter(|dir| !dir.as_os_str().is_empty())
-            .collect(),
+        plugin_dirs,
         listen_remote_api: args.listen_remote_api,
         advertise_addr: args.advertise_addr,
         gossip_relay: args.gossip_relay == args::GossipRelay::Auto,

@@ -9,6 +9,7 @@
 //!   accept them.
 //! - [`Rpc`] is the table of all RPCs, and [`authorize()`] applies its permissions.
 //! - [`NodeKey`], [`DataKey`] and [`UnlockKey`] protect the data of a manager on disk.
+//! - [`Plugin`] calls the plugins that provide secrets and volumes.
 //! - [`ReservedPort`] keeps a TCP port free for a server that starts later.
 //!
 //! # Rules
@@ -38,6 +39,7 @@ mod incoming;
 pub mod join;
 mod key_file;
 mod node_key;
+mod plugin;
 mod post;
 mod renew;
 mod reserved_port;
@@ -62,7 +64,7 @@ pub use identity::Identity;
 pub use incoming::{Activity, ControlStream, PeerStream, Source, control_incoming, tls_incoming};
 pub use key_file::{DataKeys, Kek};
 pub use node_key::{KekChange, NodeKey};
-pub use post::post;
+pub use plugin::{PLUGIN_DIRS, Plugin};
 pub use renew::renew;
 pub use reserved_port::ReservedPort;
 pub use role::Role;

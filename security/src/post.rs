@@ -14,10 +14,23 @@ use tokio::io::{AsyncRead, AsyncWrite};
 /// # Errors
 /// Returns the reason as text, if the status is not 200, the body is larger than `limit` bytes, or
 /// the connection fails.
-pub async fn post<IO>(io: IO, request: Request<Bytes>, limit: usize) -> Result<Bytes, String>
-where
-    IO: AsyncRead + AsyncWrite + Unpin,
-{
+pub(crate) async fn post(
+    io: impl AsyncRead + AsyncWrite + Unpin,
+    request: Request<Bytes>,
+    limit: usize,
+) -> Result<Bytes, String> {
+    match exchange(io, request, limit).await? {
+        (StatusCode::OK, body) => Ok(body),
+        (status, _) => Err(format!("it answers {status}")),
+    }
+}
+
+/// Works like [`post`], but accepts each status.
+pub(crate) async fn exchange(
+    io: impl AsyncRead + AsyncWrite + Unpin,
+    request: Request<Bytes>,
+    limit: usize,
+) -> Result<(StatusCode, Bytes), String> {
     let failed = |error: hyper::Error| match std::error::Error::source(&error) {
         Some(cause) => format!("{error}: {cause}"),
         None => error.to_string(),
@@ -26,11 +39,9 @@ where
     let exchange = async {
         let request = request.map(Full::new);
         let response = sender.send_request(request).await.map_err(failed)?;
-        if response.status() != StatusCode::OK {
-            return Err(format!("it answers {}", response.status()));
-        }
+        let status = response.status();
         let body = Limited::new(response.into_body(), limit).collect().await;
-        body.map(|body| body.to_bytes())
+        body.map(|body| (status, body.to_bytes()))
             .map_err(|error| format!("its answer cannot be read: {error}"))
     };
     // This only drives the connection. If it ends, `exchange` reads the remaining data and then

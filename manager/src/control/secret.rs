@@ -41,7 +41,7 @@ pub(super) async fn create(
 ) -> Result<CreateSecretResponse, ApiError> {
     let spec = request.spec.ok_or_else(ApiError::missing)?;
     validate::payload::secret(&spec)?;
-    check_driver(control, &spec).await?;
+    check_driver(control, &spec)?;
     let name = spec.annotations().name.clone();
     let secret = Secret {
         id: id::random(),
@@ -64,11 +64,11 @@ pub(super) async fn create(
 }
 
 /// Fails if this manager does not have the driver that provides the value of the secret.
-pub(super) async fn check_driver(control: &Control, spec: &SecretSpec) -> Result<(), ApiError> {
+pub(super) fn check_driver(control: &Control, spec: &SecretSpec) -> Result<(), ApiError> {
     let Some(driver) = &spec.driver else {
         return Ok(());
     };
-    let found = control.secret_drivers.check(&driver.name).await;
+    let found = control.secret_drivers.check(&driver.name);
     found.map_err(|why| {
         let name = &driver.name;
         ApiError::FailedPrecondition(format!("secret driver {name:?} was not found: {why}"))

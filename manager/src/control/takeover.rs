@@ -30,7 +30,7 @@ impl Takeover for Control {
         let mut findings = Findings::default();
         for secret in snapshot.all::<Secret>() {
             // Only this check needs the file system.
-            let found = secret::check_driver(self, secret.spec()).await;
+            let found = secret::check_driver(self, secret.spec());
             findings.add(&**secret, found.err());
         }
         let copy = copy_of(&snapshot);

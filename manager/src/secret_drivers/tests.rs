@@ -21,39 +21,39 @@ fn secret(driver: &str) -> SecretSpec {
     }
 }
 
-#[tokio::test]
-async fn a_driver_is_a_socket_or_a_file_with_a_url_and_the_first_directory_counts() {
+#[test]
+fn a_driver_is_a_socket_or_a_file_with_a_url_and_the_first_directory_counts() {
     let (first, second) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let drivers = SecretDrivers::new(vec![first.path().into(), second.path().into()]);
-    let found = async |name: &str| drivers.find(name).await;
-    let missing = found("vault").await.unwrap_err();
+    let found = |name: &str| drivers.find(name);
+    let missing = found("vault").unwrap_err();
     assert!(
         missing.starts_with("the leader has no vault.sock and no vault.spec in /"),
         "{missing}"
     );
 
     fs::write(second.path().join("vault.spec"), "tcp://10.0.0.1:80\n").unwrap();
-    let tcp = Address::Tcp("10.0.0.1:80".to_owned());
-    assert_eq!(found("vault").await, Ok(tcp));
+    let tcp = Plugin::Tcp("10.0.0.1:80".to_owned());
+    assert_eq!(found("vault"), Ok(tcp));
     let own = second.path().join("keys");
     fs::create_dir(&own).unwrap();
     fs::write(own.join("keys.spec"), "unix:///run/keys").unwrap();
-    assert_eq!(found("keys").await, Ok(Address::Unix("/run/keys".into())));
+    assert_eq!(found("keys"), Ok(Plugin::Unix("/run/keys".into())));
     let socket = first.path().join("vault.sock");
     fs::write(&socket, "").unwrap();
-    assert_eq!(found("vault").await, Ok(Address::Unix(socket)));
+    assert_eq!(found("vault"), Ok(Plugin::Unix(socket)));
 
     let bad = second.path().join("bad.spec");
     for text in ["", "http://a:1", "unix://relative", "tcp://nowhere"] {
         fs::write(&bad, text).unwrap();
         let error = format!("{text:?} is not unix:///path and not tcp://host:port");
-        assert_eq!(found("bad").await, Err(error));
+        assert_eq!(found("bad"), Err(error));
     }
     fs::write(&bad, "x".repeat(1 << 20)).unwrap();
-    assert!(found("bad").await.unwrap_err().len() < 5000);
-    for name in ["", ".", "..", "../vault", "a/b"] {
+    assert!(found("bad").unwrap_err().len() < 5000);
+    for name in ["", ".", "..", "../vault", "a/../b", "/a"] {
         let error = format!("{name:?} cannot be the name of a plugin's file");
-        assert_eq!(found(name).await, Err(error));
+        assert_eq!(found(name), Err(error));
     }
 }
 
@@ -107,14 +107,8 @@ fn a_driver_is_told_who_asks_and_nothing_that_is_empty() {
 }
 
 #[test]
-fn an_error_in_an_answer_counts_more_than_its_value() {
+fn a_value_is_base64() {
     assert_eq!(value(&json!({ "Value": "aGk=" })), Ok("hi".into()));
-    let both = json!({ "Value": "aGk=", "Err": "sealed" });
-    assert_eq!(value(&both), Err("sealed".to_owned()));
-    let long = json!({ "Err": "x".repeat(1 << 20) });
-    assert_eq!(value(&long).unwrap_err().len(), MAX_REASON_CHARS);
-    let odd = json!({ "Value": "aGk=", "Err": { "why": "sealed" } });
-    assert_eq!(value(&odd), Err("its Err is not a text".to_owned()));
     let malformed = Err("its Value is not base64".to_owned());
     assert_eq!(value(&json!({ "Value": "%" })), malformed);
     // An empty value is refused later, because it is too short.

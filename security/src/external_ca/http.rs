@@ -7,7 +7,7 @@ use http::{Request, Uri, header};
 use rustls::{ClientConfig, pki_types::ServerName};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use crate::{BoxedIo, Dial, post};
+use crate::{BoxedIo, Dial, post::post};
 
 /// The default port of HTTPS URLs.
 const HTTPS_PORT: u16 = 443;
