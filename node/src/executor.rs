@@ -227,6 +227,7 @@ async fn containers(args: &args::Run) -> anyhow::Result<Arc<dyn Executor>> {
         launcher: launcher("monitor"),
         runtime,
         criu: None,
+        plugin_dirs: args.plugin_dirs(),
     };
     let executor = OciExecutor::new(settings, images, processes())?;
     Ok(Arc::new(

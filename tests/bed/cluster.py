@@ -62,6 +62,12 @@ class Node(Server):
             level = "info" if self.kind == "stock" else "warn"
             self.start("dockerd", f"dockerd --log-level {level} --insecure-registry {REGISTRY}")
 
+    def wait_for_plugin(self, name: str) -> None:
+        """Waits for a volume plugin. An engine reports one only after it has asked it for its volumes."""
+        wait(name, self.path(f"/run/docker/plugins/{name}.sock").exists)
+        if self.has_engine:
+            wait("the engine", lambda: self.api("volumes", ENGINE))
+
     def start_swarmd(self) -> None:
         """Starts swarmd when the engine is ready, as the systemd unit does."""
         if self.has_engine:

@@ -29,3 +29,25 @@ def test_a_user_without_capabilities_binds_port_80(cluster: Cluster) -> None:
 def test_a_service_can_reserve_low_ports_again(cluster: Cluster) -> None:
     task = start(cluster, "strict", "--sysctl net.ipv4.ip_unprivileged_port_start=1024")
     assert task.run("cat /proc/sys/net/ipv4/ip_unprivileged_port_start") == "1024"
+
+
+def test_a_volume_of_rclone_follows_its_task_to_another_node(cluster: Cluster) -> None:
+    cluster.client.run("mkdir /var/lib/bucket")
+    cluster.client.start("storage", "rclone serve webdav --addr :8000 /var/lib/bucket")
+    for node in cluster.nodes[:2]:
+        node.start("rclone", "rclone serve docker")
+        node.wait_for_plugin("rclone")
+    options = f"volume-driver=rclone,volume-opt=type=webdav,volume-opt=webdav-url=http://{cluster.client.address}:8000"
+    wait("the storage", lambda: cluster.client.reaches("127.0.0.1", 8000))
+    task = start(cluster, "remote", f"--constraint node.hostname==node1 --mount src=bucket,dst=/m,{options}")
+    task.run("echo honey >/m/order")
+    wait("the upload", lambda: cluster.client.run("cat /var/lib/bucket/order") == "honey")
+    if cluster.kind != "stock":
+        cluster.manager.kill("swarmd")
+        cluster.manager.start_swarmd()
+
+    move = "--constraint-rm node.hostname==node1 --constraint-add node.hostname==node2"
+    wait("the update", lambda: cluster.docker(f"service update --detach {move} remote"))
+    wait("the move", lambda: cluster.tasks("remote")[0].node == cluster.nodes[1])
+    assert cluster.tasks("remote")[0].run("cat /m/order") == "honey"
+    wait("the unmount", lambda: "bucket" not in (cluster.manager.proc / "mounts").read_text())

@@ -34,7 +34,7 @@ use std::{
     sync::Arc,
 };
 
-use futures_util::stream::BoxStream;
+use futures_util::{FutureExt as _, future::BoxFuture, stream::BoxStream};
 use ipnet::Ipv4Net;
 use oci_spec::runtime::Capability;
 use rustix::process::geteuid;
@@ -46,7 +46,7 @@ use skep_proto::v1::{self, task_spec};
 pub(crate) use self::leftovers::{end_leftovers, has_container};
 use self::{
     backend::OciBackend, confinement::Confinement, host::Host, sealed_program::SealedProgram,
-    setup::ContainerSetup,
+    setup::ContainerSetup, volumes::Plugins,
 };
 pub use self::{
     monitor::monitor,
@@ -74,6 +74,8 @@ pub struct Settings {
     pub state_dir: PathBuf,
     /// The subnet of the bridge for containers. `None` means a free one.
     pub subnet: Option<Ipv4Net>,
+    /// The directories with volume plugins.
+    pub plugin_dirs: Vec<PathBuf>,
 }
 
 /// Runs tasks as containers, and those with the image `process` as processes of the host.
@@ -127,6 +129,7 @@ impl OciExecutor {
 
         let host = Host {
             images,
+            plugins: Plugins::new(settings.plugin_dirs),
             path,
             checkpoints,
             program: SealedProgram::new(settings.launcher),
@@ -195,6 +198,10 @@ impl Executor for OciExecutor {
             ];
             let drivers = logs::DRIVERS.map(|name| plugin("Log", name));
             engine.plugins.extend(drivers);
+            let drivers = self.host.plugins.drivers();
+            engine
+                .plugins
+                .extend(drivers.iter().map(|name| plugin("Volume", name)));
             let runtime = self.host.runtime.as_deref().unwrap_or(Path::new("builtin"));
             engine
                 .labels
@@ -217,6 +224,11 @@ impl Executor for OciExecutor {
         ability::report(description, setup::abilities(self.host.runtime.is_none()));
         Catalogue::load().describe(description);
         overlays::describe(&self.networks, description);
+    }
+
+    fn changed(&self) -> BoxFuture<'static, ()> {
+        let (host, known) = (Arc::clone(&self.host), self.host.plugins.drivers());
+        async move { host.plugins.differ_from(known).await }.boxed()
     }
 
     fn networks(&self) -> Option<&Networks> {

@@ -119,6 +119,7 @@ pub(crate) async fn executor(dir: &Path, runtime: Option<PathBuf>) -> OciExecuto
     let images = dir.join("images");
     let images = Store::open(&images, skep_images::Settings::default());
     let settings = Settings {
+        plugin_dirs: Vec::new(),
         launcher: Launcher {
             program: env!("CARGO_BIN_EXE_skep-launch").into(),
             args: vec!["monitor".to_owned()],

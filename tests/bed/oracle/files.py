@@ -7,12 +7,17 @@ LIST = "cd /data; stat -c '%n %F %u %g %a %h %Y' file hard pipe soft part/file; 
 # The addresses and the name of the container differ between nodes.
 HOSTS = r"sed -E 's/^(10\.2[012][0-9]|172)\.[0-9.]+\t/ADDRESS\t/; s/\t[a-z0-9]{12,}$/\tNAME/' /etc/hosts"
 RESOLV = "grep -v -e '^#' -e '^$' /etc/resolv.conf | sort"
-WRITES = f"{tries('touch /m/new')}; {tries('touch /m/below/new')}; ls /m/below"
+WRITES = f"{tries('touch /m/new')}; {tries('touch /m/below/new')}; ls /m/below; rm /m/below/new 2>&- || :"
 HOST = {"Networks": [{"Target": "host"}]}
 
 
 def driver(**options: str) -> Json:
     return {"Name": "local", "Options": options}
+
+
+def plugged(name: str, target: str, subpath: str = "", **options: str) -> Json:
+    """Returns a spec with a volume of plugin.py."""
+    return mounts(volume(name, target, Subpath=subpath, DriverConfig={"Name": "hive", "Options": options}))
 
 
 CASES = {
@@ -178,5 +183,31 @@ CASES = {
     ),
     "volume-option-is-unknown": Case("true", mounts(volume("a", "/m", DriverConfig=driver(bee="1"))), ends="refused"),
     "volume-option-is-missing": Case("true", mounts(volume("b", "/m", DriverConfig=driver(o="bind"))), ends="refused"),
+    "plugin": Case(
+        LIST,
+        plugged("comb", "/data", size="1"),
+        # An engine mounts the volume once more to fill it.
+        host="cd /var/lib/plugins/hive; ls comb; grep Create comb.calls; "
+        "[ $(grep -c Mount comb.calls) = $(grep -c Unmount comb.calls) ] && echo released",
+        shows="released",
+    ),
+    "plugin-is-remembered": Case(
+        "ls /m", mounts(volume("wax", "/m")), after=Case("touch /m/own", plugged("wax", "/m")), shows="own"
+    ),
+    "plugin-has-the-volume": Case("cat /m/file", mounts(volume("existing", "/m")), shows="another node"),
+    "plugin-with-a-subpath": Case(
+        "ls /m", plugged("cells", "/m", "part"), after=Case("true", plugged("cells", "/data")), shows="file"
+    ),
+    "plugin-fails": Case("true", plugged("broken", "/m", fail="1"), ends="refused"),
+    "plugin-without-a-name": Case("ls /data", plugged("", "/data"), shows="file"),
+    "plugin-for-a-local-volume": Case(
+        "ls /m", plugged("nest", "/m"), after=Case("touch /m/own", mounts(volume("nest", "/m"))), ends="refused"
+    ),
+    "local-driver-for-a-plugin": Case(
+        "ls /m",
+        mounts(volume("nectar", "/m", DriverConfig=driver())),
+        after=Case("touch /m/own", plugged("nectar", "/m")),
+        ends="refused",
+    ),
     "volume-driver-is-missing": Case("true", mounts(volume("c", "/m", DriverConfig={"Name": "bee"})), ends="refused"),
 }

@@ -93,14 +93,17 @@ class Target:
         if self.node.kind == "package":
             wait("the journal", lambda: self.node.run("systemctl is-active multi-user.target"))
         self.node.start("syslog", f"python3 -B {Path(__file__).with_name('sink.py')}")
+        self.node.start("plugin", f"python3 -B {Path(__file__).with_name('plugin.py')} hive")
         self.node.start_engine()
 
     def start(self) -> None:
+        self.node.wait_for_plugin("hive")
         self.node.start_swarmd()
         if self.name == "stock":
             wait("the engine", lambda: self.node.api("info"))
             self.node.run(f"docker swarm init --advertise-addr {self.node.address}")
         wait(self.name, lambda: self.node.api("nodes")[0]["Status"]["State"] == "ready")
+        wait("the plugin", lambda: "hive" in str(self.node.api("nodes")[0]["Description"]["Engine"]["Plugins"]))
 
     def call(self, method: str, path: str, body: Json | None = None) -> bytes:
         with socket.socket(socket.AF_UNIX) as connection:

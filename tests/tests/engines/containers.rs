@@ -22,6 +22,7 @@ async fn one_service_runs_on_engines_and_on_a_worker_without_one() {
     let images = images.await.unwrap();
     images.load(fixture.lab.archive()).await.unwrap();
     let settings = Settings {
+        plugin_dirs: Vec::new(),
         launcher: Launcher {
             program: env!("CARGO_BIN_EXE_monitor").into(),
             args: Vec::new(),

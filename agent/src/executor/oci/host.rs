@@ -17,7 +17,7 @@ use skep_network::bridge::BridgeDriver;
 
 use super::{
     confinement::Confinement, monitor::Request, run_dir::run_dir, runtime::Container,
-    sealed_program::SealedProgram,
+    sealed_program::SealedProgram, volumes::Plugins,
 };
 use crate::{
     checkpoint::CheckpointError,
@@ -72,6 +72,7 @@ const CAPABILITIES: [Capability; 41] = [
 /// The images, the runtime and the launcher.
 pub(super) struct Host {
     pub(super) images: Store,
+    pub(super) plugins: Plugins,
     /// Starts a process that calls [`monitor`](super::monitor()).
     pub(super) program: SealedProgram,
     /// The program of the runtime. `None` means the built-in one.

@@ -12,7 +12,7 @@ use skep_proto::v1::{
 use super::{
     confinement::has_kernel,
     rootfs::clean,
-    volumes::{Options, Source, Volume},
+    volumes::{Driver, Options, Source, Volume},
 };
 use crate::executor::container::{files::FileMount, tmpfs_options};
 
@@ -155,9 +155,13 @@ fn volume(
 ) -> Result<Volume, String> {
     let options = mount.volume_options.clone().unwrap_or_default();
     let driver = options.driver_config.unwrap_or_default();
-    if !matches!(driver.name.as_str(), "" | "local") {
-        return Err("the oci executor only has the volume driver \"local\"".to_owned());
-    }
+    let is_named = !mount.source.is_empty();
+    let (driver, local_options) = match driver.name.as_str() {
+        "" if is_named && driver.options.is_empty() => (Driver::Any, None),
+        "" | "local" => (Driver::Local, Options::of(&driver.options)?),
+        _ if is_named => (Driver::Plugin(driver.name, driver.options), None),
+        _ => return Err("the volume of a plugin needs a name".to_owned()),
+    };
     let subpath = Some(PathBuf::from(options.subpath)).filter(|it| it != Path::new(""));
     let dir = match mount.source.as_str() {
         "" if subpath.is_some() => {
@@ -174,7 +178,8 @@ fn volume(
     Ok(Volume {
         dir,
         filled_from: (!options.nocopy).then(|| target.to_owned()),
-        options: Options::of(&driver.options)?,
+        driver,
+        options: local_options,
         subpath,
     })
 }
@@ -360,7 +365,7 @@ mod tests {
             mount(Type::Cluster, "x"),
             v1::Mount {
                 volume_options: Some(driver),
-                ..mount(Type::Volume, "x")
+                ..mount(Type::Volume, "")
             },
         ] {
             let why = one(wrong).unwrap_err();

@@ -1,12 +1,15 @@
 //! Volumes of this node: directories that outlive their containers.
 //!
 //! A volume with options is an empty directory. Its options are in a file beside it, and each task mounts what they
-//! name. No volume can have `~` in its name, so such files never collide with one.
+//! name. The volume of a plugin is an empty directory, too, with the name of its driver in a file beside it. No volume
+//! can have `~` in its name, so such files never collide with one.
 
 pub(super) mod attached;
 mod options;
+mod plugins;
 
 use std::{
+    borrow::Cow,
     collections::BTreeMap,
     fs::{self, File},
     io,
@@ -22,7 +25,7 @@ use rustix::{
     io::Errno,
 };
 
-pub(super) use self::options::Options;
+pub(super) use self::{options::Options, plugins::Plugins};
 use super::rootfs;
 use crate::disk;
 
@@ -49,9 +52,21 @@ pub(super) struct Volume {
     pub(super) dir: PathBuf,
     /// The directory of the image whose content an empty volume gets.
     pub(super) filled_from: Option<PathBuf>,
+    pub(super) driver: Driver,
     pub(super) options: Option<Options>,
     /// The part of the volume that the container gets.
     pub(super) subpath: Option<PathBuf>,
+}
+
+/// The driver that a mount asks for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Driver {
+    /// The driver that has the volume. For a new volume, this is `local`.
+    Any,
+    #[default]
+    Local,
+    /// A plugin, and the options for a new volume.
+    Plugin(String, BTreeMap<String, String>),
 }
 
 /// Returns the directory of the named volumes in a state directory.
@@ -65,11 +80,9 @@ pub(super) fn provide(
     asked: &[(Mount, Source)],
     root: &Path,
     bundle: &Path,
+    plugins: &Plugins,
 ) -> Result<Vec<Mount>, String> {
-    let failed = |volume: &Volume, error: io::Error| {
-        let name = volume.dir.file_name().unwrap_or_default().display();
-        format!("volume {name}: {error}")
-    };
+    let failed = |volume: &Volume, error| format!("volume {}: {error}", volume.name());
     // All volumes are created first, because only one of their mounts may have the options.
     for (_, source) in asked {
         match source {
@@ -78,14 +91,17 @@ pub(super) fn provide(
                 create,
                 shared,
             } => check_host(path, *create, *shared)?,
-            Source::Volume(volume) => volume.create(root).map_err(|it| failed(volume, it))?,
+            Source::Volume(volume) => {
+                let created = volume.create(root, plugins);
+                created.map_err(|it| failed(volume, it))?;
+            }
             Source::Memory => {}
         }
     }
     let mounts = asked.iter().enumerate().map(|(number, (mount, source))| {
         let mut mount = mount.clone();
         if let Source::Volume(volume) = source {
-            let opened = volume.open(&mut mount, number, root, bundle);
+            let opened = volume.open(&mut mount, number, root, bundle, plugins);
             opened.map_err(|it| failed(volume, it))?;
         }
         if *source != Source::Memory {
@@ -133,6 +149,10 @@ fn check_host(path: &Path, create: bool, shared: bool) -> Result<(), String> {
 }
 
 impl Volume {
+    fn name(&self) -> Cow<'_, str> {
+        self.dir.file_name().unwrap_or_default().to_string_lossy()
+    }
+
     fn beside(&self, suffix: &str) -> PathBuf {
         let mut path = self.dir.as_os_str().to_owned();
         path.push(suffix);
@@ -152,19 +172,57 @@ impl Volume {
         Ok(bytes.map(|it| serde_json::from_slice(&it)).transpose()?)
     }
 
-    /// Creates the volume if it does not exist, and stores its options.
-    fn create(&self, root: &Path) -> io::Result<()> {
+    /// Returns the name of the plugin that has the volume.
+    fn stored_driver(&self) -> io::Result<Option<String>> {
+        let bytes = disk::read(&self.beside("~driver"), MAX_FILE)?;
+        Ok(bytes.map(|it| String::from_utf8_lossy(&it).into_owned()))
+    }
+
+    fn has_local_data(&self) -> bool {
+        fs::read_dir(&self.dir).is_ok_and(|mut it| it.next().is_some())
+    }
+
+    /// Creates the volume if it does not exist, with the driver that has it or that the mount asks for.
+    fn create(&self, root: &Path, plugins: &Plugins) -> io::Result<()> {
+        let lock = self.lock();
+        let _held = lock.lock();
+        let stored = self.stored_driver()?;
+        let taken = |driver: &str| {
+            Err(io::Error::other(format!(
+                "on this node, it has the driver {driver}; give the volume another name"
+            )))
+        };
+        let driver = match (&self.driver, stored.as_deref()) {
+            (Driver::Any, Some(_)) => return Ok(()),
+            (Driver::Any, None) if !self.dir.is_dir() => plugins.owner(&self.name())?,
+            (Driver::Any | Driver::Local, None) => None,
+            (Driver::Local, Some(driver)) => return taken(driver),
+            (Driver::Plugin(asked, _), Some(driver)) if asked != driver => return taken(driver),
+            (Driver::Plugin(..), None) if self.has_local_data() => return taken("local"),
+            (Driver::Plugin(asked, options), _) => {
+                plugins.create(asked, &self.name(), options)?;
+                Some(asked.clone())
+            }
+        };
+        let Some(driver) = driver else {
+            return self.create_local(root);
+        };
+        if stored.is_none() {
+            fs::create_dir_all(self.dir.parent().unwrap_or(&self.dir))?;
+            disk::write(&self.beside("~driver"), driver.as_bytes())?;
+        }
+        rootfs::create_dirs(&self.dir)
+    }
+
+    /// Creates the directory of the volume if it does not exist, and stores its options.
+    fn create_local(&self, root: &Path) -> io::Result<()> {
         if self.dir.is_dir() && self.options.is_none() {
             return Ok(());
         }
-        // The replicas of a service start at the same time, and all of them find that the volume is missing.
-        let parent = self.dir.parent().unwrap_or(&self.dir);
-        fs::create_dir_all(parent)?;
-        let lock = File::open(parent)?;
-        lock.lock()?;
+        fs::create_dir_all(self.dir.parent().unwrap_or(&self.dir))?;
         let (stored, file) = (self.stored_options()?, self.beside("~options"));
         if self.options.is_some() && self.options != stored {
-            if fs::read_dir(&self.dir).is_ok_and(|mut it| it.next().is_some()) {
+            if self.has_local_data() {
                 return Err(io::Error::other(
                     "it has data on this node, which its new options would hide; give the volume another name",
                 ));
@@ -189,12 +247,22 @@ impl Volume {
     }
 
     /// Mounts what the options name, fills an empty volume, and points `mount` at the result.
-    fn open(&self, mount: &mut Mount, number: usize, root: &Path, bundle: &Path) -> io::Result<()> {
+    fn open(
+        &self,
+        mount: &mut Mount,
+        number: usize,
+        root: &Path,
+        bundle: &Path,
+        plugins: &Plugins,
+    ) -> io::Result<()> {
         let lock = self.lock();
         let _held = lock.lock();
-        let mut path = match self.stored_options()? {
-            None => self.dir.clone(),
-            Some(options) => match options.bind() {
+        let mut path = match (self.stored_driver()?, self.stored_options()?) {
+            (Some(driver), _) => {
+                plugins.mount(&driver, &self.name(), &attached::record(bundle, number)?)?
+            }
+            (None, None) => self.dir.clone(),
+            (None, Some(options)) => match options.bind() {
                 Some((path, mut flags)) => {
                     check_host(path, false, false).map_err(io::Error::other)?;
                     let own = mount.options().iter().flatten();
@@ -271,7 +339,13 @@ mod tests {
             filled_from: Some(filled_from.into()),
             ..Default::default()
         });
-        provide(&[(Mount::default(), source)], root, root).unwrap();
+        provide(
+            &[(Mount::default(), source)],
+            root,
+            root,
+            &Plugins::default(),
+        )
+        .unwrap();
     }
 
     #[test]

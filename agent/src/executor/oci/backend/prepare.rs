@@ -174,7 +174,7 @@ impl OciBackend {
             &self.dir.join("volumes"),
         )?;
         attached::remove(bundle).map_err(|error| format!("cannot unmount old volumes: {error}"))?;
-        let mounts = volumes::provide(&asked, root, bundle)?;
+        let mounts = volumes::provide(&asked, root, bundle, &self.host.plugins)?;
         let image_volumes = asked.into_iter().skip(spec.mounts.len());
         let image_volumes = image_volumes.filter_map(|(mount, source)| match source {
             Source::Volume(volume) => Some((mount.destination().clone(), volume.dir)),

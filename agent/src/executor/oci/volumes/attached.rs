@@ -1,9 +1,10 @@
-//! The mounts that the host holds for a task: the file systems of volumes with options, and parts of volumes.
+//! The mounts that the host holds for a task: the file systems of volumes with options, parts of volumes, and
+//! the records of the mounts of plugins.
 //!
 //! They have a directory of their own, which is never deleted recursively. That would delete the data in them.
 
 use std::{
-    fs::{self, File},
+    fs::{self, DirEntry, File},
     hash::{DefaultHasher, Hash as _, Hasher as _},
     io,
     os::fd::{AsRawFd as _, OwnedFd},
@@ -19,8 +20,10 @@ use rustix::{
     mount::{UnmountFlags, mount_bind, unmount},
 };
 
-use super::Options;
+use super::{Options, plugins};
 use crate::{disk, executor::oci::run_dir::RUN_DIR};
+
+const RECORD: &str = "plugin-";
 
 /// Returns the directory with the mounts of the container that has the directory `bundle`.
 fn dir(bundle: &Path) -> PathBuf {
@@ -73,17 +76,29 @@ pub(super) fn part(bundle: &Path, number: usize, file: &OwnedFd) -> io::Result<P
     Ok(target)
 }
 
+/// Returns the file that records the mount of a plugin. `number` is that of the container's mount.
+pub(super) fn record(bundle: &Path, number: usize) -> io::Result<PathBuf> {
+    disk::create_dir(&dir(bundle))?;
+    Ok(dir(bundle).join(format!("{RECORD}{number}")))
+}
+
 /// Unmounts everything that the host holds for a container.
 pub(in super::super) fn remove(bundle: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(dir(bundle)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
-    for entry in entries {
-        let path = entry?.path();
+    let is_record = |it: &DirEntry| it.file_name().to_string_lossy().starts_with(RECORD);
+    let entries = entries.collect::<io::Result<Vec<_>>>()?;
+    let (records, mounts): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_record);
+    // A mounted part would keep the volume of a plugin busy.
+    for path in mounts.iter().map(DirEntry::path) {
         while unmount(&path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_ok() {}
         // Both calls fail for a mount point.
         fs::remove_dir(&path).or_else(|_| fs::remove_file(&path))?;
+    }
+    for record in records {
+        plugins::unmount(&record.path())?;
     }
     fs::remove_dir(dir(bundle))
 }
