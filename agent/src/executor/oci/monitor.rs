@@ -30,7 +30,7 @@ use crate::{
     disk,
     executor::{
         Exit,
-        local::{cgroup::Cgroups, launcher, record::ProcessIdentity, signal},
+        local::{cgroup::Cgroups, launcher, limits, record::ProcessIdentity, signal},
     },
 };
 
@@ -130,6 +130,8 @@ pub fn monitor() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    // crun passes its own OOM score on if the container asks for 0.
+    limits::reset_score(getpid());
     let done = match &request {
         Request::Run(creation) => run(creation, &socket),
         Request::Checkpoint(container, images) => checkpoint(container, images, &null, &socket),
