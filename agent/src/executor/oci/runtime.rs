@@ -1,6 +1,7 @@
 //! Runtimes, which create containers from their configuration.
 
 mod builtin;
+mod compiled_filter;
 mod external;
 mod init;
 

@@ -10,7 +10,7 @@ use std::{
 use rustix::process::Pid;
 use serde::Deserialize;
 
-use super::{Container, Images, Runtime, criu_config};
+use super::{Container, Images, Runtime, compiled_filter, criu_config};
 
 /// The longest text of an error in bytes.
 const MAX_ERROR: usize = 1000;
@@ -155,7 +155,12 @@ impl Runtime for External<'_> {
         let mut args = vec!["create", "--bundle", &bundle, "--pid-file", &path];
         let console = console.map(Path::to_string_lossy);
         args.extend(console.iter().flat_map(|it| ["--console-socket", it]));
+        let filter = compiled_filter::offer(self.container);
         self.succeed(&args, false)?;
+        if let Some(filter) = filter {
+            // Only crun leaves its program behind.
+            let _ = compiled_filter::keep(self.container, filter);
+        }
         self.pid(&file)
     }
 
