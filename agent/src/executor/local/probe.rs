@@ -3,7 +3,6 @@
 use std::{
     io::{self, PipeReader},
     os::fd::OwnedFd,
-    path::PathBuf,
     process::{Command, ExitStatus},
     time::Duration,
 };
@@ -41,8 +40,6 @@ pub(crate) struct Probe {
     group: Pid,
     pipe: Receiver,
     output: Vec<u8>,
-    /// A file with the ID of a descendant that has left the group.
-    pid_file: Option<PathBuf>,
 }
 
 impl Probe {
@@ -72,24 +69,20 @@ impl Probe {
             group,
             pipe,
             output: Vec::new(),
-            pid_file: None,
         };
         release(group)?;
         Ok(probe)
     }
 
-    /// Also kills the process whose ID is in this file. A runtime starts it in a session of its own.
-    pub(crate) fn with_pid_file(mut self, path: PathBuf) -> Self {
-        self.pid_file = Some(path);
-        self
-    }
-
-    /// Returns the process of the file, if its parent is in the group. Otherwise the file is from an earlier check.
-    fn detached(&self) -> Option<Pid> {
-        let text = std::fs::read_to_string(self.pid_file.as_ref()?).ok()?;
-        let pid = Pid::from_raw(text.trim().parse().ok().filter(|it| *it > 0)?)?;
-        let parent = procfs::stat(Pid::from_raw(procfs::stat(pid)?.ppid)?)?;
-        (parent.pgrp == self.group.as_raw_pid()).then_some(pid)
+    /// Returns the children of the group's members that have left the group. A runtime starts the command like this.
+    fn detached(&self) -> Vec<Pid> {
+        let all = procfs::processes().into_iter().flatten();
+        let all = all.filter_map(|pid| Some((pid, procfs::stat(pid)?)));
+        let (members, others): (Vec<_>, Vec<_>) =
+            all.partition(|(_, it)| it.pgrp == self.group.as_raw_pid());
+        let is_member = |pid: i32| members.iter().any(|(_, it)| it.pid == pid);
+        let children = others.into_iter().filter(|(_, it)| is_member(it.ppid));
+        children.map(|(pid, _)| pid).collect()
     }
 
     async fn wait(&mut self) -> io::Result<ExitStatus> {
@@ -115,12 +108,36 @@ impl Drop for Probe {
     fn drop(&mut self) {
         // After the child was reaped, its process ID can belong to another process.
         if self.child.id().is_some() {
-            if let Some(pid) = self.detached() {
+            // A runtime that is still starting the command must not get further meanwhile.
+            handle::kill_group(self.group, Signal::STOP);
+            for pid in self.detached() {
                 handle::kill_group(pid, Signal::KILL);
                 // An error means that the process has ended.
                 let _ = rustix::process::kill_process(pid, Signal::KILL);
             }
             handle::kill_group(self.group, Signal::KILL);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::UnixStream;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_child_in_a_session_of_its_own_ends_with_its_check() {
+        let (mut ours, theirs) = UnixStream::pair().unwrap();
+        let mut command = Command::new("sh");
+        command
+            .args(["-c", "setsid sh -c 'echo >&0; exec sleep 100'; true"])
+            .stdin(OwnedFd::from(theirs.into_std().unwrap()));
+        std::os::unix::process::CommandExt::process_group(&mut command, 0);
+        let probe = Probe::start(command, |_| Ok(())).unwrap();
+        ours.read_u8().await.unwrap();
+        drop(probe);
+        let end = timeout(Duration::from_secs(60), ours.read_to_end(&mut Vec::new())).await;
+        assert_eq!(end.unwrap().unwrap(), 0);
     }
 }

@@ -354,8 +354,7 @@ impl Backend for OciBackend {
         disk::write_volatile(&path, &json).map_err(failed)?;
         let (command, socket) = self.host.monitor(&self.container)?;
         let request = Request::Exec(self.container.clone(), path);
-        let probe = Probe::start(command, |_| self.host.send(socket, &request))?;
-        Ok(probe.with_pid_file(self.container.exec_pid_file()))
+        Probe::start(command, |_| self.host.send(socket, &request))
     }
 
     fn signal(&self, _pid: Pid, signal: Signal) {

@@ -124,11 +124,6 @@ impl Container {
         self.bundle.join("state")
     }
 
-    /// Returns the file in which the runtime names the process of the last [`Runtime::exec`].
-    pub(super) fn exec_pid_file(&self) -> PathBuf {
-        self.bundle.join("exec.pid")
-    }
-
     /// Whether the runtime has state of the container.
     pub(super) fn exists(&self) -> bool {
         self.states().join(&self.id).exists()

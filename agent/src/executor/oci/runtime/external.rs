@@ -170,15 +170,7 @@ impl Runtime for External<'_> {
 
     fn exec(&self, process: &Path) -> Result<i32, String> {
         let process = process.to_string_lossy();
-        let file = self.container.exec_pid_file();
-        let args = [
-            "exec",
-            "--process",
-            &process,
-            "--pid-file",
-            &file.to_string_lossy(),
-        ];
-        let status = self.run(&args, false)?;
+        let status = self.run(&["exec", "--process", &process], false)?;
         Ok(status.code().unwrap_or(255))
     }
 
