@@ -165,7 +165,7 @@ impl Store {
     /// Also fails if a setting for registries is not valid, or names a file that cannot be read.
     pub async fn open(directory: &Path, settings: Settings) -> Result<Self, Error> {
         let (path, checked) = (directory.to_owned(), settings.clone());
-        let registries = run(move || Registries::new(&checked)).await?;
+        let registries = run(move || Registries::new(&checked)?.with_checked_logins()).await?;
         let directory = run(move || Directory::open(&path)).await?;
         Ok(Self {
             inner: Arc::new(Inner {

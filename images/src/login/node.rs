@@ -23,12 +23,12 @@ const MAX_OUTPUT: u64 = 1 << 20;
 
 /// The file is read for each pull, so that a new login needs no restart.
 #[derive(Debug)]
-pub(crate) struct NodeLogins(PathBuf);
+pub(crate) struct NodeLogins(pub(crate) PathBuf);
 
 impl NodeLogins {
     /// Checks that the file can be read. Blocks.
-    pub(crate) fn open(path: &Path) -> Result<Self, Error> {
-        read(path).map(|_| Self(path.to_owned()))
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        read(&self.0).map(drop)
     }
 
     /// Returns the login for a registry, which is anonymous if there is none.

@@ -37,13 +37,18 @@ impl Registries {
                 "{missing} is no directory; create it for the certificates of registries"
             ));
         }
-        let logins = settings.registry_logins.as_deref().map(NodeLogins::open);
         Ok(Self {
             endpoints: Endpoints::new(settings)?,
             certs: certs.unwrap_or_else(|| DOCKER_CERTS.into()),
-            logins: logins.transpose()?,
+            logins: settings.registry_logins.clone().map(NodeLogins),
             pauses: Arc::default(),
         })
+    }
+
+    /// Checks that the node's logins can be read. Blocks.
+    pub(crate) fn with_checked_logins(self) -> Result<Self, Error> {
+        self.logins.as_ref().map_or(Ok(()), NodeLogins::check)?;
+        Ok(self)
     }
 
     /// Runs an operation with each mirror of an image and then with its registry, until it succeeds.

@@ -167,3 +167,15 @@ async fn a_store_does_not_open_with_files_that_are_missing() {
         assert!(error.to_string().contains("missing"), "{error}");
     }
 }
+
+#[tokio::test]
+async fn a_public_image_is_looked_up_although_the_file_of_logins_is_gone() {
+    let node = Node::start(Login::None).await;
+    let settings = Settings {
+        registry_logins: Some(node.directory.path().join("gone")),
+        ..Settings::default()
+    };
+    let name = format!("{}/app:1", node.registry.host);
+    let found = skep_images::look_up(&name, &Credentials::Anonymous, &settings).await;
+    assert!(found.is_ok(), "{:?}", found.err());
+}
