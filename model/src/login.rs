@@ -106,6 +106,9 @@ impl Helper {
             let said = String::from_utf8_lossy(&output[..output.len().min(500)]);
             return match said.contains("credentials not found") {
                 true => Ok(None),
+                false if said.trim().is_empty() => Err(format!(
+                    "{program} has failed; see its standard error, which a node writes to its log"
+                )),
                 false => Err(format!("{program} has failed: {}", said.trim())),
             };
         }
@@ -172,6 +175,7 @@ mod tests {
             read(false, "credentials not found in native keychain"),
             Ok(None)
         );
+        assert!(read(false, "\n").unwrap_err().contains("standard error"));
         assert_eq!(
             read(false, "locked\n"),
             Err("p has failed: locked".to_owned())
