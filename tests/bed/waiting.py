@@ -10,6 +10,8 @@ T = TypeVar("T")
 
 # The limit of one wait in seconds. A lower one makes failures quicker while debugging.
 DEADLINE = float(os.environ.get("SKEP_BED_DEADLINE", "90"))
+# In the emulated machine, frequent checks would leave no time for anything else.
+LEAST_PAUSE = 0.7 if os.getenv("SKEP_BED_EMULATED") else 0
 FULL = os.environ.get("SKEP_CI_FULL") == "1"
 
 
@@ -25,7 +27,7 @@ def wait(what: str, condition: Callable[[], T | None], seconds: float = DEADLINE
             cause = error
         if time.monotonic() > deadline:
             raise TimeoutError(f"waited {seconds} s for {what}") from cause
-        time.sleep(pause)
+        time.sleep(max(pause, LEAST_PAUSE))
 
 
 class Load:
