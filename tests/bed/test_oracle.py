@@ -42,9 +42,12 @@ def targets(programs: Path) -> Iterator[list[Target]]:
 def test_a_container_behaves_as_on_the_engine(targets: list[Target], name: str) -> None:
     case = CASES[name]
     image(case.image)
+    chosen = targets[case.beyond_swarm :]
+    if os.getenv("SKEP_BED_PACKAGE"):
+        # The emulated machine is slow, and it changes nothing between the executor `docker` and its engine.
+        chosen = [chosen[0], *targets[2:]]
     with ThreadPoolExecutor() as threads:
-        outcomes = list(threads.map(lambda it: it.run(name, case), targets[case.beyond_swarm :]))
-    results = list(zip(targets[case.beyond_swarm :], outcomes, strict=True))
+        results = list(zip(chosen, threads.map(lambda it: it.run(name, case), chosen), strict=True))
     engine, oracle = results[0]
     assert oracle.ends == case.ends and case.shows in oracle, f"the case is wrong: {oracle} {engine.reason}"
 

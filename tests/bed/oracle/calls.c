@@ -16,6 +16,8 @@ static int is_skipped(long number) {
 #endif
     /* The filter looks at the arguments of these two. */
     if (number == SYS_socket || number == SYS_personality) return 1;
+    /* The kernel itself denies landlock_restrict_self where programs can gain rights, which another case compares. */
+    if (number == 446) return 1;
     return number == SYS_sync || number == SYS_vhangup || number == SYS_rt_sigreturn;
 }
 

@@ -27,9 +27,10 @@ DIFFERENCES = [
     Difference("`oci`", "A task starts although its syslog server is down.", {"syslog-is-down": "out"}),
     Difference(
         "`oci`",
-        "Changed options of a volume apply. If they would hide its local data, the task is rejected. Docker ignores them.",
+        "Changed options of a local volume apply. If they would hide its data, the task is rejected. Docker ignores them.",
         {"volume-gets-other-options": "2\n", "volume-with-data-gets-options": "refused"},
     ),
+    Difference("`oci`", "The volume of a plugin needs a name.", {"plugin-without-a-name": "refused"}),
     Difference("`oci`", "A container gets the groups that its CDI devices name.", {"cdi-groups": "44"}),
     Difference("`oci`", "A task with SELinux labels waits for an engine.", {"selinux-labels": "refused"}),
     Difference("all", "A config at `/etc/hosts` replaces that file.", {"config-replaces-a-file": "own"}),
@@ -46,8 +47,14 @@ DIFFERENCES = [
     ),
     Difference(
         "built-in runtime, cgroup v2",
-        "Only privileged containers have the capability `MKNOD`, and a device cannot be read-only.",
-        {"device-files": "denied", "device-read-only": "refused"},
+        "Only privileged containers have the capability `MKNOD` and device files in mounts. A device cannot be read-only.",
+        {
+            "inherited-state": "a00425fb",
+            "capabilities-of-user": "a00435fb",
+            "bind-of-the-root": "nodev",
+            "device-files": "denied",
+            "device-read-only": "refused",
+        },
     ),
 ]
 

@@ -1,5 +1,7 @@
 """Cases about the process of a container: its command, user, environment, signals and health."""
 
+import os
+
 from .case import Case, Json, tries
 
 ENV = "env | sed -E 's/^HOSTNAME=.{12,}/HOSTNAME=/' | sort"
@@ -8,6 +10,8 @@ WHO = "id; grep Groups /proc/self/status; echo HOME=$HOME"
 TRAPS = 'for s in 2 3 10 15 37; do trap "echo signal $s; exit 5" $s; done; echo ready; while :; do sleep 0.1; done'
 AWAIT_CHECK = "until [ -s /tmp/checked ]; do sleep 0.1; done; head -n 1 /tmp/checked"
 MILLI = 1_000_000
+# The start of a command counts, and takes seconds in the emulated machine.
+CHECK_TIMEOUT = (15_000 if os.getenv("SKEP_BED_EMULATED") else 1000) * MILLI
 
 
 def check(*test: str, **settings: int) -> Json:
@@ -115,7 +119,7 @@ CASES = {
     "check-that-hangs-is-ended": Case(
         "until [ $(cat /tmp/checks | wc -l) -ge 3 ]; do sleep 0.1; done 2>/dev/null; "
         + tries("kill -0 $(head -n 1 /tmp/checks)"),
-        {"Init": True} | check("CMD-SHELL", "echo $$ >>/tmp/checks; exec sleep 100", Timeout=1000 * MILLI),
+        {"Init": True} | check("CMD-SHELL", "echo $$ >>/tmp/checks; exec sleep 100", Timeout=CHECK_TIMEOUT),
         shows="denied",
     ),
     "secrets-and-configs": Case(
