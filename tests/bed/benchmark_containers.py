@@ -8,6 +8,8 @@ import re
 import statistics
 import time
 from collections import defaultdict
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 from oracle.image import image
@@ -47,29 +49,32 @@ def scale(target: Target, replicas: int) -> float:
     return seconds
 
 
+def measure(programs: Path, name: str) -> Iterator[tuple[str, float]]:
+    # The node is alone. Otherwise it would share the pages of its program with others.
+    with Bed(programs) as bed:
+        target = Target(bed, 1, name)
+        target.start()
+        target.node.run(
+            "docker network create --driver overlay --subnet 10.9.0.0/22 bench; docker service create --detach "
+            f"--name sleepers --replicas 0 --network bench --stop-signal KILL {image({})} sleep 100000"
+        )
+        for replicas in 1, 10, 200:
+            scale(target, 0)
+            seconds = scale(target, replicas)
+            # The measurement is repeated if a process ends meanwhile.
+            yield f"MB with {replicas}", wait("the memory", partial(megabytes, target))
+        yield "seconds for 200", seconds
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path, help="directory with optimised builds of swarmd and swarmctl")
     parser.add_argument("--rounds", type=int, default=3)
     arguments = parser.parse_args()
     results: dict[tuple[str, str], list[float]] = defaultdict(list)
-    with Bed(arguments.programs) as bed:
-        targets = [Target(bed, number, name) for number, name in enumerate(["stock", *RUNTIMES], 1)]
-        for target in targets:
-            target.start()
-            target.node.run(
-                "docker network create --driver overlay --subnet 10.9.0.0/22 bench; docker service create --detach "
-                f"--name sleepers --replicas 0 --network bench --stop-signal KILL {image({})} sleep 100000"
-            )
-        for _ in range(arguments.rounds):
-            for target in targets:
-                for replicas in 1, 10:
-                    scale(target, replicas)
-                    results[f"MB with {replicas}", target.name].append(megabytes(target))
-                scale(target, 0)
-                results["seconds for 200", target.name].append(scale(target, 200))
-                results["MB with 200", target.name].append(megabytes(target))
-                scale(target, 0)
+    for name in ["stock", *RUNTIMES] * arguments.rounds:
+        for what, value in measure(arguments.programs, name):
+            results[what, name].append(value)
     print("| measurement | node | median | range |\n|---|---|---|---|")
     for (what, name), values in sorted(results.items()):
         print(f"| {what} | {name} | {statistics.median(values):.1f} | {min(values):.1f} to {max(values):.1f} |")
