@@ -22,6 +22,8 @@ WITHOUT_IPVS = {
     "db": {"deploy": {"endpoint_mode": "dnsrr"}},
     "cache": {"deploy": {"endpoint_mode": "dnsrr"}},
 }
+# In the emulated machine, one health check takes about as long as the usual interval.
+RARE_CHECKS = {name: {"healthcheck": {"interval": "20s"}} for name in ("web", "app")}
 
 
 def probe(node: str | None = None, port: int | None = None, **settings: object) -> dict[str, Any]:
@@ -108,6 +110,9 @@ class Shop:
         if cluster.nodes[-1].kind == "stock" and not os.getenv("SKEP_BED_EMULATED"):
             cluster.manager.path("/run/more.yaml").write_text(json.dumps({"version": "3.8", "services": WITHOUT_IPVS}))
             self.entrances, files = cluster.nodes[:-1], f"{files} -c /run/more.yaml"
+        elif cluster.kind == "package":
+            cluster.manager.path("/run/more.yaml").write_text(json.dumps({"version": "3.8", "services": RARE_CHECKS}))
+            files = f"{files} -c /run/more.yaml"
         # The request fails if the manager changes the node at the same time.
         wait("the label", lambda: cluster.docker("node update --label-add shop=data node1"))
         cluster.manager.run("echo beeswax | docker secret create shop_db_password -")

@@ -1,5 +1,6 @@
 """The shop of examples/shop, on three managers. With several kinds of node, only the first one is a manager."""
 
+import os
 from functools import partial
 
 import pytest
@@ -8,7 +9,10 @@ from stacks import Shop
 from waiting import FULL, Load, wait
 
 KINDS = "oci,docker,oci+docker+stock"
-UPDATES, REQUESTS = (20, 50_000) if FULL else (2, 1000)
+UPDATES, REQUESTS, PAUSE = (20, 50_000, 0.005) if FULL else (2, 1000, 0.03)
+if os.getenv("SKEP_BED_EMULATED"):
+    # More requests leave the nodes no processor time to withdraw a task within their five seconds.
+    UPDATES, REQUESTS, PAUSE = 2, 100, 1.5
 
 
 @pytest.fixture(scope="module")
@@ -55,7 +59,7 @@ def test_a_drain_and_updates_lose_no_request(cluster: Cluster, shop: Shop) -> No
     # A drain stops tasks before their replacements run. So each service needs a replica on another node.
     drained = max(cluster.nodes[1:], key=lambda node: (node.kind == "stock", sum(tasks_on(node))))
     assert max(tasks_on(drained)) == 1
-    with Load(*(partial(shop.call, node) for node in shop.entrances), pause=0.005 if FULL else 0.03) as load:
+    with Load(*(partial(shop.call, node) for node in shop.entrances), pause=PAUSE) as load:
         load.advance(10)
         wait("the drain", lambda: cluster.docker(f"node update --availability drain {drained}"))
         wait("the moved tasks", lambda: not any(tasks_on(drained)))
