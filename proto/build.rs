@@ -21,20 +21,23 @@ const FILES: [&str; 12] = [
 ];
 
 /// The files of our own package, with messages that SwarmKit does not have.
-const OWN_FILES: [&str; 8] = [
+const OWN_FILES: [&str; 11] = [
+    "backup",
     "checkpoint",
     "explain",
     "forecast",
     "network",
     "node",
+    "node_call",
     "raft_status",
     "raft_stream",
     "takeover",
+    "volume",
 ];
 
 /// Messages with secrets. `src/hidden.rs` implements their `Debug`. A name without a leading dot does not
 /// include the messages that are declared inside of the message.
-const HIDING: [&str; 16] = [
+const HIDING: [&str; 20] = [
     "docker.swarmkit.v1.AcceptancePolicy.RoleAdmissionPolicy.Secret",
     "docker.swarmkit.v1.CAConfig",
     "docker.swarmkit.v1.ContainerSpec.PullOptions",
@@ -49,6 +52,10 @@ const HIDING: [&str; 16] = [
     "docker.swarmkit.v1.SecretSpec",
     "docker.swarmkit.v1.StreamRaftMessageRequest",
     "skep.v1.CheckpointChunk",
+    "skep.v1.CreateBackupRequest",
+    "skep.v1.CreateBackupResponse",
+    "skep.v1.CreateLocalVolumeRequest",
+    "skep.v1.ImportLocalVolumeRequest",
     "skep.v1.RaftMessage",
     "skep.v1.UnlockRequest",
 ];
@@ -81,6 +88,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Clones share the payloads of secrets, certificates and Raft messages.
         .bytes(".")
         .skip_debug(HIDING)
+        .enum_attribute("skep.v1.NodeCall.call", "#[non_exhaustive]")
         .codec_path("crate::codec::OwnCodec")
         .extern_path(
             format!(".{PACKAGE}.{SHARED}"),

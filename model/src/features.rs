@@ -31,8 +31,18 @@ pub const NULL_OPTIONS: &str = "null-options";
 /// As a manager, the node refuses the labels of [`host_access`](crate::host_access) to teams, and places tasks by them.
 pub const HOST_ACCESS: &str = "host-access";
 
+/// As a leader, the node keeps tasks with their [local volumes](crate::volume).
+pub const VOLUMES: &str = "volumes";
+
 /// The features of this version.
-pub const ALL: &[&str] = &[MODES, ISOLATION, NETWORKS, NULL_OPTIONS, HOST_ACCESS];
+pub const ALL: &[&str] = &[
+    MODES,
+    ISOLATION,
+    NETWORKS,
+    NULL_OPTIONS,
+    HOST_ACCESS,
+    VOLUMES,
+];
 
 /// Whether the node runs a version of Skep without this feature. That is false for Docker engines.
 pub fn lacks(node: &Node, feature: &str) -> bool {

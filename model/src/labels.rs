@@ -29,6 +29,9 @@ pub const PREDEFINED: &str = "com.docker.swarm.predefined";
 /// The label of the network `host` in a cluster that has received its ingress network in an upgrade.
 pub const HAD_INGRESS: &str = "skep.had-ingress";
 
+/// The label of a cluster that was restored from a backup, with the time of that backup. It changes no node meanwhile.
+pub const RESTORED: &str = "skep.restored";
+
 /// The start of the names of all labels.
 const PREFIX: &str = "skep.";
 
@@ -110,6 +113,8 @@ settings! {
         "The tasks of a node that is down are replaced only after this time.";
     STOP_WHEN_ISOLATED: Duration = executor::STOP_WHEN_ISOLATED, Service,
         "A task stops by itself if its node has not reached the managers for this time.";
+    START_EMPTY: bool = "skep.volumes.start-empty", Service,
+        "A task whose node is not available starts on another one, without the data of its local volumes.";
     STRATEGY: Strategy = skep_proto::placement::STRATEGY, Service | Cluster,
         "The order in which nodes receive tasks. The cluster's value is the default of all services.";
     CONSTRAINTS: Vec<Rule<Subject>> = skep_proto::placement::CONSTRAINTS, Service,

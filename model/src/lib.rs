@@ -25,3 +25,4 @@ pub mod team;
 pub mod template;
 pub mod units;
 pub mod validate;
+pub mod volume;

@@ -44,6 +44,21 @@ pub struct Node {
     pub architecture: String,
 }
 
+impl From<&v1::Node> for Node {
+    fn from(node: &v1::Node) -> Self {
+        let description = node.description.as_ref();
+        let platform = description
+            .and_then(|it| it.platform.clone())
+            .unwrap_or_default();
+        Self {
+            id: node.id.clone(),
+            hostname: crate::node::hostname(node).to_owned(),
+            os: platform.os,
+            architecture: platform.architecture,
+        }
+    }
+}
+
 /// The reason why a template cannot be expanded. It never contains the value of a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -83,6 +98,12 @@ pub fn check_payload(data: &[u8]) -> Result<(), Error> {
     }
     let functions = functions::of_payload(Vec::new(), Arc::new(Nothing));
     engine::parse(&bytes::to_text(data), &functions).map(drop)
+}
+
+/// Expands a single value of a task, such as the name of a volume.
+pub fn expand_value(text: &str, task: &v1::Task, node: &Node) -> Result<String, Error> {
+    let expanded = engine::expand(text.as_bytes(), &context(task, node), functions::of_task())?;
+    Ok(String::from_utf8_lossy(&expanded).into_owned())
 }
 
 /// Expands a template that can use these fields, such as the tag of a log.

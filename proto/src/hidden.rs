@@ -7,7 +7,10 @@
 use std::fmt;
 
 use crate::{
-    skep::{CheckpointChunk, RaftMessage, UnlockRequest},
+    skep::{
+        CheckpointChunk, CreateBackupRequest, CreateBackupResponse, CreateLocalVolumeRequest,
+        ImportLocalVolumeRequest, RaftMessage, UnlockRequest,
+    },
     v1::{
         CaConfig, EncryptionKey, GetUnlockKeyResponse, IssueNodeCertificateRequest, JoinTokens,
         MaybeEncryptedRecord, ProcessRaftMessageRequest, RootCa, RootRotation, SecretSpec,
@@ -43,8 +46,12 @@ macro_rules! hide {
 hide! {
     CaConfig { node_cert_expiry external_cas signing_ca_cert force_rotate | signing_ca_key }
     CheckpointChunk { transfer_id size | data }
+    CreateBackupRequest { | key }
+    CreateBackupResponse { | key data }
+    CreateLocalVolumeRequest { name node_id labels | options }
     EncryptionKey { subsystem algorithm lamport_time | key }
     GetUnlockKeyResponse { version | unlock_key }
+    ImportLocalVolumeRequest { name node_id | data }
     IssueNodeCertificateRequest { role csr availability | token }
     JoinTokens { | worker manager }
     MaybeEncryptedRecord { algorithm nonce | data }

@@ -55,7 +55,8 @@ const ROOTS: &[Root] = &roots! {
         InternalRaftRequest IssueNodeCertificateRequest MaybeEncryptedRecord
         ProcessRaftMessageRequest Secret Service SessionMessage Snapshot StreamRaftMessageRequest
         Task UpdateClusterRequest UpdateServiceRequest WatchMessage;
-    "skep.v1" skep: CheckpointChunk RaftMessage UnlockRequest;
+    "skep.v1" skep: CheckpointChunk CreateBackupRequest CreateBackupResponse
+        ImportLocalVolumeRequest RaftMessage UnlockRequest;
 };
 
 fn pool() -> DescriptorPool {

@@ -15,7 +15,7 @@ pub struct Rpc {
     pub answered_by: AnsweredBy,
     /// The type of the call.
     pub call: CallType,
-    /// Whether the call transfers the logs or the checkpoints of tasks. A reader may pause for hours, so they
+    /// Whether the call transfers logs, checkpoints or volumes. A reader may pause for hours, so they
     /// need a connection of their own.
     pub carries_data: bool,
 }
@@ -80,9 +80,12 @@ impl Rpc {
         matches!(self.call, CallType::ServerStream | CallType::ClientStream)
     }
 
-    /// Whether a user changes the cluster with the call.
+    /// Whether a user changes the cluster with the call, or takes data out of it.
     pub fn is_change(&self) -> bool {
-        let verbs = ["Create", "Update", "Remove", "Restore", "Move"];
+        let verbs = [
+            "Create", "Update", "Remove", "Restore", "Move", "Use", "Bind", "Export", "Import",
+            "Resume",
+        ];
         matches!(self.callers, Callers::Managers | Callers::LocalUsers)
             && verbs.iter().any(|verb| self.method.starts_with(verb))
     }
@@ -255,6 +258,25 @@ static RPCS: &[(&str, &[Rpc])] = {
         rpc("ReportCommand",         Nodes, Leader, Unary),
         rpc("SendCheckpoint",        Nodes, Leader, ClientStream).with_data(),
         rpc("ReceiveCheckpoint",     Nodes, Leader, ServerStream).with_data(),
+    ]),
+    ("skep.v1.NodeCalls", &[
+        rpc("ListenCalls",           Nodes, Leader, ServerStream),
+        rpc("AnswerCall",            Nodes, Leader, Unary),
+    ]),
+    ("skep.v1.LocalVolumes", &[
+        rpc("ListLocalVolumes",      Managers, LeaderForSocket, Unary),
+        rpc("CreateLocalVolume",     Managers, LeaderForSocket, Unary),
+        rpc("RemoveLocalVolume",     Managers, LeaderForSocket, Unary),
+        rpc("UseLocalVolume",        Managers, LeaderForSocket, Unary),
+        rpc("BindLocalVolumes",      Managers, LeaderForSocket, Unary),
+        rpc("MoveLocalVolume",       Managers, LeaderForSocket, ServerStream),
+        rpc("ExportLocalVolume",     Managers, LeaderForSocket, ServerStream).with_data(),
+        rpc("ImportLocalVolume",     Managers, LeaderForSocket, ClientStream).with_data(),
+    ]),
+    ("skep.v1.Backups", &[
+        rpc("CreateBackup",          Managers, LeaderForSocket, ServerStream).with_data(),
+        rpc("CompareWithNodes",      Managers, LeaderForSocket, Unary),
+        rpc("ResumeCluster",         Managers, LeaderForSocket, Unary),
     ]),
     ("skep.v1.Overlays", &[
         rpc("WatchTable",         Nodes,    Receiver, ServerStream),
