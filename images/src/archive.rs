@@ -35,6 +35,8 @@ pub(crate) struct Entry {
     pub(crate) changed: (i64, i64),
     pub(crate) attributes: Vec<(Vec<u8>, Vec<u8>)>,
     pub(crate) sparse: Option<Sparse>,
+    /// The major and the minor number of a device.
+    pub(crate) device: (u32, u32),
 }
 
 /// The entries of an archive.
@@ -345,6 +347,7 @@ fn entry(
         id.and_then(|id| u32::try_from(id).ok())
             .ok_or_else(|| wrong(what))
     };
+    let number = |read: io::Result<Option<u32>>| read.ok().flatten().unwrap_or(0);
     let changed = extension
         .changed
         .or_else(|| Some((field(&fields.mtime)?, 0)));
@@ -361,6 +364,7 @@ fn entry(
             .unwrap_or_default(),
         attributes: extension.attributes,
         sparse: None,
+        device: (number(header.device_major()), number(header.device_minor())),
         path,
         link,
         kind,

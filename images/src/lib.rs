@@ -51,6 +51,7 @@ pub mod testing;
 mod tree;
 mod unpack;
 mod user;
+pub mod volume;
 
 pub use config::{HealthCheck, ImageConfig};
 pub use error::Error;

@@ -1,11 +1,15 @@
-//! Packs a directory as a layer. It is the reverse of [`unpack`](crate::unpack).
+//! Packs a directory as a layer, or as the archive of a volume. It is the reverse of [`unpack`](crate::unpack).
+
+mod sparse;
 
 use std::{
     collections::HashMap,
     ffi::{CStr, CString, OsStr},
-    fs::File,
     io::{self, Write},
-    os::{fd::OwnedFd, unix::ffi::OsStrExt as _},
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::ffi::OsStrExt as _,
+    },
     path::{Path, PathBuf},
 };
 
@@ -31,15 +35,18 @@ pub(crate) fn pack(
     is_whole: bool,
     out: impl Write,
 ) -> Result<(), Error> {
-    let mut packer = Packer {
-        archive: Builder::new(out),
-        marks,
-        links: HashMap::new(),
-    };
+    let mut packer = Packer::new(Some(marks), out);
     packer.directory(&directory, Path::new(""), 0)?;
     if is_whole {
         packer.mark(Path::new(""), b".wh..wh..opq")?;
     }
+    packer.archive.finish().map_err(written)
+}
+
+/// Writes the content of a volume to `out`, with devices, holes and all attributes. Sockets are left out.
+pub(crate) fn pack_volume(directory: OwnedFd, out: impl Write) -> Result<(), Error> {
+    let mut packer = Packer::new(None, out);
+    packer.directory(&directory, Path::new(""), 0)?;
     packer.archive.finish().map_err(written)
 }
 
@@ -50,12 +57,28 @@ fn written(error: io::Error) -> Error {
 
 struct Packer<W: Write> {
     archive: Builder<W>,
-    marks: Marks,
-    /// The first path seen for each hard-linked file, by inode.
-    links: HashMap<u64, PathBuf>,
+    /// `None` for a volume, in which no file has a special meaning.
+    marks: Option<Marks>,
+    /// The first path seen for each hard-linked file, by device and inode.
+    links: HashMap<(u64, u64), PathBuf>,
 }
 
 impl<W: Write> Packer<W> {
+    fn new(marks: Option<Marks>, out: W) -> Self {
+        Self {
+            archive: Builder::new(out),
+            marks,
+            links: HashMap::new(),
+        }
+    }
+
+    fn attributes(&self, file: impl AsFd) -> io::Result<Vec<(CString, Vec<u8>)>> {
+        match self.marks {
+            Some(_) => tree::attributes(file, tree::is_content),
+            None => tree::attributes(file, tree::is_portable),
+        }
+    }
+
     fn directory(&mut self, directory: &OwnedFd, path: &Path, depth: usize) -> Result<(), Error> {
         let failed = |error: io::Error| Error::io(format!("cannot read {path:?}"), error);
         if depth >= MAX_DEPTH {
@@ -64,7 +87,7 @@ impl<W: Write> Packer<W> {
             ));
         }
         let stat = fs::fstat(directory).map_err(|error| failed(error.into()))?;
-        let attributes = tree::attributes(directory).map_err(failed)?;
+        let attributes = self.attributes(directory).map_err(failed)?;
         self.add(
             EntryType::Directory,
             path,
@@ -74,7 +97,7 @@ impl<W: Write> Packer<W> {
             0,
         )?;
         // The root directory is marked as opaque only if `is_whole` is set.
-        if depth > 0 && self.marks.is_opaque(directory) {
+        if depth > 0 && self.marks.is_some_and(|it| it.is_opaque(directory)) {
             self.mark(path, b".wh..wh..opq")?;
         }
         for name in tree::names(directory).map_err(failed)? {
@@ -97,46 +120,54 @@ impl<W: Write> Packer<W> {
         depth: usize,
     ) -> Result<(), Error> {
         let failed = |error: io::Error| Error::io(format!("cannot read {path:?}"), error);
-        if name.to_bytes().starts_with(b".wh.") {
+        let is_layer = self.marks.is_some();
+        if is_layer && name.to_bytes().starts_with(b".wh.") {
             return Err(invalid!(
                 "{path:?} has a name that means a deleted file in a layer; rename it"
             ));
         }
-        if tree::is_whiteout(stat) {
+        if is_layer && tree::is_whiteout(stat) {
             let mark = [b".wh.", name.to_bytes()].concat();
             return self.mark(path.parent().unwrap_or(Path::new("")), &mark);
         }
         let kind = tree::kind(stat);
         if kind == FileType::Directory {
-            let child = tree::open_directory(parent, name).map_err(failed)?;
-            return self.directory(&child, path, depth + 1);
+            return match tree::open_directory(parent, name) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                child => self.directory(&child.map_err(failed)?, path, depth + 1),
+            };
         }
         if kind == FileType::Socket {
             return Ok(());
         }
         if stat.st_nlink > 1 {
-            if let Some(first) = self.links.get(&stat.st_ino) {
+            if let Some(first) = self.links.get(&(stat.st_dev, stat.st_ino)) {
                 let mut header = header(EntryType::Link, stat, 0);
                 return self
                     .archive
                     .append_link(&mut header, path, first)
                     .map_err(written);
             }
-            self.links.insert(stat.st_ino, path.to_owned());
+            self.links
+                .insert((stat.st_dev, stat.st_ino), path.to_owned());
         }
         match kind {
             FileType::RegularFile => {
-                let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                let file = fs::openat(parent, name, flags, Mode::empty());
-                let mut file = file.map(File::from).map_err(|error| failed(error.into()))?;
-                let attributes = tree::attributes(&file).map_err(failed)?;
+                let Some((mut file, stat)) = tree::open_file(parent, name).map_err(failed)? else {
+                    self.links.remove(&(stat.st_dev, stat.st_ino));
+                    return Ok(());
+                };
+                let (stat, attributes) = (&stat, self.attributes(&file).map_err(failed)?);
                 let size = u64::try_from(stat.st_size).unwrap_or(0);
+                if !is_layer && let Some(parts) = sparse::parts(&file, size).map_err(failed)? {
+                    return self.add_sparse(path, stat, &attributes, &file, &parts);
+                }
                 self.add(EntryType::Regular, path, stat, &attributes, &mut file, size)
             }
             FileType::Symlink => {
                 let target = fs::readlinkat(parent, name, Vec::new());
                 let target = target.map_err(|error| failed(error.into()))?;
-                self.times(stat, &[])?;
+                self.extend(stat, &[], &[])?;
                 let mut header = header(EntryType::Symlink, stat, 0);
                 let target = Path::new(OsStr::from_bytes(target.as_bytes()));
                 self.archive
@@ -144,9 +175,13 @@ impl<W: Write> Packer<W> {
                     .map_err(written)
             }
             FileType::Fifo => self.add(EntryType::Fifo, path, stat, &[], &mut io::empty(), 0),
-            _ => Err(invalid!(
+            _ if is_layer => Err(invalid!(
                 "{path:?} is a device, which a layer cannot contain"
             )),
+            FileType::BlockDevice => {
+                self.add(EntryType::Block, path, stat, &[], &mut io::empty(), 0)
+            }
+            _ => self.add(EntryType::Char, path, stat, &[], &mut io::empty(), 0),
         }
     }
 
@@ -159,8 +194,16 @@ impl<W: Write> Packer<W> {
         content: &mut dyn io::Read,
         size: u64,
     ) -> Result<(), Error> {
-        self.times(stat, attributes)?;
+        self.extend(stat, attributes, &[])?;
         let mut header = header(kind, stat, size);
+        if matches!(kind, EntryType::Block | EntryType::Char) {
+            header
+                .set_device_major(fs::major(stat.st_rdev))
+                .map_err(written)?;
+            header
+                .set_device_minor(fs::minor(stat.st_rdev))
+                .map_err(written)?;
+        }
         let path = if path.as_os_str().is_empty() {
             Path::new("./")
         } else {
@@ -174,8 +217,13 @@ impl<W: Write> Packer<W> {
             .map_err(written)
     }
 
-    /// Writes the fields that the next header has no room for: the exact time and the extended attributes.
-    fn times(&mut self, stat: &Stat, attributes: &[(CString, Vec<u8>)]) -> Result<(), Error> {
+    /// Writes the fields that the next header has no room for: the exact time, the extended attributes, and `more`.
+    fn extend(
+        &mut self,
+        stat: &Stat,
+        attributes: &[(CString, Vec<u8>)],
+        more: &[(&str, &[u8])],
+    ) -> Result<(), Error> {
         let time = format!("{}.{:09}", stat.st_mtime.max(0), stat.st_mtime_nsec);
         let mut fields = vec![("mtime".to_owned(), time.into_bytes())];
         for (name, value) in attributes {
@@ -186,7 +234,8 @@ impl<W: Write> Packer<W> {
         }
         let fields = fields
             .iter()
-            .map(|(key, value)| (key.as_str(), value.as_slice()));
+            .map(|(key, value)| (key.as_str(), value.as_slice()))
+            .chain(more.iter().copied());
         self.archive.append_pax_extensions(fields).map_err(written)
     }
 
@@ -207,7 +256,10 @@ impl<W: Write> Packer<W> {
 }
 
 fn header(kind: EntryType, stat: &Stat, size: u64) -> Header {
-    let mut header = Header::new_gnu();
+    fill(Header::new_gnu(), kind, stat, size)
+}
+
+fn fill(mut header: Header, kind: EntryType, stat: &Stat, size: u64) -> Header {
     header.set_entry_type(kind);
     header.set_mode(stat.st_mode & 0o7777);
     header.set_uid(stat.st_uid.into());

@@ -6,12 +6,12 @@ use std::{
     ffi::{CStr, CString},
     fs::File,
     io,
-    os::fd::{AsFd, BorrowedFd, OwnedFd},
+    os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd},
 };
 
 use rustix::{
     fs::{
-        self, AtFlags, Dir, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid,
+        self, AtFlags, Dir, FileType, Gid, Mode, OFlags, SeekFrom, Stat, Timespec, Timestamps, Uid,
         XattrFlags,
     },
     io::Errno,
@@ -65,6 +65,46 @@ pub(crate) fn open_directory(parent: impl AsFd, name: &CStr) -> io::Result<Owned
     Ok(fs::openat(parent, name, flags, Mode::empty())?)
 }
 
+/// Opens a regular file for reading. Returns `None` if a running container has removed or replaced it.
+pub(crate) fn open_file(parent: impl AsFd, name: &CStr) -> io::Result<Option<(File, Stat)>> {
+    // The type is checked first, because opening a device or a FIFO has effects.
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let found = match fs::openat(parent, name, flags, Mode::empty()) {
+        Err(Errno::NOENT) => return Ok(None),
+        found => found?,
+    };
+    let stat = fs::fstat(&found)?;
+    if kind(&stat) != FileType::RegularFile {
+        return Ok(None);
+    }
+    let path = format!("/proc/self/fd/{}", found.as_raw_fd());
+    let open = |flags| {
+        fs::open(
+            &path,
+            flags | OFlags::RDONLY | OFlags::CLOEXEC,
+            Mode::empty(),
+        )
+    };
+    let file = open(OFlags::NOATIME).or_else(|_| open(OFlags::empty()))?;
+    Ok(Some((file.into(), stat)))
+}
+
+/// Returns the start and the end of the first data in a range of a file. The remainder of a file is holes.
+pub(crate) fn next_data(file: &File, from: u64, to: u64) -> io::Result<Option<(u64, u64)>> {
+    if from >= to {
+        return Ok(None);
+    }
+    let found = fs::seek(file, SeekFrom::Data(from))
+        .and_then(|start| Ok((start, fs::seek(file, SeekFrom::Hole(start))?)));
+    match found {
+        Ok((start, end)) => {
+            Ok((start < to).then_some((start, end.clamp(start + 1, to.max(start + 1)))))
+        }
+        Err(Errno::NXIO) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// Returns the metadata of a directory entry, or `None` if it does not exist.
 pub(crate) fn look(parent: impl AsFd, name: &CStr) -> io::Result<Option<Stat>> {
     match fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
@@ -112,6 +152,11 @@ pub(crate) fn is_content(attribute: &[u8]) -> bool {
     user || attribute == b"security.capability" || attribute.starts_with(b"system.posix_acl_")
 }
 
+/// Returns whether an extended attribute belongs to the content of a volume. Each host has its own SELinux labels.
+pub(crate) fn is_portable(attribute: &[u8]) -> bool {
+    attribute != b"security.selinux"
+}
+
 /// Sets an extended attribute. Skips it if the file system does not support it, or if a non-root user may not set it.
 pub(crate) fn set_attribute(file: impl AsFd, name: &CStr, value: &[u8]) -> io::Result<()> {
     match fs::fsetxattr(file, name, value, XattrFlags::empty()) {
@@ -121,24 +166,32 @@ pub(crate) fn set_attribute(file: impl AsFd, name: &CStr, value: &[u8]) -> io::R
     }
 }
 
-/// Returns the extended attributes of an open file or directory that belong to the content of an image.
-pub(crate) fn attributes(file: impl AsFd) -> io::Result<Vec<(CString, Vec<u8>)>> {
-    let mut list = [0u8; 64 * 1024];
-    let length = match fs::flistxattr(&file, &mut list) {
-        Ok(length) => length,
-        Err(Errno::NOTSUP) => 0,
-        Err(error) => return Err(error.into()),
-    };
+/// Returns the wanted extended attributes of an open file or directory.
+pub(crate) fn attributes(
+    file: impl AsFd,
+    is_wanted: fn(&[u8]) -> bool,
+) -> io::Result<Vec<(CString, Vec<u8>)>> {
+    // Most files have none. An empty buffer would not do, because rustix limits the result to its length.
+    if matches!(
+        fs::flistxattr(&file, &mut [0u8; 1]),
+        Ok(0) | Err(Errno::NOTSUP)
+    ) {
+        return Ok(Vec::new());
+    }
+    let mut list = vec![0u8; 64 * 1024];
+    let length = fs::flistxattr(&file, &mut list[..])?;
     let mut attributes = Vec::new();
     for name in list[..length].split_inclusive(|byte| *byte == 0) {
         let Ok(name) = CStr::from_bytes_with_nul(name) else {
             continue;
         };
-        if is_content(name.to_bytes()) {
+        if is_wanted(name.to_bytes()) {
             let mut value = vec![0u8; 64 * 1024];
-            let length = fs::fgetxattr(&file, name, &mut value[..])?;
-            value.truncate(length);
-            attributes.push((name.to_owned(), value));
+            match fs::fgetxattr(&file, name, &mut value[..]) {
+                // A running container has removed it.
+                Err(Errno::NODATA) => {}
+                length => attributes.push((name.to_owned(), value[..length?].to_vec())),
+            }
         }
     }
     Ok(attributes)
@@ -156,7 +209,7 @@ pub(crate) fn copy_attributes(from: impl AsFd, to: impl AsFd, marks: Marks) -> i
         )?;
     }
     fs::fchmod(to, Mode::from_raw_mode(stat.st_mode))?;
-    for (name, value) in attributes(from)? {
+    for (name, value) in attributes(from, is_content)? {
         set_attribute(to, &name, &value)?;
     }
     Ok(fs::futimens(to, &times(&stat))?)
@@ -262,7 +315,12 @@ fn merge_directory(
 }
 
 /// Creates a hard link to the file at a path below `root`.
-fn link(root: &OwnedFd, path: &[CString], into: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
+pub(crate) fn link(
+    root: &OwnedFd,
+    path: &[CString],
+    into: BorrowedFd<'_>,
+    name: &CStr,
+) -> io::Result<()> {
     let Some((last, directories)) = path.split_last() else {
         return Err(io::ErrorKind::NotFound.into());
     };

@@ -5,6 +5,8 @@
 //! resolved with the layer as the root. As in Docker, links of lower layers are not followed: a directory hides them.
 
 mod metadata;
+mod paths;
+mod volume;
 
 use std::{
     collections::HashSet,
@@ -21,6 +23,7 @@ use rustix::{
 };
 use tar::EntryType;
 
+use self::paths::{clean, memory, names};
 use crate::{
     Error, Limits,
     archive::{Entries, Entry, read_over},
@@ -46,6 +49,8 @@ pub(crate) enum Origin {
     Image,
     /// The changes of a container, from [`pack`](crate::pack). They must be restored exactly, including the root.
     Container,
+    /// The content of a volume. No name has a special meaning, and no path may be absolute or contain a link.
+    Volume,
 }
 
 /// The settings and limits for unpacking.
@@ -93,7 +98,7 @@ pub(crate) fn unpack(
         let added = layer.add(&entry, &mut entries.content());
         added.map_err(|error| error.of(format!("{:?}", String::from_utf8_lossy(&entry.path))))?;
     }
-    if rules.origin == Origin::Container && !entries.has_end_marker() {
+    if rules.origin != Origin::Image && !entries.has_end_marker() {
         return Err(invalid!("the archive is not complete"));
     }
     layer.set_times()?;
@@ -134,6 +139,9 @@ struct Layer<'a> {
 
 impl Layer<'_> {
     fn add(&mut self, entry: &Entry, content: &mut impl Read) -> Result<(), Error> {
+        if self.rules.origin == Origin::Volume {
+            return self.add_to_volume(entry, content);
+        }
         let names = clean(&entry.path)?;
         // Old versions of Docker stored files of their own with this prefix.
         let own = |name: &CString| name.to_bytes().starts_with(b".wh..wh.");
@@ -156,6 +164,17 @@ impl Layer<'_> {
         if let Some(hidden) = name.to_bytes().strip_prefix(b".wh.") {
             return self.hide(&parent, hidden);
         }
+        self.create(entry, content, &parent, name)
+    }
+
+    fn create(
+        &mut self,
+        entry: &Entry,
+        content: &mut impl Read,
+        parent: &Parent,
+        name: &CStr,
+    ) -> Result<(), Error> {
+        let failed = |error| Error::io("cannot be created", error);
         match entry.kind {
             EntryType::Directory => {
                 let (directory, _) = self.make_directory(&parent.handle, name).map_err(failed)?;
@@ -166,7 +185,7 @@ impl Layer<'_> {
             EntryType::Regular => {
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
                 let mode = Mode::RUSR | Mode::WUSR;
-                let file = self.replace(&parent, name, |handle, name| {
+                let file = self.replace(parent, name, |handle, name| {
                     fs::openat(handle, name, flags | OFlags::NOFOLLOW, mode)
                 })?;
                 let mut file = File::from(file);
@@ -174,22 +193,22 @@ impl Layer<'_> {
                 self.describe(&file.into(), entry)
             }
             EntryType::Symlink => {
-                self.replace(&parent, name, |handle, name| {
+                self.replace(parent, name, |handle, name| {
                     fs::symlinkat(&*entry.link, handle, name)
                 })?;
-                self.describe_name(&parent, name, entry)
+                self.describe_name(parent, name, entry)
             }
             EntryType::Fifo => {
-                self.replace(&parent, name, |handle, name| {
+                self.replace(parent, name, |handle, name| {
                     fs::mknodat(handle, name, FileType::Fifo, Mode::empty(), 0)
                 })?;
-                self.describe_name(&parent, name, entry)?;
+                self.describe_name(parent, name, entry)?;
                 let mode = Mode::from_raw_mode(entry.mode);
                 let set = fs::chmodat(&parent.handle, name, mode, AtFlags::empty());
                 set.map_err(|error| failed(error.into()))
             }
-            EntryType::Link => self.link(entry, &parent, name),
-            EntryType::Char | EntryType::Block => self.leave_out_device(&parent, name),
+            EntryType::Link => self.link(entry, parent, name),
+            EntryType::Char | EntryType::Block => self.leave_out_device(parent, name),
             EntryType::GNUSparse => Err(invalid!(
                 "sparse files need the pax format; use `tar --format=pax`"
             )),
@@ -249,7 +268,9 @@ impl Layer<'_> {
         tree::remove(parent.as_fd(), name)?;
         fs::mkdirat(parent, name, mode)?;
         let directory = tree::open_directory(parent, name)?;
-        self.rules.marks.set_opaque(&directory)?;
+        if self.rules.origin != Origin::Volume {
+            self.rules.marks.set_opaque(&directory)?;
+        }
         Ok((directory, true))
     }
 
@@ -375,6 +396,9 @@ impl Layer<'_> {
             };
             match tree::kind(&found.stat) {
                 FileType::Directory => {}
+                FileType::Symlink if self.rules.origin == Origin::Volume => {
+                    return Err(invalid!("its path leads through a link"));
+                }
                 FileType::Symlink => {
                     links += 1;
                     if links > MAX_LINKS {
@@ -460,34 +484,4 @@ impl Layer<'_> {
         }
         Ok(())
     }
-}
-
-/// Splits a path into components. An absolute path starts at the root of the image.
-fn names(path: &[u8]) -> Result<Vec<CString>, Error> {
-    let parts = path.split(|byte| *byte == b'/');
-    let parts = parts.filter(|name| !matches!(*name, b"" | b"."));
-    let names =
-        parts.map(|name| CString::new(name).map_err(|_| invalid!("it contains a zero byte")));
-    names.collect()
-}
-
-/// Splits the path of an entry, and resolves `..` without regard to links, as Docker does.
-fn clean(path: &[u8]) -> Result<Vec<CString>, Error> {
-    let mut cleaned = Vec::new();
-    for name in names(path)? {
-        if name.to_bytes() != b".." {
-            cleaned.push(name);
-        } else if cleaned.pop().is_none() {
-            return Err(invalid!("the path leads out of the image with `..`"));
-        }
-    }
-    Ok(cleaned)
-}
-
-/// Estimates the bytes that a path takes in a collection.
-fn memory(path: &[CString]) -> usize {
-    path.iter()
-        .map(|name| name.as_bytes().len() + 32)
-        .sum::<usize>()
-        + 64
 }

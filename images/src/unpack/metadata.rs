@@ -12,7 +12,7 @@ use rustix::{
 };
 use tar::EntryType;
 
-use super::{Layer, Parent, memory};
+use super::{Layer, Origin, Parent, memory};
 use crate::{
     Error,
     archive::Entry,
@@ -53,8 +53,12 @@ impl Layer<'_> {
             mode |= if is_directory { 0o700 } else { 0o400 };
         }
         fs::fchmod(file, Mode::from_raw_mode(mode)).map_err(failed)?;
+        let is_wanted = match self.rules.origin {
+            Origin::Volume => tree::is_portable,
+            Origin::Image | Origin::Container => tree::is_content,
+        };
         for (name, value) in &entry.attributes {
-            if let (true, Ok(name)) = (tree::is_content(name), CString::new(&**name)) {
+            if let (true, Ok(name)) = (is_wanted(name), CString::new(&**name)) {
                 let set = tree::set_attribute(file, &name, value);
                 set.map_err(|error| {
                     Error::io(format!("its attribute {name:?} cannot be set"), error)
@@ -91,6 +95,9 @@ impl Layer<'_> {
     pub(super) fn set_times(&self) -> Result<(), Error> {
         let failed = |error| Error::io("the time of a directory cannot be set", error);
         for (path, times) in &self.times {
+            if path.is_empty() {
+                fs::futimens(&self.own, times).map_err(|error| failed(error.into()))?;
+            }
             // A later entry can have replaced the directory.
             let found = find_in(&self.own, path, self.rules.marks).map_err(failed)?;
             if let (Search::Found(found), Some(name)) = (found, path.last()) {
