@@ -34,12 +34,14 @@ pub mod networks;
 mod orphans;
 mod reaper;
 pub mod reconciler;
+pub mod restored;
 mod scheduler;
 mod services;
 mod simulation;
 mod slot_id;
 pub mod time;
 mod unavailable;
+pub mod volumes;
 
 #[cfg(test)]
 mod convergence;

@@ -12,6 +12,7 @@ mod sides;
 mod takeover;
 mod trial;
 mod updates;
+mod volumes;
 mod waits;
 
 use std::{collections::BTreeMap, time::Duration};

@@ -16,6 +16,7 @@ mod rank;
 mod resources;
 mod single;
 mod spread;
+mod volumes;
 
 #[cfg(test)]
 mod model;
@@ -40,7 +41,7 @@ pub(super) use self::{
     resources::Free,
     single::{Choice, assign, choose, spreads_evenly, would_leave_for},
 };
-use skep_model::placement::Strategy;
+use skep_model::{placement::Strategy, volume};
 
 use super::facts;
 use crate::{
@@ -51,6 +52,7 @@ use crate::{
     },
     reconciler::{Plan, Reconciler, Trigger, View},
     time::Time,
+    volumes::{Ledger, closed_copy, survey},
 };
 
 /// The head start of an engine's load balancer over a container that attaches to its network. The engine receives both
@@ -76,6 +78,12 @@ pub(super) struct Scheduler {
     assigned: Vec<(Arc<Task>, NodeId)>,
     /// Whether the last plan has ended early.
     is_unfinished: bool,
+    /// Whether the volumes of all tasks on nodes have records.
+    is_surveyed: bool,
+    /// The records of volumes in the current plan.
+    ledger: Ledger,
+    /// The tasks whose assignment must wait for the records that the current plan writes.
+    deferred: Vec<Arc<Task>>,
 }
 
 impl Reconciler for Scheduler {
@@ -85,13 +93,27 @@ impl Reconciler for Scheduler {
 
     fn watches(&self) -> &'static [Kind] {
         // Affinity rules depend on the names and labels of other services.
-        &[Kind::Task, Kind::Node, Kind::Service, Kind::Cluster]
+        &[
+            Kind::Task,
+            Kind::Node,
+            Kind::Service,
+            Kind::Cluster,
+            Kind::Resource,
+            Kind::Extension,
+        ]
     }
 
     fn plan(&mut self, view: &View<'_>) -> Plan {
         let mut plan = Plan::default();
         let has_new = self.record(view, &mut plan);
         self.assigned.clear();
+        if !self.is_surveyed {
+            self.is_surveyed = survey(view.snapshot, &mut plan);
+            if !self.is_surveyed {
+                self.is_unfinished = true;
+                return plan;
+            }
+        }
         let is_affected = has_new || self.is_unfinished || self.nodes.is_outdated();
         if self.queue.is_empty() || !is_affected {
             if self.nodes.is_far_behind() {
@@ -105,6 +127,11 @@ impl Reconciler for Scheduler {
         self.confirm_all(view, &mut plan);
         self.place_all(view, &mut plan);
         self.explain_all(view, &mut plan);
+        self.ledger = Ledger::default();
+        for task in self.deferred.drain(..) {
+            self.queue.add(&task);
+            self.is_unfinished = true;
+        }
         plan
     }
 }
@@ -129,7 +156,10 @@ impl Scheduler {
             if let Some(node) = change.object().get::<Node>() {
                 self.nodes.touch(NodeId::of(node));
             }
-            has_new |= matches!(change.object().kind(), Kind::Service | Kind::Cluster);
+            has_new |= matches!(
+                change.object().kind(),
+                Kind::Service | Kind::Cluster | Kind::Resource
+            );
             let Some(task) = change.object().get::<Task>() else {
                 continue;
             };
@@ -207,6 +237,11 @@ impl Scheduler {
                 waiting.insert(ById(task));
                 continue;
             }
+            if let Some(copy) = closed_copy(view.snapshot, &task) {
+                refuse(&task, &volumes::closed(&copy, info), now, plan);
+                waiting.insert(ById(task));
+                continue;
+            }
             let home = self.sides.of_task(view.snapshot, &task);
             let needs = Needs::find(&task, view.snapshot).at(home);
             if let Some(filter) = needs.obstacle(info) {
@@ -221,7 +256,7 @@ impl Scheduler {
             }
             let resources = self.nodes.assign(place, &task);
             let message = "scheduler confirmed task can run on preassigned node";
-            self.assign(task, place, resources, message, now, plan);
+            self.assign(task, place, resources, message, view, plan);
         }
         self.queue.preassigned = waiting;
     }
@@ -243,8 +278,11 @@ impl Scheduler {
         let Some(ById(first)) = waiting.tasks.first().cloned() else {
             return false;
         };
-        let group = group(&first);
-        let needs = |home| Needs::find(&first, view.snapshot).at(home);
+        if volume::has_local(first.spec()) && self.place_at_data(&first, waiting, view, plan) {
+            return false;
+        }
+        let (group, closed) = (group(&first), waiting.closed.clone());
+        let needs = |home| Needs::find(&first, view.snapshot).at(home).without(&closed);
         let mut home = self.sides.of_task(view.snapshot, &first);
         if home == Home::Undecided {
             home = Home::On(Side::Engines);
@@ -293,7 +331,7 @@ impl Scheduler {
         let may_continue = placed.len() == count;
         for (task, place, resources) in placed {
             let message = "scheduler assigned task to node";
-            self.assign(task, place, resources, message, view.now, plan);
+            self.assign(task, place, resources, message, view, plan);
         }
         may_continue
     }
@@ -305,17 +343,24 @@ impl Scheduler {
         place: usize,
         resources: Vec<GenericResource>,
         message: &str,
-        now: Time,
+        view: &View<'_>,
         plan: &mut Plan,
     ) {
-        self.sides.assign(&task, &self.nodes.infos()[place].node);
-        let node_id = self.nodes.infos()[place].id();
+        let node = self.nodes.infos()[place].node.clone();
         let mut assigned = Task::clone(&task);
-        node_id.as_str().clone_into(&mut assigned.node_id);
-        assigned.status = Some(facts::status(TaskState::Assigned, message, now));
+        assigned.node_id.clone_from(&node.id);
+        assigned.status = Some(facts::status(TaskState::Assigned, message, view.now));
         assigned.assigned_generic_resources = resources;
-        self.assigned.push((task, node_id.clone()));
-        plan.update(assigned);
+        plan.together(|plan| {
+            if self.ledger.record(view.snapshot, &mut assigned, plan) {
+                plan.update(assigned);
+                self.sides.assign(&task, &node);
+                self.assigned.push((task, NodeId::of(&node).clone()));
+            } else {
+                self.nodes.touch(NodeId::of(&node));
+                self.deferred.push(task);
+            }
+        });
     }
 
     /// Stores the reason in each task that did not find a node.
@@ -326,7 +371,7 @@ impl Scheduler {
         let now = view.now;
         let seen = self.nodes.journal_end();
         for waiting in self.queue.groups.values_mut() {
-            let Some(ById(first)) = waiting.tasks.first() else {
+            let Some(ById(first)) = waiting.tasks.first().filter(|_| !waiting.is_anchored) else {
                 continue;
             };
             if plan.writes.len() >= MAX_WRITES {
@@ -334,7 +379,9 @@ impl Scheduler {
                 return;
             }
             let home = self.sides.of_task(view.snapshot, first);
-            let needs = Needs::find(first, view.snapshot).at(home);
+            let needs = Needs::find(first, view.snapshot)
+                .at(home)
+                .without(&waiting.closed);
             let candidates = self.kinds.find(needs, &self.nodes);
             if !candidates.is_empty() {
                 // The group has suitable nodes, so the next run can place it.

@@ -18,6 +18,7 @@ mod replicated;
 mod restart;
 mod slots;
 mod update;
+mod volumes;
 mod wait;
 mod warnings;
 
@@ -27,7 +28,7 @@ use std::{
 };
 
 use skep_model::ability::Ability;
-use skep_proto::v1::{Node, Service, Task, TaskState};
+use skep_proto::v1::{Node, Resource, Service, Task, TaskState};
 use skep_store::{By, Kind, Object as _, Snapshot};
 
 pub use warnings::warnings;
@@ -45,6 +46,7 @@ use crate::{
     reconciler::{Plan, Reconciler, Trigger, View},
     slot_id::{SlotId, has_slot_per_node},
     time::Time,
+    volumes::{Recorded, tasks_on},
 };
 
 /// The subject of a plan: a whole service (by ID), or one slot of it.
@@ -71,7 +73,13 @@ impl Reconciler for Services {
     }
 
     fn watches(&self) -> &'static [Kind] {
-        &[Kind::Service, Kind::Task, Kind::Node, Kind::Cluster]
+        &[
+            Kind::Service,
+            Kind::Task,
+            Kind::Node,
+            Kind::Cluster,
+            Kind::Resource,
+        ]
     }
 
     fn plan(&mut self, view: &View<'_>) -> Plan {
@@ -150,6 +158,9 @@ impl Services {
             }
         };
         changed::<Task>(view)?.for_each(|task| add(task));
+        for copy in changed::<Resource>(view)?.filter_map(Recorded::of) {
+            tasks_on(view.snapshot, &copy.name, &copy.node_id).for_each(|task| add(task));
+        }
         for node in changed::<Node>(view)? {
             let tasks = view.snapshot.find::<Task>(By::node(&node.id));
             tasks.for_each(|task| add(task));
@@ -367,7 +378,8 @@ fn plan_slot(
     plan: &mut Plan,
 ) -> bool {
     plan.together(|plan| {
-        restart::plan(context, slot, plan)
+        volumes::vacate(context, slot, plan)
+            || restart::plan(context, slot, plan)
             || exchange::finish(context, slot, allowance, plan)
             || restart::release(context, slot, plan)
     })

@@ -19,7 +19,7 @@ use super::{
     spread,
 };
 use crate::{
-    ids::ServiceId,
+    ids::{NodeId, ServiceId},
     networks::{
         policy::{Demands, Policy},
         sides::Home,
@@ -39,13 +39,14 @@ pub(super) enum Filter {
     Platform,
     Overlay,
     Version,
+    Volume,
     HostPort,
     MaxReplicas,
     Affinity,
 }
 
 impl Filter {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::Available,
         Self::Ready,
         Self::Resource,
@@ -56,6 +57,7 @@ impl Filter {
         Self::Platform,
         Self::Overlay,
         Self::Version,
+        Self::Volume,
         Self::HostPort,
         Self::MaxReplicas,
         Self::Affinity,
@@ -82,6 +84,7 @@ impl Filter {
                 "swarmd too old for the label {}",
                 executor::STOP_WHEN_ISOLATED
             )),
+            Self::Volume => on("an outdated or busy copy of a volume"),
             Self::HostPort => on("host-mode port already in use"),
             Self::MaxReplicas => "max replicas per node limit exceed".to_owned(),
             Self::Affinity => on("affinities not satisfied"),
@@ -133,6 +136,8 @@ pub(super) struct Needs {
     networks: Demands,
     home: Home,
     stops_when_isolated: bool,
+    /// The nodes whose copies of its volumes it must not use.
+    closed: Vec<NodeId>,
 }
 
 impl Needs {
@@ -167,12 +172,19 @@ impl Needs {
             home: Home::Anywhere,
             stops_when_isolated: (task.service_annotations().labels)
                 .contains_key(executor::STOP_WHEN_ISOLATED),
+            closed: Vec::new(),
         }
     }
 
     /// Restricts the task to the kind of node that has its networks.
     pub fn at(self, home: Home) -> Self {
         Self { home, ..self }
+    }
+
+    /// Keeps the task from nodes whose copies of its volumes it must not use.
+    pub fn without(self, closed: &[NodeId]) -> Self {
+        let closed = closed.to_vec();
+        Self { closed, ..self }
     }
 
     /// Returns the reason why a node with overlay networks cannot have those of the task.
@@ -229,6 +241,7 @@ impl Needs {
             Filter::Version => {
                 !(self.stops_when_isolated && features::lacks(&info.node, ISOLATION))
             }
+            Filter::Volume => !self.closed.contains(info.id()),
             Filter::HostPort => info.has_ports(&self.host_ports),
             Filter::MaxReplicas => {
                 let most = self.max_replicas.as_ref();

@@ -6,13 +6,18 @@ use std::{
     sync::Arc,
 };
 
+use skep_model::volume;
 use skep_proto::v1::{Task, TaskState};
 
 use super::{
     filters::Refusals,
     node_info::{Group, group},
 };
-use crate::{facts::state, ids::TaskId, time::Time};
+use crate::{
+    facts::state,
+    ids::{NodeId, TaskId},
+    time::Time,
+};
 
 /// The pending tasks. They are the same as in the store.
 #[derive(Debug, Default)]
@@ -29,6 +34,10 @@ pub(super) struct Waiting {
     pub tasks: BTreeSet<ById>,
     /// The explanation that all of these tasks have in their status. `None` if some may have another one.
     pub explanation: Option<Explanation>,
+    /// Whether the task waits for its data, and has that reason in its status.
+    pub is_anchored: bool,
+    /// The nodes that it must avoid because of its volumes.
+    pub closed: Vec<NodeId>,
 }
 
 /// An explanation of why tasks must wait.
@@ -49,7 +58,7 @@ pub(super) struct ById(pub Arc<Task>);
 
 /// A task that stands for its group: all tasks of the same service and spec version.
 ///
-/// Without a version, tasks of a service may differ. Each is then a group of its own.
+/// Without a version, tasks of a service may differ. So may tasks with local volumes. Each is then a group of its own.
 #[derive(Clone, Debug)]
 pub(super) struct GroupKey(Arc<Task>);
 
@@ -103,7 +112,8 @@ impl ById {
 impl GroupKey {
     fn parts(&self) -> (Group<'_>, Option<&TaskId>) {
         let group = group(&self.0);
-        let alone = group.1.is_none().then(|| TaskId::of(&self.0));
+        let alone =
+            (group.1.is_none() || volume::has_local(self.0.spec())).then(|| TaskId::of(&self.0));
         (group, alone)
     }
 }

@@ -2,13 +2,16 @@
 
 use skep_proto::v1::service_spec::Mode;
 
-use super::{context::Context, demand::Demand, global, jobs, replicated, slots::Slot};
+use super::{context::Context, demand::Demand, global, jobs, replicated, slots::Slot, volumes};
 
 /// Determines what a service needs. `held` are its present slots, without dead ones.
 pub(super) fn demand<'a, 'b>(context: &Context<'_>, held: Vec<&'b Slot<'a>>) -> Demand<'a, 'b> {
     let spec = context.service.spec();
     match &spec.mode {
-        Some(Mode::Replicated(service)) => replicated::demand(held, service.replicas).paced(spec),
+        Some(Mode::Replicated(service)) => match volumes::back_to_one(context, &held) {
+            Some(demand) => demand,
+            None => replicated::demand(held, service.replicas).paced(spec),
+        },
         Some(Mode::Global(_)) => global::demand(context, held),
         Some(Mode::ReplicatedJob(job)) => jobs::replicated(job, held).paced(spec),
         Some(Mode::GlobalJob(_)) => jobs::global(context, held),

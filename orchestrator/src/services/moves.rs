@@ -7,6 +7,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use skep_model::volume::has_local;
 use skep_proto::v1::{Node, Task, TaskState};
 
 use super::{
@@ -16,6 +17,7 @@ use super::{
     restart::{self, has_left, is_leaving},
     slots::Slot,
     update::Update,
+    volumes,
     wait::{self, Wait},
 };
 use crate::{facts::state, reconciler::Plan, scheduler, slot_id::SlotId};
@@ -26,21 +28,30 @@ struct Moves<'a, 'b> {
     waiting: Vec<(&'b Slot<'a>, &'a Arc<Task>)>,
     /// The slots whose new task is not running yet.
     moving: Vec<&'b Slot<'a>>,
+    /// The slots whose task is bound to its node by a volume.
+    staying: Vec<(&'b Slot<'a>, &'a Arc<Task>, Wait)>,
 }
 
 impl<'a, 'b> Moves<'a, 'b> {
     fn of(context: &Context<'_>, slots: &[&'b Slot<'a>]) -> Self {
-        let (mut waiting, mut moving) = (Vec::new(), Vec::new());
+        let (mut waiting, mut moving, mut staying) = (Vec::new(), Vec::new(), Vec::new());
         for slot in slots {
             let leaving = slot.live().find(|task| is_leaving(context, task));
             match (leaving, slot.live().nth(1)) {
-                (Some(task), None) => waiting.push((*slot, task)),
+                (Some(task), None) => match volumes::stays(context, task) {
+                    Some(wait) => staying.push((*slot, task, wait)),
+                    None => waiting.push((*slot, task)),
+                },
                 (Some(_), Some(_)) => moving.push(*slot),
                 (None, _) if has_left(context, slot) => moving.push(*slot),
                 (None, _) => {}
             }
         }
-        Self { waiting, moving }
+        Self {
+            waiting,
+            moving,
+            staying,
+        }
     }
 }
 
@@ -56,8 +67,10 @@ pub(super) fn plan(
 ) -> bool {
     let mut moves = Moves::of(context, slots);
     // With `rebalance`, planning is never done: a change in any slot can make another move necessary.
-    let is_done =
-        moves.waiting.is_empty() && moves.moving.is_empty() && !context.settings.rebalance;
+    let is_done = moves.waiting.is_empty()
+        && moves.moving.is_empty()
+        && moves.staying.is_empty()
+        && !context.settings.rebalance;
     if moves.waiting.is_empty() && context.settings.rebalance {
         moves.waiting.extend(crowded(context, slots));
     }
@@ -89,7 +102,7 @@ pub(super) fn waits<'a, 'b>(
         let reason = wait::start_of(context, slot);
         Some((*slot, task, Wait::new(reason, None)))
     });
-    waiting.chain(moving).collect()
+    waiting.chain(moving).chain(moves.staying).collect()
 }
 
 /// Returns a slot on the node with the most tasks of the service. Returns `None` unless another suitable node has at
@@ -122,7 +135,7 @@ fn crowded<'a, 'b>(
         node_id: task.node_id.clone(),
         ..restart::successor(context, slot, task)
     };
-    if !scheduler::spreads_evenly(context.snapshot, &successor) {
+    if has_local(successor.spec()) || !scheduler::spreads_evenly(context.snapshot, &successor) {
         return None;
     }
     let requirements = Requirements::of(context);

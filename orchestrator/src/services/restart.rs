@@ -6,12 +6,14 @@
 
 use std::{sync::Arc, time::Duration};
 
+use skep_model::volume::has_local;
 use skep_proto::v1::{Node, Task, TaskState, update_status::UpdateState};
 
 use super::{
     context::Context,
     new_task::new_task_like,
     slots::{Slot, tasks_in},
+    volumes,
     wait::Wait,
 };
 use crate::{
@@ -38,8 +40,8 @@ const MIN_BACK_OFF: Duration = Duration::from_millis(100);
 /// again.
 const STABLE: Duration = Duration::from_secs(60);
 
-/// The longest time that a new task waits for its predecessor to stop. SwarmKit uses the same
-/// value.
+/// The longest time that a new task waits for its predecessor to stop, unless they share a volume. SwarmKit uses the
+/// same value.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Replaces the live tasks of a slot that have ended or must leave their node. Returns whether
@@ -223,6 +225,12 @@ fn held_until(context: &Context<'_>, slot: &Slot<'_>, task: &Task) -> Option<Tim
     let mut until = created + delay(context, older, task);
     if is_blocked(context, slot, older) {
         until = until.max(created + STOP_TIMEOUT);
+    }
+    if until <= context.now && has_local(task.spec()) && !is_lost(context, task) {
+        let others = tasks_in(context.snapshot, ServiceId::of(context.service), &slot.id);
+        if volumes::is_occupied(context, &others, task) {
+            until = context.now + STOP_TIMEOUT;
+        }
     }
     (until > context.now).then_some(until)
 }

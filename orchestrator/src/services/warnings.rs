@@ -4,21 +4,25 @@
 
 use std::time::Duration;
 
-use skep_model::labels::{self, Settings};
+use skep_model::{
+    labels::{self, Settings},
+    volume,
+};
 use skep_proto::v1::{
-    Endpoint, RestartPolicy, ServiceSpec, Task, UpdateConfig,
+    Endpoint, RestartPolicy, Service, ServiceSpec, Task, UpdateConfig,
     restart_policy::RestartCondition,
     service_spec::Mode,
     task_spec::Runtime,
     update_config::{FailureAction, UpdateOrder},
 };
-use skep_store::Snapshot;
+use skep_store::{By, Snapshot};
 
 use super::restart::DEFAULT_DELAY;
 use crate::{
-    facts, heartbeat,
+    facts, heartbeat, restored,
     scheduler::{Capacity, spreads_evenly},
     time::duration_or,
+    volumes,
 };
 
 /// The default time between the signal to stop and the end of a task. SwarmKit uses the same value.
@@ -43,6 +47,10 @@ pub fn warnings(snapshot: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
         attempts(&restart),
         update.and_then(|update| failures(&restart, &update)),
         isolation(snapshot, spec, &restart),
+        two_writers(spec),
+        second_replica(snapshot, spec),
+        restored::is_waiting(snapshot)
+            .then(|| "nothing changes on nodes before `swarmctl cluster resume`".to_owned()),
     ];
     let warnings = warnings.into_iter().flatten();
     warnings.chain(labels::warnings(spec)).collect()
@@ -61,14 +69,52 @@ fn task_of(spec: &ServiceSpec) -> Task {
     }
 }
 
-/// Warns about a request to rebalance tasks that are not spread evenly.
+/// Warns about a request to rebalance tasks that are not spread evenly, or return to their data.
 fn rebalance(snapshot: &Snapshot, spec: &ServiceSpec) -> Option<String> {
-    (Settings::of(spec).rebalance && !spreads_evenly(snapshot, &task_of(spec))).then(|| {
-        format!(
-            "the label {} has no effect: it needs the strategy spread and no placement preferences",
-            labels::REBALANCE
-        )
-    })
+    let reason = match () {
+        () if !Settings::of(spec).rebalance => return None,
+        () if volume::has_local(spec.task()) => "tasks stay with their local volumes",
+        () if spreads_evenly(snapshot, &task_of(spec)) => return None,
+        () => "it needs the strategy spread and no placement preferences",
+    };
+    Some(format!(
+        "the label {} has no effect: {reason}",
+        labels::REBALANCE
+    ))
+}
+
+/// Warns that a new task starts beside the old one, on the same data.
+fn two_writers(spec: &ServiceSpec) -> Option<String> {
+    let (what, _) = [("an update", spec.update), ("a rollback", spec.rollback)]
+        .into_iter()
+        .find(|(_, config)| config.is_some_and(|it| it.order() == UpdateOrder::StartFirst))?;
+    let volumes = volume::of_task(
+        &Task {
+            slot: 1,
+            ..task_of(spec)
+        },
+        None,
+    );
+    let name = &volumes.iter().find(|it| !it.is_readonly)?.name;
+    Some(format!(
+        "with the order start-first, two tasks write to the volume {name} at the same time during {what}. That destroys most \
+         databases: use stop-first"
+    ))
+}
+
+/// Warns that more replicas do not share the data that the only one has.
+fn second_replica(snapshot: &Snapshot, spec: &ServiceSpec) -> Option<String> {
+    let stored = snapshot
+        .find::<Service>(By::name(&spec.annotations().name))
+        .next()?;
+    let mut specs = stored.spec.iter().chain(&stored.previous_spec);
+    let was_single = specs.any(volume::is_single);
+    let copy =
+        volumes::first_copy(snapshot, stored).filter(|_| was_single && !volume::is_single(spec))?;
+    Some(format!(
+        "tasks on other nodes start with an empty volume {}, and none waits for the present data until the service has one replica again",
+        copy.name
+    ))
 }
 
 /// Warns about tasks for which there are too few nodes.

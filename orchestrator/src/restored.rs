@@ -1,0 +1,116 @@
+//! A cluster that was restored from a backup. Its nodes are newer than its store, so it waits until a user has seen
+//! what differs.
+
+use std::collections::{BTreeMap, HashSet};
+
+use skep_model::{labels::RESTORED, service::container, task::short_name};
+use skep_proto::{
+    skep::{Difference, RunningTask, StoredVolume},
+    v1::{Service, Task},
+};
+use skep_store::{By, Snapshot};
+
+use crate::{
+    facts::{cluster, is_live},
+    reconciler::Plan,
+    volumes,
+};
+
+/// The running tasks and the volumes of the nodes that have answered, by their IDs.
+pub type Found = BTreeMap<String, (Vec<RunningTask>, Vec<StoredVolume>)>;
+
+/// Whether the cluster must not change its nodes.
+pub fn is_waiting(snapshot: &Snapshot) -> bool {
+    cluster(snapshot).is_some_and(|it| it.spec().annotations().labels.contains_key(RESTORED))
+}
+
+/// Returns the copies that must be recorded, with the IDs of their nodes: those that were moved or replaced after the
+/// backup, and new ones that tasks use.
+fn newer_volumes<'a>(snapshot: &Snapshot, found: &'a Found) -> Vec<(&'a String, &'a StoredVolume)> {
+    let mut newer = Vec::new();
+    for (node_id, (tasks, stored)) in found {
+        for volume in stored.iter().filter(|it| !it.external && !it.outdated) {
+            let records = volumes::copies(snapshot, &volume.name);
+            let is_newer =
+                volume.generation > 0 && records.iter().all(|it| it.generation < volume.generation);
+            if is_newer
+                || records.is_empty() && tasks.iter().any(|it| it.volumes.contains(&volume.name))
+            {
+                newer.push((node_id, volume));
+            }
+        }
+    }
+    // A node that was cut off has not learned that its copy is outdated.
+    let is_replaced = |it: &StoredVolume| {
+        newer
+            .iter()
+            .any(|(_, other)| other.name == it.name && other.generation > it.generation)
+    };
+    newer
+        .iter()
+        .copied()
+        .filter(|(_, it)| !is_replaced(it))
+        .collect()
+}
+
+/// Returns what the nodes have that the store does not expect, and the other way round.
+pub fn differences(snapshot: &Snapshot, found: &Found) -> Vec<Difference> {
+    let mut all = Vec::new();
+    let mut add = |node_id: &str, subject: String, text: &str| {
+        all.push(Difference {
+            node_id: node_id.to_owned(),
+            subject,
+            text: text.to_owned(),
+        });
+    };
+    for (node_id, (tasks, _)) in found {
+        for task in tasks
+            .iter()
+            .filter(|it| !snapshot.get::<Task>(&it.id).is_some_and(|it| is_live(it)))
+        {
+            let text = match snapshot
+                .get::<Service>(&task.service_id)
+                .map(|it| container(it.spec().task()))
+            {
+                None => "will be stopped, because the backup lacks its service".to_owned(),
+                Some(Some(spec)) if spec.image != task.image => {
+                    format!(
+                        "runs {}, and will be replaced by the backup's {}",
+                        task.image, spec.image
+                    )
+                }
+                Some(_) => "is newer than the backup, and will be replaced or stopped".to_owned(),
+            };
+            add(node_id, format!("task {}", task.name), &text);
+        }
+        let running: HashSet<&str> = tasks.iter().map(|it| &*it.name).collect();
+        let expected = snapshot
+            .find::<Task>(By::node(node_id))
+            .filter(|it| is_live(it));
+        for task in expected.filter(|it| !running.contains(&*short_name(it))) {
+            add(
+                node_id,
+                format!("task {}", short_name(task)),
+                "does not run here, and will be started again",
+            );
+        }
+    }
+    for (node_id, volume) in newer_volumes(snapshot, found) {
+        add(
+            node_id,
+            format!("volume {}", volume.name),
+            "is newer than the backup; this copy will be the current one",
+        );
+    }
+    all
+}
+
+/// Returns the writes that end the wait. They must be committed together.
+pub fn resume(snapshot: &Snapshot, found: &Found) -> Plan {
+    let mut plan = volumes::follow(snapshot, &newer_volumes(snapshot, found));
+    if let Some(mut cluster) = cluster(snapshot).cloned() {
+        cluster.spec_mut().annotations_mut().labels.remove(RESTORED);
+        plan.update(cluster);
+    }
+    plan
+}

@@ -1,0 +1,468 @@
+//! Tasks and their local volumes.
+
+use skep_model::{features, labels, volume::generation};
+use skep_proto::v1::{
+    Cluster, EngineDescription, Extension, Mount, Node, NodeRole, Placement, Resource,
+    RestartPolicy, Service, Task, TaskState, UpdateConfig, mount, node_spec::Availability,
+    node_status::State, service_spec::Mode, task_spec::Runtime, update_config::UpdateOrder,
+};
+
+use super::{SECOND, by_node};
+use crate::{
+    explain,
+    facts::{is_live, is_on_node},
+    reconciler::Plan,
+    volumes::{self, Switch},
+    warnings,
+    world::{SERVICE, World, node, service, service_of},
+};
+
+fn with_volumes(mut service: Service, sources: &[&str]) -> Service {
+    if let Some(Runtime::Container(container)) = &mut service.spec_mut().task_mut().runtime {
+        container.mounts.extend(sources.iter().map(|source| Mount {
+            r#type: mount::Type::Volume.into(),
+            source: (*source).to_owned(),
+            ..Mount::default()
+        }));
+    }
+    service
+}
+
+fn named(name: &str, mut service: Service) -> Service {
+    name.clone_into(&mut service.id);
+    name.clone_into(&mut service.spec_mut().annotations_mut().name);
+    service
+}
+
+/// Returns three nodes with the service. They keep no history, which must not matter.
+fn world(replicas: u64, sources: &[&str]) -> World {
+    let mut world = World::with_nodes(3);
+    world.change::<Cluster>("cluster", |it| {
+        it.spec_mut()
+            .orchestration_mut()
+            .task_history_retention_limit = 0
+    });
+    world.create(with_volumes(service(replicas), sources));
+    world.rest();
+    world
+}
+
+/// Gives other nodes fewer tasks than `n0`, so that the scheduler would prefer them.
+fn crowd(world: &mut World) {
+    let mut other = named("crowd", service(3));
+    other.spec_mut().task_mut().placement = Some(Placement {
+        constraints: vec!["node.id==n0".into()],
+        ..Placement::default()
+    });
+    world.create(other);
+    world.rest();
+}
+
+fn force(world: &mut World) {
+    world.update_service(|it| it.spec_mut().task_mut().force_update += 1);
+    world.rest();
+}
+
+fn nodes(world: &World) -> Vec<String> {
+    world
+        .running()
+        .iter()
+        .map(|it| it.node_id.clone())
+        .collect()
+}
+
+fn nodes_of(world: &World, service_id: &str) -> Vec<String> {
+    let snapshot = world.snapshot();
+    let tasks = snapshot
+        .all::<Task>()
+        .filter(|it| it.service_id == service_id && is_live(it) && is_on_node(it));
+    tasks.map(|it| it.node_id.clone()).collect()
+}
+
+fn reason(world: &World) -> String {
+    world.tasks().last().unwrap().status().err.clone()
+}
+
+fn commit(world: &mut World, plan: Plan) {
+    world
+        .update(|tx| plan.writes.into_iter().try_for_each(|it| it.apply(tx)))
+        .unwrap();
+}
+
+/// Leaves the state that an earlier version has stored.
+fn forget_records(world: &mut World) {
+    let snapshot = world.snapshot();
+    snapshot
+        .all::<Resource>()
+        .for_each(|it| world.remove::<Resource>(&it.id));
+    snapshot
+        .all::<Extension>()
+        .for_each(|it| world.remove::<Extension>(&it.id));
+    world.change_leader();
+}
+
+/// Asserts that no two tasks can write to a copy.
+fn one_writer(world: &World) {
+    let snapshot = world.snapshot();
+    for copy in volumes::copies(&snapshot, "") {
+        let tasks = volumes::tasks_on(&snapshot, &copy.name, &copy.node_id);
+        let writers = tasks.filter(|it| {
+            it.desired_state() == TaskState::Running || it.status().state() >= TaskState::Starting
+        });
+        assert!(writers.count() <= 1, "{:?}", world.states());
+    }
+}
+
+fn moved(names: &[String], from: &str, to: &str) -> Vec<Switch> {
+    let switch = |name: &String| Switch {
+        name: name.clone(),
+        from: Some(from.into()),
+        to: to.into(),
+        stored: 0,
+    };
+    names.iter().map(switch).collect()
+}
+
+#[test]
+fn a_task_returns_to_its_data_after_an_update_a_failure_and_a_new_deployment() {
+    let mut world = world(1, &["data"]);
+    crowd(&mut world);
+    force(&mut world);
+    assert_eq!(nodes(&world), ["n0"]);
+    for _ in 0..7 {
+        let id = world.running()[0].id.clone();
+        world.report(&id, TaskState::Failed).unwrap();
+        world.rest();
+        assert_eq!(nodes(&world), ["n0"]);
+    }
+    world.remove::<Service>(SERVICE);
+    world.plan_only();
+    let mut again = with_volumes(service(1), &["data"]);
+    again.id = "again".into();
+    world.create(again);
+    world.plan_only();
+    one_writer(&world);
+    world.settle_with(one_writer);
+    assert_eq!(nodes_of(&world, "again"), ["n0"]);
+    assert!(world.fresh_writes().is_empty());
+}
+
+#[test]
+fn the_record_is_committed_with_the_first_assignment() {
+    let mut world = World::with_nodes(3);
+    world.is_hurried = true;
+    world.create(with_volumes(service(7), &["shared", "own-{{.Task.Slot}}"]));
+    world.settle_with(|world| {
+        let snapshot = world.snapshot();
+        for task in world.tasks().iter().filter(|it| is_on_node(it)) {
+            for name in ["shared".to_owned(), format!("own-{}", task.slot)] {
+                assert!(volumes::copy_on(&snapshot, &name, &task.node_id).is_some());
+            }
+        }
+    });
+    assert_eq!((world.running().len(), by_node(&world).len()), (7, 3));
+    let before = nodes(&world);
+    crowd(&mut world);
+    force(&mut world);
+    assert_eq!(nodes(&world), before);
+}
+
+#[test]
+fn a_task_waits_for_a_node_that_is_down_and_for_its_predecessor_there() {
+    let mut world = world(1, &["data"]);
+    world.node_state("n0", State::Down);
+    world.pass(600 * SECOND);
+    assert!(nodes(&world).is_empty());
+    for text in [
+        "its volume data is on n0, which is down",
+        "volume move data",
+        "volume import data",
+        "volume use data --empty",
+    ] {
+        assert!(reason(&world).contains(text), "{}", reason(&world));
+    }
+    world.node_state("n0", State::Ready);
+    world.plan_only();
+    one_writer(&world);
+    world.settle_with(one_writer);
+    assert_eq!(nodes(&world), ["n0"]);
+}
+
+#[test]
+fn a_successor_waits_for_a_predecessor_that_needs_minutes_to_stop() {
+    let mut world = world(1, &["data"]);
+    world.update_service(|it| it.spec_mut().task_mut().force_update += 1);
+    world.plan_only();
+    world.advance(600 * SECOND);
+    world.plan_only();
+    one_writer(&world);
+    world.settle();
+    assert_eq!(nodes(&world), ["n0"]);
+}
+
+#[test]
+fn a_task_stays_on_a_drained_node_and_says_why() {
+    let mut world = world(1, &["data"]);
+    let before = world.running();
+    world.availability("n0", Availability::Drain);
+    world.rest();
+    assert_eq!(world.running(), before);
+    let waits = explain::service(&world.snapshot(), &world.service(), world.now()).tasks;
+    assert!(
+        waits[0].wait.reason.contains("swarmctl volume move data"),
+        "{waits:?}"
+    );
+}
+
+#[test]
+fn services_that_share_the_volume_of_a_slot_run_beside_it() {
+    let mut world = World::with_nodes(3);
+    world.create(with_volumes(service(1), &["data"]));
+    world.create(with_volumes(named("second", service(1)), &["data"]));
+    world.rest();
+    world.create(with_volumes(named("readers", service(3)), &["data"]));
+    world.availability("n0", Availability::Active);
+    world.rest();
+    world.availability("n0", Availability::Drain);
+    world.rest();
+    let all = [
+        nodes(&world),
+        nodes_of(&world, "second"),
+        nodes_of(&world, "readers"),
+    ]
+    .concat();
+    assert_eq!(all, ["n0"; 5]);
+}
+
+#[test]
+fn replicas_and_caches_prefer_their_node_and_leave_one_that_is_down() {
+    for replicas in [1, 2] {
+        let mut world = world(replicas, &["data"]);
+        world.update_service(|it| {
+            let labels = &mut it.spec_mut().annotations_mut().labels;
+            labels.insert(labels::START_EMPTY.name.into(), (replicas == 1).to_string());
+            labels.insert(labels::REBALANCE.name.into(), "true".into());
+        });
+        let before = nodes(&world);
+        crowd(&mut world);
+        force(&mut world);
+        assert_eq!(nodes(&world), before);
+        world.node_state("n0", State::Down);
+        world.rest();
+        assert_eq!(nodes(&world).len() as u64, replicas);
+        world.node_state("n0", State::Ready);
+        world.create(node("n3"));
+        let before = nodes(&world);
+        world.rest();
+        assert_eq!(nodes(&world), before);
+    }
+}
+
+#[test]
+fn scaling_back_to_one_returns_to_the_first_copy() {
+    for is_drained in [false, true] {
+        let mut world = world(1, &["data"]);
+        world.scale(2);
+        world.rest();
+        let id = world.running()[0].id.clone();
+        world.report(&id, TaskState::Failed).unwrap();
+        if is_drained {
+            for availability in [Availability::Drain, Availability::Active] {
+                world.change::<Node>("n0", |it| it.spec_mut().set_availability(availability));
+                world.rest();
+            }
+            assert_eq!(nodes(&world), ["n2", "n1"]);
+        }
+        world.scale(1);
+        world.rest();
+        assert_eq!(nodes(&world), ["n0"]);
+    }
+}
+
+#[test]
+fn the_last_of_several_replicas_keeps_its_own_copy() {
+    let mut world = world(2, &["data"]);
+    let (id, other) = (world.running()[0].id.clone(), nodes(&world).split_off(1));
+    world.report(&id, TaskState::Failed).unwrap();
+    world.scale(1);
+    world.rest();
+    assert_eq!(nodes(&world), other);
+    force(&mut world);
+    assert_eq!(nodes(&world), other);
+}
+
+#[test]
+fn a_second_replica_gets_a_warning() {
+    let world = world(1, &["data"]);
+    let warned = |replicas| {
+        warnings(
+            &world.snapshot(),
+            with_volumes(service(replicas), &["data"]).spec(),
+        )
+        .concat()
+    };
+    assert_eq!(warned(1), "");
+    assert!(warned(2).contains("empty volume data"), "{}", warned(2));
+}
+
+#[test]
+fn a_task_that_another_kind_of_leader_has_placed_stays_with_its_newer_data() {
+    let mut world = world(1, &["data"]);
+    for replicas in [2, 1] {
+        world.scale(replicas);
+        world.rest();
+    }
+    let old = Task::clone(&world.running()[0]);
+    world.remove::<Task>(&old.id);
+    world.create(Task {
+        id: "other".to_owned(),
+        node_id: "n1".to_owned(),
+        meta: None,
+        ..old
+    });
+    world.change_leader();
+    world.rest();
+    force(&mut world);
+    assert_eq!(nodes(&world), ["n1"]);
+}
+
+#[test]
+fn an_earlier_service_stays_while_it_can_and_fails_over_until_it_is_bound() {
+    let mut world = world(1, &["data"]);
+    crowd(&mut world);
+    forget_records(&mut world);
+    force(&mut world);
+    assert_eq!(nodes(&world), ["n0"]);
+    world.node_state("n0", State::Unknown);
+    world.update_service(|it| it.spec_mut().task_mut().force_update += 1);
+    world.pass(100 * SECOND);
+    assert!(
+        nodes(&world).is_empty(),
+        "a node that connects again has not failed"
+    );
+    world.node_state("n0", State::Down);
+    world.pass(100 * SECOND);
+    let [second] = &nodes(&world)[..] else {
+        panic!("{:?}", world.states())
+    };
+    let (plan, services) = volumes::bind(&world.snapshot(), "");
+    assert_eq!(services, ["web"]);
+    commit(&mut world, plan);
+    world.node_state("n0", State::Ready);
+    world.node_state(second, State::Down);
+    world.pass(100 * SECOND);
+    assert!(
+        reason(&world).contains(&format!("is on {second}, which is down")),
+        "{}",
+        reason(&world)
+    );
+}
+
+#[test]
+fn volumes_of_one_task_move_together_whatever_its_restart_policy_is() {
+    let mut world = World::with_nodes(3);
+    let mut service = with_volumes(service(1), &["data", "log"]);
+    service.spec_mut().task_mut().restart = Some(RestartPolicy::default());
+    world.create(service);
+    world.rest();
+    world.create(with_volumes(
+        named("agent", service_of(Mode::Global(Default::default()))),
+        &["own"],
+    ));
+    world.rest();
+    let planned =
+        volumes::plan_move(&world.snapshot(), "log", ("", "n2"), world.now(), |_| None).unwrap();
+    assert_eq!(planned.names, ["data", "log"]);
+    let switches = moved(&planned.names, &planned.from, "n2");
+    assert!(
+        volumes::switch(&world.snapshot(), &switches, "id").is_err(),
+        "the task still runs"
+    );
+    for is_finished in [false, true] {
+        let held = planned.names.iter().map(|it| (it.as_str(), "n0"));
+        let plan = volumes::hold(&world.snapshot(), held, "is moving");
+        commit(&mut world, plan);
+        world.rest();
+        assert_eq!(
+            (nodes(&world).len(), &*reason(&world)),
+            (0, "the volume data is moving")
+        );
+        let plan = match is_finished {
+            true => volumes::switch(&world.snapshot(), &switches, "id").unwrap(),
+            false => volumes::release(&world.snapshot(), ""),
+        };
+        commit(&mut world, plan);
+        world.settle();
+        assert_eq!(nodes(&world), [if is_finished { "n2" } else { "n0" }]);
+    }
+    assert_eq!(generation(&world.running()[0], "log"), 1);
+    // The outdated copy keeps other replicas away.
+    world.scale(3);
+    world.rest();
+    assert!(!nodes(&world).contains(&"n0".to_owned()));
+}
+
+#[test]
+fn a_move_is_refused_if_the_task_could_not_follow_or_a_manager_would_not() {
+    let mut world = world(1, &["data"]);
+    let refusal = |world: &World| {
+        volumes::plan_move(&world.snapshot(), "data", ("", "n1"), world.now(), |_| None).err()
+    };
+    world.change::<Node>("n2", |it| it.set_role(NodeRole::Manager));
+    assert!(
+        refusal(&world)
+            .unwrap()
+            .contains("n2 would not know where volumes are")
+    );
+    world.change::<Node>("n2", |it| {
+        let labels = [(features::FEATURES.to_owned(), features::ALL.join(","))].into();
+        it.description.as_mut().unwrap().engine = Some(EngineDescription {
+            labels,
+            ..Default::default()
+        });
+    });
+    assert_eq!(refusal(&world), None);
+    world.update_service(|it| {
+        it.spec_mut().task_mut().placement = Some(Placement {
+            constraints: vec!["node.id!=n1".into()],
+            ..Placement::default()
+        });
+    });
+    force(&mut world);
+    assert!(
+        refusal(&world)
+            .unwrap()
+            .contains("constraints not satisfied")
+    );
+    // This replaces no task.
+    world.update_service(|it| it.spec_mut().task_mut().placement = None);
+    world.rest();
+    assert_eq!(refusal(&world), None);
+}
+
+#[test]
+fn a_volume_can_be_removed_only_after_its_service() {
+    let mut world = world(1, &["data"]);
+    world.scale(0);
+    world.rest();
+    assert!(
+        volumes::condemn(&world.snapshot(), "data", "n0")
+            .unwrap_err()
+            .contains("in use by web")
+    );
+    world.remove::<Service>(SERVICE);
+    world.rest();
+    assert!(volumes::condemn(&world.snapshot(), "data", "n0").is_ok());
+}
+
+#[test]
+fn start_first_on_a_volume_gets_a_warning() {
+    let mut spec = with_volumes(service(1), &["data"]).spec.unwrap();
+    let snapshot = World::with_nodes(2).snapshot();
+    assert_eq!(warnings(&snapshot, &spec), [""; 0]);
+    spec.update = Some(UpdateConfig {
+        order: UpdateOrder::StartFirst.into(),
+        ..UpdateConfig::default()
+    });
+    assert!(warnings(&snapshot, &spec)[0].contains("two tasks write to the volume data"));
+}

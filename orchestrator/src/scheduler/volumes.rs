@@ -1,0 +1,181 @@
+//! Places a task with local volumes on the node that has its data, or says why it waits for that node.
+
+use std::sync::Arc;
+
+use skep_proto::v1::{Task, TaskState, node_spec::Availability, node_status::State};
+use skep_store::Snapshot;
+
+use super::{
+    Scheduler, advice,
+    filters::{Filter, Needs},
+    node_info::{NodeInfo, group},
+    queue::Waiting,
+    rank::Rank,
+    refuse,
+};
+use crate::{
+    facts::{is_down, is_live},
+    ids::{NodeId, ServiceId},
+    reconciler::{Plan, View},
+    volumes::{Anchor, Recorded, Site, Tie, mounted, remedies, tasks_on},
+};
+
+enum Decision {
+    /// The task goes to the node with this index.
+    Place(usize),
+    Wait(String),
+    /// The volumes do not choose a node.
+    Free,
+}
+
+impl Scheduler {
+    /// Decides about the only task of `waiting`. Returns `false` if the usual rules must choose its node.
+    pub(super) fn place_at_data(
+        &mut self,
+        task: &Arc<Task>,
+        waiting: &mut Waiting,
+        view: &View<'_>,
+        plan: &mut Plan,
+    ) -> bool {
+        let site = self.ledger.site(view.snapshot, task);
+        let home = self.sides.of_task(view.snapshot, task);
+        let needs = Needs::find(task, view.snapshot)
+            .at(home)
+            .without(&site.closed);
+        let decision = self.decide(task, &site, &needs, view.snapshot);
+        (waiting.closed, waiting.is_anchored) = (site.closed, !matches!(decision, Decision::Free));
+        match decision {
+            Decision::Place(place) => {
+                waiting.tasks.clear();
+                let resources = self.nodes.assign(place, task);
+                self.assign(
+                    task.clone(),
+                    place,
+                    resources,
+                    "scheduler assigned task to node",
+                    view,
+                    plan,
+                );
+            }
+            Decision::Wait(reason) => {
+                waiting.explanation = None;
+                refuse(task, &reason, view.now, plan);
+            }
+            Decision::Free => {}
+        }
+        waiting.is_anchored
+    }
+
+    fn decide(&self, task: &Task, site: &Site, needs: &Needs, snapshot: &Snapshot) -> Decision {
+        if let Some(reason) = site.obstacle(snapshot) {
+            return Decision::Wait(reason);
+        }
+        let find = |id: &NodeId| {
+            self.nodes
+                .place(id)
+                .map(|place| (place, &self.nodes.infos()[place]))
+        };
+        let is_reliable =
+            |info: &NodeInfo| Rank::of(info, group(task), &needs.label_rules).failures == 0;
+        if let Some(Anchor { copy, tie }) = site.anchors.first() {
+            let (name, node_id) = (&copy.name, &copy.node_id);
+            let wait = |node: &str, state: &str, more: &str| {
+                Decision::Wait(format!(
+                    "no suitable node (its volume {name} is on {node}, which {state}){more}; {}",
+                    remedies(name)
+                ))
+            };
+            let Some((place, info)) = find(&NodeId::new(node_id)) else {
+                return match tie {
+                    Tie::Bound => wait(node_id, "has left the cluster", ""),
+                    Tie::Earlier | Tie::Preferred => Decision::Free,
+                };
+            };
+            let is_gone = is_down(Some(&info.node))
+                || info.node.spec().availability() != Availability::Active;
+            let obstacle = needs.obstacle(info);
+            let is_full = matches!(
+                obstacle,
+                Some(Filter::Resource | Filter::HostPort | Filter::MaxReplicas)
+            );
+            if !is_gone
+                && (obstacle.is_none() || is_full)
+                && must_wait(snapshot, task, info, is_full)
+            {
+                return Decision::Wait(format!(
+                    "an earlier task still uses its volume on {}",
+                    info.name()
+                ));
+            }
+            match obstacle {
+                None if *tie > Tie::Preferred || is_reliable(info) => {
+                    return Decision::Place(place);
+                }
+                // After an election or a restart of the node, it needs a moment to connect again.
+                Some(Filter::Available | Filter::Ready) if *tie == Tie::Bound || !is_gone => {
+                    return wait(info.name(), state(info), "");
+                }
+                Some(filter) if *tie == Tie::Bound || *tie == Tie::Earlier && is_full => {
+                    let mut more = advice::explain(
+                        format!(": {}", filter.explain(1)),
+                        needs,
+                        std::slice::from_ref(info),
+                    );
+                    more.extend(advice::remedy(task, needs, snapshot, &self.nodes));
+                    return wait(info.name(), "cannot run the task", &more);
+                }
+                _ => {}
+            }
+        }
+        let others = site
+            .others
+            .iter()
+            .filter_map(|(id, is_owned)| Some((find(id)?, *is_owned)));
+        let mut others = others.filter(|((_, info), is_owned)| {
+            (*is_owned || info.active_of(ServiceId::of_task(task)) == 0)
+                && needs.obstacle(info).is_none()
+                && is_reliable(info)
+        });
+        others
+            .next()
+            .map_or(Decision::Free, |((place, _), _)| Decision::Place(place))
+    }
+}
+
+/// Whether a task of the same slot is still stopping on the node, also one of a removed service with the same name.
+///
+/// Both would write at the same time. A task that is only being prepared can have its node, because it is not
+/// started before its own predecessor has stopped.
+fn must_wait(snapshot: &Snapshot, task: &Task, info: &NodeInfo, is_full: bool) -> bool {
+    let spec = ServiceId::of_task(task).find(snapshot).map(|it| it.spec());
+    mounted(snapshot, task).iter().any(|volume| {
+        let is_own = spec.is_some_and(|it| volume.belongs_to_slot(it));
+        tasks_on(snapshot, &volume.name, &info.node.id).any(|other| {
+            let is_predecessor = other.service_id == task.service_id && other.slot == task.slot;
+            !is_live(other)
+                && other.service_annotations().name == task.service_annotations().name
+                && (is_own || other.slot == task.slot)
+                && (is_full || !is_predecessor || task.desired_state() != TaskState::Ready)
+        })
+    })
+}
+
+fn state(info: &NodeInfo) -> &'static str {
+    match (info.node.status().state(), info.node.spec().availability()) {
+        (State::Down, _) => "is down",
+        (_, Availability::Pause) => "is paused",
+        (_, Availability::Drain) => "is drained",
+        _ => "is not ready",
+    }
+}
+
+/// Returns the reason why a task must not use the copy on its node.
+pub(super) fn closed(copy: &Recorded, info: &NodeInfo) -> String {
+    let (name, node) = (&copy.name, info.name());
+    match copy.outdated {
+        true => format!(
+            "the copy of the volume {name} on {node} is outdated; remove it with `swarmctl volume rm {name} --node {node}`"
+        ),
+        false => format!("the volume {name} {}", copy.hold),
+    }
+}

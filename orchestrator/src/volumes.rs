@@ -1,0 +1,186 @@
+//! The records of local volumes, and the decisions that depend on them.
+//!
+//! Each copy of a volume has a record of its own, so a service on many nodes rewrites no list.
+//!
+//! # Rules
+//! - A task is assigned in the same transaction that records its volumes, and only if their records are unchanged.
+//! - No task runs on a copy that is held or outdated. Its successor waits, or goes where the data is.
+//! - The data of a slot changes its node only in [`switch`], while it is held and its tasks have stopped.
+
+mod changes;
+mod ledger;
+mod site;
+mod users;
+
+use std::{ops::Deref, sync::Arc};
+
+use skep_model::{
+    labels::STACK,
+    resource::{self, Kind as _},
+    volume::{self, Mounted, record_name},
+};
+use skep_proto::{
+    id,
+    skep::VolumeRecord,
+    v1::{Extension, Resource, Task},
+};
+use skep_store::{By, Snapshot};
+
+pub(crate) use self::{
+    changes::follow,
+    ledger::{Ledger, survey},
+    site::{Anchor, Site, Tie, first_copy, remedies},
+};
+pub use self::{
+    changes::{
+        Move, Switch, adopt, bind, check_managers, condemn, forget, hold, plan_move, release,
+        switch,
+    },
+    users::Users,
+};
+use crate::{
+    facts::{is_on_node, node_of},
+    reconciler::Plan,
+};
+
+/// A stored record.
+#[derive(Clone, Debug)]
+pub struct Recorded {
+    resource: Arc<Resource>,
+    record: VolumeRecord,
+}
+
+impl Deref for Recorded {
+    type Target = VolumeRecord;
+
+    fn deref(&self) -> &VolumeRecord {
+        &self.record
+    }
+}
+
+impl Recorded {
+    /// Reads a resource, if it is the record of a volume.
+    pub fn of(resource: &Arc<Resource>) -> Option<Self> {
+        let name = resource
+            .annotations()
+            .name
+            .strip_prefix(&resource::name::<VolumeRecord>(""))?;
+        let (name, node_id) = name.split_once('/')?;
+        // Even a record that cannot be read keeps tasks with their data.
+        let record = VolumeRecord {
+            name: name.replace('^', ""),
+            node_id: node_id.to_owned(),
+            ..resource::read(resource).unwrap_or_default()
+        };
+        let resource = resource.clone();
+        Some(Self { resource, record })
+    }
+
+    /// Whether no task may use this copy.
+    pub fn is_closed(&self) -> bool {
+        self.outdated || !self.hold.is_empty()
+    }
+
+    /// Adds a change of the record to a plan. A plan without a change depends on the record instead.
+    fn change(&self, plan: &mut Plan, change: impl FnOnce(&mut VolumeRecord)) -> bool {
+        let mut record = self.record.clone();
+        change(&mut record);
+        if record == self.record {
+            plan.expect(&self.resource);
+            return false;
+        }
+        plan.update(Resource {
+            payload: Some(resource::payload(&record)),
+            ..Resource::clone(&self.resource)
+        });
+        true
+    }
+}
+
+/// Returns the records of one volume, or of all if the name is empty. They are ordered by name and node.
+pub fn copies(snapshot: &Snapshot, name: &str) -> Vec<Recorded> {
+    let prefix = match name {
+        "" => resource::name::<VolumeRecord>(""),
+        name => record_name(name, ""),
+    };
+    let found = snapshot.find::<Resource>(By::name_prefix(&prefix));
+    let mut copies: Vec<Recorded> = found.filter_map(Recorded::of).collect();
+    copies.sort_by(|a, b| (&a.name, &a.node_id).cmp(&(&b.name, &b.node_id)));
+    copies
+}
+
+/// Returns the record of the copy on a node.
+pub fn copy_on(snapshot: &Snapshot, name: &str, node_id: &str) -> Option<Recorded> {
+    let mut found = snapshot.find::<Resource>(By::name(&record_name(name, node_id)));
+    found.find_map(Recorded::of)
+}
+
+/// Returns the tasks that may be running on a copy.
+pub fn tasks_on<'a>(
+    snapshot: &'a Snapshot,
+    name: &'a str,
+    node_id: &'a str,
+) -> impl Iterator<Item = &'a Arc<Task>> {
+    let tasks = snapshot.find::<Task>(By::node(node_id));
+    tasks.filter(move |task| is_on_node(task) && mounts(snapshot, task, name))
+}
+
+/// Returns the record that keeps a task from running on its node.
+pub(crate) fn closed_copy(snapshot: &Snapshot, task: &Task) -> Option<Recorded> {
+    let copies = mounted(snapshot, task).into_iter();
+    copies
+        .filter_map(|it| copy_on(snapshot, &it.name, &task.node_id))
+        .find(Recorded::is_closed)
+}
+
+/// Returns the local volumes of a task.
+pub(crate) fn mounted(snapshot: &Snapshot, task: &Task) -> Vec<Mounted> {
+    match volume::has_local(task.spec()) {
+        true => volume::of_task(task, node_of(snapshot, task)),
+        false => Vec::new(),
+    }
+}
+
+fn mounts(snapshot: &Snapshot, task: &Task, name: &str) -> bool {
+    mounted(snapshot, task).iter().any(|it| it.name == name)
+}
+
+/// Adds a new record to a plan. The teams of `stack` can see it.
+fn create(plan: &mut Plan, record: &VolumeRecord, stack: Option<&String>) {
+    let mut resource = Resource {
+        id: id::random(),
+        kind: VolumeRecord::NAME.to_owned(),
+        payload: Some(resource::payload(record)),
+        ..Resource::default()
+    };
+    let annotations = resource.annotations_mut();
+    annotations.name = record_name(&record.name, &record.node_id);
+    annotations
+        .labels
+        .extend(stack.map(|it| (STACK.to_owned(), it.clone())));
+    plan.create(resource);
+}
+
+/// Adds the extension that Docker's managers need before the first record. Returns whether it was missing.
+fn register(snapshot: &Snapshot, plan: &mut Plan) -> bool {
+    let is_missing = snapshot
+        .find::<Extension>(By::name(VolumeRecord::NAME))
+        .next()
+        .is_none();
+    if is_missing {
+        let mut extension = Extension {
+            id: id::random(),
+            ..Extension::default()
+        };
+        VolumeRecord::NAME.clone_into(&mut extension.annotations_mut().name);
+        plan.create(extension);
+    }
+    is_missing
+}
+
+/// Adds a text to a list that lacks it.
+fn include(list: &mut Vec<String>, text: &str) {
+    if !list.iter().any(|it| it == text) {
+        list.push(text.to_owned());
+    }
+}

@@ -1,0 +1,368 @@
+//! The changes of records that users ask for. Each plan must be committed as a whole. Errors are texts for users.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use skep_model::{labels::STACK, volume::is_aware};
+use skep_proto::{
+    skep::{StoredVolume, VolumeRecord},
+    v1::{Node, NodeRole, Service, Task},
+};
+use skep_store::Snapshot;
+
+use super::{
+    Recorded, Users, copies, copy_on, create, include, register, site::node_name, tasks_on,
+};
+use crate::{
+    facts::{is_down, is_live},
+    ids::NodeId,
+    networks::native::names,
+    reconciler::Plan,
+    scheduler::{self, Choice},
+    time::Time,
+};
+
+/// A move that is possible now.
+#[derive(Clone, Debug)]
+pub struct Move {
+    /// The volumes that move. A task needs all of its volumes on one node.
+    pub names: Vec<String>,
+    /// The ID of their node.
+    pub from: String,
+    /// The new node.
+    pub to: Arc<Node>,
+}
+
+/// New content for one volume.
+#[derive(Clone, Debug)]
+pub struct Switch {
+    /// The name of the volume.
+    pub name: String,
+    /// The ID of the node whose copy becomes outdated.
+    pub from: Option<String>,
+    /// The ID of the node that has the new content.
+    pub to: String,
+    /// The generation that this node has on its disk.
+    pub stored: u64,
+}
+
+impl Switch {
+    /// Returns the IDs of the nodes whose tasks must stop.
+    pub fn nodes(&self) -> impl Iterator<Item = &str> {
+        self.from.as_deref().into_iter().chain([self.to.as_str()])
+    }
+}
+
+/// Checks that each possible leader would follow a volume to another node.
+///
+/// # Errors
+/// Names the other managers.
+pub fn check_managers(snapshot: &Snapshot) -> Result<(), String> {
+    match names(
+        snapshot
+            .all::<Node>()
+            .map(|it| &**it)
+            .filter(|it| it.role() == NodeRole::Manager && !is_aware(it)),
+    ) {
+        None => Ok(()),
+        Some(names) => Err(format!(
+            "as a leader, {names} would not know where volumes are; upgrade or demote all such managers first"
+        )),
+    }
+}
+
+/// Decides what moves, and where. The IDs `from` and `to` can be empty. `obstacle` says why a node cannot receive data.
+///
+/// # Errors
+/// Fails if the tasks of the volumes could not run on the new node.
+pub fn plan_move(
+    snapshot: &Snapshot,
+    name: &str,
+    (from, to): (&str, &str),
+    now: Time,
+    obstacle: impl Fn(&Node) -> Option<&'static str>,
+) -> Result<Move, String> {
+    check_managers(snapshot)?;
+    let users = Users::of(snapshot);
+    let first = users.find(name, from)?;
+    let from = first.node_id.clone();
+    if first.outdated {
+        return Err(format!(
+            "the copy on {} is outdated",
+            node_name(snapshot, &from)
+        ));
+    }
+    if from == to {
+        return Err(format!("it is on {} already", node_name(snapshot, to)));
+    }
+    let (mut names, mut tasks) = (BTreeSet::from([name.to_owned()]), Vec::<&Arc<Task>>::new());
+    let mut waiting = vec![first];
+    while let Some(copy) = waiting.pop() {
+        let found: Vec<Arc<Task>> = users
+            .on(&copy)
+            .filter(|it| it.can_move)
+            .map(|it| it.task.clone())
+            .collect();
+        for user in users
+            .all()
+            .filter(|it| found.iter().any(|task| Arc::ptr_eq(task, &it.task)))
+        {
+            let other = copy_on(snapshot, &user.volume.name, &from).filter(|it| !it.outdated);
+            waiting.extend(other.filter(|it| names.insert(it.name.clone())));
+            if is_live(&user.task) && !tasks.iter().any(|it| Arc::ptr_eq(it, &user.task)) {
+                tasks.push(&user.task);
+            }
+        }
+    }
+    let tasks: Vec<Task> = tasks.iter().map(|it| successor(snapshot, it)).collect();
+    let has_own = |node: &Node| {
+        names
+            .iter()
+            .any(|name| copy_on(snapshot, name, &node.id).is_some_and(|it| !it.outdated))
+    };
+    let is_unfit = |node: &Node| {
+        let node = snapshot.get::<Node>(&node.id);
+        node.is_none_or(|node| {
+            tasks
+                .iter()
+                .any(|task| scheduler::assign(snapshot, task, node, now).is_err())
+        })
+    };
+    let choice = Choice {
+        only: Some(NodeId::new(to)).filter(|it| !it.is_empty()),
+        obstacle: |node: &Node| match () {
+            () if node.id == from => Some("the present copy"),
+            () if has_own(node) => Some("another copy, which `swarmctl volume rm` removes,"),
+            () if is_unfit(node) => Some("no place for all services that use it"),
+            () => obstacle(node),
+        },
+    };
+    let task = tasks.first().cloned().unwrap_or_default();
+    let to = scheduler::choose(snapshot, &task, &choice, now)
+        .map_err(|it| format!("no suitable node ({it})"))?;
+    let names = names.into_iter().collect();
+    Ok(Move { names, from, to })
+}
+
+/// Returns a task with the placement of its service, if nothing else differs. Such a change replaces no task.
+fn successor(snapshot: &Snapshot, task: &Task) -> Task {
+    let mut next = task.clone();
+    if let Some(spec) = snapshot
+        .get::<Service>(&task.service_id)
+        .map(|it| it.spec().task())
+    {
+        next.spec_mut().placement.clone_from(&spec.placement);
+        if next.spec() == spec {
+            return next;
+        }
+    }
+    task.clone()
+}
+
+/// Stops the tasks on copies, given by volume and node. `reason` completes the sentence "The volume …".
+pub fn hold<'a>(
+    snapshot: &Snapshot,
+    copies: impl Iterator<Item = (&'a str, &'a str)>,
+    reason: &str,
+) -> Plan {
+    let mut plan = Plan::default();
+    for copy in copies.filter_map(|(name, node_id)| copy_on(snapshot, name, node_id)) {
+        copy.change(&mut plan, |record| reason.clone_into(&mut record.hold));
+    }
+    plan
+}
+
+/// Lets tasks use a volume again, or all volumes if the name is empty.
+pub fn release(snapshot: &Snapshot, name: &str) -> Plan {
+    let mut plan = Plan::default();
+    for copy in copies(snapshot, name)
+        .iter()
+        .filter(|it| !it.hold.is_empty())
+    {
+        copy.change(&mut plan, |record| record.hold.clear());
+    }
+    plan
+}
+
+/// Gives volumes the content that their new nodes have staged, and releases them. The ID is empty for a stock engine,
+/// which stages nothing and stores no generation.
+///
+/// # Errors
+/// Fails if a task can use one of the copies.
+pub fn switch(snapshot: &Snapshot, switches: &[Switch], staging_id: &str) -> Result<Plan, String> {
+    let mut plan = Plan::default();
+    register(snapshot, &mut plan);
+    for switch in switches {
+        let all = copies(snapshot, &switch.name);
+        let on = |id: &str| all.iter().find(|it| it.node_id == id);
+        let (from, to) = (switch.from.as_deref().and_then(on), on(&switch.to));
+        // A node that is down cannot confirm anything. Its task is stopped when it returns.
+        let is_used = |id: &str| {
+            !is_down(snapshot.get::<Node>(id).map(|it| &**it))
+                && tasks_on(snapshot, &switch.name, id).next().is_some()
+        };
+        let is_new = from.is_none()
+            && to.is_none_or(|it| it.outdated)
+            && all
+                .iter()
+                .any(|it| !it.services.is_empty() && super::site::owner(snapshot, it).is_some());
+        if is_new || switch.nodes().any(is_used) || from.iter().chain(&to).any(|it| !it.is_closed())
+        {
+            return Err(format!(
+                "a task has begun to use the volume {} meanwhile; try again",
+                switch.name
+            ));
+        }
+        if from.is_some() {
+            check_managers(snapshot)?;
+        }
+        let generations = all.iter().map(|it| it.generation);
+        let record = VolumeRecord {
+            name: switch.name.clone(),
+            node_id: switch.to.clone(),
+            generation: match staging_id {
+                "" => 0,
+                _ => generations.fold(switch.stored, u64::max).saturating_add(1),
+            },
+            staging_id: staging_id.to_owned(),
+            ..VolumeRecord::default()
+        };
+        supersede(&mut plan, from, to, record);
+    }
+    Ok(plan)
+}
+
+/// Writes `record` in place of `to`, with the services of both old copies. The copy `from` becomes outdated.
+fn supersede(
+    plan: &mut Plan,
+    from: Option<&Recorded>,
+    to: Option<&Recorded>,
+    mut record: VolumeRecord,
+) {
+    for old in from.iter().chain(&to) {
+        old.services
+            .iter()
+            .for_each(|it| include(&mut record.services, it));
+        old.earlier_service_ids
+            .iter()
+            .for_each(|it| include(&mut record.earlier_service_ids, it));
+    }
+    match to {
+        Some(to) => _ = to.change(plan, |stored| *stored = record),
+        None => create(
+            plan,
+            &record,
+            from.and_then(|it| it.resource.annotations().labels.get(STACK)),
+        ),
+    }
+    if let Some(from) = from {
+        from.change(plan, |record| {
+            record.outdated = true;
+            record.hold.clear();
+            record.services.clear();
+            record.earlier_service_ids.clear();
+        });
+    }
+}
+
+/// Records copies, with the IDs of their nodes, that are newer than the store.
+pub(crate) fn follow(snapshot: &Snapshot, newer: &[(&String, &StoredVolume)]) -> Plan {
+    let (mut plan, users, mut seen) = (Plan::default(), Users::of(snapshot), BTreeSet::new());
+    if !newer.is_empty() {
+        register(snapshot, &mut plan);
+    }
+    for &(node_id, volume) in newer {
+        let main = users.main(&volume.name).ok().flatten();
+        let from = main.filter(|it| it.node_id != *node_id && seen.insert(&volume.name));
+        let record = VolumeRecord {
+            name: volume.name.clone(),
+            node_id: node_id.clone(),
+            generation: volume.generation,
+            ..VolumeRecord::default()
+        };
+        supersede(
+            &mut plan,
+            from.as_ref(),
+            copy_on(snapshot, &volume.name, node_id).as_ref(),
+            record,
+        );
+    }
+    plan
+}
+
+/// Records a volume that a node has on its disk, with this generation.
+///
+/// # Errors
+/// Fails if tasks would get another copy.
+pub fn adopt(
+    snapshot: &Snapshot,
+    name: &str,
+    node_id: &str,
+    generation: u64,
+) -> Result<Plan, String> {
+    let (mut plan, all) = (Plan::default(), copies(snapshot, name));
+    if all.iter().any(|it| it.node_id == node_id && !it.outdated) {
+        return Ok(plan);
+    }
+    if let Some(other) = all.iter().find(|it| !it.outdated || it.node_id == node_id) {
+        let (there, here) = (
+            node_name(snapshot, &other.node_id),
+            node_name(snapshot, node_id),
+        );
+        return Err(format!(
+            "the volume {name} exists already on {there}; move it, or replace it with `swarmctl volume use {name} --node {here}`, with --empty for a new one"
+        ));
+    }
+    register(snapshot, &mut plan);
+    let record = VolumeRecord {
+        name: name.to_owned(),
+        node_id: node_id.to_owned(),
+        generation,
+        ..VolumeRecord::default()
+    };
+    create(&mut plan, &record, None);
+    Ok(plan)
+}
+
+/// Closes a copy for the time in which its node deletes it.
+///
+/// # Errors
+/// Names the services that need it.
+pub fn condemn(snapshot: &Snapshot, name: &str, node_id: &str) -> Result<Plan, String> {
+    let services = copy_on(snapshot, name, node_id).map(|it| Users::of(snapshot).services(&it));
+    match services.unwrap_or_default().join(", ").as_str() {
+        "" => Ok(hold(
+            snapshot,
+            [(name, node_id)].into_iter(),
+            "is being removed",
+        )),
+        services => Err(format!(
+            "the volume {name} is in use by {services}; remove that first"
+        )),
+    }
+}
+
+/// Removes the record of a copy.
+pub fn forget(snapshot: &Snapshot, name: &str, node_id: &str) -> Plan {
+    let mut plan = Plan::default();
+    if let Some(copy) = copy_on(snapshot, name, node_id) {
+        plan.remove(&copy.resource);
+    }
+    plan
+}
+
+/// Binds the earlier services of a volume, or of all if the name is empty. Returns their names, too.
+pub fn bind(snapshot: &Snapshot, name: &str) -> (Plan, Vec<String>) {
+    let (mut plan, mut services) = (Plan::default(), BTreeSet::new());
+    for copy in copies(snapshot, name)
+        .iter()
+        .filter(|it| !it.earlier_service_ids.is_empty())
+    {
+        let found = copy
+            .earlier_service_ids
+            .iter()
+            .filter_map(|id| snapshot.get::<Service>(id));
+        services.extend(found.map(|it| it.spec().annotations().name.clone()));
+        copy.change(&mut plan, |record| record.earlier_service_ids.clear());
+    }
+    (plan, services.into_iter().collect())
+}

@@ -1,0 +1,223 @@
+//! Records the volumes of tasks that get a node, and of tasks that got one from another kind of leader.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+};
+
+use skep_model::{
+    labels::STACK,
+    service::is_global,
+    volume::{self, GENERATION},
+};
+use skep_proto::{
+    skep::VolumeRecord,
+    v1::{Service, Task, TaskState},
+};
+use skep_store::{By, Snapshot};
+
+use super::{Recorded, Site, copies, copy_on, create, include, mounted, mounts, register};
+use crate::{
+    facts::{created_at, is_live, is_on_node, is_over, state},
+    ids::ServiceId,
+    reconciler::Plan,
+};
+
+/// The number of services in a record at which it loses those that do not exist any more.
+const MAX_SERVICES: usize = 32;
+
+/// The records that one plan has read and written.
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    read: HashMap<String, Arc<[Recorded]>>,
+    /// The nodes whose records were written, by volume.
+    written: HashMap<String, HashSet<String>>,
+    /// The volumes that became the data of a slot.
+    claimed: HashSet<String>,
+    is_registering: bool,
+}
+
+impl Ledger {
+    fn copies(&mut self, snapshot: &Snapshot, name: &str) -> Arc<[Recorded]> {
+        let entry = self.read.entry(name.to_owned());
+        entry
+            .or_insert_with(|| copies(snapshot, name).into())
+            .clone()
+    }
+
+    pub fn site(&mut self, snapshot: &Snapshot, task: &Task) -> Site {
+        Site::with(snapshot, task, |name| self.copies(snapshot, name))
+    }
+
+    /// Adds the writes that belong to the assignment of `task`, and gives it the generations of its volumes. Returns
+    /// `false` without any write if the assignment depends on another one of this plan, which can still fail.
+    pub fn record(&mut self, snapshot: &Snapshot, task: &mut Task, plan: &mut Plan) -> bool {
+        let volumes = mounted(snapshot, task);
+        let Some(service) = ServiceId::of_task(task)
+            .find(snapshot)
+            .filter(|_| !volumes.is_empty())
+        else {
+            return true;
+        };
+        let (spec, node_id) = (service.spec(), task.node_id.clone());
+        let depends = volumes.iter().any(|it| {
+            let written = self.written.get(&it.name);
+            self.claimed.contains(&it.name)
+                || written.is_some_and(|nodes| it.belongs_to_slot(spec) || nodes.contains(&node_id))
+        });
+        if depends || self.is_registering {
+            return false;
+        }
+        self.is_registering = register(snapshot, plan);
+        let name = &spec.annotations().name;
+        for mounted in volumes {
+            let is_own = mounted.belongs_to_slot(spec);
+            let all = if is_global(spec) {
+                Arc::default()
+            } else {
+                self.copies(snapshot, &mounted.name)
+            };
+            let is_earlier = all
+                .iter()
+                .any(|it| it.earlier_service_ids.contains(&service.id));
+            let claim = |record: &mut VolumeRecord| {
+                if is_own && !record.services.contains(name) {
+                    if record.services.len() >= MAX_SERVICES {
+                        record
+                            .services
+                            .retain(|it| snapshot.find::<Service>(By::name(it)).next().is_some());
+                    }
+                    record.services.push(name.clone());
+                }
+                if is_earlier {
+                    include(&mut record.earlier_service_ids, &service.id);
+                }
+            };
+            let mut is_written = match copy_on(snapshot, &mounted.name, &node_id) {
+                Some(copy) => {
+                    if copy.generation > 0 {
+                        let labels = &mut task.annotations_mut().labels;
+                        labels.insert(
+                            format!("{GENERATION}{}", copy.name),
+                            copy.generation.to_string(),
+                        );
+                    }
+                    copy.change(plan, claim)
+                }
+                None => {
+                    let mut record = new(&mounted.name, &node_id);
+                    claim(&mut record);
+                    create(plan, &record, spec.annotations().labels.get(STACK));
+                    true
+                }
+            };
+            for left in all
+                .iter()
+                .filter(|it| is_own && it.node_id != node_id && it.services.contains(name))
+            {
+                is_written |= left.change(plan, |record| record.services.retain(|it| it != name));
+            }
+            if is_written {
+                self.claimed.extend(is_own.then(|| mounted.name.clone()));
+                self.written
+                    .entry(mounted.name)
+                    .or_default()
+                    .insert(node_id.clone());
+            }
+        }
+        true
+    }
+}
+
+fn new(name: &str, node_id: &str) -> VolumeRecord {
+    VolumeRecord {
+        name: name.to_owned(),
+        node_id: node_id.to_owned(),
+        ..VolumeRecord::default()
+    }
+}
+
+/// Follows a task that another kind of leader has placed on an existing copy. Returns whether there was such a task.
+fn reclaim(snapshot: &Snapshot, task: &Task, volume: &str, plan: &mut Plan) -> bool {
+    let (all, name) = (copies(snapshot, volume), &task.service_annotations().name);
+    let own = all
+        .iter()
+        .find(|it| it.node_id == task.node_id && !it.outdated && !it.services.contains(name));
+    let (Some(own), Some(left)) = (own, all.iter().find(|it| it.services.contains(name))) else {
+        return false;
+    };
+    // The other replicas of a service that was just scaled down are about to leave.
+    let mut others = snapshot.find::<Task>(By::service(&task.service_id));
+    if others.any(|it| it.id != task.id && is_live(it) && mounts(snapshot, it, volume)) {
+        return false;
+    }
+    plan.together(|plan| {
+        own.change(plan, |record| include(&mut record.services, name));
+        left.change(plan, |record| record.services.retain(|it| it != name))
+    })
+}
+
+/// Adds the records that are missing after an upgrade or a takeover. Returns whether there were none.
+pub(crate) fn survey(snapshot: &Snapshot, plan: &mut Plan) -> bool {
+    let mut tasks: Vec<&Arc<Task>> = snapshot
+        .all::<Task>()
+        .filter(|it| volume::has_local(it.spec()))
+        .collect();
+    tasks.retain(|it| !it.node_id.is_empty() && it.desired_state() < TaskState::Remove);
+    tasks.retain(|it| is_on_node(it) || is_over(it) && state(it) != TaskState::Rejected);
+    // The first task of each slot is the one whose data counts.
+    tasks.sort_by_key(|it| std::cmp::Reverse((is_live(it), created_at(it), &it.id)));
+    let (mut slots, mut missing, mut has_moved) = (HashSet::new(), BTreeMap::new(), false);
+    for task in tasks {
+        let Some(service) = ServiceId::of_task(task).find(snapshot) else {
+            continue;
+        };
+        let (spec, runs) = (service.spec(), is_live(task) && is_on_node(task));
+        let is_first = !is_global(spec) && slots.insert((&task.service_id, task.slot));
+        let wanted = volume::of_task(
+            &Task {
+                slot: task.slot,
+                ..super::users::model(service)
+            },
+            None,
+        );
+        for mounted in mounted(snapshot, task) {
+            if is_first && runs && mounted.belongs_to_slot(spec) {
+                has_moved |= reclaim(snapshot, task, &mounted.name, plan);
+            }
+            // A volume that was removed on purpose must not return because of an old task.
+            let is_lost =
+                is_first && wanted.contains(&mounted) && copies(snapshot, &mounted.name).is_empty();
+            if (runs || is_lost) && copy_on(snapshot, &mounted.name, &task.node_id).is_none() {
+                let entry = missing.entry((mounted.name.clone(), &task.node_id));
+                let stack = spec.annotations().labels.get(STACK);
+                let (record, _) =
+                    entry.or_insert_with(|| (new(&mounted.name, &task.node_id), stack));
+                if is_first && mounted.belongs_to_slot(spec) {
+                    include(&mut record.services, &spec.annotations().name);
+                }
+                if !is_global(spec) {
+                    include(&mut record.earlier_service_ids, &service.id);
+                }
+            }
+        }
+    }
+    if missing.is_empty() || register(snapshot, plan) {
+        return missing.is_empty() && !has_moved;
+    }
+    for (record, stack) in missing.values() {
+        plan.together(|plan| {
+            create(plan, record, *stack);
+            let is_taken = |name: &String| record.services.contains(name);
+            if !record.services.is_empty() {
+                for left in copies(snapshot, &record.name)
+                    .iter()
+                    .filter(|it| it.services.iter().any(is_taken))
+                {
+                    left.change(plan, |left| left.services.retain(|it| !is_taken(it)));
+                }
+            }
+        });
+    }
+    false
+}

@@ -1,0 +1,202 @@
+//! Finds the node that has the data of a task.
+
+use std::sync::Arc;
+
+use skep_model::{
+    node,
+    volume::{self, Mounted, starts_empty},
+};
+use skep_proto::v1::{Node, Service, Task};
+use skep_store::{By, Snapshot};
+
+use super::{Recorded, copies, mounts};
+use crate::{
+    facts::{created_at, is_live, node_of},
+    ids::{NodeId, ServiceId},
+};
+
+/// How firmly a task stays with its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Tie {
+    /// It goes elsewhere if it cannot run there.
+    Preferred,
+    /// Its service is older than the record. It waits for room, but leaves a node that is not available.
+    Earlier,
+    /// It runs there, or waits.
+    Bound,
+}
+
+/// The copy to which a task returns.
+#[derive(Clone, Debug)]
+pub(crate) struct Anchor {
+    pub copy: Recorded,
+    pub tie: Tie,
+}
+
+/// What the volumes of a task mean for its node.
+#[derive(Debug, Default)]
+pub(crate) struct Site {
+    /// One for each volume that has one, the firmest first.
+    pub anchors: Vec<Anchor>,
+    /// The other nodes with a usable copy, and whether it is the data of a service. Those come first.
+    pub others: Vec<(NodeId, bool)>,
+    /// The nodes that the task must avoid.
+    pub closed: Vec<NodeId>,
+}
+
+impl Site {
+    /// Returns the site of a task, which need not have a node.
+    pub fn of(snapshot: &Snapshot, task: &Task) -> Self {
+        Self::with(snapshot, task, |name| copies(snapshot, name).into())
+    }
+
+    /// Like [`Self::of`], with a source of the records of each volume.
+    pub fn with(
+        snapshot: &Snapshot,
+        task: &Task,
+        mut copies: impl FnMut(&str) -> Arc<[Recorded]>,
+    ) -> Self {
+        let mut site = Self::default();
+        let Some(service) = ServiceId::of_task(task).find(snapshot) else {
+            return site;
+        };
+        let last = last_placed(snapshot, task);
+        for mounted in volume::of_task(task, last.and_then(|it| node_of(snapshot, it))) {
+            let copies = copies(&mounted.name);
+            let last = last.filter(|it| mounts(snapshot, it, &mounted.name));
+            site.anchors
+                .extend(anchor(snapshot, service, &mounted, &copies, last));
+            for copy in copies.iter() {
+                let id = NodeId::new(&copy.node_id);
+                match copy.is_closed() {
+                    true => site.closed.push(id),
+                    false => site.others.push((
+                        id,
+                        owner(snapshot, copy).is_some_and(|it| it.id != service.id),
+                    )),
+                }
+            }
+        }
+        site.anchors.sort_by_key(|it| std::cmp::Reverse(it.tie));
+        site.others.retain(|(id, _)| !site.closed.contains(id));
+        site.others.sort_by_key(|(_, is_owned)| !is_owned);
+        site
+    }
+
+    /// Returns the copy that keeps the task on a node that is not available.
+    pub fn bound(&self) -> Option<&Recorded> {
+        self.anchors
+            .first()
+            .filter(|it| it.tie == Tie::Bound)
+            .map(|it| &it.copy)
+    }
+
+    /// Returns why no node can have the task, whatever its state is.
+    pub fn obstacle(&self, snapshot: &Snapshot) -> Option<String> {
+        if let Some(held) = self.anchors.iter().find(|it| !it.copy.hold.is_empty()) {
+            return Some(format!("the volume {} {}", held.copy.name, held.copy.hold));
+        }
+        let first = self.bound()?;
+        let (name, node) = (&first.name, node_name(snapshot, &first.node_id));
+        let mut bound = self.anchors.iter().filter(|it| it.tie == Tie::Bound);
+        if let Some(Anchor { copy: other, .. }) = bound.find(|it| it.copy.node_id != first.node_id)
+        {
+            return Some(format!(
+                "no suitable node (its volume {name} is on {node}, and {} is on {}): {}",
+                other.name,
+                node_name(snapshot, &other.node_id),
+                remedies("VOLUME")
+            ));
+        }
+        self.closed.iter().any(|id| id.as_str() == first.node_id).then(|| {
+            format!("no suitable node (its volume {name} is on {node}, where another one is outdated or busy): see `swarmctl volume ls`")
+        })
+    }
+}
+
+/// Returns the commands that free a task from the node of a volume.
+pub(crate) fn remedies(volume: &str) -> String {
+    format!(
+        "move it with `swarmctl volume move {volume} --to NODE` while its node is up, restore it with `swarmctl volume import {volume} FILE --node NODE`, \
+         or start empty with `swarmctl volume use {volume} --empty --node NODE`"
+    )
+}
+
+pub(super) fn node_name<'a>(snapshot: &'a Snapshot, id: &'a str) -> &'a str {
+    snapshot.get::<Node>(id).map_or(id, |it| node::name(it))
+}
+
+/// Returns the task that runs in the slot of a task, or else the last one that had a node.
+fn last_placed<'a>(snapshot: &'a Snapshot, task: &Task) -> Option<&'a Task> {
+    let slot = snapshot.find::<Task>(By::slot(&task.service_id, task.slot));
+    let placed = slot.filter(|it| !it.node_id.is_empty());
+    placed
+        .max_by_key(|it| (is_live(it), created_at(it), &it.id))
+        .map(|it| &**it)
+}
+
+fn anchor(
+    snapshot: &Snapshot,
+    service: &Service,
+    mounted: &Mounted,
+    copies: &[Recorded],
+    last: Option<&Task>,
+) -> Option<Anchor> {
+    let current = || copies.iter().filter(|it| !it.outdated);
+    let (spec, name) = (service.spec(), &service.spec().annotations().name);
+    let is_own = mounted.belongs_to_slot(spec);
+    let of_another = |copy: &&Recorded| owner(snapshot, copy).is_some_and(|it| it.id != service.id);
+    let at_last = current().find(|it| last.is_some_and(|last| last.node_id == it.node_id));
+    let claimed = current().find(|it| is_own && it.services.contains(name));
+    // These differ only after the service had several replicas for a while.
+    let returns = !last.is_some_and(is_live) && claimed.is_some_and(|it| has_node(snapshot, it));
+    let copy = at_last
+        .filter(|_| !returns)
+        .or(claimed)
+        .or_else(|| current().find(of_another))
+        .or_else(|| {
+            current()
+                .filter(|_| is_own)
+                .min_by_key(|it| it.services.is_empty())
+        })?;
+    let tie = match () {
+        () if starts_empty(spec) || !(is_own || of_another(&copy)) => Tie::Preferred,
+        () if copy.earlier_service_ids.contains(&service.id) => Tie::Earlier,
+        () => Tie::Bound,
+    };
+    let copy = copy.clone();
+    Some(Anchor { copy, tie })
+}
+
+fn has_node(snapshot: &Snapshot, copy: &Recorded) -> bool {
+    snapshot.get::<Node>(&copy.node_id).is_some()
+}
+
+/// Returns the copy that a service had as its only replica, if its node is still in the cluster.
+pub(crate) fn first_copy(snapshot: &Snapshot, service: &Service) -> Option<Recorded> {
+    let (spec, volumes) = (
+        service.spec(),
+        volume::of_task(&super::users::model(service), None),
+    );
+    let common = volumes
+        .iter()
+        .filter(|it| it.scope == volume::Scope::Service && !starts_empty(spec));
+    let mut copies = common.flat_map(|it| copies(snapshot, &it.name));
+    copies.find(|it| it.services.contains(&spec.annotations().name) && has_node(snapshot, it))
+}
+
+/// Returns a service that has this copy as the data of a slot.
+pub(super) fn owner<'a>(snapshot: &'a Snapshot, copy: &Recorded) -> Option<&'a Arc<Service>> {
+    let mut services = copy
+        .services
+        .iter()
+        .flat_map(|name| snapshot.find::<Service>(By::name(name)));
+    services.find(|service| {
+        let model = super::users::model(service);
+        let mut volumes = volume::of_task(&model, None).into_iter();
+        // The name of a slot's volume differs from that of the first slot.
+        let is_same = |it: &Mounted| it.name == copy.name || it.scope == volume::Scope::Slot;
+        !starts_empty(service.spec())
+            && volumes.any(|it| is_same(&it) && it.belongs_to_slot(service.spec()))
+    })
+}

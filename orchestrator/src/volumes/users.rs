@@ -1,0 +1,175 @@
+//! The services that use each copy, or will at their next start.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    sync::Arc,
+};
+
+use skep_model::{
+    service::is_global,
+    volume::{self, Mounted},
+};
+use skep_proto::v1::{Service, Task};
+use skep_store::Snapshot;
+
+use super::{Recorded, Site, copies, mounted, site::node_name};
+use crate::{
+    facts::{is_live, is_on_node},
+    ids::ServiceId,
+};
+
+/// A task with a local volume. For a service without tasks, it is a model of its next one.
+#[derive(Debug)]
+pub(super) struct User {
+    pub task: Arc<Task>,
+    pub volume: Mounted,
+    /// The node of its copy. `None` if it may get any of them.
+    node_id: Option<String>,
+    /// Whether the volume is the data of its slot.
+    is_own: bool,
+    /// Whether its service exists, and can run on another node instead.
+    pub can_move: bool,
+}
+
+/// The users of all local volumes in a snapshot.
+#[derive(Debug)]
+pub struct Users<'a> {
+    snapshot: &'a Snapshot,
+    by_volume: BTreeMap<String, Vec<User>>,
+}
+
+/// Returns a task with the parts of a service that decide about its volumes and nodes.
+pub(super) fn model(service: &Service) -> Task {
+    Task {
+        service_id: service.id.clone(),
+        slot: u64::from(!is_global(service.spec())),
+        spec: Some(service.spec().task().clone().into()),
+        service_annotations: service.spec().annotations.clone(),
+        ..Task::default()
+    }
+}
+
+impl<'a> Users<'a> {
+    /// Reads all tasks and services.
+    pub fn of(snapshot: &'a Snapshot) -> Self {
+        let tasks = snapshot
+            .all::<Task>()
+            .filter(|it| is_live(it) || is_on_node(it));
+        let mut tasks: Vec<Arc<Task>> = tasks
+            .filter(|it| volume::has_local(it.spec()))
+            .cloned()
+            .collect();
+        let busy: HashSet<String> = tasks
+            .iter()
+            .filter(|it| is_live(it))
+            .map(|it| it.service_id.clone())
+            .collect();
+        let idle = snapshot
+            .all::<Service>()
+            .filter(|it| !busy.contains(&it.id) && volume::has_local(it.spec().task()));
+        tasks.extend(idle.map(|service| Arc::new(model(service))));
+        let mut by_volume = BTreeMap::<String, Vec<User>>::new();
+        for task in tasks {
+            let spec = ServiceId::of_task(&task).find(snapshot).map(|it| it.spec());
+            let can_move = spec.is_some_and(|it| !is_global(it));
+            let site = (task.node_id.is_empty() && can_move).then(|| Site::of(snapshot, &task));
+            for volume in mounted(snapshot, &task) {
+                let mut anchors = site.iter().flat_map(|it| &it.anchors);
+                let anchored = anchors
+                    .find(|it| it.copy.name == volume.name)
+                    .map(|it| &it.copy.node_id);
+                let user = User {
+                    node_id: anchored
+                        .or(Some(&task.node_id).filter(|it| !it.is_empty()))
+                        .cloned(),
+                    is_own: spec.is_some_and(|it| volume.belongs_to_slot(it)),
+                    task: task.clone(),
+                    volume,
+                    can_move,
+                };
+                by_volume
+                    .entry(user.volume.name.clone())
+                    .or_default()
+                    .push(user);
+            }
+        }
+        Self {
+            snapshot,
+            by_volume,
+        }
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &User> {
+        self.by_volume.values().flatten()
+    }
+
+    pub(super) fn on<'b>(&'b self, copy: &'b Recorded) -> impl Iterator<Item = &'b User> {
+        self.by_volume
+            .get(&copy.name)
+            .into_iter()
+            .flatten()
+            .filter(|user| match copy.outdated {
+                true => is_on_node(&user.task) && user.task.node_id == copy.node_id,
+                false => user.node_id.as_ref().is_none_or(|id| *id == copy.node_id),
+            })
+    }
+
+    /// Returns the names of the services that use a copy.
+    pub fn services(&self, copy: &Recorded) -> Vec<String> {
+        let names = self
+            .on(copy)
+            .map(|it| it.task.service_annotations().name.clone());
+        names.collect::<BTreeSet<String>>().into_iter().collect()
+    }
+
+    /// Returns the copy that is the data of a slot, or else the only one that is not outdated. `None` if there is none
+    /// at all.
+    ///
+    /// # Errors
+    /// Names the nodes if there are several.
+    pub fn main(&self, name: &str) -> Result<Option<Recorded>, String> {
+        let mut found = copies(self.snapshot, name);
+        found.retain(|it| !it.outdated);
+        let users = self.by_volume.get(name).map_or(&[][..], Vec::as_slice);
+        let own: HashSet<&String> = users
+            .iter()
+            .filter(|it| it.is_own)
+            .filter_map(|it| it.node_id.as_ref())
+            .collect();
+        let is_main = |copy: &Recorded| {
+            own.contains(&copy.node_id) || users.is_empty() && !copy.services.is_empty()
+        };
+        if found.iter().any(is_main) {
+            found.retain(is_main);
+        }
+        if found.len() <= 1 {
+            return Ok(found.pop());
+        }
+        let nodes: Vec<&str> = found
+            .iter()
+            .take(5)
+            .map(|it| node_name(self.snapshot, &it.node_id))
+            .collect();
+        Err(format!(
+            "{} nodes have a volume {name} of their own, such as {}; name one of them",
+            found.len(),
+            nodes.join(", ")
+        ))
+    }
+
+    /// Returns the main copy, or the one on a node.
+    ///
+    /// # Errors
+    /// Fails if there is no such record, or the main one is ambiguous.
+    pub fn find(&self, name: &str, node_id: &str) -> Result<Recorded, String> {
+        let found = match node_id {
+            "" => self.main(name)?,
+            id => super::copy_on(self.snapshot, name, id),
+        };
+        found.ok_or_else(|| {
+            format!(
+                "the cluster has no record of such a volume {name}; if a node has it, record it with `swarmctl volume create {name} --node NODE`"
+            )
+        })
+    }
+}
