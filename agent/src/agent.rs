@@ -26,6 +26,7 @@ use crate::{
     session::{NodeInfo, Sessions},
     task::runner::RunnerContext,
     task_store::{self, TaskStore},
+    volumes::Volumes,
     worker::{Handle, MatchingTask, Worker},
 };
 
@@ -82,6 +83,7 @@ pub struct Agent {
     connected: watch::Receiver<bool>,
     executor: Arc<dyn Executor>,
     on_stop: OnStop,
+    volumes: Option<Volumes>,
     store: TaskStore,
 }
 
@@ -137,7 +139,9 @@ impl Agent {
             let running = networks.run(config.node_id.clone(), stop.clone().cancelled_owned());
             parts.spawn(running.in_current_span());
         }
+        let volumes = config.executor.volumes(&config.state_dir).map(Volumes::new);
         let shared = RunnerContext {
+            volumes: volumes.clone(),
             executor: Arc::clone(&config.executor),
             state_dir: config.state_dir,
             store: store.clone(),
@@ -168,6 +172,7 @@ impl Agent {
             reporter: Arc::clone(&reporter),
             remotes,
             received,
+            volumes: volumes.clone(),
             backoff: Backoff::default(),
             session_id: String::new(),
             kept: None,
@@ -188,6 +193,7 @@ impl Agent {
             connected,
             executor: config.executor,
             on_stop: config.on_stop,
+            volumes,
             store,
         })
     }
@@ -245,6 +251,11 @@ impl Agent {
             reporter: Arc::clone(&self.reporter),
             connected: self.connected.clone(),
         }
+    }
+
+    /// Returns the named volumes of this node, if its executor has them.
+    pub fn volumes(&self) -> Option<Volumes> {
+        self.volumes.clone()
     }
 
     /// Returns the number of tasks on this node, in any state.

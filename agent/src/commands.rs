@@ -8,7 +8,7 @@
 //! stopped until it has the next complete list of assignments. It restores the container only if that list says that
 //! the task must still run here.
 
-mod pipes;
+pub(crate) mod pipes;
 mod transfer;
 
 use std::{

@@ -24,6 +24,7 @@ use crate::{
     checkpoint::{CheckpointError, Description, Draft, Held, Saved},
     dependencies::Dependencies,
     disk,
+    volumes::VolumeDriver,
 };
 pub use crate::{
     failure::Failure,
@@ -87,6 +88,12 @@ pub trait Executor: Send + Sync + 'static {
     /// Returns the overlay networks of this node, if the executor has them. The agent runs them and gives them their
     /// table.
     fn networks(&self) -> Option<&Networks> {
+        None
+    }
+
+    /// Returns the named volumes of this node, if the executor has them.
+    fn volumes(&self, state_dir: &Path) -> Option<Arc<dyn VolumeDriver>> {
+        let _ = state_dir;
         None
     }
 

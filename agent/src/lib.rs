@@ -28,6 +28,7 @@
 mod agent;
 mod assignments;
 mod backoff;
+mod calls;
 pub mod checkpoint;
 mod commands;
 mod database;
@@ -50,6 +51,7 @@ mod task;
 mod task_store;
 #[doc(hidden)]
 pub mod testing;
+pub mod volumes;
 mod worker;
 
 pub use agent::{Agent, Config, OnStop};
@@ -57,4 +59,4 @@ pub use dependencies::Dependencies;
 pub use error::Error;
 pub use leftovers::end_leftovers;
 pub use metrics::Observer;
-pub use remotes::known_managers;
+pub use remotes::{known_managers, request_manager};

@@ -30,6 +30,9 @@ const MAX_PEERS: usize = 1000;
 /// The largest size of `state.json` in bytes. `MAX_PEERS` entries need less.
 const MAX_FILE: u64 = 1 << 20;
 
+/// The file with the address that a user wants the node to try.
+const REQUEST: &str = "reconnect";
+
 /// The node ID of a manager and its address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Remote {
@@ -66,11 +69,22 @@ pub fn known_managers(state_dir: &Path) -> Vec<v1::Peer> {
     peers.collect()
 }
 
+/// Tells the agent of a state directory to open its next session at this address. Returns the file that exists until then.
+///
+/// # Errors
+/// Fails if the file cannot be written.
+pub fn request_manager(state_dir: &Path, addr: &str) -> io::Result<PathBuf> {
+    let path = state_dir.join(REQUEST);
+    disk::write(&path, addr.as_bytes()).map(|()| path)
+}
+
 /// The managers and their weights.
 #[derive(Debug)]
 pub(crate) struct Remotes {
     path: PathBuf,
     weights: BTreeMap<Remote, i64>,
+    /// Whether the last attempt went to the requested manager.
+    has_tried: bool,
 }
 
 impl Remotes {
@@ -90,6 +104,7 @@ impl Remotes {
         let mut remotes = Self {
             path,
             weights: BTreeMap::new(),
+            has_tried: false,
         };
         for remote in stored.into_iter().chain(configured) {
             remotes.observe(&remote, LISTED);
@@ -100,6 +115,29 @@ impl Remotes {
     /// Chooses a manager. `random` must be uniformly distributed in `[0, 1)`.
     pub(crate) fn choose(&self, random: f64) -> Option<&Remote> {
         choose(&self.weights, random)
+    }
+
+    /// Returns the manager that a user has asked for, at every other call. So a wrong address does not cut the node off.
+    pub(crate) fn requested(&mut self) -> Option<Remote> {
+        let remote = self.read_request();
+        self.has_tried = remote.is_some() && !self.has_tried;
+        remote.filter(|_| self.has_tried)
+    }
+
+    fn read_request(&self) -> Option<Remote> {
+        let addr = disk::read(&self.path.with_file_name(REQUEST), MAX_FILE).ok()??;
+        Some(Remote {
+            node_id: String::new(),
+            addr: String::from_utf8(addr).ok()?,
+        })
+    }
+
+    /// Records that a manager has opened a session.
+    pub(crate) fn reached(&self, remote: &Remote) {
+        if self.read_request().is_some_and(|it| it.addr == remote.addr) {
+            // If the file stays, the same address is tried again.
+            let _ = std::fs::remove_file(self.path.with_file_name(REQUEST));
+        }
     }
 
     /// Updates the weight of a manager after an observation.

@@ -31,6 +31,7 @@ use tonic::{Request, transport::Channel};
 use crate::{
     assignments::{Chain, Changes},
     backoff::Backoff,
+    calls,
     checkpoint::Received,
     commands::{self, Commands},
     description::describe,
@@ -40,6 +41,7 @@ use crate::{
     overlays,
     remotes::{FAILED, Remote, Remotes},
     reporter::Reporter,
+    volumes::{Volumes, transfers::Transfers},
     worker,
 };
 
@@ -81,6 +83,7 @@ pub(crate) struct Sessions {
     pub(crate) remotes: Remotes,
     /// The checkpoints of tasks that move to this node.
     pub(crate) received: Received,
+    pub(crate) volumes: Option<Volumes>,
     pub(crate) backoff: Backoff,
     /// The ID of the last session. Empty before the first one.
     pub(crate) session_id: String,
@@ -127,8 +130,11 @@ impl Sessions {
 
     /// Chooses a manager, opens a session and waits until it ends.
     async fn next(&mut self) {
-        let kept = self.kept.take();
-        let chosen = kept.as_ref().map(|kept| &kept.remote);
+        let requested = self.remotes.requested();
+        let kept = self.kept.take().filter(|_| requested.is_none());
+        let chosen = requested
+            .as_ref()
+            .or(kept.as_ref().map(|kept| &kept.remote));
         let chosen = chosen.or_else(|| self.remotes.choose(rand::random()));
         let Some(remote) = chosen.cloned() else {
             tracing::error!("{}", Error::NoManager);
@@ -182,6 +188,7 @@ impl Sessions {
             Ok(opened) => opened,
             Err(error) => return SessionEnd::Failed(error),
         };
+        self.remotes.reached(remote);
         let id = self.session_id.clone();
         let changed = changed(&self.node, &description, credentials);
         if let Some(reason) = executor::unavailable(&description) {
@@ -204,6 +211,12 @@ impl Sessions {
             worker: self.worker.clone(),
             received: self.received.clone(),
         };
+        let transfers = self.volumes.clone().and_then(|volumes| {
+            let data = self.dial(remote, Arc::clone(identity)).ok()?;
+            Some(Transfers::new(volumes, data.channel))
+        });
+        let worker = self.worker.clone();
+        let callee = calls::Callee { worker, transfers };
         self.node.executor.connected(channel);
         let networks = self.node.executor.networks();
         let networks = overlays::serve(networks, channel, &self.node.tls, self.latest.subscribe());
@@ -223,6 +236,7 @@ impl Sessions {
             error = assignments(client.clone(), &id, &self.worker) => error,
             error = logs::serve(channel.clone(), &source) => error,
             error = commands::serve(channel.clone(), &commands) => error,
+            error = Box::pin(calls::serve(channel.clone(), callee)) => error,
             error = report::report(client, &id, &self.reporter) => error,
             never = Box::pin(networks) => match never {},
             () = changed => return SessionEnd::Changed,

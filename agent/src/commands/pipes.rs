@@ -1,19 +1,22 @@
 //! The ends of the leader's pipes on this node. Both serve code that blocks, because the bytes are on a disk.
 
 use std::{
-    io::{self, Read},
+    io::{self, Read, Write},
     sync::Arc,
 };
 
 use bytes::Bytes;
 use futures_util::stream;
-use skep_proto::skep::{CheckpointChunk, CheckpointProgress, ReceiveCheckpointRequest};
+use skep_proto::skep::{
+    CheckpointChunk, CheckpointProgress, ReceiveCheckpointRequest,
+    node_commands_client::NodeCommandsClient,
+};
 use tokio::{
     runtime::Handle,
     sync::{mpsc, watch},
 };
 use tokio_util::sync::CancellationToken;
-use tonic::{Status, Streaming};
+use tonic::{Status, Streaming, transport::Channel};
 
 use super::Work;
 
@@ -60,31 +63,111 @@ impl Work {
         read.map_err(|error| Status::internal(format!("cannot read the data: {error}")))?;
         called.map(drop)
     }
+}
 
-    /// Waits for the first bytes of a pipe. Returns their total size and their reader.
-    pub(super) async fn download(&self, transfer_id: String) -> Result<(u64, Download), Status> {
-        let request = ReceiveCheckpointRequest { transfer_id };
-        let called = self.client.clone().receive_checkpoint(request).await;
-        let mut chunks = called?.into_inner();
-        let first = chunks.message().await?.unwrap_or_default();
-        let download = Download {
-            runtime: Handle::current(),
-            chunks,
-            rest: first.data,
-            cancel: self.cancel.clone(),
-            progress: self.progress.clone(),
+/// Writes the output of `write` to a pipe. A failure of the pipe has the code `Aborted`, because its cause is elsewhere.
+pub(crate) async fn upload_with<T: Send + 'static>(
+    mut client: NodeCommandsClient<Channel>,
+    transfer_id: String,
+    write: impl FnOnce(&mut Upload) -> Result<T, Status> + Send + 'static,
+) -> Result<T, Status> {
+    let (sender, mut receiver) = mpsc::channel(QUEUE);
+    let written = tokio::task::spawn_blocking(move || {
+        let buffer = Vec::with_capacity(CHUNK);
+        let mut upload = Upload {
+            sender,
+            transfer_id,
+            buffer,
         };
-        Ok((first.size, download))
+        let result = write(&mut upload);
+        // The last chunk is empty.
+        let is_sent = result.is_ok() && upload.flush().and_then(|()| upload.send()).is_ok();
+        (is_sent || !upload.sender.is_closed()).then_some(result)
+    });
+    let chunks = stream::poll_fn(move |cx| receiver.poll_recv(cx));
+    let called = client.send_checkpoint(chunks).await;
+    let broken = |why: &str| Status::aborted(format!("the transfer failed: {why}"));
+    match (
+        written
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?,
+        called,
+    ) {
+        (Some(Err(error)), _) => Err(error),
+        (_, Err(status)) => Err(broken(status.message())),
+        (written, Ok(_)) => written.unwrap_or_else(|| Err(broken("it has ended too early"))),
     }
 }
 
+/// The way into a pipe. Writing blocks.
+pub(crate) struct Upload {
+    sender: mpsc::Sender<CheckpointChunk>,
+    transfer_id: String,
+    buffer: Vec<u8>,
+}
+
+impl Upload {
+    fn send(&mut self) -> io::Result<()> {
+        let chunk = CheckpointChunk {
+            transfer_id: std::mem::take(&mut self.transfer_id),
+            size: 0,
+            data: std::mem::replace(&mut self.buffer, Vec::with_capacity(CHUNK)).into(),
+        };
+        self.sender
+            .blocking_send(chunk)
+            .map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+}
+
+impl Write for Upload {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.buffer.len() == CHUNK {
+            self.send()?;
+        }
+        let taken = bytes.len().min(CHUNK - self.buffer.len());
+        self.buffer.extend_from_slice(&bytes[..taken]);
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if self.buffer.is_empty() {
+            Ok(())
+        } else {
+            self.send()
+        }
+    }
+}
+
+/// Waits for the first bytes of a pipe. Returns their total size and their reader.
+pub(crate) async fn download(
+    mut client: NodeCommandsClient<Channel>,
+    transfer_id: String,
+    cancel: CancellationToken,
+    progress: Arc<watch::Sender<CheckpointProgress>>,
+) -> Result<(u64, Download), Status> {
+    let request = ReceiveCheckpointRequest { transfer_id };
+    let mut chunks = client.receive_checkpoint(request).await?.into_inner();
+    let first = chunks.message().await?.unwrap_or_default();
+    let download = Download {
+        runtime: Handle::current(),
+        chunks,
+        rest: first.data,
+        cancel,
+        progress,
+        failure: None,
+    };
+    Ok((first.size, download))
+}
+
 /// The bytes of a pipe. Reading blocks, and fails when the command is cancelled.
-pub(super) struct Download {
+pub(crate) struct Download {
     runtime: Handle,
     chunks: Streaming<CheckpointChunk>,
     rest: Bytes,
     cancel: CancellationToken,
     progress: Arc<watch::Sender<CheckpointProgress>>,
+    /// The reason why the pipe broke, with the code `Aborted`.
+    pub(crate) failure: Option<Status>,
 }
 
 impl Read for Download {
@@ -94,7 +177,13 @@ impl Read for Download {
             match self.runtime.block_on(next) {
                 Some(Ok(Some(chunk))) => self.rest = chunk.data,
                 Some(Ok(None)) => return Ok(0),
-                Some(Err(status)) => return Err(io::Error::other(status.message().to_owned())),
+                Some(Err(status)) => {
+                    self.failure = Some(Status::aborted(format!(
+                        "the transfer failed: {}",
+                        status.message()
+                    )));
+                    return Err(io::Error::other(status.message().to_owned()));
+                }
                 None => return Err(io::Error::other("the command was cancelled")),
             }
         }

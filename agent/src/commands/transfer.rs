@@ -4,7 +4,7 @@ use skep_proto::skep::{ReceiveTaskCommand, SendTaskCommand};
 use tokio::task::spawn_blocking;
 use tonic::{Code, Status};
 
-use super::{Finished, Work};
+use super::{Finished, Work, pipes};
 use crate::{
     checkpoint::{self, CheckpointError, MOVE, Options, Outgoing},
     task::orders::Action,
@@ -61,7 +61,12 @@ impl Work {
         &self,
         command: ReceiveTaskCommand,
     ) -> Result<Finished, CheckpointError> {
-        let download = self.download(command.transfer_id);
+        let download = pipes::download(
+            self.client.clone(),
+            command.transfer_id,
+            self.cancel.clone(),
+            self.progress.clone(),
+        );
         let download = self.cancel.run_until_cancelled(download).await;
         let (size, data) = download
             .ok_or_else(CheckpointError::cancelled)?

@@ -17,6 +17,7 @@ mod monitor;
 mod plugin;
 mod ports;
 mod request;
+mod volumes;
 mod watch;
 
 use std::{path::Path, sync::Arc};
@@ -33,7 +34,7 @@ use tonic::transport::Channel;
 use self::{controller::DockerController, leftovers::Leftovers, monitor::Monitor};
 pub use self::{engine::Engine, membership::Membership, plugin::Plugin};
 use super::{Controller, Executor, Failure, LogLine, TaskContext};
-use crate::overlays;
+use crate::{overlays, volumes::VolumeDriver};
 
 /// The default address of a Docker engine.
 pub const DEFAULT_HOST: &str = "unix:///var/run/docker.sock";
@@ -85,6 +86,10 @@ impl Executor for DockerExecutor {
 
     fn networks(&self) -> Option<&Networks> {
         Some(&self.plugin.as_ref().ok()?.networks)
+    }
+
+    fn volumes(&self, _state_dir: &Path) -> Option<Arc<dyn VolumeDriver>> {
+        Some(Arc::new(self.engine.clone()))
     }
 
     fn connected(&self, channel: &Channel) {

@@ -45,8 +45,12 @@ use skep_proto::v1::{self, task_spec};
 
 pub(crate) use self::leftovers::{end_leftovers, has_container};
 use self::{
-    backend::OciBackend, confinement::Confinement, host::Host, sealed_program::SealedProgram,
-    setup::ContainerSetup, volumes::Plugins,
+    backend::OciBackend,
+    confinement::Confinement,
+    host::Host,
+    sealed_program::SealedProgram,
+    setup::ContainerSetup,
+    volumes::{Directories, Plugins},
 };
 pub use self::{
     monitor::monitor,
@@ -59,7 +63,7 @@ use super::{
     local::{LocalController, cgroup::Cgroups, launcher::Launcher, logs},
     process::ProcessExecutor,
 };
-use crate::overlays;
+use crate::{overlays, volumes::VolumeDriver};
 
 /// The settings of the executor.
 #[derive(Clone, Debug)]
@@ -233,6 +237,11 @@ impl Executor for OciExecutor {
 
     fn networks(&self) -> Option<&Networks> {
         self.networks.as_ref().ok()
+    }
+
+    fn volumes(&self, state_dir: &Path) -> Option<Arc<dyn VolumeDriver>> {
+        let (dir, host) = (volumes_dir(state_dir), Arc::clone(&self.host));
+        Some(Arc::new(Directories { dir, host }))
     }
 
     fn resume(&self, node_id: &str, state_dir: &Path, tasks: &[String]) {

@@ -35,7 +35,7 @@ impl DesiredTask {
         }
     }
 
-    pub(super) fn stops(&self) -> bool {
+    pub(crate) fn stops(&self) -> bool {
         self.state() >= TaskState::Shutdown
     }
 }

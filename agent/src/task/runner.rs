@@ -26,6 +26,7 @@ use crate::{
     metrics::EXECUTOR_ERRORS,
     reporter::Reporter,
     task_store::TaskStore,
+    volumes::{Use, Volumes},
 };
 
 /// The pause before a step is retried after a temporary failure.
@@ -39,6 +40,7 @@ pub(crate) struct RunnerContext {
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) dependencies: Dependencies,
     pub(crate) node: Arc<skep_model::template::Node>,
+    pub(crate) volumes: Option<Volumes>,
 }
 
 /// The origin of a task.
@@ -78,6 +80,7 @@ pub(crate) struct Runner {
     /// The secrets and configs, with their templates expanded for this task.
     dependencies: Dependencies,
     withdrawal: Withdrawal,
+    volumes: Option<Use>,
 }
 
 impl Runner {
@@ -95,6 +98,10 @@ impl Runner {
         (
             Self {
                 withdrawal: Withdrawal::new(shared.executor.networks(), &shared.reporter, &task),
+                volumes: shared
+                    .volumes
+                    .as_ref()
+                    .and_then(|it| it.enter(&desired, &watched, &shared.node)),
                 shared,
                 desired,
                 id: task.id.clone(),
@@ -273,13 +280,21 @@ impl Runner {
             Step::Prepare => {
                 let prepare = async {
                     self.dependencies.check()?;
+                    if let Some(volumes) = &self.volumes {
+                        volumes.check_content().await?;
+                    }
                     controller.prepare().await
                 };
                 (TaskState::Ready, unless_stopped(desired, prepare).await?)
             }
             Step::Start => {
-                let result = unless_stopped(desired, controller.start()).await?;
-                (TaskState::Running, result)
+                let start = async {
+                    self.volumes
+                        .as_ref()
+                        .map_or(Ok(()), Use::check_predecessors)?;
+                    controller.start().await
+                };
+                (TaskState::Running, unless_stopped(desired, start).await?)
             }
             Step::Wait => match unless_stopped(desired, controller.wait()).await? {
                 Ok(exit) => return Some(Ok(Outcome::exited(&exit))),

@@ -1,6 +1,6 @@
 //! The mounts of a container.
 
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use oci_spec::runtime::{Mount, MountBuilder};
 use skep_model::{ability::is_shared, host_access::HostAccess};
@@ -168,7 +168,7 @@ fn volume(
             return Err("a volume without a name is new, so it has no subpath".to_owned());
         }
         "" => own,
-        name if is_volume_name(name) => volumes.join(name),
+        name if skep_model::volume::is_name(name) => volumes.join(name),
         _ => {
             return Err(
                 "the name of the volume has other characters than a-z, 0-9, _, . and -".to_owned(),
@@ -181,6 +181,7 @@ fn volume(
         driver,
         options: local_options,
         subpath,
+        labels: options.labels,
     })
 }
 
@@ -286,15 +287,6 @@ fn bind_options(
     }
     words.extend((read_only && is_recursive).then_some("rro"));
     Ok(words.into_iter().map(str::to_owned).collect())
-}
-
-/// Whether a name can be used for a directory. These are the rules of Docker.
-fn is_volume_name(name: &str) -> bool {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
-    let one = Path::new(name)
-        .components()
-        .all(|part| matches!(part, Component::Normal(_)));
-    one && name.len() <= 255 && name.bytes().all(plain)
 }
 
 fn memory_options(

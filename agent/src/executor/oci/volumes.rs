@@ -5,6 +5,7 @@
 //! can have `~` in its name, so such files never collide with one.
 
 pub(super) mod attached;
+mod driver;
 mod options;
 mod plugins;
 
@@ -25,9 +26,9 @@ use rustix::{
     io::Errno,
 };
 
-pub(super) use self::{options::Options, plugins::Plugins};
+pub(super) use self::{driver::Directories, options::Options, plugins::Plugins};
 use super::rootfs;
-use crate::disk;
+use crate::{disk, volumes::beside};
 
 const MAX_FILE: u64 = 1 << 20;
 
@@ -56,6 +57,8 @@ pub(super) struct Volume {
     pub(super) options: Option<Options>,
     /// The part of the volume that the container gets.
     pub(super) subpath: Option<PathBuf>,
+    /// The labels of a new volume.
+    pub(super) labels: BTreeMap<String, String>,
 }
 
 /// The driver that a mount asks for.
@@ -154,9 +157,7 @@ impl Volume {
     }
 
     fn beside(&self, suffix: &str) -> PathBuf {
-        let mut path = self.dir.as_os_str().to_owned();
-        path.push(suffix);
-        path.into()
+        beside(&self.dir, suffix)
     }
 
     /// Returns the lock of the volume. It is no lock of its directory, because programs in containers take those.
@@ -186,6 +187,10 @@ impl Volume {
     fn create(&self, root: &Path, plugins: &Plugins) -> io::Result<()> {
         let lock = self.lock();
         let _held = lock.lock();
+        if !self.labels.is_empty() && !self.dir.is_dir() {
+            fs::create_dir_all(self.dir.parent().unwrap_or(&self.dir))?;
+            disk::write(&self.beside("~labels"), &serde_json::to_vec(&self.labels)?)?;
+        }
         let stored = self.stored_driver()?;
         let taken = |driver: &str| {
             Err(io::Error::other(format!(

@@ -108,6 +108,11 @@ impl Plugins {
         Ok(())
     }
 
+    /// Lets a plugin delete a volume.
+    pub(super) fn remove(&self, driver: &str, name: &str) -> io::Result<()> {
+        call(&self.find(driver)?, "Remove", json!({ "Name": name })).map(drop)
+    }
+
     /// Mounts a volume, and returns its path. `record` is a new file that [`unmount`] needs. Blocks.
     pub(super) fn mount(&self, driver: &str, name: &str, record: &Path) -> io::Result<PathBuf> {
         let plugin = self.find(driver)?;

@@ -1,0 +1,119 @@
+//! Answers the calls of the leader. All open calls are cancelled with the session.
+
+use std::{collections::HashMap, future::pending, sync::Arc};
+
+use skep_model::{service::container, task::short_name, volume};
+use skep_proto::skep::{
+    CallAnswer, ListenCallsRequest, NodeCall, RunningTask, node_call::Call,
+    node_calls_client::NodeCallsClient,
+};
+use skep_proto::v1::{Task, TaskState};
+use tokio::task::{AbortHandle, JoinSet};
+use tonic::{Code, Status, transport::Channel};
+
+use crate::{error::Error, volumes::transfers::Transfers, worker};
+
+const CALL: &str = "calls";
+/// The largest number of open calls. It bounds what a faulty manager can use.
+const MAX_CALLS: usize = 64;
+
+/// The largest number of tasks in an answer. More would not fit into a message.
+const MAX_TASKS: usize = 10_000;
+
+/// The parts of the agent that calls use.
+pub(crate) struct Callee {
+    pub worker: worker::Handle,
+    /// `None` if the executor has no volumes.
+    pub transfers: Option<Transfers>,
+}
+
+/// Serves calls until their stream ends.
+pub(crate) async fn serve(channel: Channel, callee: Callee) -> Error {
+    let callee = Arc::new(callee);
+    let client = NodeCallsClient::new(channel);
+    let mut stream = match client.clone().listen_calls(ListenCallsRequest {}).await {
+        Ok(response) => response.into_inner(),
+        // The manager is a Docker engine, or has an older version.
+        Err(status) if status.code() == Code::Unimplemented => return pending().await,
+        Err(status) => return Error::call(CALL)(status),
+    };
+    let (mut running, mut by_id) = (JoinSet::new(), HashMap::<String, AbortHandle>::new());
+    loop {
+        tokio::select! {
+            message = stream.message(), if running.len() < MAX_CALLS => match message {
+                Ok(Some(NodeCall { call: Some(Call::Cancel(id)), .. })) => _ = by_id.remove(&id).map(|it| it.abort()),
+                Ok(Some(call)) => {
+                    by_id.insert(call.id.clone(), running.spawn(answer(client.clone(), Arc::clone(&callee), call)));
+                }
+                Ok(None) => return Error::Ended { call: CALL },
+                Err(status) => return Error::call(CALL)(status),
+            },
+            Some(ended) = running.join_next() => match ended {
+                // The leader waits for an answer until this stream ends.
+                Ok(Err(status)) => return Error::call(CALL)(status),
+                Err(error) if error.is_panic() => return Error::Broken(error.to_string()),
+                _ => by_id.retain(|_, it| !it.is_finished()),
+            },
+        }
+    }
+}
+
+async fn answer(
+    mut client: NodeCallsClient<Channel>,
+    callee: Arc<Callee>,
+    call: NodeCall,
+) -> Result<(), Status> {
+    let mut answer = CallAnswer {
+        id: call.id,
+        ..CallAnswer::default()
+    };
+    if let Err(status) = callee.execute(call.call, &mut answer).await {
+        (answer.code, answer.error) = (status.code().into(), status.message().to_owned());
+    }
+    client.answer_call(answer).await.map(drop)
+}
+
+impl Callee {
+    async fn execute(&self, call: Option<Call>, answer: &mut CallAnswer) -> Result<(), Status> {
+        let transfers = self
+            .transfers
+            .as_ref()
+            .ok_or_else(|| Status::failed_precondition("its executor has no volumes"));
+        match call {
+            Some(Call::ListRunningTasks(_)) => answer.tasks = self.running_tasks().await,
+            Some(Call::ListVolumes(_)) if transfers.is_err() => {}
+            Some(Call::ListVolumes(request)) => answer.volumes = transfers?.list(request).await?,
+            Some(Call::CreateVolume(request)) => transfers?.create(request).await?,
+            Some(Call::RemoveVolume(name)) => transfers?.remove(&name).await?,
+            Some(Call::SendVolume(call)) => transfers?.send(call).await?,
+            Some(Call::StageVolume(call)) => transfers?.stage(call).await?,
+            Some(Call::SettleVolumes(call)) => transfers?.settle(call).await?,
+            _ => {
+                return Err(Status::unimplemented(
+                    "this version of swarmd does not know the call; upgrade the node",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    async fn running_tasks(&self) -> Vec<RunningTask> {
+        let found = self.worker.find(|_| true).await.into_iter();
+        let tasks = found
+            .filter(|it| *it.state.borrow() <= TaskState::Running)
+            .map(|it| it.context.task);
+        let describe = |task: Arc<Task>| RunningTask {
+            id: task.id.clone(),
+            name: short_name(&task),
+            service_id: task.service_id.clone(),
+            image: container(task.spec())
+                .map(|it| it.image.clone())
+                .unwrap_or_default(),
+            volumes: volume::of_task(&task, None)
+                .into_iter()
+                .map(|it| it.name)
+                .collect(),
+        };
+        tasks.take(MAX_TASKS).map(describe).collect()
+    }
+}

@@ -1,0 +1,125 @@
+//! Lists, creates and removes the volumes of the engine. The daemon reads and writes their directories itself.
+
+use std::collections::HashMap;
+
+use bollard::{
+    models::{ContainerSummary, Volume, VolumeCreateRequest},
+    query_parameters::{ListContainersOptionsBuilder, ListVolumesOptions, RemoveVolumeOptions},
+};
+use futures_util::future::{BoxFuture, FutureExt as _};
+use skep_model::volume::NodeVolume;
+use tonic::Status;
+
+use super::engine::{Engine, failure, found};
+use crate::{
+    executor::{Failure, container::LABEL_TASK},
+    volumes::VolumeDriver,
+};
+
+/// The label of the volumes that an engine has named itself.
+const ANONYMOUS: &str = "com.docker.volume.anonymous";
+
+fn status(failure: Failure) -> Status {
+    match failure {
+        Failure::Temporary(why) => Status::unavailable(why),
+        Failure::Fatal(why) => Status::failed_precondition(why),
+    }
+}
+
+fn convert(volume: Volume) -> NodeVolume {
+    NodeVolume {
+        name: volume.name,
+        path: volume.mountpoint.into(),
+        driver: volume.driver,
+        options: volume.options.into_iter().collect(),
+        labels: volume.labels.into_iter().collect(),
+        created_at: None,
+    }
+}
+
+impl Engine {
+    /// Returns the containers that have a volume. `all` includes those that do not run.
+    async fn containers_on(&self, name: &str, all: bool) -> Result<Vec<ContainerSummary>, Status> {
+        let filters = HashMap::from([("volume", vec![name])]);
+        let options = ListContainersOptionsBuilder::new()
+            .all(all)
+            .filters(&filters)
+            .build();
+        let listed = self.docker().list_containers(Some(options)).await;
+        listed
+            .map_err(failure("cannot list containers"))
+            .map_err(status)
+    }
+}
+
+impl VolumeDriver for Engine {
+    fn list(&self, name: String) -> BoxFuture<'_, Result<Vec<NodeVolume>, Status>> {
+        async move {
+            if !name.is_empty() {
+                let volume =
+                    found(self.docker().inspect_volume(&name).await, "volume").map_err(status)?;
+                return Ok(volume.into_iter().map(convert).collect());
+            }
+            let listed = self.docker().list_volumes(None::<ListVolumesOptions>).await;
+            let listed = listed
+                .map_err(failure("cannot list volumes"))
+                .map_err(status)?;
+            let volumes = listed.volumes.into_iter().flatten();
+            Ok(volumes
+                .filter(|it| !it.labels.contains_key(ANONYMOUS))
+                .map(convert)
+                .collect())
+        }
+        .boxed()
+    }
+
+    fn create(&self, volume: NodeVolume) -> BoxFuture<'_, Result<(), Status>> {
+        let request = VolumeCreateRequest {
+            name: Some(volume.name),
+            driver: Some(volume.driver).filter(|it| !it.is_empty()),
+            driver_opts: Some(volume.options.into_iter().collect()),
+            labels: Some(volume.labels.into_iter().collect()),
+            cluster_volume_spec: None,
+        };
+        let created = self.docker().create_volume(request);
+        created
+            .map(|it| {
+                it.map(drop)
+                    .map_err(failure("cannot create the volume"))
+                    .map_err(status)
+            })
+            .boxed()
+    }
+
+    fn remove(&self, name: String) -> BoxFuture<'_, Result<(), Status>> {
+        async move {
+            // The containers of tasks that have ended stay for their logs, and the engine counts them as users.
+            for container in self.containers_on(&name, true).await? {
+                let is_task = container
+                    .labels
+                    .is_some_and(|it| it.contains_key(LABEL_TASK));
+                let has_ended = container
+                    .state
+                    .is_some_and(|it| matches!(&*it.to_string(), "exited" | "created" | "dead"));
+                if let Some(id) = container.id.filter(|_| is_task && has_ended) {
+                    Engine::remove(self, &id).await.map_err(status)?;
+                }
+            }
+            let removed = self
+                .docker()
+                .remove_volume(&name, None::<RemoveVolumeOptions>)
+                .await;
+            found(removed, "volume").map(drop).map_err(status)
+        }
+        .boxed()
+    }
+
+    fn container_on(&self, name: String) -> BoxFuture<'_, Result<Option<String>, Status>> {
+        async move {
+            let container = self.containers_on(&name, false).await?.pop();
+            let name = container.map(|it| it.names.unwrap_or_default().concat());
+            Ok(name.map(|it| format!("the container {}", it.trim_start_matches('/'))))
+        }
+        .boxed()
+    }
+}

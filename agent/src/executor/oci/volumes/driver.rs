@@ -1,0 +1,135 @@
+//! Lists, creates and removes the named volumes of this executor.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use futures_util::future::{BoxFuture, FutureExt as _};
+use skep_model::volume::{NodeVolume, is_name};
+use tonic::Status;
+
+use super::{Driver, MAX_FILE, Options, Volume};
+use crate::{
+    disk,
+    executor::oci::host::Host,
+    volumes::{STAGED, VolumeDriver, blocking},
+};
+
+/// The directory with the named volumes.
+pub(in super::super) struct Directories {
+    pub dir: PathBuf,
+    pub host: Arc<Host>,
+}
+
+fn at(dir: PathBuf) -> Volume {
+    Volume {
+        dir,
+        ..Volume::default()
+    }
+}
+
+impl Volume {
+    fn describe(&self) -> io::Result<Option<NodeVolume>> {
+        // The directory is absent for a moment while its content is replaced.
+        let Ok(found) = fs::metadata(&self.dir).or_else(|_| fs::metadata(self.beside(STAGED)))
+        else {
+            return Ok(None);
+        };
+        let read = |suffix: &str| -> io::Result<Option<Vec<u8>>> {
+            match disk::read(&self.beside(suffix), MAX_FILE) {
+                Err(error) if error.kind() == ErrorKind::InvalidFilename => Ok(None),
+                read => read,
+            }
+        };
+        let map = |suffix: &str| -> io::Result<BTreeMap<String, String>> {
+            Ok(read(suffix)?
+                .map(|it| serde_json::from_slice(&it))
+                .transpose()?
+                .unwrap_or_default())
+        };
+        let mut options = map("~options")?;
+        options.retain(|_, value| !value.is_empty());
+        Ok(Some(NodeVolume {
+            name: self.name().into_owned(),
+            path: self.dir.clone(),
+            driver: String::from_utf8_lossy(read("~driver")?.as_deref().unwrap_or(b"local"))
+                .into_owned(),
+            options,
+            labels: map("~labels")?,
+            created_at: found.created().ok(),
+        }))
+    }
+}
+
+fn names(dir: &Path) -> io::Result<BTreeSet<String>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BTreeSet::new()),
+        entries => entries?.collect::<io::Result<Vec<_>>>()?,
+    };
+    let names = entries.iter().map(|it| {
+        it.file_name()
+            .to_string_lossy()
+            .trim_end_matches(STAGED)
+            .to_owned()
+    });
+    Ok(names.filter(|it| is_name(it)).collect())
+}
+
+impl VolumeDriver for Directories {
+    fn list(&self, name: String) -> BoxFuture<'_, Result<Vec<NodeVolume>, Status>> {
+        let dir = self.dir.clone();
+        blocking(move || {
+            let names = if name.is_empty() {
+                names(&dir)?
+            } else {
+                [name].into()
+            };
+            names
+                .iter()
+                .filter_map(|it| at(dir.join(it)).describe().transpose())
+                .collect()
+        })
+        .boxed()
+    }
+
+    fn create(&self, asked: NodeVolume) -> BoxFuture<'_, Result<(), Status>> {
+        let (mut volume, host) = (at(self.dir.join(&asked.name)), Arc::clone(&self.host));
+        blocking(move || {
+            volume.labels = asked.labels;
+            let invalid = |why| io::Error::new(ErrorKind::InvalidInput, why);
+            (volume.driver, volume.options) = match asked.driver.as_str() {
+                "" | "local" => (Driver::Local, Options::of(&asked.options).map_err(invalid)?),
+                _ => (Driver::Plugin(asked.driver, asked.options), None),
+            };
+            volume.create(Path::new("/"), &host.plugins)
+        })
+        .boxed()
+    }
+
+    fn remove(&self, name: String) -> BoxFuture<'_, Result<(), Status>> {
+        let (volume, host) = (at(self.dir.join(&name)), Arc::clone(&self.host));
+        blocking(move || {
+            let lock = volume.lock();
+            let _held = lock.lock();
+            if let Some(driver) = volume.stored_driver()? {
+                host.plugins.remove(&driver, &name)?;
+            }
+            // A volume is complete or does not exist, even after a crash.
+            let old = volume.beside("~new");
+            disk::remove_dir(&old)?;
+            fs::rename(&volume.dir, &old)?;
+            for suffix in ["~options", "~driver", "~labels"] {
+                match fs::remove_file(volume.beside(suffix)) {
+                    Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                    _ => {}
+                }
+            }
+            disk::remove_dir(&old)
+        })
+        .boxed()
+    }
+}

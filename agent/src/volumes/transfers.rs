@@ -1,0 +1,263 @@
+//! Answers the calls of the leader about volumes, for the time of one session.
+
+use std::{
+    collections::{HashMap, HashSet},
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use skep_images::volume::{self as content, Sender};
+use skep_model::volume::NodeVolume;
+use skep_proto::{
+    id,
+    skep::{
+        CreateLocalVolumeRequest, ListLocalVolumesRequest, SendVolumeCall, SettleVolumesCall,
+        StageVolumeCall, StoredVolume, VolumeContent, node_commands_client::NodeCommandsClient,
+    },
+};
+use tokio_util::sync::CancellationToken;
+use tonic::{Code, Status, transport::Channel};
+
+use super::{LocalCopy, Volumes, blocking, status};
+use crate::commands::pipes;
+
+/// The time in which the sizes of all listed volumes are counted.
+const COUNTING: Duration = Duration::from_secs(5);
+/// The largest number of volumes in an answer. More would not fit into a message.
+const MAX_LISTED: usize = 5000;
+
+/// The operations on volumes in which this node takes part.
+pub(crate) struct Transfers {
+    volumes: Volumes,
+    /// A connection for the content of volumes, so that it cannot delay heartbeats.
+    client: NodeCommandsClient<Channel>,
+    /// The staging IDs that have not ended.
+    active: Arc<Mutex<HashSet<String>>>,
+    /// The state of the receivers, by staging ID and volume.
+    senders: Mutex<HashMap<(String, String), Sender>>,
+    /// The index of the newest records. It is locked while they are applied.
+    index: Arc<tokio::sync::Mutex<u64>>,
+}
+
+impl Transfers {
+    pub fn new(volumes: Volumes, channel: Channel) -> Self {
+        Self {
+            volumes,
+            client: NodeCommandsClient::new(channel),
+            active: Arc::default(),
+            senders: Mutex::default(),
+            index: Arc::default(),
+        }
+    }
+
+    pub async fn list(
+        &self,
+        request: ListLocalVolumesRequest,
+    ) -> Result<Vec<StoredVolume>, Status> {
+        let found = self
+            .volumes
+            .list(&request.name)
+            .await?
+            .into_iter()
+            .take(MAX_LISTED);
+        let deadline = Instant::now() + COUNTING;
+        let describe = move |volume: NodeVolume| {
+            let (external, copy) = (!volume.is_local(), LocalCopy::at(volume.path));
+            let state = copy.state().unwrap_or_default();
+            StoredVolume {
+                name: volume.name,
+                path: copy.dir.display().to_string(),
+                driver: volume.driver,
+                external,
+                size: (request.sizes && !external)
+                    .then(|| content::size(&copy.dir, deadline))
+                    .flatten(),
+                generation: state.generation,
+                outdated: state.outdated,
+                empty: !external && copy.is_empty(),
+            }
+        };
+        blocking(move || Ok(found.map(describe).collect())).await
+    }
+
+    pub async fn create(&self, request: CreateLocalVolumeRequest) -> Result<(), Status> {
+        let volume = NodeVolume {
+            name: request.name,
+            labels: request.labels,
+            options: request.options,
+            ..NodeVolume::default()
+        };
+        self.volumes.create(volume).await.map(drop)
+    }
+
+    pub async fn remove(&self, name: &str) -> Result<(), Status> {
+        let removed = self.volumes.remove(name).await?;
+        blocking(move || LocalCopy::at(removed.path).forget()).await
+    }
+
+    pub async fn send(&self, call: SendVolumeCall) -> Result<(), Status> {
+        let form = form(call.content)?;
+        let dir = local(self.volumes.find(&call.name).await?)?.dir;
+        if matches!(form, VolumeContent::LastChanges | VolumeContent::Archive) {
+            self.volumes.check_unused(&call.name).await?;
+        }
+        let key = (call.staging_id, call.name);
+        let mut sender = self.senders.lock().remove(&key).unwrap_or_default();
+        let sent = pipes::upload_with(self.client.clone(), call.transfer_id, move |out| {
+            match form {
+                VolumeContent::Archive | VolumeContent::LiveArchive => {
+                    content::export(&dir, out).map_err(of_content)?
+                }
+                _ => sender
+                    .send(&dir, form == VolumeContent::LastChanges, out)
+                    .map_err(status)?,
+            }
+            Ok(sender)
+        });
+        let sender = sent.await?;
+        if form == VolumeContent::Changes {
+            self.senders.lock().insert(key, sender);
+        }
+        Ok(())
+    }
+
+    pub async fn stage(&self, call: StageVolumeCall) -> Result<(), Status> {
+        let (form, id) = (form(call.content)?, call.staging_id);
+        if !id::is_valid(&id) {
+            return Err(Status::invalid_argument("the staging ID is not valid"));
+        }
+        self.active.lock().insert(id.clone());
+        let copy = local(match self.volumes.find(&call.name).await {
+            Err(error)
+                if error.code() == Code::NotFound && form != VolumeContent::PresentContent =>
+            {
+                let name = call.name.clone();
+                self.volumes
+                    .create(NodeVolume {
+                        name,
+                        ..NodeVolume::default()
+                    })
+                    .await?
+            }
+            found => found?,
+        })?;
+        if form == VolumeContent::PresentContent {
+            return blocking(move || copy.stage_present(&id)).await;
+        }
+        let (dir, lock) = blocking(move || copy.stage(&id, call.size)).await?;
+        if form == VolumeContent::NoContent {
+            return Ok(());
+        }
+        let cancel = CancellationToken::new();
+        let _cancelled = cancel.clone().drop_guard();
+        let (_, mut input) = pipes::download(
+            self.client.clone(),
+            call.transfer_id,
+            cancel,
+            Arc::default(),
+        )
+        .await?;
+        let received = blocking(move || {
+            let _lock = lock;
+            let received = match form {
+                VolumeContent::Archive => content::import(&dir, &mut input).map_err(of_content),
+                _ => content::receive(&dir, &mut input).map_err(status),
+            };
+            // The sender has succeeded only after its last chunk.
+            let ended = received.and_then(|()| {
+                io::copy(&mut input, &mut io::sink())
+                    .map(drop)
+                    .map_err(status)
+            });
+            Ok(input.failure.map_or(ended, Err))
+        });
+        received.await?
+    }
+
+    pub async fn settle(&self, call: SettleVolumesCall) -> Result<(), Status> {
+        let mut index = Arc::clone(&self.index).lock_owned().await;
+        if call.index < *index {
+            return Err(Status::aborted("this node has newer records already"));
+        }
+        *index = call.index;
+        self.active.lock().remove(&call.ended_id);
+        self.senders
+            .lock()
+            .retain(|(id, _), _| *id != call.ended_id);
+        let mut found = Vec::new();
+        for name in call.names.iter().filter(|it| !it.is_empty()) {
+            for volume in self
+                .volumes
+                .list(name)
+                .await?
+                .into_iter()
+                .filter(NodeVolume::is_local)
+            {
+                let record = call.records.iter().find(|it| it.name == *name).cloned();
+                let record =
+                    record.filter(|it| it.staging_id.is_empty() || id::is_valid(&it.staging_id));
+                found.push((volume.name, LocalCopy::at(volume.path), record));
+            }
+        }
+        let (active, installed) = (
+            Arc::clone(&self.active),
+            Arc::clone(&self.volumes.installed),
+        );
+        let abandoned = blocking(move || {
+            let (_index, mut abandoned) = (index, Vec::new());
+            let results: Vec<io::Result<()>> = found
+                .iter()
+                .map(|(_, copy, record)| record.as_ref().map_or(Ok(()), |it| copy.settle(it)))
+                .collect();
+            installed.send_replace(());
+            let cleaned = found
+                .into_iter()
+                .zip(results)
+                .map(|((name, copy, record), result)| {
+                    result?;
+                    if copy.clean(|id| active.lock().contains(id))?
+                        && record.is_none()
+                        && copy.is_empty()
+                    {
+                        abandoned.push(name);
+                    }
+                    Ok(())
+                });
+            // One damaged volume must not keep the others from being cleaned.
+            cleaned.fold(Ok(()), io::Result::and).map(|()| abandoned)
+        });
+        // These were created only to stage content. One that has found a user meanwhile stays.
+        for name in abandoned.await? {
+            let _ = self.volumes.remove(&name).await;
+        }
+        Ok(())
+    }
+}
+
+fn form(content: i32) -> Result<VolumeContent, Status> {
+    VolumeContent::try_from(content).map_err(|_| {
+        Status::unimplemented("this version of swarmd cannot do that; upgrade the node")
+    })
+}
+
+fn local(volume: NodeVolume) -> Result<LocalCopy, Status> {
+    match volume.is_local() {
+        true => Ok(LocalCopy::at(volume.path)),
+        false => Err(Status::failed_precondition(format!(
+            "the volume {} has a plugin or options, so its data is not on this node",
+            volume.name
+        ))),
+    }
+}
+
+fn of_content(error: skep_images::Error) -> Status {
+    match error {
+        skep_images::Error::Invalid(text) => Status::invalid_argument(text),
+        skep_images::Error::DiskFull(text) => {
+            status(io::Error::new(io::ErrorKind::StorageFull, text))
+        }
+        error => Status::internal(error.to_string()),
+    }
+}
