@@ -51,7 +51,7 @@ use tonic::{Request, Response, Status, async_trait};
 use tracing::{debug, info};
 
 use self::{duplicates::Claim, term::Term};
-use crate::secret_drivers::SecretDrivers;
+use crate::{backup::resumed, secret_drivers::SecretDrivers};
 
 /// The time limit for streams to send their final error when a term ends. Agents that do not read
 /// it notice the end by themselves.
@@ -283,6 +283,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let (node_id, _) = caller(&request)?;
         let term = self.term()?;
         let session = term.assign(node_id, request.into_inner().session_id)?;
+        session.gone.run_until_cancelled(resumed(&term.store)).await;
         Ok(Response::new(tasks::stream(term, session)))
     }
 
@@ -293,6 +294,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let (node_id, _) = caller(&request)?;
         let term = self.term()?;
         let session = term.assign(node_id, request.into_inner().session_id)?;
+        session.gone.run_until_cancelled(resumed(&term.store)).await;
         Ok(Response::new(assigning::stream(term, session)))
     }
 }

@@ -22,11 +22,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, error, info, info_span};
 
 use crate::{
+    backup,
     ca::{Signer, external, rotation::Rotation},
     dispatcher::Dispatcher,
     logbroker::LogBroker,
     networks,
-    node_commands::CommandBroker,
+    node_commands::{CommandBroker, release_volumes},
     reconcile::drive,
     roles::{self, Group},
     task_group::TaskGroup,
@@ -108,6 +109,11 @@ impl Leader {
             let _ = timeout(RESTART, self.ended(term, &cancel)).await;
             return;
         }
+        if let Err(err) = release_volumes(&self.store).await {
+            error!(%err, "cannot release the volumes that an earlier leader has held; retrying");
+            let _ = timeout(RESTART, self.ended(term, &cancel)).await;
+            return;
+        }
         // The brokers start before the dispatcher, because a node with a session listens to them at once.
         let brokers = (self.log_broker.begin(), self.command_broker.begin());
         let tasks = self.start_tasks(&cancel);
@@ -141,12 +147,19 @@ impl Leader {
             Box::new(Signer::new(cluster_id.clone())),
             Box::new(Rotation::new(cluster_id.clone())),
         ];
-        let others = orchestrator::all()
-            .into_iter()
-            .chain(orchestrator::upkeep());
-        for reconciler in of_the_ca.into_iter().chain(others) {
-            // `drive` returns when this manager stops leading.
+        // `drive` returns when this manager stops leading.
+        for reconciler in of_the_ca {
             tasks.spawn(reconciler.name(), drive(reconciler, store.clone()));
+        }
+        for reconciler in orchestrator::all()
+            .into_iter()
+            .chain(orchestrator::upkeep())
+        {
+            let store = store.clone();
+            tasks.spawn(reconciler.name(), async move {
+                backup::resumed(&store).await;
+                drive(reconciler, store).await
+            });
         }
         tasks
     }
@@ -243,7 +256,7 @@ fn new_cluster(id: &str, ca: &RootCa) -> Cluster {
 }
 
 /// Returns the node object of the first manager. Other nodes get theirs when they join.
-fn first_node(id: &str, availability: Availability) -> Node {
+pub(crate) fn first_node(id: &str, availability: Availability) -> Node {
     Node {
         id: id.to_owned(),
         role: NodeRole::Manager.into(),

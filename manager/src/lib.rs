@@ -21,6 +21,7 @@
 //! Decisions are in `skep_orchestrator`, replication is in `skep_raft`, and running tasks is in
 //! `skep_agent`.
 
+pub mod backup;
 mod batch;
 pub mod broker;
 pub mod ca;

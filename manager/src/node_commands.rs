@@ -1,7 +1,8 @@
-//! The channel from the leader to the nodes, and the calls about checkpoints that use it.
+//! The channel from the leader to the nodes, and the calls about checkpoints and volumes that use it.
 //!
 //! Each node listens on one stream for commands. An `operation` is a command with the reports of its node. A command can
 //! name `pipes`, which carry bytes from its node or to it. The modules `commands` and `requests` do no I/O.
+//! The released type of commands cannot get new cases, so everything newer than checkpoints is one of the `calls`.
 //!
 //! # Rules
 //! - A command belongs to the call of a client. When the call ends early, the node receives a cancellation and the task
@@ -11,8 +12,10 @@
 //! - A moved task changes its node in one transaction. Before it, every failure leaves the old task
 //!   running. After it, the restart policy of the service applies to the new task.
 //!
-//! There are no background tasks, with one exception: the transaction of a move is not cancelled halfway.
+//! Background tasks only finish or undo what a call has begun, and end with the term.
 
+mod backups;
+mod calls;
 mod checkpoints;
 mod commands;
 mod moving;
@@ -23,6 +26,7 @@ mod relay;
 mod requests;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use std::sync::Arc;
 
@@ -36,13 +40,14 @@ use skep_proto::skep::{
 };
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
+pub(crate) use self::volumes::release_all as release_volumes;
 use self::{commands::Commands, pipes::Pipes};
 use crate::{
     broker::{self, Messages},
     dispatcher::caller,
 };
 
-/// The services `Checkpoints` and `NodeCommands`.
+/// The services `Checkpoints`, `LocalVolumes`, `Backups`, `NodeCommands` and `NodeCalls`.
 pub(crate) type CommandBroker = broker::Broker<Channel>;
 
 type Term = broker::Term<Channel>;
@@ -52,6 +57,7 @@ type Term = broker::Term<Channel>;
 pub(crate) struct Channel {
     commands: Commands,
     pipes: Pipes,
+    callees: broker::Listeners<calls::Callee>,
 }
 
 /// The responses to a call that takes some time.

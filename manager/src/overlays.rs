@@ -37,12 +37,13 @@ pub(crate) use self::{
     reports::{MAX_REPORT_BYTES, Reports},
 };
 use self::{entries::Managers, freshness::Freshness, streams::Opening};
-use crate::dispatcher::caller;
+use crate::{backup::resumed, dispatcher::caller};
 
 /// The server of `skep.v1.Overlays`.
 #[derive(Debug)]
 pub(crate) struct Overlays {
     pub reports: Reports,
+    store: Store,
     freshness: Freshness,
     status: watch::Receiver<RaftStatus>,
     openings: mpsc::Sender<Opening>,
@@ -76,6 +77,7 @@ impl Overlays {
         };
         let server = Self {
             reports: announcer.reports.clone(),
+            store: store.clone(),
             freshness: Freshness::new(raft.reader(), raft.status(), tls),
             status: raft.status(),
             openings,
@@ -93,6 +95,7 @@ impl Overlays {
 
     async fn open(&self, node_id: String) -> Result<streams::Stream, Status> {
         self.freshness.wait().await?;
+        resumed(&self.store).await;
         let (answer, opened) = oneshot::channel();
         let sent = self.openings.send((node_id, answer)).await;
         sent.map_err(|_| ended())?;

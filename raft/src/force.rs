@@ -32,6 +32,50 @@ pub fn force_new_cluster(log: &mut dyn LogStore, addr: &str) -> Result<(), Error
     }
 }
 
+/// Fills an empty log with the encoded tables of a store at `index`. Its owner is the only member of a new group, and
+/// announces its address when it starts.
+///
+/// # Errors
+/// Fails if the log cannot be written.
+pub fn restore_cluster(
+    log: &mut dyn LogStore,
+    (node_id, cluster_id): (&str, &str),
+    index: u64,
+    store: &[u8],
+) -> Result<(), Error> {
+    log.load()?;
+    let local = LocalMember {
+        raft_id: Membership::fresh_id(&[], &BTreeSet::new()),
+        node_id: node_id.to_owned(),
+        cluster_id: cluster_id.to_owned(),
+        ..LocalMember::default()
+    };
+    log.set_member(&local)?;
+    let mut membership = Membership::default();
+    membership.apply(&MembershipChange::Add(local.to_wire()));
+    let mut snapshot = codec::Snapshot {
+        data: [
+            &codec::encode_front(membership.to_wire(), store.len()),
+            store,
+        ]
+        .concat()
+        .into(),
+        ..Default::default()
+    };
+    let metadata = snapshot.mut_metadata();
+    (metadata.index, metadata.term) = (index, 1);
+    metadata.mut_conf_state().voters = vec![local.raft_id];
+    log.append(&Batch {
+        snapshot: Some(snapshot),
+        hard_state: Some(HardState {
+            term: 1,
+            commit: index,
+            ..HardState::default()
+        }),
+        ..Batch::default()
+    })
+}
+
 /// Returns the batch that makes `local` the only member. `None` if it already is.
 fn forced(loaded: &Loaded, local: &LocalMember) -> Result<Option<Batch>, Error> {
     loaded.check()?;

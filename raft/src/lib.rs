@@ -80,7 +80,7 @@ pub use crate::{
     codec::Incoming,
     config::{Config, DEFAULT_TICK},
     error::Error,
-    force::force_new_cluster,
+    force::{force_new_cluster, restore_cluster},
     handle::Raft,
     join::request_join,
     log::{

@@ -26,6 +26,7 @@
 //! renewed.
 
 mod authorize;
+mod backup;
 mod credentials;
 mod crypto;
 #[doc(hidden)]
@@ -55,6 +56,7 @@ mod tls;
 mod token;
 
 pub use authorize::{Caller, Standing, authorize, check_standing, forward_headers};
+pub use backup::BackupKey;
 pub use credentials::{CertificateRequest, Credentials};
 pub use dial::{BoxedIo, Dial, Io, TcpDial};
 pub use error::Error;

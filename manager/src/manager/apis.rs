@@ -3,10 +3,12 @@
 
 use skep_proto::{
     skep::{
-        checkpoints_server::CheckpointsServer, explain_server::ExplainServer,
-        forecast_server::ForecastServer, node_commands_server::NodeCommandsServer,
-        node_server::NodeServer, overlays_server::OverlaysServer,
-        raft_status_server::RaftStatusServer, takeover_server::TakeoverServer,
+        backups_server::BackupsServer, checkpoints_server::CheckpointsServer,
+        explain_server::ExplainServer, forecast_server::ForecastServer,
+        local_volumes_server::LocalVolumesServer, node_calls_server::NodeCallsServer,
+        node_commands_server::NodeCommandsServer, node_server::NodeServer,
+        overlays_server::OverlaysServer, raft_status_server::RaftStatusServer,
+        takeover_server::TakeoverServer,
     },
     v1::{
         ca_server::CaServer, control_server::ControlServer, dispatcher_server::DispatcherServer,
@@ -85,6 +87,9 @@ impl Apis {
             .add_service(LogBrokerServer::new(log_broker.clone()))
             .add_service(CheckpointsServer::new(command_broker.clone()))
             .add_service(NodeCommandsServer::new(command_broker.clone()))
+            .add_service(NodeCallsServer::new(command_broker.clone()))
+            .add_service(LocalVolumesServer::new(command_broker.clone()))
+            .add_service(BackupsServer::new(command_broker.clone()))
             .add_service(ExplainServer::new(control.clone()))
             .add_service(ResourceAllocatorServer::new(ResourceAllocator::new(
                 store.clone(),

@@ -204,7 +204,9 @@ fn has_duty(snapshot: &Snapshot, status: &RaftStatus, node_id: &str) -> Option<b
             .next()
             .is_some()
     };
-    if !(Policy::of(snapshot).mixes && has(OVERLAY) && has(overlay::PLUGIN)) {
+    if skep_orchestrator::restored::is_waiting(snapshot)
+        || !(Policy::of(snapshot).mixes && has(OVERLAY) && has(overlay::PLUGIN))
+    {
         return Some(false);
     }
     let able = status

@@ -5,12 +5,13 @@
 
 use std::convert::Infallible;
 
-use futures_util::future::Either;
+use futures_util::{StreamExt as _, future::Either, stream};
 use http::{HeaderName, HeaderValue, Request, Response, header::USER_AGENT};
-use http_body_util::Full;
+use http_body::Frame;
+use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody};
 use prost::Message;
 use skep_proto::v1::{Annotations, RemoveNetworkRequest};
-use skep_security::{Caller, Rpc};
+use skep_security::{CallType, Caller, Rpc};
 use tonic::{Code, Status, body::Body, transport::server::UdsConnectInfo};
 use tower::{ServiceExt as _, service_fn};
 use tracing::info;
@@ -51,24 +52,41 @@ async fn change(
         let user = user(socket, parts.headers.get(USER_AGENT));
         parts.headers.insert(USER, user);
     }
-    let body = match read(body, MAX_REQUEST_BYTES).await {
-        Ok(body) => body,
+    let (start, body) = match start(rpc, body).await {
+        Ok(read) => read,
         Err(status) => return Ok(status.into_http()),
     };
     let user = parts.headers.get(USER).and_then(|it| it.to_str().ok());
     let mut entry = Entry {
         call: rpc.method(),
-        object: shortened(&object(rpc.method(), &body).unwrap_or_default()),
+        object: shortened(&object(rpc.method(), &start).unwrap_or_default()),
         caller: shortened(user.unwrap_or("unknown")),
         node_id,
         result: Code::Cancelled,
     };
-    let response = inner
-        .oneshot(Request::from_parts(parts, Body::new(Full::new(body))))
-        .await?;
+    let response = inner.oneshot(Request::from_parts(parts, body)).await?;
     // Only an error comes in the headers.
     entry.result = Status::from_header_map(response.headers()).map_or(Code::Ok, |it| it.code());
     Ok(response)
+}
+
+/// Returns the first message of a request, and the whole request again.
+async fn start(rpc: &Rpc, mut body: Body) -> Result<(bytes::Bytes, Body), Status> {
+    if rpc.call != CallType::ClientStream {
+        let whole = read(body, MAX_REQUEST_BYTES).await?;
+        return Ok((whole.clone(), Body::new(Full::new(whole))));
+    }
+    let size = |read: &[u8]| Some(u32::from_be_bytes(*read.get(1..)?.first_chunk()?) as usize + 5);
+    let mut read = Vec::new();
+    while size(&read).is_none_or(|size| read.len() < size.min(MAX_REQUEST_BYTES))
+        && let Some(frame) = body.frame().await
+    {
+        read.extend_from_slice(&frame?.into_data().unwrap_or_default());
+    }
+    let read = bytes::Bytes::from(read);
+    let first = read.slice(..size(&read).unwrap_or(0).min(read.len()));
+    let frames = stream::iter([Ok(Frame::data(read))]).chain(BodyStream::new(body));
+    Ok((first, Body::new(StreamBody::new(frames))))
 }
 
 /// A line of the log. It is written when this is dropped, because a change can be committed after its caller has left.
@@ -122,7 +140,9 @@ fn object(method: &str, body: &bytes::Bytes) -> Option<String> {
     let annotations = match method {
         "RemoveNetwork" => return Some(RemoveNetworkRequest::decode(request).ok()?.network_id),
         "CreateExtension" | "CreateResource" => first(request)?,
-        _ if method.starts_with("Create") && method != "CreateCheckpoint" => {
+        _ if method.starts_with("Create")
+            && !matches!(method, "CreateCheckpoint" | "CreateLocalVolume") =>
+        {
             first(first(request)?)?
         }
         _ => return String::from_utf8(first(request)?.into()).ok(),

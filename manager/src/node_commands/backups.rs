@@ -1,0 +1,141 @@
+//! The service `Backups`.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, stream};
+use skep_model::{node, volume::is_aware};
+use skep_orchestrator::restored::{self, Found};
+use skep_proto::{
+    skep::{
+        CompareWithNodesRequest, CompareWithNodesResponse, CreateBackupRequest,
+        CreateBackupResponse, Difference, ListLocalVolumesRequest, ListRunningTasksCall,
+        ResumeClusterRequest, ResumeClusterResponse, backups_server::Backups, node_call::Call,
+    },
+    v1::Node,
+};
+use skep_security::BackupKey;
+use tokio::{task::spawn_blocking, time::timeout};
+use tonic::{Request, Response, Status, async_trait};
+
+use super::{
+    CommandBroker, Term,
+    pipes::MAX_CHUNK,
+    volumes::{PARALLEL, commit, newest},
+};
+use crate::{backup, broker::Messages};
+
+/// The time in which a node must name its tasks and volumes.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Asks all nodes of a restored cluster. Also returns those that have not answered.
+async fn ask(term: &Arc<Term>) -> Result<(Found, Vec<Arc<Node>>), Status> {
+    let snapshot = term.store.snapshot();
+    if !restored::is_waiting(&snapshot) {
+        return Err(Status::failed_precondition(
+            "this cluster is not waiting after a restore",
+        ));
+    }
+    let ids: Vec<String> = snapshot.all::<Node>().map(|it| it.id.clone()).collect();
+    let answers = stream::iter(ids).map(|id| {
+        let term = term.clone();
+        timeout(TIMEOUT, async move {
+            let tasks = term
+                .call(&id, Call::ListRunningTasks(ListRunningTasksCall {}))
+                .await
+                .ok()?
+                .tasks;
+            let volumes = term
+                .call(&id, Call::ListVolumes(ListLocalVolumesRequest::default()))
+                .await
+                .ok()?
+                .volumes;
+            Some((id, (tasks, volumes)))
+        })
+    });
+    let answers: Vec<_> = answers.buffer_unordered(PARALLEL).collect().await;
+    let found: Found = answers.into_iter().flatten().flatten().collect();
+    let silent = snapshot
+        .all::<Node>()
+        .filter(|it| !found.contains_key(&it.id))
+        .cloned()
+        .collect();
+    Ok((found, silent))
+}
+
+#[async_trait]
+impl Backups for CommandBroker {
+    type CreateBackupStream = Messages<CreateBackupResponse>;
+
+    async fn create_backup(
+        &self,
+        request: Request<CreateBackupRequest>,
+    ) -> Result<Response<Self::CreateBackupStream>, Status> {
+        let key = match request.into_inner().key.as_str() {
+            "" => BackupKey::generate(),
+            text => text.parse().map_err(Status::invalid_argument)?,
+        };
+        let first = CreateBackupResponse {
+            key: key.to_string(),
+            ..Default::default()
+        };
+        let snapshot = newest(&self.term()?.store).await?;
+        let parts = spawn_blocking(move || backup::write(&snapshot, &key)).await;
+        let parts = parts.map_err(|error| Status::internal(error.to_string()))?;
+        let chunks = parts
+            .iter()
+            .flat_map(|part| part.chunks(MAX_CHUNK).map(|it| part.slice_ref(it)));
+        let rest: Vec<_> = chunks
+            .map(|data| CreateBackupResponse {
+                data,
+                ..Default::default()
+            })
+            .collect();
+        Ok(Response::new(
+            stream::iter([first].into_iter().chain(rest).map(Ok)).boxed(),
+        ))
+    }
+
+    async fn compare_with_nodes(
+        &self,
+        _: Request<CompareWithNodesRequest>,
+    ) -> Result<Response<CompareWithNodesResponse>, Status> {
+        let term = self.term()?;
+        let (found, silent) = ask(&term).await?;
+        let mut differences = restored::differences(&term.store.snapshot(), &found);
+        differences.extend(silent.iter().map(|node| Difference {
+            node_id: node.id.clone(),
+            subject: String::new(),
+            text: match is_aware(node) {
+                true => "does not answer; if it is up, run `swarmd reconnect ADDRESS` there. Otherwise its tasks will be replaced",
+                false => "cannot be asked; its tasks that the backup lacks will be stopped",
+            }
+            .to_owned(),
+        }));
+        Ok(Response::new(CompareWithNodesResponse { differences }))
+    }
+
+    async fn resume_cluster(
+        &self,
+        request: Request<ResumeClusterRequest>,
+    ) -> Result<Response<ResumeClusterResponse>, Status> {
+        let term = self.term()?;
+        let (found, silent) = ask(&term).await?;
+        if let Some(node) = silent
+            .iter()
+            .find(|it| is_aware(it))
+            .filter(|_| !request.get_ref().force)
+        {
+            return Err(Status::failed_precondition(format!(
+                "{} does not answer, and may have newer data than the backup knows; reconnect it, remove it with `swarmctl node rm --force`, or add --force",
+                node::name(node)
+            )));
+        }
+        commit(
+            &term.store,
+            || true,
+            |snapshot| Ok(restored::resume(snapshot, &found)),
+        )
+        .await?;
+        Ok(Response::new(ResumeClusterResponse {}))
+    }
+}

@@ -1,0 +1,135 @@
+//! The service `LocalVolumes`. The decisions are in [`skep_orchestrator::volumes`].
+
+mod archives;
+mod inventory;
+mod moving;
+mod operation;
+
+use futures_util::StreamExt as _;
+use skep_model::volume::check_name;
+use skep_orchestrator::volumes;
+use skep_proto::skep::{
+    BindLocalVolumesRequest, BindLocalVolumesResponse, CheckpointChunk, CreateLocalVolumeRequest,
+    ExportLocalVolumeRequest, ImportLocalVolumeRequest, ListLocalVolumesRequest,
+    ListLocalVolumesResponse, LocalVolumeResponse, MoveLocalVolumeRequest, MoveLocalVolumeResponse,
+    RemoveLocalVolumeRequest, UseLocalVolumeRequest, local_volumes_server::LocalVolumes,
+};
+use tonic::{Request, Response, Status, Streaming, async_trait};
+
+pub(crate) use self::operation::release_all;
+pub(super) use self::{
+    inventory::PARALLEL,
+    operation::{commit, keep_settling, newest},
+};
+use super::CommandBroker;
+use crate::broker::Messages;
+
+fn check(name: &str) -> Result<(), Status> {
+    check_name(name).map_err(Status::invalid_argument)
+}
+
+fn on(node_id: String) -> Response<LocalVolumeResponse> {
+    Response::new(LocalVolumeResponse { node_id })
+}
+
+#[async_trait]
+impl LocalVolumes for CommandBroker {
+    type MoveLocalVolumeStream = Messages<MoveLocalVolumeResponse>;
+    type ExportLocalVolumeStream = Messages<CheckpointChunk>;
+
+    async fn list_local_volumes(
+        &self,
+        request: Request<ListLocalVolumesRequest>,
+    ) -> Result<Response<ListLocalVolumesResponse>, Status> {
+        let request = request.into_inner();
+        if !request.name.is_empty() {
+            check(&request.name)?;
+        }
+        let volumes = inventory::list(&self.term()?, request).await;
+        Ok(Response::new(ListLocalVolumesResponse { volumes }))
+    }
+
+    async fn create_local_volume(
+        &self,
+        request: Request<CreateLocalVolumeRequest>,
+    ) -> Result<Response<LocalVolumeResponse>, Status> {
+        check(&request.get_ref().name)?;
+        inventory::create(&self.term()?, request.into_inner())
+            .await
+            .map(on)
+    }
+
+    async fn remove_local_volume(
+        &self,
+        request: Request<RemoveLocalVolumeRequest>,
+    ) -> Result<Response<LocalVolumeResponse>, Status> {
+        check(&request.get_ref().name)?;
+        inventory::remove(&self.term()?, request.into_inner())
+            .await
+            .map(on)
+    }
+
+    async fn use_local_volume(
+        &self,
+        request: Request<UseLocalVolumeRequest>,
+    ) -> Result<Response<LocalVolumeResponse>, Status> {
+        check(&request.get_ref().name)?;
+        archives::choose(&self.term()?, request.into_inner())
+            .await
+            .map(on)
+    }
+
+    async fn bind_local_volumes(
+        &self,
+        request: Request<BindLocalVolumesRequest>,
+    ) -> Result<Response<BindLocalVolumesResponse>, Status> {
+        let (term, name, mut services) = (self.term()?, request.into_inner().name, Vec::new());
+        if !name.is_empty() && volumes::copies(&term.store.snapshot(), &name).is_empty() {
+            check(&name)?;
+            return Err(Status::not_found(format!("volume {name} not found")));
+        }
+        let bound = operation::commit(
+            &term.store,
+            || true,
+            |snapshot| {
+                let (plan, names) = volumes::bind(snapshot, &name);
+                services = names;
+                Ok(plan)
+            },
+        );
+        bound.await?;
+        Ok(Response::new(BindLocalVolumesResponse { services }))
+    }
+
+    async fn move_local_volume(
+        &self,
+        request: Request<MoveLocalVolumeRequest>,
+    ) -> Result<Response<Self::MoveLocalVolumeStream>, Status> {
+        check(&request.get_ref().name)?;
+        moving::start(self.term()?, &request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn export_local_volume(
+        &self,
+        request: Request<ExportLocalVolumeRequest>,
+    ) -> Result<Response<Self::ExportLocalVolumeStream>, Status> {
+        check(&request.get_ref().name)?;
+        archives::export(self.term()?, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn import_local_volume(
+        &self,
+        request: Request<Streaming<ImportLocalVolumeRequest>>,
+    ) -> Result<Response<LocalVolumeResponse>, Status> {
+        let mut requests = request.into_inner();
+        let first = requests.message().await?.unwrap_or_default();
+        check(&first.name)?;
+        archives::import(&self.term()?, first, requests.boxed())
+            .await
+            .map(on)
+    }
+}

@@ -1,0 +1,302 @@
+//! Moves volumes: copies them while their tasks run, stops the tasks, copies the last changes, and switches.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    future::{Either, select},
+};
+use skep_model::{node, service::is_global, task::short_name};
+use skep_orchestrator::volumes::{self, Move, Switch};
+use skep_proto::{
+    skep::{
+        CheckpointProgress, CheckpointResult, CreateLocalVolumeRequest, MoveLocalVolumeRequest,
+        MoveLocalVolumeResponse, SendVolumeCall, VolumeContent, node_call::Call,
+    },
+    v1::{Service, Task, TaskState},
+};
+use skep_store::By;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Status};
+
+use super::{
+    super::{
+        Term,
+        progress::{self, Steps},
+        relay::Transfer,
+    },
+    operation::{LOOK, Operation},
+};
+use crate::{broker::Messages, time};
+
+/// The time for which a transfer may make no progress. It includes the time in which a node writes to its disk.
+pub(super) const STALLED: Duration = Duration::from_secs(10 * 60);
+/// The time in which the other end of a broken transfer must name the cause.
+const CAUSE: Duration = Duration::from_secs(3);
+/// The largest number of passes while the tasks run.
+const MAX_PASSES: usize = 5;
+/// The size of a pass in bytes after which another one would hardly shorten the pause.
+const SMALL_PASS: u64 = 16 << 20;
+/// The time in which the tasks must run on the new node.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(super) async fn start(
+    term: Arc<Term>,
+    request: &MoveLocalVolumeRequest,
+) -> Result<Messages<MoveLocalVolumeResponse>, Status> {
+    let plan = |to: &str| {
+        let planned = volumes::plan_move(
+            &term.store.snapshot(),
+            &request.name,
+            (&request.from_node_id, to),
+            time::now(),
+            |node| {
+                term.session(&node.id)
+                    .is_none()
+                    .then_some("no connected swarmd that can receive volumes")
+            },
+        );
+        planned.map_err(|why| {
+            Status::failed_precondition(format!("the volume {} cannot move: {why}", request.name))
+        })
+    };
+    let planned = plan(&request.to_node_id)?;
+    let operation = Operation::begin(
+        &term,
+        planned.names.clone(),
+        &[&planned.from, &planned.to.id],
+    )
+    .await?;
+    let names = planned.names.clone();
+    let answers = progress::stream(|steps| run(operation, planned, steps));
+    Ok(answers
+        .map_ok(move |it| MoveLocalVolumeResponse {
+            progress: Some(it),
+            names: names.clone(),
+        })
+        .boxed())
+}
+
+async fn run(
+    operation: Operation,
+    planned: Move,
+    steps: Steps,
+) -> Result<CheckpointResult, Status> {
+    let (term, mut switches) = (operation.term.clone(), Vec::new());
+    steps.show("asking the nodes");
+    let mut sizes = Vec::new();
+    for name in &planned.names {
+        let (switch, size) = prepare(&operation, &planned, name).await?;
+        switches.push(switch);
+        sizes.push(size);
+    }
+    let mut before = u64::MAX;
+    for pass in 0..MAX_PASSES {
+        let mut sent = 0;
+        for (name, size) in planned.names.iter().zip(&sizes) {
+            let (step, size) = if pass == 0 {
+                ("copying", *size)
+            } else {
+                ("copying the changes of", 0)
+            };
+            sent += copy(
+                &operation,
+                &planned,
+                name,
+                VolumeContent::Changes,
+                (step, size),
+                &steps,
+            )
+            .await?;
+        }
+        if sent < SMALL_PASS || sent > before / 4 * 3 {
+            break;
+        }
+        before = sent;
+    }
+    steps.show("stopping the tasks");
+    let snapshot = term.store.snapshot();
+    let tasks = planned
+        .names
+        .iter()
+        .flat_map(|name| volumes::tasks_on(&snapshot, name, &planned.from));
+    let follows = |task: &&Arc<Task>| {
+        snapshot
+            .get::<Service>(&task.service_id)
+            .is_some_and(|it| !is_global(it.spec()))
+    };
+    let tasks: Vec<Arc<Task>> = tasks
+        .filter(|it| {
+            it.status().state() == TaskState::Running && it.desired_state() <= TaskState::Complete
+        })
+        .filter(follows)
+        .cloned()
+        .collect();
+    let stopped_at = Instant::now();
+    operation
+        .stop_tasks(&format!("is moving to {}", node::name(&planned.to)))
+        .await?;
+    for name in &planned.names {
+        copy(
+            &operation,
+            &planned,
+            name,
+            VolumeContent::LastChanges,
+            ("verifying the last changes of", 0),
+            &steps,
+        )
+        .await?;
+    }
+    steps.show("switching to the new node");
+    operation.switch(&switches, true).await?;
+    steps.show("starting the tasks");
+    started(&term, &tasks, node::name(&planned.to)).await?;
+    Ok(CheckpointResult {
+        node_id: planned.to.id.clone(),
+        pause: stopped_at
+            .elapsed()
+            .try_into()
+            .ok()
+            .filter(|_| !tasks.is_empty()),
+        ..CheckpointResult::default()
+    })
+}
+
+/// Checks that the old node has the right data, and that the new one loses none. Returns the size, too.
+async fn prepare(
+    operation: &Operation,
+    planned: &Move,
+    name: &str,
+) -> Result<(Switch, u64), Status> {
+    let (snapshot, to) = (operation.term.store.snapshot(), node::name(&planned.to));
+    let generation = volumes::copy_on(&snapshot, name, &planned.from).map_or(0, |it| it.generation);
+    let source = operation.find(&planned.from, name, true).await?;
+    if source.as_ref().map_or(generation > 0, |it| {
+        it.outdated || it.generation != generation
+    }) {
+        let text = format!(
+            "the node has another copy of {name} than the cluster expects; see `swarmctl volume inspect {name}`"
+        );
+        return Err(Status::failed_precondition(text));
+    }
+    if source.is_none() {
+        // No task has got far enough to create it.
+        let request = CreateLocalVolumeRequest {
+            name: name.to_owned(),
+            ..Default::default()
+        };
+        operation
+            .term
+            .call(&planned.from, Call::CreateVolume(request))
+            .await?;
+    }
+    let target = operation.find(&planned.to.id, name, false).await?;
+    let is_outdated =
+        volumes::copy_on(&snapshot, name, &planned.to.id).is_some_and(|it| it.outdated);
+    if target
+        .as_ref()
+        .is_some_and(|it| !(it.empty || it.outdated || is_outdated && it.generation <= generation))
+    {
+        return Err(Status::failed_precondition(format!(
+            "{to} has other data in a volume {name}; remove it with `swarmctl volume rm {name} --node {to}`"
+        )));
+    }
+    let switch = Switch {
+        name: name.to_owned(),
+        from: Some(planned.from.clone()),
+        to: planned.to.id.clone(),
+        stored: target.map_or(0, |it| it.generation),
+    };
+    Ok((switch, source.and_then(|it| it.size).unwrap_or(0)))
+}
+
+/// Relays one pass, and returns its size.
+async fn copy(
+    operation: &Operation,
+    planned: &Move,
+    name: &str,
+    content: VolumeContent,
+    (step, size): (&str, u64),
+    steps: &Steps,
+) -> Result<u64, Status> {
+    let term = &operation.term;
+    let mut transfer = Transfer::open(term, &planned.from, &planned.to.id)?;
+    let send = Call::SendVolume(SendVolumeCall {
+        name: name.to_owned(),
+        staging_id: operation.id.clone(),
+        transfer_id: transfer.from.id.clone(),
+        content: content.into(),
+    });
+    let stage = operation.stage(name, content, &transfer.to.id, size);
+    let mut copied = pin!(both(
+        term.call(&planned.from, send),
+        term.call(&planned.to.id, stage)
+    ));
+    loop {
+        steps.update(CheckpointProgress {
+            step: format!("{step} {name}"),
+            bytes_done: transfer.state().done.min(size),
+            bytes_total: size,
+            result: None,
+        });
+        tokio::select! {
+            result = &mut copied => return result.map(|()| transfer.state().done),
+            changed = timeout(STALLED, transfer.changed()) => if changed.is_err() {
+                return Err(Status::deadline_exceeded(format!("no data has arrived for {} minutes", STALLED.as_secs() / 60)));
+            },
+        }
+    }
+}
+
+/// Waits for both ends of a transfer. If one only sees it break, the error is that of the other.
+pub(super) async fn both<A, B>(
+    one: impl Future<Output = Result<A, Status>>,
+    other: impl Future<Output = Result<B, Status>>,
+) -> Result<(), Status> {
+    let (one, other) = (
+        Box::pin(async { one.await.map(drop) }),
+        Box::pin(async { other.await.map(drop) }),
+    );
+    let (first, rest) = match select(one, other).await {
+        Either::Left((first, rest)) => (first, Either::Left(rest)),
+        Either::Right((first, rest)) => (first, Either::Right(rest)),
+    };
+    match first {
+        Ok(()) => rest.await,
+        Err(error) if error.code() == Code::Aborted => Err(timeout(CAUSE, rest)
+            .await
+            .ok()
+            .and_then(Result::err)
+            .unwrap_or(error)),
+        Err(error) => Err(error),
+    }
+}
+
+/// Waits until the slots of these tasks run again.
+async fn started(term: &Term, tasks: &[Arc<Task>], node: &str) -> Result<(), Status> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        let snapshot = term.store.snapshot();
+        let mut slots = tasks
+            .iter()
+            .flat_map(|old| snapshot.find::<Task>(By::slot(&old.service_id, old.slot)));
+        let Some(task) = slots.find(|it| {
+            it.desired_state() <= TaskState::Complete && it.status().state() < TaskState::Running
+        }) else {
+            return Ok(());
+        };
+        if Instant::now() > deadline {
+            return Err(Status::deadline_exceeded(format!(
+                "the data is on {node} now, but {} has not started there; see `swarmctl service ps {}`",
+                short_name(task),
+                task.service_annotations().name
+            )));
+        }
+        let ended = |_| {
+            Status::aborted(format!(
+                "the data is on {node} now, and the leader has changed before the tasks ran"
+            ))
+        };
+        term.run(sleep(LOOK)).await.map_err(ended)?;
+    }
+}
