@@ -51,7 +51,7 @@ const ENGINE_PATHS: [&str; 17] = [
 /// The answer if there is no engine.
 const NO_ENGINE: &str = "this is a cluster without a Docker engine behind it: swarmd serves nodes, services, tasks, \
                          secrets, configs, the swarm itself, and networks with the driver overlay, which is the one \
-                         for the networks of a stack; for other networks, containers, images and volumes start an engine \
+                         for the networks of a stack; for other networks, containers and images start an engine \
                          and give its socket to swarmd with --docker-host";
 
 /// The answer if this socket must not reach the engine.

@@ -45,7 +45,7 @@ mod unread;
 
 pub use error::Error;
 pub use gateway::Gateway;
-pub use local::{Change, Found, Join, LocalNode, Member, Reach, State};
+pub use local::{Change, Found, Join, LocalNode, Member, NodeVolumes, Reach, State};
 pub use server::{Listener, TlsConfig, serve};
 pub use shared::Config;
 pub use skep_client::Access;

@@ -1,8 +1,12 @@
 //! The node that a gateway runs on: its membership in a cluster, and requests to change it.
 
+use std::sync::Arc;
+
 use futures_util::future::BoxFuture;
 use http::StatusCode;
+use skep_model::volume::NodeVolume;
 use skep_proto::v1::{Peer, node_spec::Availability};
+use tonic::Status;
 
 use crate::{error::Error, json::Hidden};
 
@@ -46,6 +50,27 @@ pub trait LocalNode: Send + Sync {
         let message = "the membership of this node cannot be changed through this socket";
         Box::pin(async move { Err(Error::new(StatusCode::FORBIDDEN, message)) })
     }
+
+    /// Returns the volumes of the node, while it runs containers.
+    fn volumes(&self) -> Option<Arc<dyn NodeVolumes>> {
+        None
+    }
+}
+
+/// The named volumes of a node.
+#[tonic::async_trait]
+pub trait NodeVolumes: Send + Sync {
+    /// Returns the volume with this name, or all if it is empty.
+    async fn list(&self, name: &str) -> Result<Vec<NodeVolume>, Status>;
+
+    /// Creates a volume unless it exists.
+    async fn create(&self, volume: NodeVolume) -> Result<NodeVolume, Status>;
+
+    /// Deletes a volume with its data.
+    async fn remove(&self, name: &str) -> Result<(), Status>;
+
+    /// Returns the IDs of the tasks on the node that have a volume, also of those that have ended.
+    fn tasks(&self, name: &str) -> Vec<String>;
 }
 
 /// A change of the membership of a node.

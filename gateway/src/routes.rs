@@ -7,6 +7,7 @@ mod events;
 mod logs;
 mod names;
 mod networks;
+mod node_volumes;
 mod nodes;
 mod secrets;
 mod services;
@@ -114,6 +115,7 @@ pub fn router(shared: Arc<Shared>) -> Router {
         )
         // Layers apply only to the routes above. Requests that are forwarded to the engine have no timeout.
         .route_layer(from_fn_with_state(Budget::new(), limit))
+        .route("/volumes/prune", post(node_volumes::prune))
         .fallback(forward)
         .method_not_allowed_fallback(forward)
         .with_state(shared)

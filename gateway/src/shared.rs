@@ -12,7 +12,7 @@ use tokio::{
 use crate::{
     engine::Engine,
     error::Error,
-    local::{Change, LocalNode, State},
+    local::{Change, LocalNode, NodeVolumes, State},
 };
 
 /// The time that a request waits for a manager that is starting. Engines give up after the same time.
@@ -83,6 +83,16 @@ impl Shared {
     /// Returns the membership state of this node.
     pub fn state(&self) -> State {
         self.node.state()
+    }
+
+    /// Returns the volumes of this node, if clients may use them and no engine answers for them.
+    pub async fn volumes(&self) -> Option<Arc<dyn NodeVolumes>> {
+        let volumes = self.node.volumes().filter(|_| self.access.is_full())?;
+        self.engine
+            .open("/_ping")
+            .await
+            .is_none()
+            .then_some(volumes)
     }
 
     /// Returns an error unless clients may do everything.

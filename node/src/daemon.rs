@@ -84,7 +84,7 @@ enum State {
     Locked(Opened),
     /// The client that has asked for this start gets the result.
     Starting(Opened, Option<Asked>),
-    Member(Node),
+    Member(Box<Node>),
     Ended,
 }
 
@@ -155,7 +155,7 @@ impl Daemon {
                 State::Idle(opened) => self.idle(opened).await?,
                 State::Locked(opened) => Box::pin(self.locked(opened)).await?,
                 State::Starting(opened, asked) => Box::pin(self.starting(opened, asked)).await?,
-                State::Member(node) => Box::pin(self.member(node)).await?,
+                State::Member(node) => Box::pin(self.member(*node)).await?,
                 State::Ended => return Ok(()),
             };
         }
@@ -269,7 +269,7 @@ impl Daemon {
             }
             None => {}
         }
-        Ok(State::Member(node))
+        Ok(State::Member(Box::new(node)))
     }
 
     /// Answers the client whose request has failed. If the node was idle, it is idle again.

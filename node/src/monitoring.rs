@@ -32,6 +32,7 @@ pub use serve::Endpoint;
 pub struct Observer {
     pub(crate) tls: Tls,
     pub(crate) agent: skep_agent::Observer,
+    pub(crate) volumes: Option<skep_agent::volumes::Volumes>,
     /// The newest message of the managers.
     pub(crate) session: watch::Receiver<Option<Arc<SessionMessage>>>,
     /// `None` while the node is a worker.

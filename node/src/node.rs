@@ -151,6 +151,7 @@ impl Node {
         Observer {
             tls: self.tls.clone(),
             agent: self.agent.observer(),
+            volumes: self.agent.volumes(),
             session: self.agent.session(),
             manager: self.supervisor.observe(),
         }

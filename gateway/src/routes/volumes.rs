@@ -1,4 +1,4 @@
-//! Volumes of the cluster. Those of a single machine belong to its engine.
+//! Volumes of the cluster. Those of a single machine belong to its engine, or else to [its node](node_volumes).
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use skep_proto::v1::{
     Volume, list_volumes_request,
 };
 
-use super::networks::or_engine;
+use super::{networks::or_engine, node_volumes};
 use crate::{
     api, convert,
     error::Error,
@@ -35,6 +35,7 @@ pub async fn list(
     request: Request,
 ) -> Result<Response, Error> {
     let mut filters = query.filters(&["dangling", "driver", "label", "name"])?;
+    let own = node_volumes::list(&shared, filters.clone()).await?;
     let wanted = list_volumes_request::Filters {
         drivers: filters.take("driver"),
         labels: filters.take_labels("label"),
@@ -60,6 +61,7 @@ pub async fn list(
             volumes.extend(local);
         }
     }
+    volumes.extend(own);
     let found = object!({ "Volumes": volumes, "Warnings": warnings });
     Ok(json(StatusCode::OK, &found))
 }
@@ -108,6 +110,12 @@ pub async fn inspect(
     if is_local(&shared, request.uri().path()).await {
         return shared.engine.forward(request).await;
     }
+    if let Some(volumes) = shared.volumes().await {
+        match node_volumes::inspect(&*volumes, &name).await {
+            Err(_) if find(&shared, &name).await.is_ok() => {}
+            answer => return answer,
+        }
+    }
     match find(&shared, &name).await {
         Ok(volume) => Ok(json(StatusCode::OK, &convert::volume::to_json(&volume))),
         Err(error) => or_engine(&shared, request, error).await,
@@ -124,6 +132,9 @@ pub async fn create(
     let body = read(&parts.headers, body).await?;
     let volume: api::VolumeCreate = go::from_slice(&body)?;
     if volume.cluster_volume_spec.is_none() || version < WITH_CLUSTER {
+        if let Some(volumes) = shared.volumes().await {
+            return node_volumes::create(&shared, &*volumes, volume).await;
+        }
         let request = Request::from_parts(parts, Body::from(body));
         return shared.engine.forward(request).await;
     }
@@ -167,6 +178,17 @@ pub async fn remove(
 ) -> Result<Response, Error> {
     if is_local(&shared, request.uri().path()).await {
         return shared.engine.forward(request).await;
+    }
+    if let Some(volumes) = shared.volumes().await {
+        match node_volumes::remove(&shared, &*volumes, &name).await {
+            Err(error)
+                if error.status() == StatusCode::NOT_FOUND
+                    && find(&shared, &name).await.is_ok() => {}
+            Err(error) if error.status() != StatusCode::NOT_FOUND || !query.flag("force") => {
+                return Err(error);
+            }
+            _ => return Ok(empty(StatusCode::NO_CONTENT)),
+        }
     }
     let volume = match find(&shared, &name).await {
         Ok(volume) => volume,

@@ -1,8 +1,11 @@
-//! The interface through which the Docker API reads and changes the membership of this node.
+//! The interface through which the Docker API reads and changes the membership and the volumes of this node.
+
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use http::StatusCode;
-use skep_gateway::{Change, Error, Member, State};
+use skep_gateway::{Change, Error, Member, NodeVolumes, State};
+use skep_model::volume::NodeVolume;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
@@ -49,6 +52,34 @@ impl skep_gateway::LocalNode for LocalNode {
             }
             Ok(())
         })
+    }
+
+    fn volumes(&self) -> Option<Arc<dyn NodeVolumes>> {
+        match &*self.status.borrow() {
+            Status::Member(observer) => Some(Arc::new(Volumes(observer.volumes.clone()?))),
+            _ => None,
+        }
+    }
+}
+
+struct Volumes(skep_agent::volumes::Volumes);
+
+#[tonic::async_trait]
+impl NodeVolumes for Volumes {
+    async fn list(&self, name: &str) -> Result<Vec<NodeVolume>, tonic::Status> {
+        self.0.list(name).await
+    }
+
+    async fn create(&self, volume: NodeVolume) -> Result<NodeVolume, tonic::Status> {
+        self.0.create(volume).await
+    }
+
+    async fn remove(&self, name: &str) -> Result<(), tonic::Status> {
+        self.0.remove(name).await.map(drop)
+    }
+
+    fn tasks(&self, name: &str) -> Vec<String> {
+        self.0.tasks(name)
     }
 }
 
