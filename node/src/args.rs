@@ -4,6 +4,7 @@ mod docker_api;
 #[cfg(test)]
 mod reference;
 mod registries;
+mod restore;
 
 use std::path::PathBuf;
 
@@ -12,6 +13,7 @@ use skep_security::PLUGIN_DIRS;
 
 pub use docker_api::DockerApi;
 pub use registries::Registries;
+pub use restore::{Reconnect, Restore};
 
 /// Runs a node of a cluster: a worker that runs tasks, or a manager.
 ///
@@ -51,6 +53,10 @@ pub enum Command {
     },
     /// Remove this node from its cluster permanently, and delete its state. Volumes and images stay.
     Leave(Leave),
+    /// Make this node the only manager of a cluster from a backup. Stop swarmd first, and start it afterwards.
+    Restore(Restore),
+    /// Tell this node the address of a manager, for example of a restored one. Its tasks keep running.
+    Reconnect(Reconnect),
     /// Manage the images of the executor `oci` on this machine. This works while the node runs.
     Image(Image),
     /// Write the manual pages. Packages use this.

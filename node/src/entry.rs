@@ -10,7 +10,7 @@ use skep_agent::executor::{oci, process};
 
 use crate::{
     args::{Cli, Command},
-    dev, image, leave, log, run,
+    dev, image, leave, log, restore, run,
 };
 
 /// Runs `swarmd` with the arguments of this process. The process must not have other threads yet.
@@ -41,6 +41,8 @@ pub fn main() -> ExitCode {
             match cli.command {
                 Some(Command::Dev(args)) => Box::pin(dev::run(args, &cli.log)).await,
                 Some(Command::Leave(args)) => Box::pin(leave::run(args)).await,
+                Some(Command::Restore(args)) => restore::restore(args),
+                Some(Command::Reconnect(args)) => Box::pin(restore::reconnect(args)).await,
                 Some(Command::Image(args)) => Box::pin(image::run(args)).await,
                 Some(
                     Command::Launch | Command::Man(_) | Command::Monitor | Command::Resolver { .. },

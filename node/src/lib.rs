@@ -32,6 +32,7 @@ pub mod monitoring;
 mod node;
 mod opened;
 mod renewal;
+mod restore;
 pub mod run;
 pub mod state_dir;
 mod supervisor;

@@ -15,9 +15,16 @@ use skep_agent::executor::oci;
 const FORMAT: u64 = 3;
 const FORMAT_FILE: &str = "format";
 
+/// The directories for the files that a restore writes, and for those that it replaces.
+pub(crate) const RESTORING: &str = "restoring";
+pub(crate) const ASIDE: &str = "before-restore";
+
 /// The files and directories that belong to the membership of a node, in the order in which they are deleted. The Raft
 /// log goes before the certificate that it needs. If that is interrupted, the next start reports the problem.
-const MEMBERSHIP: [&str; 13] = [
+const MEMBERSHIP: [&str; 16] = [
+    RESTORING,
+    ASIDE,
+    "reconnect",
     "raft",
     "certificates",
     "state.json",
