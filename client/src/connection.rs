@@ -13,8 +13,9 @@ use skep_model::caller::Caller;
 use skep_proto::{
     skep::{
         GetRaftStatusRequest, GetRaftStatusResponse, ListNetworkReportsRequest, NetworkReport,
-        checkpoints_client::CheckpointsClient, node_client::NodeClient,
-        overlays_client::OverlaysClient, raft_status_client::RaftStatusClient,
+        checkpoints_client::CheckpointsClient, local_volumes_client::LocalVolumesClient,
+        node_client::NodeClient, overlays_client::OverlaysClient,
+        raft_status_client::RaftStatusClient,
     },
     v1::{ca_client::CaClient, control_client::ControlClient, logs_client::LogsClient},
 };
@@ -168,6 +169,11 @@ impl Client {
     pub fn checkpoints(&self) -> CheckpointsClient<Channel> {
         // The list of a large cluster can exceed the default limit. The manager is trusted.
         CheckpointsClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
+    }
+
+    /// Returns a stub of the service for the volumes on the disks of nodes. Dropping a call cancels its operation.
+    pub fn local_volumes(&self) -> LocalVolumesClient<Channel> {
+        LocalVolumesClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
     }
 
     /// Returns a stub of the service of the node itself, which unlocks a locked manager.

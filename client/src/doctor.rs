@@ -14,6 +14,7 @@ mod process;
 mod services;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use std::path::PathBuf;
 
@@ -57,6 +58,7 @@ fn findings(facts: &Facts) -> Vec<Finding> {
     network::check(facts, &mut findings);
     overlays::check(facts, &mut findings);
     services::check(facts, &mut findings);
+    volumes::check(facts, &mut findings);
     machine::check(facts, &mut findings);
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     findings

@@ -134,7 +134,7 @@ pub(crate) enum Command {
     /// Manage configs: files for services
     #[command(subcommand, arg_required_else_help = true)]
     Config(ConfigCommand),
-    /// Manage cluster volumes: storage that CSI plugins provide
+    /// Manage volumes: the data of services on the disks of nodes
     #[command(subcommand, arg_required_else_help = true)]
     Volume(VolumeCommand),
     /// Manage the cluster: tokens, certificates, managers, settings

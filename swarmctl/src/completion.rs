@@ -12,7 +12,7 @@ use clap_complete::{
     engine::{ArgValueCompleter, CompletionCandidate},
 };
 use skep_proto::{
-    skep::ListCheckpointsRequest,
+    skep::{ListCheckpointsRequest, VolumeRecord},
     v1::{
         ListConfigsRequest, ListNetworksRequest, ListNodesRequest, ListSecretsRequest,
         ListServicesRequest, ListTasksRequest, ListVolumesRequest, TaskState, list_tasks_request,
@@ -192,7 +192,18 @@ async fn names(kind: Kind, manager: &Manager) -> Result<Vec<String>, Error> {
         Kind::Network => names!(list_networks(ListNetworksRequest) -> networks),
         Kind::Secret => names!(list_secrets(ListSecretsRequest) -> secrets),
         Kind::Config => names!(list_configs(ListConfigsRequest) -> configs),
-        Kind::Volume => names!(list_volumes(ListVolumesRequest) -> volumes),
+        Kind::Volume => {
+            let mut names: Vec<String> = names!(list_volumes(ListVolumesRequest) -> volumes);
+            let records = skep_client::resources::list::<VolumeRecord>(&client).await;
+            names.extend(
+                records
+                    .unwrap_or_default()
+                    .into_iter()
+                    .map(|(_, it)| it.name),
+            );
+            names.dedup();
+            names
+        }
         Kind::Node => {
             let reply = control.list_nodes(ListNodesRequest::default()).await?;
             reply

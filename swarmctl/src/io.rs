@@ -73,6 +73,27 @@ impl Io {
         Ok(line.trim().to_owned())
     }
 
+    /// Asks a question, and fails unless the answer is yes.
+    pub(crate) fn confirm(&mut self, question: &str) -> Result<(), Error> {
+        write!(self.err, "{} [y/N] ", harmless(question.as_bytes()))?;
+        self.err.flush()?;
+        let mut line = String::new();
+        match &mut self.input {
+            Some(input) => input.take(MAX_SECRET_BYTES).read_line(&mut line),
+            None => io::stdin().read_line(&mut line),
+        }
+        .map_err(|error| Error::Input(error.to_string()))?;
+        if self.input.is_some() {
+            writeln!(self.err)?;
+        }
+        match line.trim().to_lowercase().as_str() {
+            "y" | "yes" => Ok(()),
+            _ => Err(Error::Usage(
+                "nothing was changed; answer y, or add --yes".to_owned(),
+            )),
+        }
+    }
+
     /// Reads the standard input to its end, but at most `limit` bytes.
     pub(crate) fn read_all(&mut self, limit: u64) -> Result<Vec<u8>, Error> {
         let mut bytes = Vec::new();

@@ -13,6 +13,7 @@ mod json_file;
 mod output;
 mod progress;
 mod spec;
+mod whole_file;
 
 use std::{ffi::OsString, process::ExitCode};
 

@@ -8,7 +8,9 @@ fn main() -> ExitCode {
     if swarmctl::complete(&args) {
         return ExitCode::SUCCESS;
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
+    // The worker answers the pings of the manager while a command waits for the reader of its output.
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
         .enable_all()
         .build();
     match runtime {

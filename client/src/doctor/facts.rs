@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use jiff::Timestamp;
 use skep_model::node::{self, has_plugin};
 use skep_proto::{
-    skep::{GetRaftStatusResponse, NetworkReport},
+    skep::{GetRaftStatusResponse, NetworkReport, VolumeRecord},
     v1::{
         Cluster, ListClustersRequest, ListNetworksRequest, ListServiceStatusesRequest, Network,
         Node, Service, Task, list_service_statuses_response::ServiceStatus, node_status::State,
@@ -14,7 +14,7 @@ use skep_proto::{
 use tokio::{net::TcpStream, task::JoinSet, time::timeout};
 
 use super::process::{self, Process};
-use crate::{Client, Error, Objects, SubnetUsage, network_usage};
+use crate::{Client, Error, Objects, SubnetUsage, network_usage, resources};
 
 /// The time in which a port must accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,6 +40,7 @@ pub(super) struct Facts {
     pub networks: Vec<(Network, Vec<SubnetUsage>)>,
     /// The reports of Skep's nodes about their networks.
     pub reports: Vec<NetworkReport>,
+    pub volumes: Vec<VolumeRecord>,
     /// The ports that do not accept connections.
     pub closed_ports: Vec<ClosedPort>,
     /// The resources of the local manager process, or the reason why they could not be read.
@@ -69,6 +70,7 @@ impl Facts {
             tasks: Vec::new(),
             networks: Vec::new(),
             reports: Vec::new(),
+            volumes: Vec::new(),
             closed_ports: Vec::new(),
             process: Err("it was not read".to_owned()),
         }
@@ -141,6 +143,9 @@ async fn read_objects(client: &Client, facts: &mut Facts) -> Result<(), Error> {
             Err(_) => facts.networks.push((network, Vec::new())),
         }
     }
+    // Older managers have no resources.
+    let volumes = resources::list(client).await.unwrap_or_default();
+    facts.volumes = volumes.into_iter().map(|(_, record)| record).collect();
     facts.reports = client.network_reports().await?;
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Checks the managers: quorum, replication, and the root certificate.
 
 use jiff::Timestamp;
+use skep_model::labels::RESTORED;
 use skep_proto::{skep::GetRaftStatusResponse, v1::node_status::State};
 use x509_parser::{parse_x509_certificate, pem::parse_x509_pem};
 
@@ -18,6 +19,21 @@ const ROOT_DAYS: i64 = 90;
 const DAY: i64 = 24 * 3600;
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+    findings.extend(
+        facts
+            .cluster
+            .spec()
+            .annotations()
+            .labels
+            .get(RESTORED)
+            .map(|time| Finding {
+                severity: Severity::Critical,
+                check: "managers",
+                problem: format!("the cluster was restored from a backup of {time}, and waits"),
+                consequence: "No task is started, stopped or replaced.".to_owned(),
+                remedy: "swarmctl cluster resume".to_owned(),
+            }),
+    );
     if let Some(raft) = &facts.raft {
         quorum(facts, raft, findings);
         lag(facts, raft, findings);

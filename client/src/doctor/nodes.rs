@@ -109,7 +109,10 @@ fn state(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
                     severity: Severity::Warning,
                     check: "nodes",
                     problem: format!("{name} is down"),
-                    consequence: "Its tasks run on other nodes if there is room.".to_owned(),
+                    consequence: match facts.volumes.iter().find(|it| it.node_id == node.id && !it.services.is_empty()) {
+                        Some(volume) => format!("It has data that no other node has, such as the volume {}. Tasks that are bound to it wait.", volume.name),
+                        None => "Its tasks run on other nodes if there is room.".to_owned(),
+                    },
                     remedy: format!("start it. If it is lost: swarmctl node rm {id}"),
                 },
             });

@@ -1,5 +1,6 @@
 //! `swarmctl cluster`.
 
+mod backup;
 mod ca;
 mod inspect;
 mod join_token;
@@ -37,6 +38,10 @@ pub(crate) enum ClusterCommand {
     UnlockKey(unlock_key::UnlockKey),
     /// Show the managers: which one leads, which ones are reachable, and how many may still fail
     Members(members::Members),
+    /// Write an encrypted copy of the state of the cluster
+    Backup(backup::Backup),
+    /// Show how a restored cluster differs from its nodes, and let it change them again
+    Resume(backup::Resume),
 }
 
 impl ClusterCommand {
@@ -50,6 +55,8 @@ impl ClusterCommand {
             Self::Unlock(command) => command.run(session).await,
             Self::UnlockKey(command) => command.run(session).await,
             Self::Members(command) => command.run(session).await,
+            Self::Backup(command) => command.run(session).await,
+            Self::Resume(command) => command.run(session).await,
         }
     }
 }

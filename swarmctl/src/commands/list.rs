@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use clap::Args;
-use skep_proto::skep::Checkpoint;
+use skep_proto::skep::{Checkpoint, LocalVolume};
 
 use super::Session;
 use crate::{
@@ -88,6 +88,12 @@ identified!(
 
 /// Commands name a checkpoint by its task and its name.
 impl Identified for Checkpoint {
+    fn id(&self) -> &str {
+        &self.name
+    }
+}
+
+impl Identified for LocalVolume {
     fn id(&self) -> &str {
         &self.name
     }

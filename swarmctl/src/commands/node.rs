@@ -3,6 +3,7 @@
 mod availability;
 mod demote;
 mod drain;
+mod drain_volumes;
 mod inspect;
 mod ls;
 mod promote;

@@ -1,8 +1,12 @@
-//! `swarmctl volume`: cluster volumes, which CSI plugins provide.
+//! `swarmctl volume`: the local volumes of all nodes, and cluster volumes, which CSI plugins provide.
 
+mod archives;
+mod choose;
 mod create;
 mod inspect;
+pub(super) mod local;
 mod ls;
+pub(super) mod moving;
 mod rm;
 mod update;
 
@@ -15,16 +19,28 @@ use crate::Error;
 /// The subcommands of `swarmctl volume`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum VolumeCommand {
-    /// Create a cluster volume with a CSI plugin
+    /// Keep older services with their volumes, also when their node fails
+    Bind(choose::Bind),
+    /// Create a volume on a node
     Create(create::Create),
-    /// Show cluster volumes
+    /// Write the content of a volume as a tar archive
+    Export(archives::Export),
+    /// Replace the content of a volume by a tar archive
+    Import(archives::Import),
+    /// Show volumes
     Inspect(inspect::Inspect),
-    /// List cluster volumes
+    /// List the volumes of all nodes
     #[command(visible_alias = "list")]
     Ls(ls::Ls),
-    /// Remove cluster volumes that no task uses
+    /// Move a volume and its tasks to another node
+    Move(moving::Move),
+    /// Remove the outdated copies of volumes
+    Prune(rm::Prune),
+    /// Remove volumes that no service uses
     #[command(visible_alias = "remove")]
     Rm(rm::Rm),
+    /// Give tasks another copy of a volume, or an empty one
+    Use(choose::Use),
     /// Change a cluster volume
     Update(update::Update),
 }
@@ -32,6 +48,12 @@ pub(crate) enum VolumeCommand {
 impl VolumeCommand {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         match self {
+            Self::Bind(command) => command.run(session).await,
+            Self::Export(command) => command.run(session).await,
+            Self::Import(command) => command.run(session).await,
+            Self::Move(command) => command.run(session).await,
+            Self::Prune(command) => command.run(session).await,
+            Self::Use(command) => command.run(session).await,
             Self::Create(command) => command.run(session).await,
             Self::Inspect(command) => command.run(session).await,
             Self::Ls(command) => command.run(session).await,

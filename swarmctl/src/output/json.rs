@@ -6,8 +6,9 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage as _, SerializeOptions, Value};
 use skep_proto::{
     skep::{
-        CheckTakeoverResponse, Checkpoint, CheckpointResult, CreateWebLoginResponse,
-        ForecastServiceResponse, GetRaftStatusResponse,
+        CheckTakeoverResponse, Checkpoint, CheckpointResult, CompareWithNodesResponse,
+        CreateWebLoginResponse, ForecastNodeResponse, ForecastServiceResponse,
+        GetRaftStatusResponse, LocalVolume,
     },
     v1::{Cluster, Config, LogMessage, Network, Node, Object, Secret, Service, Task, Volume},
 };
@@ -51,6 +52,18 @@ impl Described for CheckpointResult {
 
 impl Described for ForecastServiceResponse {
     const NAME: &'static str = "skep.v1.ForecastServiceResponse";
+}
+
+impl Described for ForecastNodeResponse {
+    const NAME: &'static str = "skep.v1.ForecastNodeResponse";
+}
+
+impl Described for CompareWithNodesResponse {
+    const NAME: &'static str = "skep.v1.CompareWithNodesResponse";
+}
+
+impl Described for LocalVolume {
+    const NAME: &'static str = "skep.v1.LocalVolume";
 }
 
 impl Described for GetRaftStatusResponse {

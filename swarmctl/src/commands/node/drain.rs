@@ -7,7 +7,7 @@ use skep_proto::v1::{
     ListTasksRequest, Node, TaskState, list_tasks_request::Filters, node_spec::Availability,
 };
 
-use super::{availability::Nodes, write::write};
+use super::{availability::Nodes, drain_volumes, write::write};
 use crate::{
     Error,
     commands::{
@@ -26,20 +26,41 @@ pub(crate) struct Drain {
     /// First move the tasks that can continue on another node with their memory. The others start anew there
     #[arg(long)]
     live: bool,
+    /// First move the volumes that belong to a task, and those of removed services. Otherwise such tasks stay
+    #[arg(long)]
+    move_volumes: bool,
+    /// Show the tasks and the data that are concerned, and change nothing
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     nodes: Nodes,
 }
 
 impl Drain {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
-        if self.live {
-            let client = session.connect().await?;
-            for name in self.nodes.names() {
-                let node = lookup::node(&client, name).await?;
+        let client = session.connect().await?;
+        for name in self.nodes.names() {
+            let node = match lookup::node(&client, name).await {
+                // The last step reports it, and drains the other nodes.
+                Err(_) if !(self.dry_run || self.move_volumes || self.live) => continue,
+                node => node?,
+            };
+            if self.dry_run {
+                drain_volumes::forecast(session, &client, node, self.move_volumes).await?;
+                continue;
+            }
+            match self.move_volumes {
+                true => drain_volumes::move_all(session, &client, &node).await?,
+                false => drain_volumes::warn(session, &client, &node).await?,
+            }
+            if self.live {
                 move_all(session, &client, node).await?;
             }
         }
-        self.nodes.set(session, Availability::Drain).await
+        match self.dry_run {
+            true => Ok(()),
+            false => self.nodes.set(session, Availability::Drain).await,
+        }
     }
 }
 

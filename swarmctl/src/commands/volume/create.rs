@@ -1,25 +1,33 @@
 //! `swarmctl volume create`.
 
-use clap::{Args, ValueEnum, builder::NonEmptyStringValueParser};
+use clap::{ArgGroup, Args, ValueEnum, builder::NonEmptyStringValueParser};
+use skep_proto::skep::CreateLocalVolumeRequest;
 use skep_proto::v1::{
-    Annotations, CapacityRange, CreateVolumeRequest, Driver, Topology, TopologyRequirement,
-    VolumeAccessMode, VolumeSecret, VolumeSpec,
+    Annotations, CapacityRange, CreateVolumeRequest, Driver, ListNodesRequest, Topology,
+    TopologyRequirement, VolumeAccessMode, VolumeSecret, VolumeSpec,
     volume_access_mode::{
         AccessType, BlockVolume, MountVolume, Scope as WireScope, Sharing as WireSharing,
     },
     volume_spec::VolumeAvailability,
 };
 
-use super::Availability;
+use super::{Availability, local::node_id};
 use crate::{Error, commands::Session, spec::values};
 
-/// Creates a cluster volume. A CSI plugin on the nodes provides it.
+/// Creates a volume on a node, or records one that it has. Tasks that use it go to that node.
+///
+/// With the driver of a CSI plugin, it creates a cluster volume.
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("csi").multiple(true).requires("driver").conflicts_with("node")
+    .args(["group", "access", "scope", "sharing", "availability", "required_bytes", "limit_bytes", "secrets", "required", "preferred"])))]
 pub(crate) struct Create {
-    /// CSI plugin that provides the volume
-    #[arg(short, long, value_name = "NAME")]
-    driver: String,
-    /// Option of the plugin
+    /// The node that gets the volume. Not needed in a cluster of one node
+    #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
+    node: Option<String>,
+    /// CSI plugin that provides a cluster volume
+    #[arg(short, long, value_name = "NAME", conflicts_with = "node")]
+    driver: Option<String>,
+    /// Option of the driver
     #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = values::label)]
     options: Vec<(String, String)>,
     /// Label of the volume
@@ -102,6 +110,29 @@ fn topology(text: &str) -> Result<Topology, String> {
 impl Create {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
+        if self.driver.is_none() {
+            let mut node_id = node_id(&client, self.node.as_deref()).await?;
+            if node_id.is_empty() {
+                let nodes = client
+                    .control()
+                    .list_nodes(ListNodesRequest::default())
+                    .await?
+                    .into_inner()
+                    .nodes;
+                let [only] = <[_; 1]>::try_from(nodes).map_err(|_| {
+                    Error::Usage("name the node of the volume with --node".to_owned())
+                })?;
+                node_id = only.id;
+            }
+            let request = CreateLocalVolumeRequest {
+                name: self.name.clone(),
+                node_id,
+                labels: self.labels.into_iter().collect(),
+                options: self.options.into_iter().collect(),
+            };
+            client.local_volumes().create_local_volume(request).await?;
+            return Ok(writeln!(session.io.out, "{}", self.name)?);
+        }
         let spec = Some(self.into_spec());
         let request = CreateVolumeRequest { spec };
         let reply = client.control().create_volume(request).await?.into_inner();
@@ -135,7 +166,7 @@ impl Create {
             }),
             group: self.group.unwrap_or_default(),
             driver: Some(Driver {
-                name: self.driver,
+                name: self.driver.unwrap_or_default(),
                 options: self.options.into_iter().collect(),
             }),
             access_mode: Some(VolumeAccessMode {

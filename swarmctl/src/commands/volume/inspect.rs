@@ -3,6 +3,7 @@
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
 use skep_model::units::bytes;
+use skep_proto::skep::LocalVolume;
 use skep_proto::v1::{
     Volume,
     volume_access_mode::{AccessType, Scope, Sharing},
@@ -10,6 +11,7 @@ use skep_proto::v1::{
     volume_spec::VolumeAvailability,
 };
 
+use super::local::{Copies, size, status};
 use crate::{
     Error,
     commands::{
@@ -19,12 +21,12 @@ use crate::{
     output::{Fields, enum_name, moment},
 };
 
-/// Shows cluster volumes.
+/// Shows each copy of volumes.
 #[derive(Debug, Args)]
 pub(crate) struct Inspect {
     #[command(flatten)]
     flags: InspectFlags,
-    /// IDs, names or unique ID prefixes of volumes
+    /// Names of volumes. Cluster volumes also have IDs
     #[arg(required = true, value_name = "VOLUME", value_parser = NonEmptyStringValueParser::new())]
     volumes: Vec<String>,
 }
@@ -35,11 +37,39 @@ impl Inspect {
         let client = session.connect().await?;
         for (index, name) in self.volumes.iter().enumerate() {
             separate(session, index)?;
-            let volume = lookup::volume(&client, name).await?;
-            session.print_object(&volume, fields)?;
+            let copies = Copies::read(&client, name, "").await?;
+            for (index, copy) in copies.all.iter().enumerate() {
+                separate(session, index)?;
+                session.print_object(copy, |copy| local_fields(&copies, copy))?;
+            }
+            if copies.all.is_empty() {
+                session.print_object(&lookup::volume(&client, name).await?, fields)?;
+            }
         }
         Ok(())
     }
+}
+
+fn local_fields(copies: &Copies, copy: &LocalVolume) -> Fields {
+    let (record, stored) = (copy.record.as_ref(), copy.stored.as_ref());
+    let mut fields = Fields::default();
+    fields
+        .add("Name", &copy.name)
+        .add("Node", copies.node(&copy.node_id))
+        .add("Status", status(copy))
+        .maybe("Size", size(copy))
+        .maybe("Driver", stored.map(|it| &it.driver))
+        .maybe("Path", stored.map(|it| &it.path))
+        .add("Users", copy.users.join(", "))
+        .maybe("Data of", record.map(|it| it.services.join(", ")))
+        .maybe("Generation", record.map(|it| it.generation))
+        .maybe("Generation on the disk", stored.map(|it| it.generation))
+        .maybe(
+            "Disk",
+            (!copy.answered)
+                .then_some("not seen: the node is down, a Docker engine, or has an older swarmd"),
+        );
+    fields
 }
 
 fn fields(volume: &Volume) -> Fields {

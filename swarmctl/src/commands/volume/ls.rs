@@ -1,8 +1,12 @@
 //! `swarmctl volume ls`.
 
 use clap::Args;
-use skep_proto::v1::{ListVolumesRequest, Volume, volume_spec::VolumeAvailability};
+use skep_proto::{
+    skep::LocalVolume,
+    v1::{ListVolumesRequest, Volume, volume_spec::VolumeAvailability},
+};
 
+use super::local::{Copies, size, status};
 use crate::{
     Error,
     commands::{
@@ -13,15 +17,15 @@ use crate::{
 };
 
 /// The keys that `--filter` accepts.
-const FILTERS: [&str; 5] = ["id", "name", "label", "driver", "group"];
+const FILTERS: [&str; 6] = ["id", "name", "label", "driver", "group", "node"];
 
-/// Lists cluster volumes by name.
+/// Lists the volumes of all nodes by name, and the cluster volumes of CSI plugins.
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     #[command(flatten)]
     list: ListFlags,
-    /// Accepted for compatibility with Docker. All volumes here are cluster volumes
-    #[arg(long, hide = true)]
+    /// Only cluster volumes
+    #[arg(long)]
     cluster: bool,
 }
 
@@ -44,9 +48,83 @@ impl Ls {
             labels(&mut properties, "label", &spec.annotations().labels);
             properties
         });
-        self.list
-            .print(session, &volumes, |volumes| table(&self.list, volumes))
+        let has_table = self.cluster || !volumes.is_empty();
+        if has_table {
+            self.list
+                .print(session, &volumes, |volumes| table(&self.list, volumes))?;
+        }
+        if self.cluster {
+            return Ok(());
+        }
+        let mut copies = Copies::read(&client, "", "").await?;
+        let mut all = std::mem::take(&mut copies.all);
+        self.list.retain(&mut all, |copy| {
+            let node = copies.node(&copy.node_id).to_owned();
+            vec![
+                ("name", copy.name.clone()),
+                ("driver", local_driver(copy)),
+                ("node", node),
+                ("node", copy.node_id.clone()),
+            ]
+        });
+        if self.list.quiet {
+            all.dedup_by(|a, b| a.name == b.name);
+        }
+        match has_table && all.is_empty() {
+            true => Ok(()),
+            false => {
+                let is_for_people = session.is_for_people();
+                self.list.print(session, &all, |all| {
+                    local_table(&copies, all, is_for_people)
+                })
+            }
+        }
     }
+}
+
+fn local_driver(copy: &LocalVolume) -> String {
+    copy.stored
+        .as_ref()
+        .map_or("local", |it| &it.driver)
+        .to_owned()
+}
+
+/// Templates also get the columns of cluster volumes.
+fn local_table(copies: &Copies, all: &[LocalVolume], is_for_people: bool) -> Table {
+    let heading = [
+        "NAME",
+        "NODE",
+        "SIZE",
+        "STATUS",
+        "USERS",
+        "ID",
+        "GROUP",
+        "DRIVER",
+        "AVAILABILITY",
+    ];
+    let columns = if is_for_people { 5 } else { heading.len() };
+    let mut table = Table::with_heading(
+        heading
+            .into_iter()
+            .take(columns)
+            .map(str::to_owned)
+            .collect(),
+    );
+    for copy in all {
+        let cells = [
+            copy.name.clone(),
+            copies.node(&copy.node_id).to_owned(),
+            size(copy).unwrap_or_default(),
+            status(copy).to_owned(),
+            copy.users.join(", "),
+            copy.name.clone(),
+            String::new(),
+            local_driver(copy),
+            String::new(),
+        ];
+        table.row(cells.into_iter().take(columns));
+    }
+    table
 }
 
 fn name(volume: &Volume) -> &str {

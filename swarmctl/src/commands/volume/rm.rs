@@ -1,21 +1,31 @@
-//! `swarmctl volume rm`.
+//! `swarmctl volume rm` and `prune`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::{Client, lookup};
-use skep_proto::v1::RemoveVolumeRequest;
+use skep_proto::{
+    skep::{LocalVolume, RemoveLocalVolumeRequest},
+    v1::RemoveVolumeRequest,
+};
+use tonic::Status;
 
+use super::local::{Consent, Copies, node_id, status};
 use crate::{
     Error,
     commands::{Session, many::Many},
 };
 
-/// Removes cluster volumes. Their plugin deletes the data.
+/// Removes volumes with their data, on all nodes. A volume that a service uses is refused, even if no task runs.
 #[derive(Debug, Args)]
 pub(crate) struct Rm {
-    /// Forget the volumes even if their plugin cannot delete the data
+    /// Forget the volumes even if their node or plugin cannot delete the data
     #[arg(short, long)]
     force: bool,
-    /// IDs, names or unique ID prefixes of volumes
+    /// Only the copy on this node
+    #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
+    node: Option<String>,
+    #[command(flatten)]
+    consent: Consent,
+    /// Names of volumes. Cluster volumes also have IDs
     #[arg(required = true, value_name = "VOLUME", value_parser = NonEmptyStringValueParser::new())]
     volumes: Vec<String>,
 }
@@ -23,10 +33,98 @@ pub(crate) struct Rm {
 impl Rm {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
+        let node_id = node_id(&client, self.node.as_deref()).await?;
         let mut many = Many::default();
         for name in &self.volumes {
-            match remove(&client, name, self.force).await {
+            match self.remove(session, &client, name, &node_id).await {
                 Ok(()) => many.done(session, name)?,
+                Err(error) => many.failed(error),
+            }
+        }
+        many.finish(session)
+    }
+
+    async fn remove(
+        &self,
+        session: &mut Session<'_>,
+        client: &Client,
+        name: &str,
+        node_id: &str,
+    ) -> Result<(), Error> {
+        let copies = Copies::read(client, name, node_id).await?;
+        if copies.all.is_empty() && node_id.is_empty() {
+            let volume_id = lookup::volume(client, name).await?.id;
+            client
+                .control()
+                .remove_volume(RemoveVolumeRequest {
+                    volume_id,
+                    force: self.force,
+                })
+                .await?;
+            return Ok(());
+        }
+        if copies.all.is_empty() {
+            return Err(Status::not_found(format!("the node has no volume {name}")).into());
+        }
+        if let Some(used) = copies.all.iter().find(|it| !it.users.is_empty()) {
+            let text = format!(
+                "the volume {name} is in use by {}; remove that first",
+                used.users.join(", ")
+            );
+            return Err(Status::failed_precondition(text).into());
+        }
+        ask(session, self.consent, &copies, &copies.all)?;
+        for copy in &copies.all {
+            remove(client, copy, self.force).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Removes the outdated copies that moves have left. A copy stays while the node of the newer one does not answer.
+#[derive(Debug, Args)]
+pub(crate) struct Prune {
+    /// Also remove the volumes that the cluster tracks and no service uses, such as those of removed stacks
+    #[arg(short, long)]
+    all: bool,
+    #[command(flatten)]
+    consent: Consent,
+}
+
+impl Prune {
+    pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
+        let client = session.connect().await?;
+        let copies = Copies::read(&client, "", "").await?;
+        let is_replaced = |old: &LocalVolume| {
+            let is_safe =
+                |it: &LocalVolume| it.stored.is_some() && matches!(status(it), "in use" | "unused");
+            copies
+                .all
+                .iter()
+                .any(|it| it.name == old.name && is_safe(it))
+        };
+        let mut surplus = Vec::new();
+        for copy in copies.all.iter().filter(|it| it.users.is_empty()) {
+            match status(copy) {
+                "outdated" if !is_replaced(copy) => {
+                    session.print_line(&format!(
+                        "{} stays, because no node confirms a newer copy",
+                        copies.describe(copy)
+                    ))?;
+                }
+                "outdated" => surplus.push(copy.clone()),
+                "unused" | "not on the disk" if self.all => surplus.push(copy.clone()),
+                _ => {}
+            }
+        }
+        if surplus.is_empty() {
+            return session.print_line("There is nothing to remove.");
+        }
+        ask(session, self.consent, &copies, &surplus)?;
+        let mut many = Many::default();
+        for copy in &surplus {
+            match remove(&client, copy, false).await {
+                Ok(()) => many.done(session, &copies.describe(copy))?,
                 Err(error) => many.failed(error),
             }
         }
@@ -34,9 +132,28 @@ impl Rm {
     }
 }
 
-async fn remove(client: &Client, name: &str, force: bool) -> Result<(), Error> {
-    let volume_id = lookup::volume(client, name).await?.id;
-    let request = RemoveVolumeRequest { volume_id, force };
-    client.control().remove_volume(request).await?;
+fn ask(
+    session: &mut Session<'_>,
+    consent: Consent,
+    copies: &Copies,
+    doomed: &[LocalVolume],
+) -> Result<(), Error> {
+    let lines: String = doomed
+        .iter()
+        .map(|it| format!("  {}\n", copies.describe(it)))
+        .collect();
+    consent.ask(
+        session,
+        &format!("This deletes the data of:\n{lines}Continue?"),
+    )
+}
+
+async fn remove(client: &Client, copy: &LocalVolume, force: bool) -> Result<(), Error> {
+    let request = RemoveLocalVolumeRequest {
+        name: copy.name.clone(),
+        node_id: copy.node_id.clone(),
+        force,
+    };
+    client.local_volumes().remove_local_volume(request).await?;
     Ok(())
 }

@@ -1,0 +1,58 @@
+//! Checks that services stay with their local volumes.
+
+use std::collections::BTreeSet;
+
+use skep_model::{
+    node,
+    volume::{has_local, is_aware, starts_empty},
+};
+use skep_proto::v1::NodeRole;
+
+use super::{
+    facts::Facts,
+    finding::{Finding, Severity},
+};
+
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+    let warn = |problem: String, consequence: &str, remedy: &str| Finding {
+        severity: Severity::Warning,
+        check: "volumes",
+        problem,
+        consequence: consequence.to_owned(),
+        remedy: remedy.to_owned(),
+    };
+    let services = || {
+        facts
+            .services
+            .iter()
+            .filter(|it| has_local(it.spec().task()) && !starts_empty(it.spec()))
+    };
+    let unaware = facts
+        .nodes
+        .iter()
+        .filter(|it| it.role() == NodeRole::Manager && !is_aware(it));
+    let unaware: Vec<&str> = unaware.map(node::name).collect();
+    if !unaware.is_empty() && services().next().is_some() {
+        findings.push(warn(
+            format!(
+                "as a leader, {} would not know where volumes are",
+                unaware.join(", ")
+            ),
+            "A task could then start on another node with an empty volume. Volumes cannot move.",
+            "upgrade swarmd on these managers, or demote them",
+        ));
+    }
+    let owned = facts.volumes.iter().filter(|it| !it.services.is_empty());
+    let earlier: BTreeSet<&String> = owned.flat_map(|it| &it.earlier_service_ids).collect();
+    let names: Vec<&str> = services()
+        .filter(|it| earlier.contains(&it.id))
+        .map(|it| &*it.spec().annotations().name)
+        .collect();
+    if !names.is_empty() {
+        findings.push(warn(
+            format!("these services are not bound to their volumes: {}", names.join(", ")),
+            "If its node is down, drained or paused, a task starts on another one with an empty volume.",
+            "swarmctl volume bind",
+        ));
+    }
+}

@@ -1,0 +1,156 @@
+//! The data on a node that is drained: what stays, and moving it away.
+
+use skep_client::{Client, lookup, resources};
+use skep_model::{
+    task::slot_name,
+    volume::{is_aware, starts_empty},
+};
+use skep_proto::{
+    skep::{
+        ForecastNodeRequest, LocalVolume, MoveLocalVolumeRequest, VolumeRecord,
+        forecast_client::ForecastClient,
+    },
+    v1::{ListServicesRequest, Node, UpdateNodeRequest, node_spec::Availability},
+};
+
+use crate::{
+    Error,
+    commands::{
+        Session,
+        volume::{local::Copies, moving::move_volume},
+    },
+    output::{Table, node_name},
+};
+
+/// Whether a copy is the data of a slot, or nobody's. Replicas and global services have another one on each node.
+fn moves(copy: &LocalVolume) -> bool {
+    copy.main
+        && (copy.users.is_empty()
+            || copy
+                .record
+                .as_ref()
+                .is_some_and(|it| !it.services.is_empty()))
+}
+
+/// Moves the volumes while the node is still active, so that a task can start there again after a failure.
+pub(super) async fn move_all(
+    session: &mut Session<'_>,
+    client: &Client,
+    node: &Node,
+) -> Result<(), Error> {
+    let (copies, mut done) = (Copies::read(client, "", &node.id).await?, Vec::new());
+    for copy in copies.all.iter().filter(|it| moves(it)) {
+        if !done.contains(&copy.name) {
+            let request = MoveLocalVolumeRequest {
+                name: copy.name.clone(),
+                from_node_id: node.id.clone(),
+                to_node_id: String::new(),
+            };
+            let moved = move_volume(session, client, request, false).await?;
+            session.print_line(&moved.text)?;
+            done.extend(moved.names);
+        }
+    }
+    Ok(())
+}
+
+/// Names the data that stays. This asks no node, because one that does not answer is often drained.
+pub(super) async fn warn(
+    session: &mut Session<'_>,
+    client: &Client,
+    node: &Node,
+) -> Result<(), Error> {
+    let records = resources::list::<VolumeRecord>(client)
+        .await
+        .unwrap_or_default();
+    let mut names = Vec::new();
+    for (_, record) in records.iter().filter(|(_, it)| it.node_id == node.id) {
+        for name in &record.services {
+            if lookup::service(client, name)
+                .await
+                .is_ok_and(|it| !starts_empty(it.spec()))
+            {
+                names.push(&*record.name);
+                break;
+            }
+        }
+    }
+    let node = node_name(node);
+    let text = format!(
+        "these volumes stay on {node}, with the tasks that are bound to them: {}. To move them: swarmctl node drain --move-volumes {node}",
+        names.join(", ")
+    );
+    session.print_warnings(Some(text).filter(|_| !names.is_empty()).as_slice())
+}
+
+/// Prints what a drain would do.
+pub(super) async fn forecast(
+    session: &mut Session<'_>,
+    client: &Client,
+    mut node: Node,
+    will_move: bool,
+) -> Result<(), Error> {
+    let copies = Copies::read(client, "", &node.id).await?;
+    let can_send = is_aware(&node);
+    node.spec_mut().set_availability(Availability::Drain);
+    let update = Some(UpdateNodeRequest {
+        node_version: node.meta().version,
+        node_id: node.id,
+        spec: node.spec,
+    });
+    let mut forecasts = ForecastClient::new(client.channel()).max_decoding_message_size(usize::MAX);
+    let forecast = forecasts
+        .forecast_node(ForecastNodeRequest { update })
+        .await?
+        .into_inner();
+    if !session.is_for_people() {
+        session.print_result(&forecast, "")?;
+        return copies
+            .all
+            .iter()
+            .try_for_each(|copy| session.print_result(copy, ""));
+    }
+    let services = client
+        .control()
+        .list_services(ListServicesRequest::default())
+        .await?
+        .into_inner()
+        .services;
+    let mut table = Table::new(["TASK", "ACTION", "NEW NODE", "WAITS BECAUSE"]);
+    for (id, task) in forecast
+        .tasks
+        .iter()
+        .filter_map(|it| Some((&it.service_id, it.task.as_ref()?)))
+    {
+        let service = services
+            .iter()
+            .find(|it| it.id == *id)
+            .map_or(id, |it| &it.spec().annotations().name);
+        table.row([
+            slot_name(service, task.slot, copies.node(&task.node_before)),
+            task.action().as_str_name().to_lowercase(),
+            copies.node(&task.node_after).to_owned(),
+            task.reason.clone(),
+        ]);
+    }
+    session.print_table(&table)?;
+    for copy in &copies.all {
+        let users = copy.users.join(", ");
+        let fate = match (moves(copy), will_move) {
+            (true, _) if !can_send => {
+                "cannot move, because its node is a Docker engine or an older swarmd".to_owned()
+            }
+            (true, true) if users.is_empty() => "moves".to_owned(),
+            (true, true) => format!("moves with {users}"),
+            (true, false) if !users.is_empty() => {
+                format!("has the data of {users}, and moves only with --move-volumes")
+            }
+            (false, _) if !users.is_empty() => {
+                format!("stays; {users} will not see its data on other nodes")
+            }
+            _ => "stays".to_owned(),
+        };
+        writeln!(session.io.out, "volume {} {fate}", copies.describe(copy))?;
+    }
+    session.print_note(Some("Nothing was changed.".to_owned()))
+}

@@ -1,0 +1,162 @@
+//! `swarmctl volume export` and `import`.
+
+use std::{
+    fs::File,
+    io::{self, Read, Write as _},
+    path::{Path, PathBuf},
+    pin::pin,
+};
+
+use clap::{Args, builder::NonEmptyStringValueParser};
+use futures_util::{StreamExt as _, stream};
+use skep_proto::skep::{ExportLocalVolumeRequest, ImportLocalVolumeRequest};
+use tokio::sync::{mpsc, oneshot};
+
+use super::local::{Consent, Copies, node_id};
+use crate::{Error, commands::Session, whole_file::WholeFile};
+
+/// The largest number of bytes in a request.
+const CHUNK: u64 = 256 << 10;
+
+/// Writes the content of a volume as a tar archive. Its tasks are stopped meanwhile.
+#[derive(Debug, Args)]
+pub(crate) struct Export {
+    /// The node, if several have a copy
+    #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
+    node: Option<String>,
+    /// Let the tasks run. The archive of a running database is usually not consistent
+    #[arg(long)]
+    live: bool,
+    /// Name of the volume
+    #[arg(value_name = "VOLUME")]
+    name: String,
+    /// The archive, or - for the standard output
+    #[arg(value_name = "FILE", default_value = "-")]
+    file: PathBuf,
+}
+
+impl Export {
+    pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
+        let mut file = match self.file == Path::new("-") {
+            true if session.io.out_is_terminal => {
+                return Err(Error::Usage(
+                    "name a file for the archive, or redirect the output".to_owned(),
+                ));
+            }
+            true => None,
+            false => Some(WholeFile::create(&self.file)?),
+        };
+        let client = session.connect().await?;
+        let request = ExportLocalVolumeRequest {
+            node_id: node_id(&client, self.node.as_deref()).await?,
+            name: self.name,
+            live: self.live,
+        };
+        let mut chunks = client
+            .local_volumes()
+            .export_local_volume(request)
+            .await?
+            .into_inner();
+        let mut interrupted = pin!(tokio::signal::ctrl_c());
+        while let Some(chunk) = tokio::select! {
+            biased;
+            _ = &mut interrupted, if file.as_ref().is_some_and(WholeFile::is_partial) => return Err(Error::Interrupted),
+            chunk = chunks.message() => chunk?,
+        } {
+            match &mut file {
+                Some(file) => file.write_all(&chunk.data)?,
+                None => session.io.out.write_all(&chunk.data)?,
+            }
+        }
+        Ok(file.map_or_else(|| session.io.out.flush(), WholeFile::finish)?)
+    }
+}
+
+/// Replaces the content of a volume by that of a tar archive, or creates a volume from it.
+///
+/// Nothing changes until the whole archive is unpacked. Then the tasks stop, and start with the new content.
+#[derive(Debug, Args)]
+pub(crate) struct Import {
+    /// The node that gets the content. By default, the one that has the volume
+    #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
+    node: Option<String>,
+    #[command(flatten)]
+    consent: Consent,
+    /// Name of the volume
+    #[arg(value_name = "VOLUME", value_parser = NonEmptyStringValueParser::new())]
+    name: String,
+    /// The archive, or - for the standard input
+    #[arg(value_name = "FILE", default_value = "-")]
+    file: PathBuf,
+}
+
+impl Import {
+    pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
+        let is_piped = self.file == Path::new("-");
+        let unreadable =
+            |error: io::Error| Error::Input(format!("{}: {error}", self.file.display()));
+        let archive: Box<dyn Read + Send> =
+            match is_piped {
+                true => session.io.input.take().map(Box::new).ok_or_else(|| {
+                    Error::Usage("name an archive, or redirect the input".to_owned())
+                })?,
+                false => Box::new(File::open(&self.file).map_err(unreadable)?),
+            };
+        let client = session.connect().await?;
+        let node_id = node_id(&client, self.node.as_deref()).await?;
+        let copies = Copies::read(&client, &self.name, "").await?;
+        let replaced = copies
+            .all
+            .iter()
+            .filter(|it| it.main || it.node_id == node_id);
+        let replaced = replaced
+            .map(|it| copies.describe(it))
+            .collect::<Vec<String>>()
+            .join(" and ");
+        match replaced.is_empty() || self.consent.yes {
+            true => {}
+            false if is_piped => {
+                return Err(Error::Usage(format!(
+                    "the archive would replace {replaced}; add --yes"
+                )));
+            }
+            false => session
+                .io
+                .confirm(&format!("The archive replaces {replaced}. Continue?"))?,
+        }
+        let first = ImportLocalVolumeRequest {
+            name: self.name.clone(),
+            node_id,
+            ..Default::default()
+        };
+        let ((sender, mut unread), (failure, failed)) = (mpsc::channel(2), oneshot::channel());
+        // Unlike a blocking task, a thread that waits for input does not delay the end of the program.
+        std::thread::spawn(move || {
+            if let Err(error) = feed(archive, &sender) {
+                let _ = failure.send(error);
+            }
+        });
+        let requests = stream::iter([first]).chain(stream::poll_fn(move |cx| unread.poll_recv(cx)));
+        let mut volumes = client.local_volumes();
+        tokio::select! {
+            biased;
+            Ok(error) = failed => return Err(unreadable(error)),
+            imported = volumes.import_local_volume(requests) => imported?,
+        };
+        Ok(writeln!(session.io.out, "{}", self.name)?)
+    }
+}
+
+fn feed(mut archive: impl Read, sender: &mpsc::Sender<ImportLocalVolumeRequest>) -> io::Result<()> {
+    loop {
+        let mut data = Vec::with_capacity(CHUNK as usize);
+        let count = archive.by_ref().take(CHUNK).read_to_end(&mut data)?;
+        let request = ImportLocalVolumeRequest {
+            data: data.into(),
+            ..Default::default()
+        };
+        if count == 0 || sender.blocking_send(request).is_err() {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! `swarmctl volume use` and `bind`.
+
+use clap::{Args, builder::NonEmptyStringValueParser};
+use skep_client::lookup;
+use skep_proto::skep::{BindLocalVolumesRequest, UseLocalVolumeRequest};
+
+use super::local::{Consent, Copies};
+use crate::{Error, commands::Session, output::node_name};
+
+/// Makes the copy on a node the one that tasks use, even if it is outdated. The previous copy becomes outdated.
+///
+/// This is for a node that is lost. If it is only cut off, its task runs on until it reaches a manager again.
+#[derive(Debug, Args)]
+pub(crate) struct Use {
+    /// The node on which the tasks run afterwards
+    #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
+    node: String,
+    /// Start with an empty volume. A copy that this node has is deleted
+    #[arg(long)]
+    empty: bool,
+    #[command(flatten)]
+    consent: Consent,
+    /// Name of the volume
+    #[arg(value_name = "VOLUME", value_parser = NonEmptyStringValueParser::new())]
+    name: String,
+}
+
+impl Use {
+    pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
+        let client = session.connect().await?;
+        let (name, node) = (self.name, lookup::node(&client, &self.node).await?);
+        let copies = Copies::read(&client, &name, "").await?;
+        if copies.all.is_empty() {
+            return Err(skep_client::Error::NotFound {
+                kind: "volume",
+                name,
+            }
+            .into());
+        }
+        let own = copies.all.iter().find(|it| it.node_id == node.id);
+        let mut question = match (self.empty, own) {
+            (true, Some(own)) => format!(
+                "This deletes {}, and its tasks start empty there.",
+                copies.describe(own)
+            ),
+            (true, None) => format!("The tasks of {name} start empty on {}.", node_name(&node)),
+            (false, Some(own)) => format!("Tasks get {}.", copies.describe(own)),
+            (false, None) => format!(
+                "Tasks get the volume {name} of {}, which the cluster has not seen there.",
+                node_name(&node)
+            ),
+        };
+        for main in copies
+            .all
+            .iter()
+            .filter(|it| it.main && it.node_id != node.id)
+        {
+            question += &format!(" They no longer see the data of {}.", copies.describe(main));
+        }
+        self.consent
+            .ask(session, &format!("{question} Continue?"))?;
+        let request = UseLocalVolumeRequest {
+            name: name.clone(),
+            node_id: node.id,
+            empty: self.empty,
+        };
+        client.local_volumes().use_local_volume(request).await?;
+        Ok(writeln!(session.io.out, "{name}")?)
+    }
+}
+
+/// Binds services from before an upgrade or a takeover to their volumes, and prints their names.
+///
+/// Their tasks then wait for a node that is down or drained, instead of starting empty on another one.
+#[derive(Debug, Args)]
+pub(crate) struct Bind {
+    /// Only the services of this volume
+    #[arg(value_name = "VOLUME", value_parser = NonEmptyStringValueParser::new())]
+    name: Option<String>,
+}
+
+impl Bind {
+    pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
+        let request = BindLocalVolumesRequest {
+            name: self.name.unwrap_or_default(),
+        };
+        let bound = session
+            .connect()
+            .await?
+            .local_volumes()
+            .bind_local_volumes(request)
+            .await?;
+        bound
+            .into_inner()
+            .services
+            .iter()
+            .try_for_each(|name| Ok(writeln!(session.io.out, "{name}")?))
+    }
+}
