@@ -5,8 +5,9 @@ import socket
 from functools import partial
 from typing import Any
 
-from cluster import PROBE_IMAGE, Cluster, Node, request
+from cluster import PROBE_IMAGE, Cluster, Node, lines_with, request
 from servers import Bed
+from stacks import create_probe
 from waiting import wait
 
 # The options of `docker service create`. Settings that are only partly given have several stored forms.
@@ -104,6 +105,34 @@ def test_specs_survive_a_takeover_and_the_way_back(bed: Bed) -> None:
     write_back(engine, "1.50")
     change_role(cluster, engine, "demote", skep)
     write_back(engine, "1.50")
+
+
+def test_a_service_on_an_engine_stays_with_its_data_after_a_takeover(bed: Bed) -> None:
+    cluster = Cluster(bed, "stock+oci").start(managers=2)
+    engine, skep = cluster.nodes
+    wait("the second manager", lambda: skep.api("services") == [])
+    wait("the pause", lambda: engine.run(f"docker node update --availability pause {skep}"))
+    create_probe(cluster, "db", "--mount src=orders,dst=/data --stop-signal KILL")
+    cluster.tasks("db")[0].run("echo honey >/data/order")
+    cluster.manager, cluster.api = skep, skep.api
+    assert cluster.findings("node1", "volumes")
+
+    change_role(cluster, skep, "demote", engine)
+    wait("the advice", lambda: cluster.findings("swarmctl volume bind"))
+    assert lines_with(skep.run("swarmctl volume ls"), "orders", "node1", "db")
+    # Otherwise, the scheduler would choose the node without tasks.
+    create_probe(cluster, "crowd", "--replicas 2 --stop-signal KILL")
+    cluster.tasks("crowd")
+    skep.run(f"swarmctl node activate {skep}")
+    cluster.update("db")
+    [task] = cluster.tasks("db")
+    assert task.run("cat /data/order") == "honey"
+    assert "node1" in skep.run(f"swarmctl volume move orders --to {skep} 2>&1", check=False)
+    skep.run(f"swarmctl volume bind && swarmctl node drain {engine}")
+    assert cluster.tasks("db") == [task]
+
+    change_role(cluster, skep, "promote", engine)
+    wait("the engine's store", lambda: len(engine.api("services")) == 2)
 
 
 def test_an_older_client_keeps_what_it_cannot_see(bed: Bed) -> None:

@@ -156,3 +156,31 @@ def test_a_task_moves_between_versions(bed: Bed, old: tuple[int, ...]) -> None:
         cluster.manager.run(f"swarmctl task move --to {other.name} moved.1")
         [task] = cluster.tasks("moved")
         assert task.node is other and task.run("cat /mark") == "kept"
+
+
+def test_an_upgraded_service_stays_with_its_data_and_can_move(bed: Bed) -> None:
+    cluster = Cluster(bed, "oci")
+    for node in cluster.nodes:
+        install(node, SECOND)
+    cluster.start(managers=3)
+    create_probe(cluster, "db", "--mount src=orders,dst=/data --stop-signal KILL")
+    [task] = cluster.tasks("db")
+    task.run("echo honey >/data/order")
+    other = next(it for it in cluster.nodes if it is not task.node)
+    move = f"swarmctl volume move orders --to {other} 2>&1"
+
+    upgrade(cluster.manager)
+    wait("the warning", lambda: cluster.findings("node2", "node3", "volumes"))
+    assert "moved" not in cluster.manager.run(move, check=False)
+    for node in cluster.nodes[1:]:
+        upgrade(node)
+        wait("the new version", partial(is_upgraded, node))
+    wait("the advice", lambda: cluster.findings("swarmctl volume bind"))
+    create_probe(cluster, "crowd", f"--replicas 2 --constraint node.hostname=={task.node}")
+    cluster.update("db")
+    assert cluster.tasks("db")[0].node is task.node
+    assert cluster.manager.run("swarmctl volume bind") == "db"
+    assert not cluster.findings("volumes")
+    cluster.manager.run(move)
+    [task] = cluster.tasks("db")
+    assert task.node is other and task.run("cat /data/order") == "honey"
