@@ -48,7 +48,7 @@ services:
       - orders:/var/lib/postgresql/data
     deploy:
       placement:
-        # A volume stays on its node. On another node, the database would start empty.
+        # The database stays with its volume by itself. This only chooses the nodes that may have it.
         constraints: [node.labels.shop == data]
 
   cache:
