@@ -46,6 +46,8 @@ pub struct Options {
     pub without_end_reports: bool,
     /// Whether the cluster has nodes with agents, and services that change while members fail.
     pub services: bool,
+    /// Whether the services are databases with volumes, which also move.
+    pub volumes: bool,
     /// Whether to print every event.
     pub trace: bool,
 }
@@ -53,7 +55,7 @@ pub struct Options {
 impl Options {
     /// Whether the cluster has services. Some mutations are about them.
     fn has_services(&self) -> bool {
-        self.services || self.mutation.is_some_and(Mutation::is_decision)
+        self.services || self.volumes || self.mutation.is_some_and(Mutation::is_decision)
     }
 
     /// Returns the arguments of `skep-sim` for these options.
@@ -66,6 +68,7 @@ impl Options {
             (self.flaky_links, " --flaky-links"),
             (self.without_end_reports, " --without-end-reports"),
             (self.services, " --services"),
+            (self.volumes, " --volumes"),
         ] {
             if is_set {
                 arguments += argument;

@@ -27,6 +27,9 @@ struct Args {
     /// Add nodes and services, which change while members fail
     #[arg(long)]
     services: bool,
+    /// Add nodes and databases with volumes, which change and move while members fail
+    #[arg(long)]
+    volumes: bool,
     /// Print every event
     #[arg(long)]
     trace: bool,
@@ -48,6 +51,7 @@ fn main() -> ExitCode {
         flaky_links: args.flaky_links,
         without_end_reports: args.without_end_reports,
         services: args.services,
+        volumes: args.volumes,
         trace: args.trace,
     };
     // A panic is reported like any other failure.

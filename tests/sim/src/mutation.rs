@@ -64,6 +64,10 @@ pub enum Mutation {
     LoseStatus,
     /// The tasks of an update that another one has overtaken all stay.
     KeepSurplus,
+    /// A move copies a volume for the last time while its task still runs. This needs `--volumes`.
+    CopyEarly,
+    /// Databases are updated with the order start-first. This needs `--volumes`.
+    OverlapWriters,
 }
 
 impl Mutation {

@@ -66,6 +66,8 @@ pub(super) struct Scene {
     pub(super) healed: bool,
     /// Whether the cluster has nodes and services.
     pub(super) has_services: bool,
+    /// Whether they are databases with volumes.
+    pub(super) has_volumes: bool,
 }
 
 impl Scene {
@@ -90,6 +92,7 @@ impl Scene {
             reachable: BTreeMap::new(),
             healed: false,
             has_services: options.has_services(),
+            has_volumes: options.volumes,
         }
     }
 

@@ -6,6 +6,8 @@
 //! - `judge` checks all committed changes, and the tasks that run on the nodes.
 //! - After the last fault, `outcome` compares the cluster with what the operator has requested.
 //!
+//! In a run with volumes, `volumes` adds the rules about data, and replaces `outcome`.
+//!
 //! For each rule, `sabotage` has a wrong decision that breaks it.
 
 mod decisions;
@@ -18,6 +20,7 @@ mod sabotage;
 mod specs;
 mod term;
 mod text;
+mod volumes;
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -30,7 +33,7 @@ use std::{
 use skep_orchestrator::{agents::Agents, time::Time};
 use skep_store::Error;
 
-use self::{judge::Judge, machine::Machine, operator::Operator, term::Term};
+use self::{judge::Judge, machine::Machine, operator::Operator, term::Term, volumes::Volumes};
 use super::{
     Violation,
     member::Member,
@@ -56,6 +59,7 @@ pub(super) struct Services {
     operator: Operator,
     judge: Judge,
     agents: Agents,
+    volumes: Volumes,
     /// The longest time between two runs of the reconcilers.
     pause: Micros,
 }
@@ -76,6 +80,7 @@ impl Services {
             operator: Operator::default(),
             judge: Judge::default(),
             agents: specs::agents(),
+            volumes: Volumes::default(),
             pause,
         }
     }
@@ -112,6 +117,9 @@ impl Services {
             };
             let plans = term.run(scene)?;
             scene.counts.plans += plans;
+            if scene.has_volumes {
+                self.volumes.lead(*id, term, &self.machines, scene);
+            }
             if term.take_proposals() {
                 member.wake(scene);
             }
@@ -134,6 +142,9 @@ impl Services {
         let machine = &mut self.machines[number];
         let started = machine.work(&self.agents, scene);
         machine.contact(&mut self.terms, members, scene);
+        if scene.has_volumes {
+            self.volumes.write(&self.machines, number)?;
+        }
         for id in started {
             self.judge.check_start(&self.machines, number, &id)?;
         }
@@ -181,6 +192,9 @@ impl Services {
         let is_leading = members.values().any(|member| term.is_of(member));
         if !is_leading || self.operator.is_busy() {
             return Err("an operation is not answered".to_owned());
+        }
+        if scene.has_volumes {
+            return volumes::check_end(&term.store.snapshot());
         }
         outcome::check(&term.store.snapshot(), &self.machines, term.now(scene))
     }

@@ -41,6 +41,8 @@ pub struct Summary {
     pub stalled: u64,
     /// Changes of services and nodes by the operator.
     pub changes: u64,
+    /// Moves of volumes that have reached their last step.
+    pub moves: u64,
     /// Plans of reconcilers with writes.
     pub plans: u64,
     /// The services whose last update was completed, rolled back, and paused.
@@ -69,6 +71,7 @@ impl Summary {
         self.keys += other.keys;
         self.stalled += other.stalled;
         self.changes += other.changes;
+        self.moves += other.moves;
         self.plans += other.plans;
         for (sum, more) in self.updates.iter_mut().zip(other.updates) {
             *sum += more;
@@ -110,8 +113,8 @@ impl fmt::Display for Summary {
         write!(
             f,
             ", {} changes of services and nodes, {} plans, {completed} updates completed, {rolled_back} rolled back, \
-             {paused} paused",
-            self.changes, self.plans,
+             {paused} paused, {} volumes moved",
+            self.changes, self.plans, self.moves,
         )
     }
 }

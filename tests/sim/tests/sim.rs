@@ -263,3 +263,34 @@ fn wrong_reports_on_flaky_links_cost_few_elections() {
         "with reports: {with}; without: {without}"
     );
 }
+
+fn with_volumes(mutation: Option<Mutation>) -> Options {
+    Options {
+        volumes: true,
+        mutation,
+        ..Options::default()
+    }
+}
+
+#[test]
+fn databases_keep_their_data_and_have_one_writer() {
+    let mut total = Summary::default();
+    for seed in 1..9 {
+        total.add(
+            &skep_sim::run(seed, with_volumes(None)).unwrap_or_else(|failure| panic!("{failure}")),
+        );
+    }
+    assert!(total.moves > 8, "{total}");
+}
+
+#[test]
+fn wrong_decisions_about_volumes_are_found() {
+    for (mutation, rule) in [
+        (Mutation::CopyEarly, "a task has all acknowledged data"),
+        (Mutation::OverlapWriters, "a volume has one writer"),
+    ] {
+        let mut failures =
+            (1..30).filter_map(|seed| skep_sim::run(seed, with_volumes(Some(mutation))).err());
+        assert!(failures.any(|it| it.rule == rule), "{mutation}");
+    }
+}

@@ -189,6 +189,8 @@ fn object(target: Target) -> Option<AnyObject> {
         Target::Cluster(object) => object.into(),
         Target::Service(object) => object.into(),
         Target::Network(object) => object.into(),
+        Target::Resource(object) => object.into(),
+        Target::Extension(object) => object.into(),
         // The simulator writes no other types of object.
         _ => return None,
     })

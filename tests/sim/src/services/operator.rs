@@ -16,6 +16,7 @@ use super::{
     machine::Machine,
     specs::{self, CPUS, NETWORK},
     term::Term,
+    volumes::make_database,
 };
 use crate::{
     plan::{MILLISECOND, SECOND},
@@ -119,12 +120,28 @@ impl Operator {
         let id = ids.iter().choose(rng).cloned().unwrap_or_default();
         let machine = rng.random_range(0..machines.len());
         let name = format!("web{}", rng.random_range(0..SERVICES));
-        let number = self.operations;
+        let (number, has_volumes) = (self.operations, scene.has_volumes);
+        let mutation = scene.mutation;
+        let adapt = move |spec: &mut ServiceSpec| {
+            if has_volumes {
+                make_database(spec, mutation);
+            }
+        };
+        let create = |mut spec| {
+            adapt(&mut spec);
+            create(spec, number)
+        };
+        let update = |id, change: Box<dyn FnOnce(&mut ServiceSpec)>| {
+            update(id, move |spec| {
+                change(spec);
+                adapt(spec);
+            })
+        };
         Some(match rng.random_range(0..100) {
-            _ if ids.is_empty() => ("create", create(specs::draw(name, rng), number)),
-            0..14 => ("create", create(specs::draw(name, rng), number)),
-            14..42 => ("update", update(id, specs::change(rng))),
-            42..54 => ("scale", update(id, specs::scale(rng))),
+            _ if ids.is_empty() => ("create", create(specs::draw(name, rng))),
+            0..14 => ("create", create(specs::draw(name, rng))),
+            14..42 => ("update", update(id, Box::new(specs::change(rng)))),
+            42..54 => ("scale", update(id, Box::new(specs::scale(rng)))),
             54..62 => ("roll back", Box::new(move |tx| roll_back(tx, &id))),
             62..68 => (
                 "remove",

@@ -77,7 +77,7 @@ fn given_up(slots: &Slots<'_>) -> u64 {
 }
 
 /// Whether the task waits for a restart that comes after the end of the run.
-fn is_delayed(task: &Task) -> bool {
+pub(super) fn is_delayed(task: &Task) -> bool {
     task.desired_state() == TaskState::Ready && restart_delay(task) == LONG_DELAY
 }
 

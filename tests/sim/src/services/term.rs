@@ -1,6 +1,6 @@
 //! The reconcilers and node sessions of a leader. They are created for each term and keep no state from earlier terms.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use rand::{Rng as _, seq::SliceRandom as _};
 use skep_orchestrator::{
@@ -268,13 +268,17 @@ impl ReconcilerLoop {
     }
 }
 
-/// Gives a new task an ID that depends on the seed. The IDs of the product are random.
-fn rename(write: &mut Write, scene: &mut Scene) {
+/// Gives a new object an ID that depends on the seed. The IDs of the product are random.
+pub(super) fn rename(write: &mut Write, scene: &mut Scene) {
     if let Write::Group(writes) = write {
         writes.iter_mut().for_each(|write| rename(write, scene));
     } else if let Write::Create(AnyObject::Task(task)) = write {
         let mut renamed = Task::clone(task);
         renamed.id = format!("t{:016x}", scene.rng.random::<u64>());
         *write = Write::Create(renamed.into());
+    } else if let Write::Create(AnyObject::Resource(resource)) = write {
+        Arc::make_mut(resource).id = format!("r{:016x}", scene.rng.random::<u64>());
+    } else if let Write::Create(AnyObject::Extension(extension)) = write {
+        "extension".clone_into(&mut Arc::make_mut(extension).id);
     }
 }
