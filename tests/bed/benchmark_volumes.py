@@ -8,6 +8,7 @@ import json
 import os
 import re
 import statistics
+import sys
 import time
 from collections import defaultdict
 from collections.abc import Iterator
@@ -20,10 +21,10 @@ from waiting import Load, wait
 VOLUME = "/var/lib/swarmd/worker/volumes/data"
 # Changes 80 KB each second, in five large files.
 WRITER = """
-import os, random, time
+import os, time
 while True:
-    with open(f"/data/large-0-{random.randrange(5)}", "r+b") as file:
-        file.seek(random.randrange(1000) * 8000)
+    with open(f"/data/large-0-{os.urandom(1)[0] % 5}", "r+b") as file:
+        file.seek(os.urandom(1)[0] * 30000)
         file.write(os.urandom(8000))
     time.sleep(0.1)
 """
@@ -79,9 +80,10 @@ def measure(bed: Bed, rounds: int) -> Iterator[tuple[str, float]]:
     for number in range(5):
         source.path(f"{VOLUME}/large-0-{number}").write_bytes(b"")
     manager.run(
-        f"docker service create --name writer --stop-signal KILL --mount src=data,dst=/data {PROBE_IMAGE} "
+        f"docker service create -d --name writer --stop-signal KILL --mount src=data,dst=/data {PROBE_IMAGE} "
         f"python3 -S -c '{WRITER}'"
     )
+    wait("the writer", source.path(f"{VOLUME}/large-0-0").read_bytes, seconds=30)
     # The first move also pulls the image.
     move(cluster, target)
     move(cluster, source)
@@ -96,13 +98,14 @@ def measure(bed: Bed, rounds: int) -> Iterator[tuple[str, float]]:
         yield "pause with 1 GB, seconds", pause
         move(cluster, source)
     fill(source, range(1, 10))
-    most: dict[Node, float] = {}
-    with Load(lambda: most.update({it: max(most.get(it, 0), megabytes(it)) for it in cluster.nodes}), pause=0.05):
+    samples = [[megabytes(it) for it in cluster.nodes]]
+    with Load(lambda: samples.append([megabytes(it) for it in cluster.nodes]), pause=0.05):
         seconds, pause = move(cluster, target)
     yield "move of 10 GB, seconds", seconds
     yield "pause with 10 GB, seconds", pause
-    for name, node in ("leader", manager), ("source", source), ("target", target):
-        yield f"most memory of the {name} with 10 GB, MB", most[node]
+    for name, values in zip(["leader", "source", "target"], zip(*samples, strict=True), strict=True):
+        yield f"memory of the {name} before, MB", values[0]
+        yield f"most memory of the {name} with 10 GB, MB", max(values)
     yield "missed heartbeats", (manager.directory / "swarmd.log").read_text().count("no heartbeat in time")
 
 
@@ -114,6 +117,7 @@ def main() -> None:
     results: dict[str, list[float]] = defaultdict(list)
     with Bed(arguments.programs) as bed:
         for what, value in measure(bed, arguments.rounds):
+            print(what, value, file=sys.stderr)
             results[what].append(value)
     print("| measurement | median | range |\n|---|---|---|")
     for what, values in results.items():
