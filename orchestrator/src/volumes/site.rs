@@ -33,7 +33,7 @@ pub(crate) struct Anchor {
     pub tie: Tie,
 }
 
-/// What the volumes of a task mean for its node.
+/// The nodes that a task needs, prefers and avoids because of its volumes.
 #[derive(Debug, Default)]
 pub(crate) struct Site {
     /// One for each volume that has one, the firmest first.
