@@ -22,7 +22,8 @@ from .image import image
 RUNTIMES = ["builtin", "runc", "crun"]
 JSON = {"Content-Type": "application/json"}
 
-# Each node has the same files and devices below /run/host and /var/lib/host.
+# Each node has the same files and devices below /run/host and /var/lib/host. The hook reads the state of the container,
+# because crun 1.8 fails if a hook has ended before it gets that.
 PREPARE = """
 mount -o remount,noexec /run
 mkdir -p /var/lib/host/plain/below /var/lib/host/private /var/lib/host/shared /var/lib/host/empty /run/host /etc/cdi
@@ -41,7 +42,7 @@ kind: example.com/gpu
 containerEdits:
   env: [DRIVER=1]
   mounts: [{hostPath: /var/lib/host/plain/file, containerPath: /usr/lib/driver, options: [ro, bind]}]
-  hooks: [{hookName: createContainer, path: /bin/sh, args: [sh, -c, 'echo hook >>/var/lib/host/hooks']}]
+  hooks: [{hookName: createContainer, path: /bin/sh, args: [sh, -c, 'grep -o bundle >>/var/lib/host/hooks']}]
 devices:
 - name: "0"
   containerEdits: {env: [GPU=0], additionalGids: [44], deviceNodes: [{path: /dev/gpu0, hostPath: /run/host/gpu0}]}
