@@ -52,7 +52,7 @@ impl NodeVolume {
     }
 }
 
-/// A local volume of a task.
+/// A volume of a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mounted {
     /// The name, without templates.
@@ -117,7 +117,20 @@ pub fn has_local(spec: &TaskSpec) -> bool {
 
 /// Returns the local volumes that a task has on a node, ordered by name. Volumes that are new for each task are left out.
 pub fn of_task(task: &Task, node: Option<&Node>) -> Vec<Mounted> {
-    let mounts = local(task.spec()).filter_map(|mount| {
+    expand_all(local(task.spec()), task, node)
+}
+
+/// Like [`of_task`], with the volumes of any driver.
+pub fn named_of_task(task: &Task, node: Option<&Node>) -> Vec<Mounted> {
+    expand_all(named(task.spec()), task, node)
+}
+
+fn expand_all<'a>(
+    mounts: impl Iterator<Item = &'a Mount>,
+    task: &Task,
+    node: Option<&Node>,
+) -> Vec<Mounted> {
+    let mounts = mounts.filter_map(|mount| {
         let (name, scope) = match mount.source.contains("{{") {
             true => expand(&mount.source, task, node)?,
             false => (mount.source.clone(), Scope::Service),

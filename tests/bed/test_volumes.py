@@ -265,6 +265,22 @@ def test_the_example_with_restic_restores_the_database(orders: Orders) -> None:
     assert "Restored" in manager.run(f"cd /run; {start}{restore_cluster.replace('/var/lib/swarmd', '/run/restored')}")
 
 
+def test_a_service_without_tasks_protects_volumes_that_have_no_record(cluster: Cluster) -> None:
+    def ctl(arguments: str, check: bool = True) -> str:
+        return cluster.manager.run(f"swarmctl {arguments} 2>&1", check)
+
+    options = "volume-opt=type=tmpfs,volume-opt=device=tmpfs"
+    mounts = {"plain": "src=plain", "named": "src=named", "slot1": f"src=slot{{{{.Task.Slot}}}},{options}"}
+    cluster.nodes[2].run("docker -H unix:///run/docker.sock volume create plain")
+    for name in "named", "slot1":
+        ctl(f"volume create --node node2 -o type=tmpfs -o device=tmpfs {name}")
+    for name, mount in mounts.items():
+        cluster.docker(f"service create -d --name idle --replicas 0 --mount '{mount},dst=/data' {PROBE_IMAGE}")
+        assert "in use by idle" in ctl(f"volume rm --yes {name}", check=False)
+        cluster.docker("service rm idle")
+        ctl(f"volume rm --yes {name}")
+
+
 def test_docker_volume_answers_as_an_engine(cluster: Cluster) -> None:
     commands = [
         "create --label a=b one",

@@ -446,13 +446,20 @@ fn a_volume_can_be_removed_only_after_its_service() {
     world.scale(0);
     world.rest();
     assert!(
-        volumes::condemn(&world.snapshot(), "data", "n0")
+        volumes::condemn(&world.snapshot(), "data", "n0", false)
             .unwrap_err()
             .contains("in use by web")
     );
     world.remove::<Service>(SERVICE);
     world.rest();
-    assert!(volumes::condemn(&world.snapshot(), "data", "n0").is_ok());
+    assert!(volumes::condemn(&world.snapshot(), "data", "n0", false).is_ok());
+}
+
+#[test]
+fn another_copy_of_a_used_volume_can_be_removed_unless_it_is_external() {
+    let snapshot = world(1, &["data"]).snapshot();
+    assert!(volumes::condemn(&snapshot, "data", "n1", false).is_ok());
+    assert!(volumes::condemn(&snapshot, "data", "n1", true).is_err());
 }
 
 #[test]

@@ -327,9 +327,14 @@ pub fn adopt(
 ///
 /// # Errors
 /// Names the services that need it.
-pub fn condemn(snapshot: &Snapshot, name: &str, node_id: &str) -> Result<Plan, String> {
-    let services = copy_on(snapshot, name, node_id).map(|it| Users::of(snapshot).services(&it));
-    match services.unwrap_or_default().join(", ").as_str() {
+pub fn condemn(
+    snapshot: &Snapshot,
+    name: &str,
+    node_id: &str,
+    is_external: bool,
+) -> Result<Plan, String> {
+    let services = Users::of(snapshot).services(name, node_id, is_external);
+    match services.join(", ").as_str() {
         "" => Ok(hold(
             snapshot,
             [(name, node_id)].into_iter(),

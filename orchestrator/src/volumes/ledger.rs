@@ -177,7 +177,7 @@ pub(crate) fn survey(snapshot: &Snapshot, plan: &mut Plan) -> bool {
         let wanted = volume::of_task(
             &Task {
                 slot: task.slot,
-                ..super::users::model(service)
+                ..super::site::model(service)
             },
             None,
         );

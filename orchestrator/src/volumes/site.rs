@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use skep_model::{
     node,
+    service::is_global,
     volume::{self, Mounted, starts_empty},
 };
 use skep_proto::v1::{Node, Service, Task};
@@ -126,6 +127,17 @@ pub(super) fn node_name<'a>(snapshot: &'a Snapshot, id: &'a str) -> &'a str {
     snapshot.get::<Node>(id).map_or(id, |it| node::name(it))
 }
 
+/// Returns a task with the parts of a service that decide about its volumes and nodes.
+pub(super) fn model(service: &Service) -> Task {
+    Task {
+        service_id: service.id.clone(),
+        slot: u64::from(!is_global(service.spec())),
+        spec: Some(service.spec().task().clone().into()),
+        service_annotations: service.spec().annotations.clone(),
+        ..Task::default()
+    }
+}
+
 /// Returns the task that runs in the slot of a task, or else the last one that had a node.
 fn last_placed<'a>(snapshot: &'a Snapshot, task: &Task) -> Option<&'a Task> {
     let slot = snapshot.find::<Task>(By::slot(&task.service_id, task.slot));
@@ -174,10 +186,7 @@ fn has_node(snapshot: &Snapshot, copy: &Recorded) -> bool {
 
 /// Returns the copy that a service had as its only replica, if its node is still in the cluster.
 pub(crate) fn first_copy(snapshot: &Snapshot, service: &Service) -> Option<Recorded> {
-    let (spec, volumes) = (
-        service.spec(),
-        volume::of_task(&super::users::model(service), None),
-    );
+    let (spec, volumes) = (service.spec(), volume::of_task(&model(service), None));
     let common = volumes
         .iter()
         .filter(|it| it.scope == volume::Scope::Service && !starts_empty(spec));
@@ -192,7 +201,7 @@ pub(super) fn owner<'a>(snapshot: &'a Snapshot, copy: &Recorded) -> Option<&'a A
         .iter()
         .flat_map(|name| snapshot.find::<Service>(By::name(name)));
     services.find(|service| {
-        let model = super::users::model(service);
+        let model = model(service);
         let mut volumes = volume::of_task(&model, None).into_iter();
         // The name of a slot's volume differs from that of the first slot.
         let is_same = |it: &Mounted| it.name == copy.name || it.scope == volume::Scope::Slot;

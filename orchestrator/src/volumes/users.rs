@@ -9,12 +9,18 @@ use skep_model::{
     service::is_global,
     volume::{self, Mounted},
 };
-use skep_proto::v1::{Service, Task};
+use skep_proto::{
+    skep::VolumeRecord,
+    v1::{Service, Task, TaskSpec},
+};
 use skep_store::Snapshot;
 
-use super::{Recorded, Site, copies, mounted, site::node_name};
+use super::{
+    Recorded, Site, copies, copy_on, mounted,
+    site::{model, node_name},
+};
 use crate::{
-    facts::{is_live, is_on_node},
+    facts::{is_live, is_on_node, node_of},
     ids::ServiceId,
 };
 
@@ -36,29 +42,18 @@ pub(super) struct User {
 pub struct Users<'a> {
     snapshot: &'a Snapshot,
     by_volume: BTreeMap<String, Vec<User>>,
-}
-
-/// Returns a task with the parts of a service that decide about its volumes and nodes.
-pub(super) fn model(service: &Service) -> Task {
-    Task {
-        service_id: service.id.clone(),
-        slot: u64::from(!is_global(service.spec())),
-        spec: Some(service.spec().task().clone().into()),
-        service_annotations: service.spec().annotations.clone(),
-        ..Task::default()
-    }
+    /// The names of the services that mount each volume, with any driver and on any node.
+    mounting: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl<'a> Users<'a> {
     /// Reads all tasks and services.
     pub fn of(snapshot: &'a Snapshot) -> Self {
+        let has_named = |spec: &TaskSpec| volume::named(spec).next().is_some();
         let tasks = snapshot
             .all::<Task>()
             .filter(|it| is_live(it) || is_on_node(it));
-        let mut tasks: Vec<Arc<Task>> = tasks
-            .filter(|it| volume::has_local(it.spec()))
-            .cloned()
-            .collect();
+        let mut tasks: Vec<Arc<Task>> = tasks.filter(|it| has_named(it.spec())).cloned().collect();
         let busy: HashSet<String> = tasks
             .iter()
             .filter(|it| is_live(it))
@@ -66,10 +61,15 @@ impl<'a> Users<'a> {
             .collect();
         let idle = snapshot
             .all::<Service>()
-            .filter(|it| !busy.contains(&it.id) && volume::has_local(it.spec().task()));
+            .filter(|it| !busy.contains(&it.id) && has_named(it.spec().task()));
         tasks.extend(idle.map(|service| Arc::new(model(service))));
         let mut by_volume = BTreeMap::<String, Vec<User>>::new();
+        let mut mounting = BTreeMap::<String, BTreeSet<String>>::new();
         for task in tasks {
+            for volume in volume::named_of_task(&task, node_of(snapshot, &task)) {
+                let services = mounting.entry(volume.name).or_default();
+                services.insert(task.service_annotations().name.clone());
+            }
             let spec = ServiceId::of_task(&task).find(snapshot).map(|it| it.spec());
             let can_move = spec.is_some_and(|it| !is_global(it));
             let site = (task.node_id.is_empty() && can_move).then(|| Site::of(snapshot, &task));
@@ -96,6 +96,7 @@ impl<'a> Users<'a> {
         Self {
             snapshot,
             by_volume,
+            mounting,
         }
     }
 
@@ -103,7 +104,7 @@ impl<'a> Users<'a> {
         self.by_volume.values().flatten()
     }
 
-    pub(super) fn on<'b>(&'b self, copy: &'b Recorded) -> impl Iterator<Item = &'b User> {
+    pub(super) fn on<'b>(&'b self, copy: &'b VolumeRecord) -> impl Iterator<Item = &'b User> {
         self.by_volume
             .get(&copy.name)
             .into_iter()
@@ -114,10 +115,22 @@ impl<'a> Users<'a> {
             })
     }
 
-    /// Returns the names of the services that use a copy.
-    pub fn services(&self, copy: &Recorded) -> Vec<String> {
+    /// Returns the names of the services that use the copy on a node. It need not have a record.
+    ///
+    /// An external copy has a plugin or options, so tasks on other nodes may have the same data.
+    pub fn services(&self, name: &str, node_id: &str, is_external: bool) -> Vec<String> {
+        if is_external {
+            let services = self.mounting.get(name).into_iter().flatten();
+            return services.cloned().collect();
+        }
+        let copy = VolumeRecord {
+            name: name.to_owned(),
+            node_id: node_id.to_owned(),
+            outdated: copy_on(self.snapshot, name, node_id).is_some_and(|it| it.outdated),
+            ..VolumeRecord::default()
+        };
         let names = self
-            .on(copy)
+            .on(&copy)
             .map(|it| it.task.service_annotations().name.clone());
         names.collect::<BTreeSet<String>>().into_iter().collect()
     }
@@ -164,7 +177,7 @@ impl<'a> Users<'a> {
     pub fn find(&self, name: &str, node_id: &str) -> Result<Recorded, String> {
         let found = match node_id {
             "" => self.main(name)?,
-            id => super::copy_on(self.snapshot, name, id),
+            id => copy_on(self.snapshot, name, id),
         };
         found.ok_or_else(|| {
             format!(

@@ -60,7 +60,6 @@ pub(super) async fn list(term: &Arc<Term>, request: ListLocalVolumesRequest) -> 
             .or_insert_with(|| users.main(&copy.name).ok().flatten());
         let volume = LocalVolume {
             record: Some(VolumeRecord::clone(copy)),
-            users: users.services(copy),
             main: main.as_ref().is_some_and(|it| it.node_id == copy.node_id),
             ..new(&copy.name, &copy.node_id)
         };
@@ -71,6 +70,10 @@ pub(super) async fn list(term: &Arc<Term>, request: ListLocalVolumesRequest) -> 
             let entry = all.entry((stored.name.clone(), node_id.clone()));
             entry.or_insert_with(|| new(&stored.name, node_id)).stored = Some(stored.clone());
         }
+    }
+    for volume in all.values_mut() {
+        let is_external = volume.stored.as_ref().is_some_and(|it| it.external);
+        volume.users = users.services(&volume.name, &volume.node_id, is_external);
     }
     all.into_values().collect()
 }
@@ -126,11 +129,16 @@ pub(super) async fn remove(
             "name the node whose copy is to be removed",
         ));
     }
-    let _operation = Operation::begin(term, vec![name.clone()], &[]).await?;
+    let operation = Operation::begin(term, vec![name.clone()], &[]).await?;
+    let is_external = match operation.find(&node_id, &name, false).await {
+        Ok(stored) => stored.is_some_and(|it| it.external),
+        // The removal reports a node that does not answer.
+        Err(_) => false,
+    };
     commit(
         &term.store,
         || true,
-        |snapshot| volumes::condemn(snapshot, &name, &node_id),
+        |snapshot| volumes::condemn(snapshot, &name, &node_id, is_external),
     )
     .await?;
     let is_recorded = volumes::copy_on(&term.store.snapshot(), &name, &node_id).is_some();
