@@ -54,12 +54,8 @@ pub(super) async fn move_all(
     Ok(())
 }
 
-/// Names the data that stays. This asks no node, because one that does not answer is often drained.
-pub(super) async fn warn(
-    session: &mut Session<'_>,
-    client: &Client,
-    node: &Node,
-) -> Result<(), Error> {
+/// Returns the volumes that bind tasks to a node. This asks no node, because one that does not answer is often drained.
+pub(super) async fn binding(client: &Client, node: &Node) -> Vec<String> {
     let records = resources::list::<VolumeRecord>(client)
         .await
         .unwrap_or_default();
@@ -70,12 +66,21 @@ pub(super) async fn warn(
                 .await
                 .is_ok_and(|it| !starts_empty(it.spec()))
             {
-                names.push(&*record.name);
+                names.push(record.name.clone());
                 break;
             }
         }
     }
-    let node = node_name(node);
+    names
+}
+
+/// Names the data that stays.
+pub(super) async fn warn(
+    session: &mut Session<'_>,
+    client: &Client,
+    node: &Node,
+) -> Result<(), Error> {
+    let (names, node) = (binding(client, node).await, node_name(node));
     let text = format!(
         "these volumes stay on {node}, with the tasks that are bound to them: {}. To move them: swarmctl node drain --move-volumes {node}",
         names.join(", ")

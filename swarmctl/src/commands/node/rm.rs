@@ -4,6 +4,7 @@ use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::{Client, lookup};
 use skep_proto::v1::RemoveNodeRequest;
 
+use super::drain_volumes::binding;
 use crate::{
     Error,
     commands::{Session, many::Many},
@@ -25,7 +26,7 @@ impl Rm {
         let client = session.connect().await?;
         let mut many = Many::default();
         for name in &self.nodes {
-            match remove(&client, name, self.force).await {
+            match remove(session, &client, name, self.force).await {
                 Ok(()) => many.done(session, name)?,
                 Err(error) => many.failed(error),
             }
@@ -34,11 +35,23 @@ impl Rm {
     }
 }
 
-async fn remove(client: &Client, name: &str, force: bool) -> Result<(), Error> {
-    let node_id = lookup::node(client, name).await?.id;
+async fn remove(
+    session: &mut Session<'_>,
+    client: &Client,
+    name: &str,
+    force: bool,
+) -> Result<(), Error> {
+    let node = lookup::node(client, name).await?;
+    let node_id = node.id.clone();
     client
         .control()
         .remove_node(RemoveNodeRequest { node_id, force })
         .await?;
-    Ok(())
+    let warnings: Vec<String> = binding(client, &node).await.iter().map(|volume| {
+        format!(
+            "{name} has the volume {volume}, so keep its disk. If the machine joins again: swarmctl volume use {volume} --node NODE. \
+             To restore a backup: swarmctl volume import {volume} FILE --node NODE"
+        )
+    }).collect();
+    session.print_warnings(&warnings)
 }
