@@ -87,6 +87,12 @@ impl Backup {
         self.store.nodes.iter().any(|it| it.id == id)
     }
 
+    /// Whether the managers of the cluster lock their state.
+    pub fn has_autolock(&self) -> bool {
+        let mut clusters = self.store.clusters.iter();
+        clusters.any(|it| it.spec().encryption_config().auto_lock_managers)
+    }
+
     /// Returns the root CA. `None` if only an external CA has its key.
     pub fn ca(&self) -> Option<RootCa> {
         let root = self.store.clusters.first()?.root_ca();

@@ -84,7 +84,13 @@ pub(crate) fn restore(args: Restore) -> anyhow::Result<()> {
         fs::remove_dir_all(&new)?;
     }
     fs::create_dir(&new)?;
-    // The manager locks itself at its first start, if the cluster wants that.
+    // The manager locks itself at its first start, because the user may have discarded the unlock key of the backup.
+    let lock = match backup.has_autolock() {
+        true => {
+            "\nAutolock protects the state from that start on, with the unlock key of the backup. Save it then: swarmctl cluster unlock-key"
+        }
+        false => "",
+    };
     let key = NodeKey::new(&new.join("certificates"), &credentials, Kek::default())?;
     let log = skep_raft::open_log(&new.join("raft"), LogKind::default())?;
     let (index, store) = backup.into_store(&identity.node_id);
@@ -110,7 +116,7 @@ pub(crate) fn restore(args: Restore) -> anyhow::Result<()> {
     Ok(writeln!(
         io::stdout(),
         "Restored the cluster {} as it was at {}, in {}.\nStart swarmd. If its address is new, run on each other node: swarmd \
-         reconnect ADDRESS\nNo task is stopped or started before: swarmctl cluster resume",
+         reconnect ADDRESS{lock}\nNo task is stopped or started before: swarmctl cluster resume",
         identity.cluster_id,
         skep_proto::Timestamp {
             nanos: 0,
