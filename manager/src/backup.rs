@@ -11,10 +11,10 @@ use skep_proto::{
     Timestamp,
     v1::{Meta, NodeRole, StoreSnapshot, Version, node_spec::Availability},
 };
-use skep_security::{BackupKey, RootCa};
+use skep_security::{BackupKey, Kek, RootCa};
 use skep_store::{Image, Kind, Route, Snapshot, Store};
 
-use crate::{leader::first_node, time};
+use crate::{keys, leader::first_node, time};
 
 #[derive(Message)]
 struct Content {
@@ -87,10 +87,13 @@ impl Backup {
         self.store.nodes.iter().any(|it| it.id == id)
     }
 
-    /// Whether the managers of the cluster lock their state.
-    pub fn has_autolock(&self) -> bool {
-        let mut clusters = self.store.clusters.iter();
-        clusters.any(|it| it.spec().encryption_config().auto_lock_managers)
+    /// Returns the unlock key that the managers had.
+    pub fn kek(&self) -> Kek {
+        self.store
+            .clusters
+            .first()
+            .map(keys::kek)
+            .unwrap_or_default()
     }
 
     /// Returns the root CA. `None` if only an external CA has its key.

@@ -12,9 +12,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use skep_manager::backup::Backup;
 use skep_proto::id;
 use skep_raft::{LogKind, SealedLog};
-use skep_security::{
-    BackupKey, Credentials, DEFAULT_NODE_CERT_EXPIRY, Identity, Kek, NodeKey, Role,
-};
+use skep_security::{BackupKey, Credentials, DEFAULT_NODE_CERT_EXPIRY, Identity, NodeKey, Role};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -50,11 +48,17 @@ pub(crate) fn restore(args: Restore) -> anyhow::Result<()> {
     let backup = Backup::open(&read(&args.file, MAX_BACKUP)?.into(), &key);
     let backup = backup.map_err(|why| anyhow!("{}: {why}", args.file.display()))?;
     let dir = StateDir::open(&find_node::state_dir(args.state_dir)?)?;
-    let unlock_key = args.unlock_key.map(|it| it.parse()).transpose()?;
-    let present = match Credentials::load(&dir.certificates(), unlock_key.as_ref()) {
-        Err(_) if args.force => None,
-        loaded => loaded.context("the identity of this node cannot be read; give its --unlock-key, or a new identity with --force")?,
-    };
+    let (kek, given) = (
+        backup.kek(),
+        args.unlock_key.map(|it| it.parse()).transpose()?,
+    );
+    let present = Credentials::load(&dir.certificates(), given.as_ref().or(kek.key.as_ref()));
+    let present = present.with_context(|| {
+        format!(
+            "the identity of this node cannot be read; give its --unlock-key, or move {} away for a new one",
+            dir.certificates().display()
+        )
+    })?;
     // A node keeps its ID, and so its tasks and volumes. Another machine must not get one whose volumes it lacks.
     let is_member = |it: &Credentials| {
         it.identity().cluster_id == backup.cluster_id && backup.has_node(&it.identity().node_id)
@@ -84,14 +88,11 @@ pub(crate) fn restore(args: Restore) -> anyhow::Result<()> {
         fs::remove_dir_all(&new)?;
     }
     fs::create_dir(&new)?;
-    // The manager locks itself at its first start, because the user may have discarded the unlock key of the backup.
-    let lock = match backup.has_autolock() {
-        true => {
-            "\nAutolock protects the state from that start on, with the unlock key of the backup. Save it then: swarmctl cluster unlock-key"
-        }
-        false => "",
-    };
-    let key = NodeKey::new(&new.join("certificates"), &credentials, Kek::default())?;
+    // The user may have discarded this key since the backup.
+    let unlock = kek.key.as_ref().map_or_else(String::new, |key| {
+        format!(" Unlock it with `swarmctl cluster unlock` and the key {key}")
+    });
+    let key = NodeKey::new(&new.join("certificates"), &credentials, kek)?;
     let log = skep_raft::open_log(&new.join("raft"), LogKind::default())?;
     let (index, store) = backup.into_store(&identity.node_id);
     let ids = (&*identity.node_id, &*identity.cluster_id);
@@ -115,8 +116,8 @@ pub(crate) fn restore(args: Restore) -> anyhow::Result<()> {
     File::open(dir.path())?.sync_all()?;
     Ok(writeln!(
         io::stdout(),
-        "Restored the cluster {} as it was at {}, in {}.\nStart swarmd. If its address is new, run on each other node: swarmd \
-         reconnect ADDRESS{lock}\nNo task is stopped or started before: swarmctl cluster resume",
+        "Restored the cluster {} as it was at {}, in {}.\nThe join tokens and keys are those of that time.\nStart swarmd.{unlock}\nIf \
+         its address is new, run on each other node: swarmd reconnect ADDRESS\nNo task is stopped or started before: swarmctl cluster resume",
         identity.cluster_id,
         skep_proto::Timestamp {
             nanos: 0,
@@ -173,7 +174,8 @@ pub(crate) async fn reconnect(args: Reconnect) -> anyhow::Result<()> {
     };
     if timeout(RECONNECT_TIMEOUT, reached).await.is_err() {
         bail!(
-            "the node has no session at {addr} yet, and keeps trying while it has no other; see its log"
+            "the node has no session at {addr} yet, and keeps trying while it has no other; see its log. If it has joined \
+             after the backup, or the root CA was rotated since, it must leave and join again"
         );
     }
     Ok(writeln!(io::stdout(), "The node is connected to {addr}.")?)

@@ -13,7 +13,7 @@ pub struct Restore {
     /// File with the key of the backup, or - for the standard input.
     #[arg(long, value_name = "FILE")]
     pub key_file: PathBuf,
-    /// Key that unlocks this node, if it was a locked manager.
+    /// Key that unlocks this node, if it is a locked manager [default: the one in the backup].
     #[arg(
         long,
         value_name = "SWMKEY-…",
