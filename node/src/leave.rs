@@ -41,7 +41,10 @@ pub async fn run(args: args::Leave) -> anyhow::Result<()> {
     }
     if let Some(volumes) = state_dir::volumes(&path) {
         let volumes = volumes.display();
-        writeln!(io::stderr(), "The volumes of this node stay in {volumes}.")?;
+        writeln!(
+            io::stderr(),
+            "The volumes of this node stay in {volumes}. If it joins again, give each back to its tasks: swarmctl volume use NAME --node NODE"
+        )?;
     }
     Ok(writeln!(io::stdout(), "Node left the swarm.")?)
 }

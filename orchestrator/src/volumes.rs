@@ -26,17 +26,17 @@ use skep_proto::{
 };
 use skep_store::{By, Snapshot};
 
-pub(crate) use self::{
-    changes::follow,
-    ledger::{Ledger, survey},
-    site::{Anchor, Site, Tie, first_copy, remedies},
-};
 pub use self::{
     changes::{
         Move, Switch, adopt, bind, check_managers, condemn, forget, hold, plan_move, release,
         switch,
     },
     users::Users,
+};
+pub(crate) use self::{
+    changes::{fence, follow},
+    ledger::{Ledger, survey},
+    site::{Anchor, Site, Tie, first_copy, of_service, remedies, replacements},
 };
 use crate::{
     facts::{is_on_node, node_of},

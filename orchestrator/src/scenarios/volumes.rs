@@ -292,6 +292,20 @@ fn the_last_of_several_replicas_keeps_its_own_copy() {
 }
 
 #[test]
+fn scaling_down_keeps_the_slots_that_a_new_deployment_would_have() {
+    let mut world = World::with_nodes(1);
+    world.create(with_volumes(service(2), &["own-{{.Task.Slot}}"]));
+    world.rest();
+    world.create(node("n1"));
+    for replicas in [4, 2] {
+        world.scale(replicas);
+        world.rest();
+    }
+    let slots: Vec<u64> = world.running().iter().map(|it| it.slot).collect();
+    assert_eq!(slots, [1, 2]);
+}
+
+#[test]
 fn a_second_replica_gets_a_warning() {
     let world = world(1, &["data"]);
     let warned = |replicas| {

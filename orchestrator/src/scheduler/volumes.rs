@@ -17,7 +17,7 @@ use crate::{
     facts::{is_down, is_live},
     ids::{NodeId, ServiceId},
     reconciler::{Plan, View},
-    volumes::{Anchor, Recorded, Site, Tie, mounted, remedies, tasks_on},
+    volumes::{Anchor, Recorded, Site, Tie, mounted, remedies, replacements, tasks_on},
 };
 
 enum Decision {
@@ -87,7 +87,11 @@ impl Scheduler {
             };
             let Some((place, info)) = find(&NodeId::new(node_id)) else {
                 return match tie {
-                    Tie::Bound => wait(node_id, "has left the cluster", ""),
+                    Tie::Bound => Decision::Wait(format!(
+                        "no suitable node (its volume {name} is on {node_id}, which has left the cluster); if that machine has joined \
+                         again, run `swarmctl volume use {name} --node NODE`; otherwise {}",
+                        replacements(name)
+                    )),
                     Tie::Earlier | Tie::Preferred => Decision::Free,
                 };
             };

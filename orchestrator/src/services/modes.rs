@@ -8,10 +8,9 @@ use super::{context::Context, demand::Demand, global, jobs, replicated, slots::S
 pub(super) fn demand<'a, 'b>(context: &Context<'_>, held: Vec<&'b Slot<'a>>) -> Demand<'a, 'b> {
     let spec = context.service.spec();
     match &spec.mode {
-        Some(Mode::Replicated(service)) => match volumes::back_to_one(context, &held) {
-            Some(demand) => demand,
-            None => replicated::demand(held, service.replicas).paced(spec),
-        },
+        Some(Mode::Replicated(service)) => volumes::back_to_one(context, &held)
+            .or_else(|| volumes::lowest_slots(context, &held, service.replicas))
+            .unwrap_or_else(|| replicated::demand(held, service.replicas).paced(spec)),
         Some(Mode::Global(_)) => global::demand(context, held),
         Some(Mode::ReplicatedJob(job)) => jobs::replicated(job, held).paced(spec),
         Some(Mode::GlobalJob(_)) => jobs::global(context, held),

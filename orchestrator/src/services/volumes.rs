@@ -1,13 +1,13 @@
 //! The decisions about a slot that depend on its local volumes.
 
-use skep_model::volume::has_local;
+use skep_model::volume::{Scope, has_local};
 use skep_proto::v1::{ReplicatedService, Task, TaskState, service_spec::Mode};
 
 use super::{context::Context, demand::Demand, restart, slots::Slot, wait::Wait};
 use crate::{
     facts::{desire, is_live, is_on_node},
     reconciler::Plan,
-    volumes::{Site, closed_copy, first_copy, mounted, remedies},
+    volumes::{Site, closed_copy, first_copy, mounted, of_service, remedies},
 };
 
 /// Replaces the tasks whose copy of a volume is held or outdated. Returns whether there were any.
@@ -55,6 +55,24 @@ pub(super) fn back_to_one<'a, 'b>(
         .iter()
         .position(|slot| slot.live().any(|it| it.node_id == copy.node_id));
     let staying = Vec::from_iter(kept.map(|index| leaving.remove(index)));
+    Some(Demand::new(staying, leaving, std::iter::empty(), 0))
+}
+
+/// Keeps the lowest slots if each has a volume of its own, because a new deployment gets their volumes.
+pub(super) fn lowest_slots<'a, 'b>(
+    context: &Context<'_>,
+    held: &[&'b Slot<'a>],
+    replicas: u64,
+) -> Option<Demand<'a, 'b>> {
+    let replicas = usize::try_from(replicas)
+        .ok()
+        .filter(|it| *it < held.len())?;
+    of_service(context.service)
+        .iter()
+        .find(|it| it.scope == Scope::Slot)?;
+    let mut staying = held.to_vec();
+    staying.sort_by_key(|slot| &slot.id);
+    let leaving = staying.split_off(replicas);
     Some(Demand::new(staying, leaving, std::iter::empty(), 0))
 }
 

@@ -1,8 +1,14 @@
 //! The changes of records that users ask for. Each plan must be committed as a whole. Errors are texts for users.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use skep_model::{labels::STACK, volume::is_aware};
+use skep_model::{
+    labels::STACK,
+    volume::{GENERATION, is_aware},
+};
 use skep_proto::{
     skep::{StoredVolume, VolumeRecord},
     v1::{Node, NodeRole, Service, Task},
@@ -287,6 +293,20 @@ pub(crate) fn follow(snapshot: &Snapshot, newer: &[(&String, &StoredVolume)]) ->
         );
     }
     plan
+}
+
+/// Keeps tasks from creating copies that their nodes have lost. A node creates only copies of generation 0.
+pub(crate) fn fence(snapshot: &Snapshot, lost: &[Recorded], plan: &mut Plan) {
+    let mut tasks = BTreeMap::new();
+    for copy in lost.iter().filter(|it| it.generation == 0) {
+        copy.change(plan, |record| record.generation = 1);
+        for task in tasks_on(snapshot, &copy.name, &copy.node_id) {
+            let task = tasks.entry(&task.id).or_insert_with(|| Task::clone(task));
+            let labels = &mut task.annotations_mut().labels;
+            labels.insert(format!("{GENERATION}{}", copy.name), 1.to_string());
+        }
+    }
+    tasks.into_values().for_each(|task| plan.update(task));
 }
 
 /// Records a volume that a node has on its disk, with this generation.

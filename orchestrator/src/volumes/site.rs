@@ -118,8 +118,15 @@ impl Site {
 /// Returns the commands that free a task from the node of a volume.
 pub(crate) fn remedies(volume: &str) -> String {
     format!(
-        "move it with `swarmctl volume move {volume} --to NODE` while its node is up, restore it with `swarmctl volume import {volume} FILE --node NODE`, \
-         or start empty with `swarmctl volume use {volume} --empty --node NODE`"
+        "move it with `swarmctl volume move {volume} --to NODE` while its node is up, {}",
+        replacements(volume)
+    )
+}
+
+/// Returns the commands that help without the node of a volume.
+pub(crate) fn replacements(volume: &str) -> String {
+    format!(
+        "restore it with `swarmctl volume import {volume} FILE --node NODE`, or start empty with `swarmctl volume use {volume} --empty --node NODE`"
     )
 }
 
@@ -136,6 +143,11 @@ pub(super) fn model(service: &Service) -> Task {
         service_annotations: service.spec().annotations.clone(),
         ..Task::default()
     }
+}
+
+/// Returns the local volumes of the first slot of a service.
+pub(crate) fn of_service(service: &Service) -> Vec<Mounted> {
+    volume::of_task(&model(service), None)
 }
 
 /// Returns the task that runs in the slot of a task, or else the last one that had a node.
@@ -186,7 +198,7 @@ fn has_node(snapshot: &Snapshot, copy: &Recorded) -> bool {
 
 /// Returns the copy that a service had as its only replica, if its node is still in the cluster.
 pub(crate) fn first_copy(snapshot: &Snapshot, service: &Service) -> Option<Recorded> {
-    let (spec, volumes) = (service.spec(), volume::of_task(&model(service), None));
+    let (spec, volumes) = (service.spec(), of_service(service));
     let common = volumes
         .iter()
         .filter(|it| it.scope == volume::Scope::Service && !starts_empty(spec));
@@ -201,8 +213,7 @@ pub(super) fn owner<'a>(snapshot: &'a Snapshot, copy: &Recorded) -> Option<&'a A
         .iter()
         .flat_map(|name| snapshot.find::<Service>(By::name(name)));
     services.find(|service| {
-        let model = model(service);
-        let mut volumes = volume::of_task(&model, None).into_iter();
+        let mut volumes = of_service(service).into_iter();
         // The name of a slot's volume differs from that of the first slot.
         let is_same = |it: &Mounted| it.name == copy.name || it.scope == volume::Scope::Slot;
         !starts_empty(service.spec())
