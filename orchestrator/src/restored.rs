@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use skep_model::{labels::RESTORED, service::container, task::short_name};
+use skep_model::{labels::RESTORED, service::container, task::short_name, volume::starts_empty};
 use skep_proto::{
     skep::{Difference, RunningTask, StoredVolume},
     v1::{Service, Task},
@@ -13,7 +13,7 @@ use skep_store::{By, Snapshot};
 use crate::{
     facts::{cluster, is_live},
     reconciler::Plan,
-    volumes,
+    volumes::{self, Recorded},
 };
 
 /// The running tasks and the volumes of the nodes that have answered, by their IDs.
@@ -51,6 +51,26 @@ fn newer_volumes<'a>(snapshot: &Snapshot, found: &'a Found) -> Vec<(&'a String, 
         .copied()
         .filter(|(_, it)| !is_replaced(it))
         .collect()
+}
+
+/// Returns the data of slots that is no longer on its node, nor on another one that has answered.
+fn lost_volumes(snapshot: &Snapshot, found: &Found) -> Vec<Recorded> {
+    let newer = newer_volumes(snapshot, found);
+    let is_cache = |name: &String| {
+        snapshot
+            .find::<Service>(By::name(name))
+            .any(|it| starts_empty(it.spec()))
+    };
+    let mut copies = volumes::copies(snapshot, "");
+    copies.retain(|copy| {
+        let is_current = |it: &StoredVolume| it.name == copy.name && !it.outdated;
+        !copy.services.iter().all(is_cache)
+            && found
+                .get(&copy.node_id)
+                .is_some_and(|(_, stored)| !stored.iter().any(is_current))
+            && !newer.iter().any(|(_, it)| is_current(it))
+    });
+    copies
 }
 
 /// Returns what the nodes have that the store does not expect, and the other way round.
@@ -102,12 +122,20 @@ pub fn differences(snapshot: &Snapshot, found: &Found) -> Vec<Difference> {
             "is newer than the backup; this copy will be the current one",
         );
     }
+    for copy in lost_volumes(snapshot, found) {
+        add(
+            &copy.node_id,
+            format!("volume {}", copy.name),
+            "is not here any more; its tasks will wait until you choose a copy with `swarmctl volume use`, or import one",
+        );
+    }
     all
 }
 
 /// Returns the writes that end the wait. They must be committed together.
 pub fn resume(snapshot: &Snapshot, found: &Found) -> Plan {
     let mut plan = volumes::follow(snapshot, &newer_volumes(snapshot, found));
+    volumes::fence(snapshot, &lost_volumes(snapshot, found), &mut plan);
     if let Some(mut cluster) = cluster(snapshot).cloned() {
         cluster.spec_mut().annotations_mut().labels.remove(RESTORED);
         plan.update(cluster);

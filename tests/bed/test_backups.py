@@ -1,6 +1,6 @@
 """A cluster loses its managers, and returns from a backup that is older than its nodes."""
 
-from cluster import Cluster, Node, Task, lines_with
+from cluster import Cluster, Node, lines_with
 from servers import Bed
 from stacks import create_probe
 from waiting import wait
@@ -64,60 +64,65 @@ def test_workers_return_to_a_restored_manager_with_their_tasks_and_data(bed: Bed
     assert "password" in ctl("secret ls")
 
 
-def test_a_locked_cluster_is_locked_again_after_a_restore(bed: Bed) -> None:
+def test_a_locked_manager_stays_locked_and_keeps_its_identity(bed: Bed) -> None:
+    manager = Cluster(bed, "oci", size=1).start().manager
+    manager.run("swarmctl cluster update --autolock=true; echo beeswax | docker secret create password -")
+    manager.run("swarmctl cluster backup --key-file /run/key /run/backup")
+    old, new = (manager.run(f"docker swarm unlock-key -q {it}").strip() for it in ["", "--rotate"])
+    [node], rotated = manager.api("nodes"), manager.api("swarm")["Version"]["Index"]
+    key_file = manager.path("/var/lib/swarmd/certificates/swarm-node.key")
+    wait("the new key", lambda: f"kek-version: {rotated}\n" in key_file.read_text())
+    manager.kill("swarmd")
+
+    restore = "swarmd restore --force -d /var/lib/swarmd --key-file /run/key /run/backup 2>&1"
+    assert "--unlock-key" in manager.run(restore, check=False)
+    assert old in manager.run(f"SWARM_UNLOCK_KEY={new} {restore}")
+    assert old in manager.run(restore)
+    keys = manager.path("/var/lib/swarmd").rglob("swarm-node.key")
+    assert ["ENCRYPTED" in it.read_text() for it in keys] == [True] * 3
+    manager.start_swarmd()
+    wait("the unlocking", lambda: manager.run(f"echo {old} | swarmctl cluster unlock && echo done"))
+    assert "password" in wait("the manager", lambda: manager.run("swarmctl secret ls"))
+    assert [it["ID"] for it in manager.api("nodes")] == [node["ID"]]
+
+
+def test_a_task_waits_for_data_on_a_node_that_is_newer_than_the_backup(bed: Bed) -> None:
     cluster = Cluster(bed, "oci", size=1).start()
-    old = cluster.manager
-    old.run("swarmctl cluster update --autolock=true; echo beeswax | docker secret create password -")
-    key = old.run("docker swarm unlock-key -q").strip()
-    old.run("swarmctl cluster backup --key-file /run/key /run/backup")
-    new = Node(bed, 2, "oci").boot()
-    for path in "/run/key", "/run/backup":
-        new.path(path).write_bytes(old.path(path).read_bytes())
-    old.cut_power()
+    manager, late = cluster.manager, Node(bed, 2, "oci").boot()
 
-    assert "unlock-key" in new.run("swarmd restore -d /var/lib/swarmd --key-file /run/key /run/backup")
-    new.start_swarmd()
-    assert key in wait("the manager", lambda: new.run("swarmctl cluster unlock-key"))
-    wait("the lock", lambda: "ENCRYPTED" in new.path("/var/lib/swarmd/certificates/swarm-node.key").read_text())
-    new.kill("swarmd")
-    new.start_swarmd()
-    wait("the unlocking", lambda: new.run(f"echo {key} | swarmctl cluster unlock && echo done"))
-    assert "password" in wait("the manager", lambda: new.run("swarmctl secret ls"))
+    def ctl(arguments: str) -> str:
+        return wait(arguments, lambda: manager.run(f"swarmctl {arguments} 2>&1"))
 
+    def wait_for_reason(*words: str) -> None:
+        wait(f"a reason with {words}", lambda: lines_with(ctl("service ps --no-trunc db"), *words))
 
-def test_a_node_that_is_newer_than_the_backup_joins_again_with_its_data(bed: Bed) -> None:
-    cluster = Cluster(bed, "oci", size=2)
-    manager, late = cluster.nodes
-    cluster.nodes = [manager]
-    cluster.start()
+    def join_again() -> None:
+        late.kill("swarmd")
+        assert "volume use" in late.run("swarmd leave -d /var/lib/swarmd 2>&1")
+        late.start_swarmd()
+        cluster.wait_ready()
+        ctl("volume use --yes data --node node2")
+        assert cluster.tasks("db")[0].path("/data/order").read_text() == "honey"
+
+    create_probe(cluster, "db", "--restart-delay 200ms --mount src=data,dst=/data")
+    cluster.tasks("db")[0].path("/data/order").write_text("honey")
     manager.run("swarmctl cluster backup --key-file /run/key /run/backup")
     token = cluster.api("swarm")["JoinTokens"]["Worker"]
     late.settings |= {"SWARM_JOIN_ADDR": f"{manager.address}:4242", "SWARM_JOIN_TOKEN": token}
     late.start_swarmd()
     cluster.nodes.append(late)
     cluster.wait_ready()
-
-    def create_database() -> Task:
-        create_probe(cluster, "db", "--mount src=data,dst=/data")
-        return cluster.tasks("db")[0]
-
-    def join_again() -> None:
-        late.kill("swarmd")
-        late.run("swarmd leave --force -d /var/lib/swarmd")
-        late.start_swarmd()
-        cluster.wait_ready()
-
-    manager.run("swarmctl volume create --node node2 data")
-    create_database().path("/data/order").write_text("honey")
+    ctl("volume move data --to node2")
+    ctl("volume prune --yes")
     manager.kill("swarmd")
+
     manager.run("swarmd restore --force -d /var/lib/swarmd --key-file /run/key /run/backup")
     manager.start_swarmd()
-    wait("the manager", lambda: manager.run("swarmctl cluster resume --yes"))
+    wait("the report", lambda: lines_with(ctl("cluster resume --dry-run"), "volume data", "not here", "wait"))
+    ctl("cluster resume --yes")
+    wait_for_reason("data", "missing", "volume use")
     join_again()
-    wait("the volume", lambda: manager.run("swarmctl volume create --node node2 data"))
-    assert create_database().path("/data/order").read_text() == "honey"
 
-    assert "swarmctl volume use data --node NODE" in manager.run("swarmctl node rm --force node2 2>&1")
+    assert "swarmctl volume use data --node NODE" in ctl("node rm --force node2")
+    wait_for_reason("left the cluster", "swarmctl volume use data --node NODE")
     join_again()
-    wait("the volume", lambda: manager.run("swarmctl volume use --yes data --node node2"))
-    assert cluster.tasks("db")[0].path("/data/order").read_text() == "honey"
