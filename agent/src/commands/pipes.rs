@@ -20,8 +20,8 @@ use tonic::{Status, Streaming, transport::Channel};
 
 use super::Work;
 
-/// The largest number of bytes in a chunk.
-const CHUNK: usize = 256 << 10;
+/// The largest number of bytes in a chunk. Each queue and buffer on its way holds a few of them.
+const CHUNK: usize = 64 << 10;
 /// The number of chunks that wait for the manager.
 const QUEUE: usize = 4;
 
