@@ -150,8 +150,16 @@ impl Volumes {
                 let has_stopped = volumes::tasks_on(&snapshot, &switch.name, &from)
                     .next()
                     .is_none();
+                // The source sends its last changes only if its own tasks have ended. The store knows less of a lost node.
+                let mut own = machines
+                    .iter()
+                    .filter(|it| it.id == from)
+                    .flat_map(|it| it.tasks.values());
+                let is_unused =
+                    !own.any(|it| *volume_of(it) == switch.name && state(it) <= TaskState::Running);
                 match *staged {
-                    None if (has_stopped || scene.mutation == Some(Mutation::CopyEarly))
+                    None if (has_stopped && is_unused
+                        || scene.mutation == Some(Mutation::CopyEarly))
                         && switch.nodes().all(is_on) =>
                     {
                         *staged = Some(
@@ -232,7 +240,7 @@ pub(super) fn check_end(snapshot: &Snapshot) -> Result<(), String> {
         let is_explained = task.status().err.contains(if copies.is_empty() {
             "no suitable node"
         } else {
-            "swarmctl volume move"
+            "swarmctl volume import"
         });
         if state(task) != TaskState::Pending || has_place || !is_explained {
             return Err(format!(
