@@ -175,8 +175,13 @@ def test_a_kill_during_a_move_loses_nothing(orders: Orders, victim: str, step: s
     with subprocess.Popen([*cluster.manager.enter(), "sh", "-c", script], stdout=subprocess.PIPE, text=True) as move:
         assert move.stdout
         pid = move.stdout.readline().strip()
-        seen = next((line for line in move.stdout if line.split()[0] in STEPS[STEPS.index(step) :]), None)
-        assert seen, f"the move ended before {step}"
+        # A short step may get no line. The task can start before the line for the switch is replaced.
+        later = (*STEPS[STEPS.index("switching" if step == "starting" else step) :], f"{VOLUME} moved")
+        seen = next((line for line in move.stdout if line.startswith(later)), None)
+        assert seen, f"the move failed before {step}"
+        if step == "starting":
+            assigned = f'tasks?filters={{"service":["shop_db"],"node":["{target}"],"desired-state":["running"]}}'
+            wait("the new task", lambda: cluster.api(assigned), pause=0.01)
         if killed:
             killed.kill("swarmd")
             killed.start_swarmd()
