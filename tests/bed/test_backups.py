@@ -68,10 +68,10 @@ def test_a_locked_manager_stays_locked_and_keeps_its_identity(bed: Bed) -> None:
     manager = Cluster(bed, "oci", size=1).start().manager
     manager.run("swarmctl cluster update --autolock=true; echo beeswax | docker secret create password -")
     manager.run("swarmctl cluster backup --key-file /run/key /run/backup")
+    [node], version = manager.api("nodes"), manager.api("swarm")["Version"]["Index"]
     old, new = (manager.run(f"docker swarm unlock-key -q {it}").strip() for it in ["", "--rotate"])
-    [node], rotated = manager.api("nodes"), manager.api("swarm")["Version"]["Index"]
     key_file = manager.path("/var/lib/swarmd/certificates/swarm-node.key")
-    wait("the new key", lambda: f"kek-version: {rotated}\n" in key_file.read_text())
+    wait("the new key", lambda: int(key_file.read_text().split("kek-version:")[1].split()[0]) > version)
     manager.kill("swarmd")
 
     restore = "swarmd restore --force -d /var/lib/swarmd --key-file /run/key /run/backup 2>&1"
@@ -114,6 +114,7 @@ def test_a_task_waits_for_data_on_a_node_that_is_newer_than_the_backup(bed: Bed)
     cluster.wait_ready()
     ctl("volume move data --to node2")
     ctl("volume prune --yes")
+    ctl("volume create --node node2 newer")
     manager.kill("swarmd")
 
     manager.run("swarmd restore --force -d /var/lib/swarmd --key-file /run/key /run/backup")
@@ -122,6 +123,9 @@ def test_a_task_waits_for_data_on_a_node_that_is_newer_than_the_backup(bed: Bed)
     ctl("cluster resume --yes")
     wait_for_reason("data", "missing", "volume use")
     join_again()
+    ctl("volume use --yes newer --node node2")
+    create_probe(cluster, "newer", "--mount src=newer,dst=/data")
+    assert cluster.tasks("newer")[0].node is late
 
     assert "swarmctl volume use data --node NODE" in ctl("node rm --force node2")
     wait_for_reason("left the cluster", "swarmctl volume use data --node NODE")
