@@ -21,7 +21,8 @@ const FILES: [&str; 12] = [
 ];
 
 /// The files of our own package, with messages that SwarmKit does not have.
-const OWN_FILES: [&str; 11] = [
+const OWN_FILES: [&str; 13] = [
+    "access",
     "backup",
     "checkpoint",
     "explain",
@@ -32,12 +33,13 @@ const OWN_FILES: [&str; 11] = [
     "raft_status",
     "raft_stream",
     "takeover",
+    "usage",
     "volume",
 ];
 
 /// Messages with secrets. `src/hidden.rs` implements their `Debug`. A name without a leading dot does not
 /// include the messages that are declared inside of the message.
-const HIDING: [&str; 20] = [
+const HIDING: [&str; 22] = [
     "docker.swarmkit.v1.AcceptancePolicy.RoleAdmissionPolicy.Secret",
     "docker.swarmkit.v1.CAConfig",
     "docker.swarmkit.v1.ContainerSpec.PullOptions",
@@ -51,10 +53,12 @@ const HIDING: [&str; 20] = [
     "docker.swarmkit.v1.RootRotation",
     "docker.swarmkit.v1.SecretSpec",
     "docker.swarmkit.v1.StreamRaftMessageRequest",
+    "skep.v1.AccessContent",
     "skep.v1.CheckpointChunk",
     "skep.v1.CreateBackupRequest",
     "skep.v1.CreateBackupResponse",
     "skep.v1.CreateLocalVolumeRequest",
+    "skep.v1.ExecRequest",
     "skep.v1.ImportLocalVolumeRequest",
     "skep.v1.RaftMessage",
     "skep.v1.UnlockRequest",
@@ -89,6 +93,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".")
         .skip_debug(HIDING)
         .enum_attribute("skep.v1.NodeCall.call", "#[non_exhaustive]")
+        .enum_attribute("skep.v1.AccessRequest.purpose", "#[non_exhaustive]")
         .codec_path("crate::codec::OwnCodec")
         .extern_path(
             format!(".{PACKAGE}.{SHARED}"),

@@ -26,6 +26,7 @@ use crate::{
     session::{NodeInfo, Sessions},
     task::runner::RunnerContext,
     task_store::{self, TaskStore},
+    usage::Meter,
     volumes::Volumes,
     worker::{Handle, MatchingTask, Worker},
 };
@@ -77,6 +78,7 @@ pub struct Agent {
     parts: JoinSet<()>,
     stop: CancellationToken,
     worker: Handle,
+    meter: Meter,
     reporter: Arc<Reporter>,
     session: watch::Receiver<Option<Arc<v1::SessionMessage>>>,
     ready: watch::Receiver<bool>,
@@ -143,7 +145,7 @@ impl Agent {
         let shared = RunnerContext {
             volumes: volumes.clone(),
             executor: Arc::clone(&config.executor),
-            state_dir: config.state_dir,
+            state_dir: config.state_dir.clone(),
             store: store.clone(),
             reporter: Arc::clone(&reporter),
             dependencies: Dependencies::default(),
@@ -159,7 +161,12 @@ impl Agent {
         let (latest, session) = watch::channel(None);
         let (ready_sender, ready) = watch::channel(false);
         let (connected_sender, connected) = watch::channel(false);
+        let meter = Meter {
+            worker: handle.clone(),
+            state_dir: config.state_dir,
+        };
         let sessions = Sessions {
+            meter: meter.clone(),
             node: NodeInfo {
                 instance,
                 hostname: config.hostname,
@@ -187,6 +194,7 @@ impl Agent {
             parts,
             stop,
             worker: handle,
+            meter,
             reporter,
             session,
             ready,
@@ -250,6 +258,7 @@ impl Agent {
         Observer {
             reporter: Arc::clone(&self.reporter),
             connected: self.connected.clone(),
+            meter: self.meter.clone(),
         }
     }
 

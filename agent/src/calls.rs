@@ -11,7 +11,7 @@ use skep_proto::v1::{Task, TaskState};
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::{Code, Status, transport::Channel};
 
-use crate::{error::Error, volumes::transfers::Transfers, worker};
+use crate::{access, error::Error, usage::Meter, volumes::transfers::Transfers, worker};
 
 const CALL: &str = "calls";
 /// The largest number of open calls. It bounds what a faulty manager can use.
@@ -23,6 +23,9 @@ const MAX_TASKS: usize = 10_000;
 /// The parts of the agent that calls use.
 pub(crate) struct Callee {
     pub worker: worker::Handle,
+    pub meter: Meter,
+    /// The connection for streams into tasks.
+    pub data: Channel,
     /// `None` if the executor has no volumes.
     pub transfers: Option<Transfers>,
 }
@@ -81,6 +84,10 @@ impl Callee {
             .ok_or_else(|| Status::failed_precondition("its executor has no volumes"));
         match call {
             Some(Call::ListRunningTasks(_)) => answer.tasks = self.running_tasks().await,
+            Some(Call::ReadUsage(request)) => {
+                answer.usage = Some(self.meter.measure(request.service_ids).await)
+            }
+            Some(Call::Access(call)) => access::open(&self.worker, self.data.clone(), call).await?,
             Some(Call::ListVolumes(_)) if transfers.is_err() => {}
             Some(Call::ListVolumes(request)) => answer.volumes = transfers?.list(request).await?,
             Some(Call::CreateVolume(request)) => transfers?.create(request).await?,

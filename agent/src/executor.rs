@@ -20,6 +20,7 @@ use skep_network::Networks;
 use skep_proto::{Timestamp, v1};
 use tonic::transport::Channel;
 
+pub use self::entrance::Entrance;
 use crate::{
     checkpoint::{CheckpointError, Description, Draft, Held, Saved},
     dependencies::Dependencies,
@@ -34,6 +35,7 @@ pub use crate::{
 
 pub(crate) mod container;
 pub mod docker;
+pub(crate) mod entrance;
 pub(crate) mod local;
 mod memory_dir;
 pub mod null;
@@ -182,6 +184,11 @@ pub trait Controller: Send + 'static {
     /// its own decision, for example because the task is unhealthy.
     fn set_withdrawal(&mut self, withdrawal: Withdrawal) {
         let _ = withdrawal;
+    }
+
+    /// Returns the way into the task, if it has one. The agent calls this once, before the other methods.
+    fn entrance(&self) -> Option<Entrance> {
+        None
     }
 
     /// Returns the status of the container, or `None` if it was never started.

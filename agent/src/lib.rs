@@ -25,6 +25,7 @@
 //! # Boundaries
 //! This crate knows nothing about Raft and the store, and does not decide which tasks should exist.
 
+mod access;
 mod agent;
 mod assignments;
 mod backoff;
@@ -51,6 +52,7 @@ mod task;
 mod task_store;
 #[doc(hidden)]
 pub mod testing;
+mod usage;
 pub mod volumes;
 mod worker;
 

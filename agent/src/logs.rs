@@ -220,7 +220,9 @@ impl Source {
         task: MatchingTask,
         options: LogSubscriptionOptions,
     ) -> Option<BoxStream<'static, Line>> {
-        let MatchingTask { context, mut state } = task;
+        let MatchingTask {
+            context, mut state, ..
+        } = task;
         let follow = options.follow;
         let lines = self.executor.logs(&context, options)?;
         // The log of a task that has not started looks like that of a task that has ended. So a follower waits until

@@ -6,7 +6,10 @@ use skep_metrics::{IntCounter, Sample, counter};
 use skep_proto::v1::TaskState;
 use tokio::sync::watch;
 
-use crate::reporter::Reporter;
+use crate::{
+    reporter::Reporter,
+    usage::{self, Meter},
+};
 
 /// Counts failed steps of the executor. A task that runs and exits with an error does not count.
 pub(crate) static EXECUTOR_ERRORS: LazyLock<IntCounter> = LazyLock::new(|| {
@@ -21,12 +24,18 @@ pub(crate) static EXECUTOR_ERRORS: LazyLock<IntCounter> = LazyLock::new(|| {
 pub struct Observer {
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) connected: watch::Receiver<bool>,
+    pub(crate) meter: Meter,
 }
 
 impl Observer {
     /// Whether the node has a session with a manager.
     pub fn is_connected(&self) -> bool {
         *self.connected.borrow()
+    }
+
+    /// Measures the machine and its tasks, and returns a sample with the results.
+    pub async fn usage(&self) -> Sample {
+        usage::sample(&self.meter.measure(Vec::new()).await)
     }
 
     /// Adds the current values to a sample.

@@ -84,6 +84,7 @@ pub(crate) struct Sessions {
     /// The checkpoints of tasks that move to this node.
     pub(crate) received: Received,
     pub(crate) volumes: Option<Volumes>,
+    pub(crate) meter: crate::usage::Meter,
     pub(crate) backoff: Backoff,
     /// The ID of the last session. Empty before the first one.
     pub(crate) session_id: String,
@@ -211,12 +212,19 @@ impl Sessions {
             worker: self.worker.clone(),
             received: self.received.clone(),
         };
-        let transfers = self.volumes.clone().and_then(|volumes| {
-            let data = self.dial(remote, Arc::clone(identity)).ok()?;
-            Some(Transfers::new(volumes, data.channel))
-        });
-        let worker = self.worker.clone();
-        let callee = calls::Callee { worker, transfers };
+        let data = match self.dial(remote, Arc::clone(identity)) {
+            Ok(data) => data.channel,
+            Err(error) => return SessionEnd::Failed(error),
+        };
+        let callee = calls::Callee {
+            worker: self.worker.clone(),
+            meter: self.meter.clone(),
+            transfers: self
+                .volumes
+                .clone()
+                .map(|it| Transfers::new(it, data.clone())),
+            data,
+        };
         self.node.executor.connected(channel);
         let networks = self.node.executor.networks();
         let networks = overlays::serve(networks, channel, &self.node.tls, self.latest.subscribe());

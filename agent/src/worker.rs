@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use skep_proto::v1::{self, TaskState};
@@ -20,7 +20,7 @@ use tracing::Instrument as _;
 use crate::{
     assignments::{Change, Changes},
     checkpoint::CheckpointError,
-    executor::TaskContext,
+    executor::{Entrance, TaskContext},
     isolation::Isolation,
     task::{
         Outcome,
@@ -54,12 +54,13 @@ pub(crate) struct MatchingTask {
     pub(crate) context: TaskContext,
     /// The state of the task. The channel closes when the task is removed from the node.
     pub(crate) state: watch::Receiver<TaskState>,
+    pub(crate) entrance: Option<Entrance>,
 }
 
 type TaskFilter = Box<dyn Fn(&v1::Task) -> bool + Send>;
 
 /// Sends requests to the worker. After the worker has ended, calls do nothing.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(crate) struct Handle {
     commands: mpsc::Sender<Command>,
     count: watch::Receiver<usize>,
@@ -151,6 +152,7 @@ struct Slot {
     desired: watch::Sender<DesiredTask>,
     state: watch::Receiver<TaskState>,
     orders: mpsc::Sender<TaskOrder>,
+    entrance: Arc<OnceLock<Entrance>>,
     /// The task, if it was assigned again while its runner removes it.
     again: Option<v1::Task>,
 }
@@ -357,6 +359,7 @@ impl Worker {
                     dependencies: self.shared.dependencies.clone(),
                 },
                 state: slot.state.clone(),
+                entrance: slot.entrance.get().cloned(),
             })
         });
         tasks.collect()
@@ -396,6 +399,7 @@ impl Worker {
             teardown,
         });
         let (runner, state) = Runner::new(Arc::clone(&self.shared), receiver, origin);
+        let entrance = Arc::clone(&runner.entrance);
         let (orders, ordered) = mpsc::channel(ORDERS);
         let handle = self.runners.spawn(runner.run(ordered).in_current_span());
         self.ids.insert(handle.id(), id.clone());
@@ -405,6 +409,7 @@ impl Worker {
                 desired,
                 state,
                 orders,
+                entrance,
                 again: None,
             },
         );

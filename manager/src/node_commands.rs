@@ -1,4 +1,4 @@
-//! The channel from the leader to the nodes, and the calls about checkpoints and volumes that use it.
+//! The channel from the leader to the nodes, and the calls about tasks and volumes that use it.
 //!
 //! Each node listens on one stream for commands. An `operation` is a command with the reports of its node. A command can
 //! name `pipes`, which carry bytes from its node or to it. The modules `commands` and `requests` do no I/O.
@@ -14,6 +14,7 @@
 //!
 //! Background tasks only finish or undo what a call has begun, and end with the term.
 
+mod access;
 mod backups;
 mod calls;
 mod checkpoints;
@@ -26,6 +27,7 @@ mod relay;
 mod requests;
 #[cfg(test)]
 mod tests;
+mod usage;
 mod volumes;
 
 use std::sync::Arc;
@@ -40,14 +42,17 @@ use skep_proto::skep::{
 };
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-pub(crate) use self::volumes::release_all as release_volumes;
+pub(crate) use self::{
+    access::{MAX_FRAME, first_frame},
+    volumes::release_all as release_volumes,
+};
 use self::{commands::Commands, pipes::Pipes};
 use crate::{
     broker::{self, Messages},
     dispatcher::caller,
 };
 
-/// The services `Checkpoints`, `LocalVolumes`, `Backups`, `NodeCommands` and `NodeCalls`.
+/// The services `Checkpoints`, `LocalVolumes`, `Backups`, `TaskAccess`, `Usage`, `NodeCommands` and `NodeCalls`.
 pub(crate) type CommandBroker = broker::Broker<Channel>;
 
 type Term = broker::Term<Channel>;
@@ -57,6 +62,7 @@ type Term = broker::Term<Channel>;
 pub(crate) struct Channel {
     commands: Commands,
     pipes: Pipes,
+    streams: access::Streams,
     callees: broker::Listeners<calls::Callee>,
 }
 

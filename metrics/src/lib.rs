@@ -16,12 +16,12 @@ mod process;
 
 use std::collections::BTreeMap;
 
-pub use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, TEXT_FORMAT};
 use prometheus::{
-    HistogramOpts, IntGaugeVec, Opts, TextEncoder, core::Collector as _, proto::MetricFamily,
-    register_histogram, register_histogram_vec, register_int_counter, register_int_counter_vec,
-    register_int_gauge,
+    CounterVec, GaugeVec, HistogramOpts, IntGaugeVec, Opts, TextEncoder, core::Collector as _,
+    proto::MetricFamily, register_histogram, register_histogram_vec, register_int_counter,
+    register_int_counter_vec, register_int_gauge,
 };
+pub use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, TEXT_FORMAT};
 
 /// Upper bounds of the buckets for durations, in seconds. A transaction takes about a millisecond, and a
 /// call that takes longer than ten seconds has failed.
@@ -90,6 +90,30 @@ impl Sample {
         let filled = families
             .into_iter()
             .filter(|family| !family.get_metric().is_empty());
+        self.families.extend(filled);
+    }
+
+    /// Like [`Self::gauges`], for values that are measured elsewhere. A name that ends with `_total` is a counter.
+    pub fn numbers<const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        labels: [&str; N],
+        values: impl IntoIterator<Item = ([String; N], f64)>,
+    ) {
+        let (options, values) = (Opts::new(name, help), values.into_iter());
+        let families = if name.ends_with("_total") {
+            let counters = CounterVec::new(options, &labels).expect(VALID);
+            values.for_each(|(labels, value)| counters.with_label_values(&labels).inc_by(value));
+            counters.collect()
+        } else {
+            let gauges = GaugeVec::new(options, &labels).expect(VALID);
+            values.for_each(|(labels, value)| gauges.with_label_values(&labels).set(value));
+            gauges.collect()
+        };
+        let filled = families
+            .into_iter()
+            .filter(|it| !it.get_metric().is_empty());
         self.families.extend(filled);
     }
 

@@ -50,9 +50,9 @@ impl Observer {
     }
 
     /// Returns the metrics of the node and of this process in the format of Prometheus. With a hundred
-    /// thousand tasks this takes some milliseconds, so it should not run on an async thread.
+    /// thousand tasks this takes some milliseconds. Must be called on a blocking thread of a tokio runtime.
     pub fn metrics(&self) -> String {
-        let mut sample = Sample::default();
+        let mut sample = tokio::runtime::Handle::current().block_on(self.agent.usage());
         self.node(&mut sample);
         self.agent.sample(&mut sample);
         let manager = self.manager.borrow().clone();

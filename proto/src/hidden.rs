@@ -8,8 +8,9 @@ use std::fmt;
 
 use crate::{
     skep::{
-        CheckpointChunk, CreateBackupRequest, CreateBackupResponse, CreateLocalVolumeRequest,
-        ImportLocalVolumeRequest, RaftMessage, UnlockRequest,
+        AccessContent, CheckpointChunk, CreateBackupRequest, CreateBackupResponse,
+        CreateLocalVolumeRequest, ExecRequest, ImportLocalVolumeRequest, RaftMessage,
+        UnlockRequest,
     },
     v1::{
         CaConfig, EncryptionKey, GetUnlockKeyResponse, IssueNodeCertificateRequest, JoinTokens,
@@ -44,12 +45,14 @@ macro_rules! hide {
 }
 
 hide! {
+    AccessContent { is_error entry is_end result | data }
     CaConfig { node_cert_expiry external_cas signing_ca_cert force_rotate | signing_ca_key }
     CheckpointChunk { transfer_id size | data }
     CreateBackupRequest { | key }
     CreateBackupResponse { | key data }
     CreateLocalVolumeRequest { name node_id labels | options }
     EncryptionKey { subsystem algorithm lamport_time | key }
+    ExecRequest { user dir terminal | command env }
     GetUnlockKeyResponse { version | unlock_key }
     ImportLocalVolumeRequest { name node_id | data }
     IssueNodeCertificateRequest { role csr availability | token }

@@ -55,7 +55,7 @@ const ROOTS: &[Root] = &roots! {
         InternalRaftRequest IssueNodeCertificateRequest MaybeEncryptedRecord
         ProcessRaftMessageRequest Secret Service SessionMessage Snapshot StreamRaftMessageRequest
         Task UpdateClusterRequest UpdateServiceRequest WatchMessage;
-    "skep.v1" skep: CheckpointChunk CreateBackupRequest CreateBackupResponse
+    "skep.v1" skep: AccessFrame CheckpointChunk CreateBackupRequest CreateBackupResponse
         ImportLocalVolumeRequest RaftMessage UnlockRequest;
 };
 

@@ -84,7 +84,7 @@ impl Rpc {
     pub fn is_change(&self) -> bool {
         let verbs = [
             "Create", "Update", "Remove", "Restore", "Move", "Use", "Bind", "Export", "Import",
-            "Resume",
+            "Resume", "Enter",
         ];
         matches!(self.callers, Callers::Managers | Callers::LocalUsers)
             && verbs.iter().any(|verb| self.method.starts_with(verb))
@@ -262,6 +262,13 @@ static RPCS: &[(&str, &[Rpc])] = {
     ("skep.v1.NodeCalls", &[
         rpc("ListenCalls",           Nodes, Leader, ServerStream),
         rpc("AnswerCall",            Nodes, Leader, Unary),
+    ]),
+    ("skep.v1.TaskAccess", &[
+        rpc("EnterTask",             Managers, LeaderForSocket, ClientStream).with_data(),
+        rpc("ServeAccess",           Nodes,    Leader,          ClientStream).with_data(),
+    ]),
+    ("skep.v1.Usage", &[
+        rpc("ReadUsage",             Managers, LeaderForSocket, Unary),
     ]),
     ("skep.v1.LocalVolumes", &[
         rpc("ListLocalVolumes",      Managers, LeaderForSocket, Unary),

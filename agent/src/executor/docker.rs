@@ -9,6 +9,7 @@ mod checkpoint;
 mod controller;
 mod engine;
 mod engine_info;
+mod entrance;
 mod image;
 mod leftovers;
 mod logs;

@@ -4,6 +4,7 @@
 
 pub(crate) mod cgroup;
 mod controller;
+pub(crate) mod exec;
 pub(crate) mod handle;
 pub(crate) mod health;
 pub(crate) mod health_check;
@@ -21,7 +22,10 @@ use std::{io, os::fd::BorrowedFd, time::Duration};
 
 use futures_util::future::BoxFuture;
 use rustix::process::{Pid, Signal};
-use skep_proto::v1::{self, TaskState};
+use skep_proto::{
+    skep::ExecRequest,
+    v1::{self, TaskState},
+};
 
 pub(crate) use self::controller::{LocalController, blocking};
 use self::{
@@ -30,7 +34,7 @@ use self::{
     logs::{Options, Pipes},
     probe::Probe,
 };
-use super::{Adopted, Exit, Failure, NO_CHECKPOINTS};
+use super::{Adopted, Exit, Failure, NO_CHECKPOINTS, entrance::MainProcess};
 use crate::checkpoint::{CheckpointError, Description, Draft, Held, Saved};
 
 /// The grace period of a task that has none in its spec.
@@ -58,6 +62,12 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
 
     /// Starts the command of a health check. Must be called inside a tokio runtime.
     fn probe(&self, spec: &Self::Spec, command: Vec<String>) -> Result<Probe, String>;
+
+    /// Returns the first process of the task, or `None` if it does not run.
+    fn main_process(&self) -> Option<MainProcess>;
+
+    /// Starts the command of a user. Must be called inside a tokio runtime.
+    fn exec(&self, spec: &Self::Spec, request: ExecRequest) -> Result<exec::Started, String>;
 
     /// Sends a signal to the running task.
     fn signal(&self, pid: Pid, signal: Signal);

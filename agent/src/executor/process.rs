@@ -8,6 +8,7 @@
 
 mod adopt;
 mod backend;
+mod exec;
 mod files;
 mod host;
 mod launch;

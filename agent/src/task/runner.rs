@@ -2,7 +2,12 @@
 //!
 //! A status is stored before it is reported. So an agent that restarts never reports an older state than before.
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    io,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use skep_proto::{
     Timestamp,
@@ -20,9 +25,10 @@ use super::{
     orders::{self, TaskOrder},
 };
 use crate::{
+    access,
     checkpoint::{Checkpoints, Received},
     dependencies::Dependencies,
-    executor::{Adopted, Controller, Executor, Failure, TaskContext, Withdrawal},
+    executor::{Adopted, Controller, Entrance, Executor, Failure, TaskContext, Withdrawal},
     metrics::EXECUTOR_ERRORS,
     reporter::Reporter,
     task_store::TaskStore,
@@ -81,6 +87,8 @@ pub(crate) struct Runner {
     dependencies: Dependencies,
     withdrawal: Withdrawal,
     volumes: Option<Use>,
+    /// Set when the task has a controller with an entrance.
+    pub(crate) entrance: Arc<OnceLock<Entrance>>,
 }
 
 impl Runner {
@@ -106,6 +114,7 @@ impl Runner {
                 desired,
                 id: task.id.clone(),
                 stored,
+                entrance: Arc::default(),
                 status,
                 state,
                 dependencies,
@@ -132,6 +141,13 @@ impl Runner {
         }
         let mut controller = self.controller().await;
         if let Some(controller) = &mut controller {
+            if let Some(entrance) = controller.entrance() {
+                if is_resumed {
+                    let dir = self.shared.store.dir(&self.id);
+                    let _ = tokio::task::spawn_blocking(move || access::end_leftovers(&dir)).await;
+                }
+                let _ = self.entrance.set(entrance);
+            }
             if is_resumed {
                 self.adopt(controller.as_mut()).await;
             } else if self.status.state() > TaskState::Assigned {

@@ -8,7 +8,8 @@ use skep_proto::{
         local_volumes_server::LocalVolumesServer, node_calls_server::NodeCallsServer,
         node_commands_server::NodeCommandsServer, node_server::NodeServer,
         overlays_server::OverlaysServer, raft_status_server::RaftStatusServer,
-        takeover_server::TakeoverServer,
+        takeover_server::TakeoverServer, task_access_server::TaskAccessServer,
+        usage_server::UsageServer,
     },
     v1::{
         ca_server::CaServer, control_server::ControlServer, dispatcher_server::DispatcherServer,
@@ -89,6 +90,11 @@ impl Apis {
             .add_service(NodeCommandsServer::new(command_broker.clone()))
             .add_service(NodeCallsServer::new(command_broker.clone()))
             .add_service(LocalVolumesServer::new(command_broker.clone()))
+            .add_service(
+                TaskAccessServer::new(command_broker.clone())
+                    .max_decoding_message_size(crate::node_commands::MAX_FRAME),
+            )
+            .add_service(UsageServer::new(command_broker.clone()))
             .add_service(BackupsServer::new(command_broker.clone()))
             .add_service(ExplainServer::new(control.clone()))
             .add_service(ResourceAllocatorServer::new(ResourceAllocator::new(

@@ -69,7 +69,7 @@ impl Term {
             let mut state = self.state.lock();
             let callee = state.callees.of(node_id).next().ok_or_else(|| match is_aware(&node) {
                 true => Status::unavailable(format!("{named} is not connected")),
-                false => Status::failed_precondition(format!("{named} is a Docker engine or has an older swarmd, so its disk cannot be reached")),
+                false => Status::failed_precondition(format!("{named} is a Docker engine or has an older swarmd, so its disk and its tasks cannot be reached")),
             })?;
             let message = Box::new(NodeCall {
                 id: id.clone(),

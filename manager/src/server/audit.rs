@@ -10,7 +10,10 @@ use http::{HeaderName, HeaderValue, Request, Response, header::USER_AGENT};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody};
 use prost::Message;
-use skep_proto::v1::{Annotations, RemoveNetworkRequest};
+use skep_proto::{
+    skep::{AccessFrame, access_request::Purpose},
+    v1::{Annotations, RemoveNetworkRequest},
+};
 use skep_security::{CallType, Caller, Rpc};
 use tonic::{Code, Status, body::Body, transport::server::UdsConnectInfo};
 use tower::{ServiceExt as _, service_fn};
@@ -138,6 +141,7 @@ fn object(method: &str, body: &bytes::Bytes) -> Option<String> {
     // gRPC puts five bytes before the message.
     let request = body.slice_ref(body.get(5..)?);
     let annotations = match method {
+        "EnterTask" => return Some(entering(AccessFrame::decode(request).ok()?)),
         "RemoveNetwork" => return Some(RemoveNetworkRequest::decode(request).ok()?.network_id),
         "CreateExtension" | "CreateResource" => first(request)?,
         _ if method.starts_with("Create")
@@ -148,6 +152,18 @@ fn object(method: &str, body: &bytes::Bytes) -> Option<String> {
         _ => return String::from_utf8(first(request)?.into()).ok(),
     };
     Some(Annotations::decode(annotations).ok()?.name)
+}
+
+/// Returns a task with what is done in it. The arguments of a command are left out, because they can be passwords.
+fn entering(frame: AccessFrame) -> String {
+    let purpose = match frame.request.and_then(|it| it.purpose) {
+        Some(Purpose::Exec(exec)) => format!("exec {}", exec.command.first().map_or("", |it| it)),
+        Some(Purpose::Download(path)) => format!("copy from {path}"),
+        Some(Purpose::Upload(upload)) => format!("copy to {}", upload.path),
+        Some(Purpose::Connect(port)) => format!("port {port}"),
+        _ => "unknown".to_owned(),
+    };
+    format!("{}: {purpose}", frame.id)
 }
 
 fn shortened(text: &str) -> String {

@@ -7,6 +7,7 @@
 mod changes;
 mod objects;
 mod streams;
+mod tasks;
 
 use std::{
     convert::{Infallible, identity},
@@ -123,6 +124,11 @@ impl Guard {
             "ListResources" => unary!(list_resources),
             "ListClusters" => unary!(list_clusters),
             "GetRaftStatus" => unary!(get_raft_status),
+            "ReadUsage" => unary!(read_usage),
+            "EnterTask" => {
+                let method = service_fn(|request| self.enter_task(request));
+                Box::pin(Grpc::new(ProstCodec::default()).streaming(method, call)).await
+            }
             "SubscribeLogs" => {
                 let method = service_fn(|request| self.subscribe_logs(request));
                 Box::pin(Grpc::new(ProstCodec::default()).server_streaming(method, call)).await

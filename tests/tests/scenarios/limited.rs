@@ -3,12 +3,18 @@
 use axum::body::{Body, to_bytes};
 use http::{Request, StatusCode};
 use serde_json::{Value, json};
+use skep_access::Stream;
 use skep_client::{
     Access, Caller, Changes, Client, Error,
     resources::{self, Kind},
 };
 use skep_model::labels::STACK;
-use skep_proto::v1::{CreateSecretRequest, GetUnlockKeyRequest, SecretSpec, object::Object};
+use skep_proto::{
+    skep::{ReadUsageRequest, access_request::Purpose, usage_client::UsageClient},
+    v1::{
+        CreateSecretRequest, GetUnlockKeyRequest, SecretSpec, object::Object, task_spec::Runtime,
+    },
+};
 use skep_tests::cluster::Cluster;
 use skep_web::Web;
 use tonic::Code;
@@ -189,4 +195,55 @@ async fn a_read_only_link_to_the_page_shows_plans_and_changes_nothing() {
             assert_eq!(answer.status(), status, "{path}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_team_reaches_only_tasks_that_it_could_create_and_a_reader_none() {
+    let cluster = Cluster::start(2, 0).await;
+    let follower = cluster.follower().await;
+    let reader = client(&cluster, &follower, true, None).await;
+    let team = client(&cluster, &follower, false, Some("shop")).await;
+    let mut tasks = Vec::new();
+    for (name, stack, image) in [
+        ("own", "shop", "nginx"),
+        ("host", "shop", "process"),
+        ("foreign", "other", "nginx"),
+    ] {
+        let mut spec = skep_tests::cluster::spec(name, 1, &["true"]);
+        spec.annotations_mut()
+            .labels
+            .insert(STACK.to_owned(), stack.to_owned());
+        if let Some(Runtime::Container(container)) = &mut spec.task_mut().runtime {
+            container.image = image.to_owned();
+        }
+        let service = cluster.create_service(spec).await;
+        tasks.extend(cluster.running(&service.id, 1).await);
+    }
+    for (caller, task, expected) in [
+        // This is the answer of the node, whose executor runs nothing.
+        (&team, &tasks[0], "no way into it"),
+        (&team, &tasks[1], "only an operator can enter"),
+        (&team, &tasks[2], "not found"),
+        (&reader, &tasks[0], "read-only"),
+    ] {
+        let entered = Stream::enter(caller.channel(), &task.id, Purpose::Connect(80)).await;
+        let status = entered.unwrap_err();
+        assert!(status.message().contains(expected), "{status}");
+    }
+
+    let nodes = async |client: &Client, service_ids| {
+        let request = ReadUsageRequest { service_ids };
+        let usage = UsageClient::new(client.channel()).read_usage(request).await;
+        usage.unwrap().into_inner().nodes
+    };
+    let all = nodes(&reader, Vec::new()).await;
+    assert_eq!(all.iter().filter(|it| it.machine.is_some()).count(), 2);
+    let own = nodes(&team, Vec::new()).await;
+    assert!(
+        !own.is_empty()
+            && own
+                .iter()
+                .all(|it| it.machine.is_none() && it.total_space == 0)
+    );
+    assert_eq!(nodes(&team, vec![tasks[2].service_id.clone()]).await, []);
 }

@@ -12,6 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     checkpoint::EngineCheckpoints,
     engine::{ContainerState, Engine},
+    entrance::EngineEntrance,
     image,
     plugin::Plugin,
     request::ContainerRequest,
@@ -21,7 +22,7 @@ use crate::{
     checkpoint::{CheckpointError, Checkpoints, Description, Draft, Held, Saved},
     dependencies::Dependencies,
     executor::{
-        Adopted, Controller, Exit, Failure, TaskContext, Withdrawal,
+        Adopted, Controller, Entrance, Exit, Failure, TaskContext, Withdrawal,
         container::{
             LABEL_TASK,
             files::{self, FileError, FileMount},
@@ -401,6 +402,11 @@ fn exit(state: &ContainerState) -> Exit {
 }
 
 impl Controller for DockerController {
+    fn entrance(&self) -> Option<Entrance> {
+        let entrance = EngineEntrance::new(self.engine.clone(), self.task_id.clone());
+        Some(Entrance(Arc::new(entrance)))
+    }
+
     fn prepare(&mut self) -> BoxFuture<'_, Result<(), Failure>> {
         self.prepare().boxed()
     }

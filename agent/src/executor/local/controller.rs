@@ -6,6 +6,7 @@ use std::{
     io,
     os::fd::{AsFd as _, OwnedFd},
     path::PathBuf,
+    sync::Arc,
     time::Duration,
 };
 
@@ -20,13 +21,14 @@ use tokio::{
 
 use super::{
     Backend, SearchResult, Settings,
+    exec::LocalEntrance,
     handle::ProcessHandle,
     health::{Health, HealthMonitor},
     logs::{self, Collector, Pipes},
 };
 use crate::{
     checkpoint::{CheckpointError, Description, Draft, Held, Saved},
-    executor::{Adopted, Controller, Exit, Failure, Withdrawal},
+    executor::{Adopted, Controller, Entrance, Exit, Failure, Withdrawal},
 };
 
 /// How long a killed process may take to end. It cannot end during a blocked disk access.
@@ -446,6 +448,11 @@ impl<B: Backend> Controller for LocalController<B> {
             pid: self.pid.map_or(0, |pid| pid.as_raw_nonzero().get()),
             exit_code,
         })
+    }
+
+    fn entrance(&self) -> Option<Entrance> {
+        let (backend, spec) = (self.backend.clone(), self.spec.clone().ok()?);
+        Some(Entrance(Arc::new(LocalEntrance { backend, spec })))
     }
 
     fn ports(&self) -> Option<v1::PortStatus> {

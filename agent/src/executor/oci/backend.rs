@@ -1,5 +1,6 @@
 //! Prepares, starts and stops a task as a container.
 
+mod exec;
 mod network;
 pub(super) mod prepare;
 
@@ -14,7 +15,6 @@ use std::{
 };
 
 use futures_util::future::{BoxFuture, FutureExt as _};
-use oci_spec::runtime::{Process, Spec};
 use parking_lot::Mutex;
 use rustix::{
     io::Errno,
@@ -22,7 +22,10 @@ use rustix::{
 };
 use rustix_libc_wrappers::process::SignalExt as _;
 use skep_network::{Networks, bridge::Connection};
-use skep_proto::v1::{self, TaskState};
+use skep_proto::{
+    skep::ExecRequest,
+    v1::{self, TaskState},
+};
 
 use self::prepare::Prepared;
 use super::{
@@ -40,8 +43,11 @@ use crate::{
     disk,
     executor::{
         Adopted, Exit, Failure, TaskContext, TaskRecord,
+        entrance::MainProcess,
         local::{
-            Backend, SearchResult, Settings, blocking, grace,
+            Backend, SearchResult, Settings, blocking,
+            exec::Started,
+            grace,
             handle::{ProcessHandle, kill_group},
             launcher,
             logs::Pipes,
@@ -343,18 +349,25 @@ impl Backend for OciBackend {
 
     fn probe(&self, _plan: &ContainerSetup, command: Vec<String>) -> Result<Probe, String> {
         let failed = |error: io::Error| format!("cannot describe the health check: {error}");
-        let bundle = &self.container.bundle;
-        let spec = disk::read(&bundle.join("config.json"), MAX_FILE).map_err(failed)?;
-        let spec: Spec = serde_json::from_slice(&spec.unwrap_or_default())
-            .map_err(|error| failed(error.into()))?;
-        let mut process: Process = spec.process().clone().unwrap_or_default();
-        process.set_args(Some(command)).set_terminal(Some(false));
-        let path = bundle.join("check.json");
+        let process = self.process(command).map_err(failed)?;
+        let path = self.container.bundle.join("check.json");
         let json = serde_json::to_vec(&process).map_err(|error| failed(error.into()))?;
         disk::write_volatile(&path, &json).map_err(failed)?;
         let (command, socket) = self.host.monitor(&self.container)?;
         let request = Request::Exec(self.container.clone(), path);
         Probe::start(command, |_| self.host.send(socket, &request))
+    }
+
+    fn main_process(&self) -> Option<MainProcess> {
+        let identity = monitor::process(&self.container).filter(|it| it.open().is_some())?;
+        Some(MainProcess {
+            identity,
+            container: Some(self.container.id.clone()),
+        })
+    }
+
+    fn exec(&self, setup: &ContainerSetup, request: ExecRequest) -> Result<Started, String> {
+        self.enter(&setup.spec().groups, request)
     }
 
     fn signal(&self, _pid: Pid, signal: Signal) {

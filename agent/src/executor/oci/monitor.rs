@@ -4,7 +4,7 @@
 //! A runtime forks, which is only safe in a process with one thread. And only the parent of a process can read its exit
 //! code, so each container needs a parent that outlives the daemon.
 
-mod terminal;
+pub(super) mod terminal;
 
 use std::{
     fs::{self, File},
@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use skep_network::bridge::{self, Connection, Namespace};
 
 use self::terminal::Terminal;
-use super::runtime::{Container, Images, Runtime};
+use super::runtime::{Container, ExecFiles, Images, Runtime};
 use crate::{
     disk,
     executor::{
@@ -51,6 +51,8 @@ pub(super) enum Request {
     Checkpoint(Container, Images),
     /// Runs another command in a container. The path is that of its description.
     Exec(Container, PathBuf),
+    /// Runs the command of a user, and exits with its code. The path is that of its input; without one, it has a terminal.
+    Enter(Container, ExecFiles, Option<PathBuf>),
     /// Kills and removes a container.
     Delete(Container),
 }
@@ -139,6 +141,9 @@ pub fn monitor() -> ExitCode {
             answer(&socket, Ok(()));
             return exec(container, process);
         }
+        Request::Enter(container, files, input) => {
+            return enter(container, files, input.as_deref(), &socket);
+        }
         Request::Delete(container) => {
             Connection::end(&container.bundle);
             answer(&socket, container.runtime().delete())
@@ -169,6 +174,31 @@ fn exec(container: &Container, process: &Path) -> ExitCode {
             CANNOT_START.into()
         }
     }
+}
+
+fn enter(
+    container: &Container,
+    files: &ExecFiles,
+    input: Option<&Path>,
+    socket: &UnixStream,
+) -> ExitCode {
+    let prepare = || {
+        set_child_subreaper(Some(getpid()))?;
+        input.map_or(Ok(()), |path| {
+            io::Result::Ok(dup2_stdin(File::open(path)?)?)
+        })
+    };
+    let prepared = prepare().map_err(|error| format!("cannot open the input: {error}"));
+    let started = prepared.and_then(|()| container.runtime().spawn(files, input.is_none()));
+    answer(socket, started.clone().map(drop));
+    let code = match started.map(wait_for) {
+        Ok((code, signal)) => code
+            .or(signal.map(|it| 128 + it))
+            .and_then(|it| u8::try_from(it).ok()),
+        Err(_) => Some(CANNOT_START),
+    };
+    files.remove();
+    code.unwrap_or(u8::MAX).into()
 }
 
 fn checkpoint(container: &Container, images: &Images, null: &File, socket: &UnixStream) -> bool {

@@ -33,6 +33,9 @@ pub(super) trait Runtime {
     /// it.
     fn exec(&self, process: &Path) -> Result<i32, String>;
 
+    /// Starts another command in the container. It becomes a child of this process, which must reap orphans.
+    fn spawn(&self, files: &ExecFiles, has_terminal: bool) -> Result<Pid, String>;
+
     /// Kills the container if it runs, and removes it. Does nothing if there is none.
     fn delete(&self) -> Result<(), String>;
 
@@ -55,6 +58,51 @@ pub(super) trait Runtime {
     fn restore(&self, _images: &Images) -> Result<Pid, String> {
         Err(NO_CHECKPOINTS.to_owned())
     }
+}
+
+/// The files of a command that a user runs in a container.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct ExecFiles {
+    pub(super) dir: PathBuf,
+}
+
+impl ExecFiles {
+    pub(super) fn new(container: &Container) -> Self {
+        // The path of a socket must be short.
+        let dir = container
+            .bundle
+            .join(format!("exec-{:08x}", rand::random::<u32>()));
+        Self { dir }
+    }
+
+    /// Returns the path of the description of its process.
+    pub(super) fn process(&self) -> PathBuf {
+        self.dir.join("process.json")
+    }
+
+    /// Returns the path of the socket to which the runtime sends the terminal.
+    pub(super) fn console(&self) -> PathBuf {
+        self.dir.join("console")
+    }
+
+    fn pid(&self) -> PathBuf {
+        self.dir.join("pid")
+    }
+
+    /// Returns its process, unless that has ended.
+    pub(super) fn read_pid(&self) -> Option<Pid> {
+        read_pid(&self.pid())
+    }
+
+    pub(super) fn remove(&self) {
+        // The files also go with the container.
+        let _ = disk::remove_dir(&self.dir);
+    }
+}
+
+fn read_pid(file: &Path) -> Option<Pid> {
+    let pid: i32 = std::fs::read_to_string(file).ok()?.trim().parse().ok()?;
+    Pid::from_raw(pid.max(0))
 }
 
 /// The images of a container's processes.

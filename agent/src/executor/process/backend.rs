@@ -7,16 +7,19 @@ use rustix::{
     io::Errno,
     process::{Pid, Signal, WaitId, WaitIdOptions, WaitIdStatus, waitid},
 };
-use skep_proto::v1::TaskState;
+use skep_proto::{skep::ExecRequest, v1::TaskState};
 
-use super::{adopt, files, spawn, spec::ProcessSpec, task::ProcessTask};
+use super::{adopt, exec, files, spawn, spec::ProcessSpec, task::ProcessTask};
 use crate::executor::{
     Exit, Failure,
+    entrance::MainProcess,
     local::{
         Backend, SearchResult, Settings, blocking,
+        exec::Started,
         handle::{ProcessHandle, kill_group},
         logs::Pipes,
         probe::Probe,
+        record::Record,
         signal,
     },
 };
@@ -56,6 +59,18 @@ impl Backend for ProcessTask {
         let start = spawn::Start::new(self, spec, command)?;
         let (command, socket) = start.command()?;
         Probe::start(command, |pid| start.release(pid, socket))
+    }
+
+    fn main_process(&self) -> Option<MainProcess> {
+        let record = Record::load(&self.record).ok()?.filter(Record::is_alive)?;
+        Some(MainProcess {
+            identity: record.process?,
+            container: None,
+        })
+    }
+
+    fn exec(&self, spec: &ProcessSpec, request: ExecRequest) -> Result<Started, String> {
+        exec::exec(self, spec, request)
     }
 
     fn signal(&self, pid: Pid, signal: Signal) {

@@ -6,13 +6,14 @@
 
 use std::{
     collections::BTreeMap,
+    fs::File,
     io::{self, Write as _},
     os::unix::{net::UnixStream, process::CommandExt as _},
     path::PathBuf,
     process::{Command, ExitCode, Stdio},
 };
 
-use rustix::process::{Gid, Uid};
+use rustix::process::{Gid, Uid, ioctl_tiocsctty, setsid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +33,16 @@ pub(super) struct LaunchRequest {
     pub(super) ids: Option<(u32, u32)>,
     /// All additional groups. `None` keeps those of the daemon.
     pub(super) groups: Option<Vec<u32>>,
+    /// `None` means no input. With one, the command leads a session.
+    pub(super) input: Option<Input>,
+}
+
+/// The standard input of a command.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Input {
+    Pipe(PathBuf),
+    /// The terminal that is the standard output of the launcher.
+    Terminal,
 }
 
 /// Sends the request and waits until the launcher runs the command.
@@ -60,16 +71,29 @@ pub fn launch() -> ExitCode {
 }
 
 fn become_command(request: &LaunchRequest) -> io::Error {
-    if let Err(error) = change_user(request) {
-        return error;
-    }
+    let input = request.input.as_ref().map_or(Ok(Stdio::null()), open);
+    let input = match input.and_then(|input| change_user(request).map(|()| input)) {
+        Ok(input) => input,
+        Err(error) => return error,
+    };
     Command::new(&request.program)
         .args(&request.args)
         .env_clear()
         .envs(&request.env)
         .current_dir(&request.dir)
-        .stdin(Stdio::null())
+        .stdin(input)
         .exec()
+}
+
+fn open(input: &Input) -> io::Result<Stdio> {
+    setsid()?;
+    Ok(match input {
+        Input::Pipe(path) => File::open(path)?.into(),
+        Input::Terminal => {
+            ioctl_tiocsctty(io::stdout())?;
+            io::stdout().into()
+        }
+    })
 }
 
 /// Changes the additional groups, the group and the user. The user must be last, because an unprivileged user cannot

@@ -72,11 +72,11 @@ pub(super) fn spawn(
     handle.map(|handle| (handle, pipes))
 }
 
-/// The start of a process for a task: its main process or a health check.
+/// The start of a process for a task: its main process, a health check, or the command of a user.
 pub(super) struct Start<'a> {
     task: &'a ProcessTask,
     spec: &'a ProcessSpec,
-    request: LaunchRequest,
+    pub(super) request: LaunchRequest,
 }
 
 impl<'a> Start<'a> {
@@ -108,6 +108,7 @@ impl<'a> Start<'a> {
             dir: spec.dir.clone(),
             ids: ids.map(|ids| (ids.uid, ids.gid)),
             groups: (!groups.is_empty()).then_some(groups),
+            input: None,
         };
         Ok(Self {
             task,
@@ -119,7 +120,8 @@ impl<'a> Start<'a> {
     /// Returns the command to spawn, whose output is discarded, and the socket for [`Start::release`].
     pub(super) fn command(&self) -> Result<(Command, Option<UnixStream>), String> {
         let launcher = self.task.host.launcher.as_ref();
-        let launcher = launcher.filter(|_| self.spec.needs_launcher());
+        let launcher =
+            launcher.filter(|_| self.spec.needs_launcher() || self.request.input.is_some());
         let mut socket = None;
         let mut command = match launcher {
             Some(launcher) => {

@@ -74,7 +74,7 @@ impl Guard {
     }
 
     /// Checks that a service can do no harm, and that everything it refers to belongs to the stack.
-    async fn check_spec(&self, service: &ServiceSpec) -> Result<(), Status> {
+    pub(super) async fn check_spec(&self, service: &ServiceSpec) -> Result<(), Status> {
         let stack = self.writable_stack()?;
         let references = team::check_service(service, stack).map_err(denied)?;
         for id in references.networks {

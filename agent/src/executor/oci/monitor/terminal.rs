@@ -31,7 +31,7 @@ pub(super) struct Terminal {
 }
 
 /// Creates the socket to which the runtime sends the master.
-pub(super) fn listen(path: &Path) -> io::Result<UnixListener> {
+pub(in super::super) fn listen(path: &Path) -> io::Result<UnixListener> {
     // An error means that no earlier start has left a socket.
     let _ = fs::remove_file(path);
     let listener = UnixListener::bind(path)?;
@@ -39,28 +39,33 @@ pub(super) fn listen(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
+/// Receives the master from a runtime that has started a process, and gives the terminal to `user`.
+pub(in super::super) fn master(listener: &UnixListener, user: u32) -> io::Result<File> {
+    let (socket, _) = listener.accept()?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    recvmsg(
+        &socket,
+        &mut [IoSliceMut::new(&mut [0; 256])],
+        &mut control,
+        RecvFlags::CMSG_CLOEXEC,
+    )?;
+    let master = control.drain().find_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(mut files) => files.next(),
+        _ => None,
+    });
+    let master = File::from(master.ok_or_else(|| io::Error::other("the runtime has sent none"))?);
+    // The built-in runtime leaves the terminal to root, so its user could not open it again.
+    let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+    fchown(ioctl_tiocgptpeer(&master, flags)?, Some(user), None)?;
+    Ok(master)
+}
+
 impl Terminal {
     /// Receives the master from a runtime that has created its container.
     pub(super) fn receive(listener: &UnixListener, user: u32) -> io::Result<Self> {
-        let (socket, _) = listener.accept()?;
-        socket.set_read_timeout(Some(TIMEOUT))?;
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let mut control = RecvAncillaryBuffer::new(&mut space);
-        recvmsg(
-            &socket,
-            &mut [IoSliceMut::new(&mut [0; 256])],
-            &mut control,
-            RecvFlags::CMSG_CLOEXEC,
-        )?;
-        let master = control.drain().find_map(|message| match message {
-            RecvAncillaryMessage::ScmRights(mut files) => files.next(),
-            _ => None,
-        });
-        let master =
-            File::from(master.ok_or_else(|| io::Error::other("the runtime has sent none"))?);
-        // The built-in runtime leaves the terminal to root, so its user could not open it again.
-        let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
-        fchown(ioctl_tiocgptpeer(&master, flags)?, Some(user), None)?;
+        let master = master(listener, user)?;
         let mut input = master.try_clone()?;
         let mut output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
         let (running, copied) = mpsc::sync_channel(0);

@@ -23,9 +23,13 @@ use rustix::{
     stdio,
     thread::{CapabilitySet, CapabilitySets, set_capabilities},
 };
+use skep_proto::skep::TerminalSize;
 
-use super::{Container, Runtime, init};
-use crate::executor::{local::cgroup::Cgroups, oci::seccomp};
+use super::{Container, ExecFiles, Runtime, init};
+use crate::executor::{
+    local::{cgroup::Cgroups, exec::resize, launcher},
+    oci::seccomp,
+};
 
 /// The largest text of an error in bytes.
 const MAX_ERROR: u64 = 1000;
@@ -85,6 +89,38 @@ impl<'a> Builtin<'a> {
         if why.is_empty() { Ok(()) } else { Err(why) }
     }
 
+    /// Starts another process in the container.
+    fn join(&self, process: &Path, console: Option<&Path>) -> Result<Pid, String> {
+        let builder = self.builder(self.entry(&self.spec()?, false)?)?;
+        let pid = builder
+            .with_console_socket(console)
+            .as_tenant()
+            .with_detach(console.is_some())
+            .with_process(Some(process))
+            .build();
+        self.remove_old_sockets();
+        let pid = pid.map_err(|error| causes(&error))?;
+        self.started()?;
+        Pid::from_raw(pid.as_raw()).ok_or_else(|| "the command has no process".to_owned())
+    }
+
+    /// Removes the sockets that the library leaves for each process. Those of other starts may still be in use.
+    fn remove_old_sockets(&self) {
+        let files = fs::read_dir(self.container.states().join(&self.container.id));
+        for file in files.into_iter().flatten().flatten() {
+            let age = file
+                .metadata()
+                .and_then(|it| it.modified())
+                .ok()
+                .and_then(|it| it.elapsed().ok());
+            if file.file_name().as_encoded_bytes().starts_with(b"tenant-")
+                && age > Some(launcher::TIMEOUT)
+            {
+                let _ = fs::remove_file(file.path());
+            }
+        }
+    }
+
     fn load(&self) -> Result<State, String> {
         State::load(self.container.states().join(&self.container.id))
             .map_err(|error| causes(&error))
@@ -136,14 +172,7 @@ impl Runtime for Builtin<'_> {
     }
 
     fn exec(&self, process: &Path) -> Result<i32, String> {
-        let builder = self.builder(self.entry(&self.spec()?, false)?)?;
-        let pid = builder
-            .as_tenant()
-            .with_process(Some(process))
-            .build()
-            .map_err(|error| causes(&error))?;
-        self.started()?;
-        let pid = Pid::from_raw(pid.as_raw()).ok_or("the command has no process")?;
+        let pid = self.join(process, None)?;
         loop {
             match waitpid(Some(pid), WaitOptions::empty()) {
                 Ok(Some((_, status))) => {
@@ -154,6 +183,16 @@ impl Runtime for Builtin<'_> {
                 Err(error) => return Err(error.to_string()),
             }
         }
+    }
+
+    fn spawn(&self, files: &ExecFiles, has_terminal: bool) -> Result<Pid, String> {
+        let pid = self.join(
+            &files.process(),
+            has_terminal.then(|| files.console()).as_deref(),
+        )?;
+        // Without the file, the daemon finds the process by its environment.
+        let _ = fs::write(files.pid(), pid.as_raw_pid().to_string());
+        Ok(pid)
     }
 
     fn delete(&self) -> Result<(), String> {
@@ -188,6 +227,12 @@ impl Entry {
         if !self.is_main {
             // The command of a health check must end with the process that waits for it.
             set_parent_process_death_signal(Some(Signal::KILL)).map_err(|it| it.to_string())?;
+        }
+        // The library ignores the size of a terminal.
+        if let Some(size) = spec.process().as_ref().and_then(|it| it.console_size()) {
+            let [rows, columns] =
+                [size.height(), size.width()].map(|it| it.try_into().unwrap_or(u32::MAX));
+            resize(stdio::stdin(), TerminalSize { rows, columns });
         }
         open_null().map_err(|error| format!("cannot open /dev/null: {error}"))?;
         if !geteuid().is_root() {

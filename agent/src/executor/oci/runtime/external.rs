@@ -10,7 +10,7 @@ use std::{
 use rustix::process::Pid;
 use serde::Deserialize;
 
-use super::{Container, Images, Runtime, compiled_filter, criu_config};
+use super::{Container, ExecFiles, Images, Runtime, compiled_filter, criu_config, read_pid};
 
 /// The longest text of an error in bytes.
 const MAX_ERROR: usize = 1000;
@@ -26,11 +26,18 @@ struct LogLine {
 pub(super) struct External<'a> {
     container: &'a Container,
     program: &'a Path,
+    /// The directory with the log of the runtime.
+    log_dir: &'a Path,
 }
 
 impl<'a> External<'a> {
     pub(super) fn new(container: &'a Container, program: &'a Path) -> Self {
-        Self { container, program }
+        let log_dir = &container.bundle;
+        Self {
+            container,
+            program,
+            log_dir,
+        }
     }
 
     /// Runs a command. `args` come before the ID of the container.
@@ -61,7 +68,7 @@ impl<'a> External<'a> {
     }
 
     fn log(&self) -> PathBuf {
-        self.container.bundle.join("runtime.log")
+        self.log_dir.join("runtime.log")
     }
 
     /// Runs a command that must succeed. The error is the last one in the log of the runtime.
@@ -126,11 +133,7 @@ impl<'a> External<'a> {
 
     /// Returns the first process of a container that the runtime has created.
     fn pid(&self, file: &Path) -> Result<Pid, String> {
-        let pid = fs::read_to_string(file)
-            .ok()
-            .and_then(|text| text.trim().parse().ok());
-        pid.filter(|pid: &i32| *pid > 0)
-            .and_then(Pid::from_raw)
+        read_pid(file)
             .ok_or_else(|| "the runtime did not report the process of the container".to_owned())
     }
 }
@@ -172,6 +175,29 @@ impl Runtime for External<'_> {
         let process = process.to_string_lossy();
         let status = self.run(&["exec", "--process", &process], false)?;
         Ok(status.code().unwrap_or(255))
+    }
+
+    fn spawn(&self, files: &ExecFiles, has_terminal: bool) -> Result<Pid, String> {
+        let paths = [files.process(), files.pid(), files.console()];
+        let [process, pid, console] = paths.each_ref().map(|it| it.to_string_lossy());
+        let mut args = vec![
+            "exec",
+            "--detach",
+            "--process",
+            &process,
+            "--pid-file",
+            &pid,
+        ];
+        if has_terminal {
+            args.extend(["--tty", "--console-socket", &console]);
+        }
+        // Several commands can start at the same time.
+        let own = External {
+            log_dir: &files.dir,
+            ..*self
+        };
+        own.succeed(&args, false)?;
+        self.pid(&files.pid())
     }
 
     fn delete(&self) -> Result<(), String> {

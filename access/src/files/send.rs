@@ -1,0 +1,107 @@
+//! The sending side of a copy.
+
+use std::{
+    ffi::OsStr,
+    fs::File,
+    io::Read as _,
+    os::{fd::OwnedFd, unix::ffi::OsStrExt as _},
+    path::Path,
+};
+
+use rustix::{
+    fs::{self, Dir, FileType},
+    io::Errno,
+};
+use skep_proto::skep::{AccessContent, FileEntry};
+use tokio::runtime::Handle;
+use tonic::Status;
+
+use super::{MAX_DEPTH, Root, at, child, is_of_kernel, refused, reopen};
+use crate::{CHUNK, Sender};
+
+/// Sends the file or directory at `path`. Devices, pipes, sockets and the files of the kernel in it are left out.
+///
+/// # Errors
+/// When something cannot be read, or the stream has ended.
+pub fn send(root: &Root, path: &Path, sender: &Sender) -> Result<(), Status> {
+    let handle = root.find(path).map_err(at(path))?;
+    match entry(&handle, b"", path, 0, sender)? {
+        true => Ok(()),
+        false => Err(refused(
+            path,
+            "only files and directories can be copied, and none of /proc or /sys; read it with `swarmctl exec`",
+        )),
+    }
+}
+
+/// Sends an entry with its content. Returns `false` if it is left out.
+fn entry(
+    handle: &OwnedFd,
+    name: &[u8],
+    path: &Path,
+    depth: usize,
+    sender: &Sender,
+) -> Result<bool, Status> {
+    let runtime = Handle::current();
+    let stat = fs::fstat(handle).map_err(at(path))?;
+    let kind = FileType::from_raw_mode(stat.st_mode);
+    let mut head = FileEntry {
+        name: name.to_vec().into(),
+        mode: stat.st_mode,
+        modified: stat.st_mtime,
+        ..Default::default()
+    };
+    let opened = match kind {
+        _ if is_of_kernel(handle) => return Ok(false),
+        FileType::Directory | FileType::RegularFile => Some(reopen(handle).map_err(at(path))?),
+        FileType::Symlink => {
+            let target = fs::readlinkat(handle, "", Vec::new()).map_err(at(path))?;
+            head.target = target.into_bytes().into();
+            None
+        }
+        _ => return Ok(false),
+    };
+    runtime.block_on(sender.send(AccessContent {
+        entry: Some(head),
+        ..Default::default()
+    }))?;
+    match opened {
+        Some(dir) if kind == FileType::Directory => directory(dir, path, depth, sender)?,
+        Some(file) => {
+            // A file that grows, such as a log, ends where it has ended when it was opened.
+            let mut file = File::from(file).take(stat.st_size.unsigned_abs());
+            while file.limit() > 0 {
+                let mut data = vec![0; file.limit().min(CHUNK as u64) as usize];
+                match file.read(&mut data).map_err(at(path))? {
+                    0 => break,
+                    length => data.truncate(length),
+                }
+                runtime.block_on(sender.data(data.into(), false))?;
+            }
+        }
+        None => {}
+    }
+    runtime.block_on(sender.end())?;
+    Ok(true)
+}
+
+fn directory(dir: OwnedFd, path: &Path, depth: usize, sender: &Sender) -> Result<(), Status> {
+    if depth >= MAX_DEPTH {
+        let why = format!("it lies in more than {MAX_DEPTH} directories");
+        return Err(refused(path, why));
+    }
+    for found in Dir::read_from(&dir).map_err(at(path))? {
+        let found = found.map_err(at(path))?;
+        let name = found.file_name().to_bytes();
+        if matches!(name, b"." | b"..") {
+            continue;
+        }
+        let path = path.join(OsStr::from_bytes(name));
+        match child(&dir, name) {
+            // The task has deleted it meanwhile.
+            Err(Errno::NOENT) => {}
+            handle => _ = entry(&handle.map_err(at(&path))?, name, &path, depth + 1, sender)?,
+        }
+    }
+    Ok(())
+}
