@@ -10,6 +10,7 @@
 //! - [`Mirror`] keeps a copy of nodes, services and tasks up to date.
 //! - [`resources`] reads and writes objects of Skep's own kinds.
 //! - [`doctor`] finds problems, with their remedies.
+//! - [`usage`] measures what nodes and tasks really use.
 //! - [`network_usage()`] tells how many addresses of a network are in use.
 //! - [`JoinCommands`] tells the user how to add a machine.
 //!
@@ -46,6 +47,7 @@ pub mod pem;
 pub mod resources;
 mod seen_lines;
 mod tls;
+pub mod usage;
 
 pub use changes::{Changes, History};
 pub use conflicts::Conflicts;

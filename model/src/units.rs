@@ -1,5 +1,7 @@
 //! Amounts in the form in which people read and write them.
 
+const UNITS: [(u32, &str); 5] = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB"), (0, "B")];
+
 /// Formats `bytes` in the largest unit that gives a whole number. If that number is too long to read, as for
 /// the memory of a machine, rounds it in a larger unit.
 pub fn bytes(bytes: i64) -> String {
@@ -7,19 +9,24 @@ pub fn bytes(bytes: i64) -> String {
     if bytes == 0 {
         return "0 B".to_owned();
     }
-    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB"), (0, "B")];
-    let whole = units
+    let whole = UNITS
         .iter()
         .find(|(shift, _)| bytes % (1_i64 << shift) == 0)
         .filter(|(shift, _)| bytes >> shift < READABLE);
     if let Some((shift, name)) = whole {
         return format!("{} {name}", bytes >> shift);
     }
-    let (shift, name) = units
-        .into_iter()
-        .find(|(shift, _)| bytes >> shift > 0)
-        .unwrap_or((0, "B"));
-    format!("{:.1} {name}", bytes as f64 / (1_i64 << shift) as f64)
+    rounded(bytes)
+}
+
+/// Formats a measured number of bytes in the largest unit that it reaches.
+pub fn rounded(bytes: i64) -> String {
+    match UNITS.into_iter().find(|(shift, _)| bytes >> shift > 0) {
+        Some((shift @ 1.., name)) => {
+            format!("{:.1} {name}", bytes as f64 / (1_i64 << shift) as f64)
+        }
+        _ => format!("{bytes} B"),
+    }
 }
 
 /// Reads an amount of memory such as `64MiB`, `64m` or `67108864`. Returns bytes. Units are powers of 1024 in

@@ -14,6 +14,8 @@ mod checkpoints;
 mod examples;
 #[path = "cli/founding.rs"]
 mod founding;
+#[path = "cli/inside.rs"]
+mod inside;
 #[path = "cli/leave.rs"]
 mod leave;
 #[path = "cli/metrics.rs"]

@@ -18,10 +18,12 @@ use crate::{
         doctor::Doctor,
         documents::{Completion, Man},
         events::Events,
+        inside::{cp::Cp, exec::Exec, port_forward::PortForward},
         network::NetworkCommand,
         node::NodeCommand,
         secret::SecretCommand,
         service::ServiceCommand,
+        stats::Stats,
         takeover::Takeover,
         task::TaskCommand,
         top::Top,
@@ -39,6 +41,7 @@ First steps:
   swarmctl service create --name web --replicas 2 nginx
   swarmctl service ps web                 # where its tasks run, and what they wait for
   swarmctl service logs web
+  swarmctl exec web -- sh
 Stack files: `docker stack deploy`, with DOCKER_HOST=unix:///var/run/swarmd-docker.sock
 
 Exit codes:
@@ -47,7 +50,8 @@ Exit codes:
   2    the command line is wrong
   3    no manager can be reached
   4    the service did not converge (update paused or rolled back, tasks failed for good, timeout)
-  130  interrupted while waiting";
+  130  interrupted while waiting
+`exec` exits with the code of its command.";
 
 /// Controls a swarm through one of its managers.
 #[derive(Debug, Parser)]
@@ -140,6 +144,14 @@ pub(crate) enum Command {
     /// Manage the cluster: tokens, certificates, managers, settings
     #[command(subcommand, arg_required_else_help = true, visible_alias = "swarm")]
     Cluster(ClusterCommand),
+    /// Run a command in a task
+    Exec(Exec),
+    /// Copy files to a task or from it
+    Cp(Cp),
+    /// Make ports of a task available on this machine
+    PortForward(PortForward),
+    /// Show the processor time, memory, network and disk that tasks use
+    Stats(Stats),
     /// Look for problems of the cluster, and name the commands that help
     Doctor(Doctor),
     /// Show services, nodes and waiting tasks while they change

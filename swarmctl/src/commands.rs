@@ -7,6 +7,7 @@ mod dial_stdio;
 pub(crate) mod doctor;
 pub(crate) mod documents;
 pub(crate) mod events;
+pub(crate) mod inside;
 mod inspect;
 pub(crate) mod list;
 mod logs;
@@ -19,6 +20,7 @@ pub(crate) mod secret;
 pub(crate) mod service;
 mod session;
 mod show;
+pub(crate) mod stats;
 pub(crate) mod takeover;
 pub(crate) mod task;
 pub(crate) mod top;
@@ -57,6 +59,10 @@ pub(crate) async fn run(cli: Cli, io: &mut Io) -> Result<(), Error> {
         Command::Cluster(command) => command.run(&mut session).await,
         Command::Takeover(command) => command.run(&mut session).await,
         Command::Top(command) => Box::pin(command.run(&mut session)).await,
+        Command::Exec(command) => Box::pin(command.run(&mut session)).await,
+        Command::Cp(command) => Box::pin(command.run(&mut session)).await,
+        Command::PortForward(command) => Box::pin(command.run(&mut session)).await,
+        Command::Stats(command) => Box::pin(command.run(&mut session)).await,
         Command::Web(command) => command.run(&mut session).await,
     }?;
     Ok(session.io.out.flush()?)

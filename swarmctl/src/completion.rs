@@ -125,7 +125,7 @@ fn kind(arg: &Arg, parent: &str, command: &str) -> Option<Kind> {
     let value = arg.get_value_names()?.first()?;
     let of_flag = arg.get_long().and_then(|flag| flag.strip_suffix("-rm"));
     Some(match (value.as_str(), parent, of_flag) {
-        ("SERVICE" | "SERVICE|TASK", ..) => Kind::Service,
+        ("SERVICE" | "SERVICE|TASK" | "SERVICE[.SLOT]", ..) => Kind::Service,
         ("SERVICE=REPLICAS", ..) => Kind::ServiceToScale,
         ("NODE", ..) => Kind::Node,
         ("TASK", ..) => Kind::Task,

@@ -69,6 +69,9 @@ pub enum Error {
         /// Whether one of them is critical.
         is_critical: bool,
     },
+    /// A command in a task has failed, with this exit code.
+    #[error("the command has exited with {0}")]
+    Command(u8),
     /// The user stopped waiting with Ctrl-C.
     #[error("interrupted")]
     Interrupted,
@@ -108,6 +111,7 @@ impl Error {
             Self::Unhealthy { is_critical: false } => Exit::Warnings,
             Self::Unhealthy { is_critical: true } => Exit::Critical,
             Self::Interrupted => Exit::Interrupted,
+            Self::Command(code) => Exit::Command(*code),
             // The reader stopped reading, as in `swarmctl ... | head`.
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Ok,
             Self::Contexts(_)
@@ -138,6 +142,8 @@ pub enum Exit {
     Critical,
     /// 130: Ctrl-C while waiting. Shells use 128 + SIGINT.
     Interrupted,
+    /// The exit code of a command in a task.
+    Command(u8),
 }
 
 impl Exit {
@@ -150,6 +156,7 @@ impl Exit {
             Self::Unreachable => 3,
             Self::NotConverged => 4,
             Self::Interrupted => 130,
+            Self::Command(code) => code,
         }
     }
 }

@@ -123,7 +123,7 @@ impl Io {
         let exit = error.exit();
         let is_known = matches!(
             exit,
-            Exit::Ok | Exit::Interrupted | Exit::Warnings | Exit::Critical
+            Exit::Ok | Exit::Interrupted | Exit::Warnings | Exit::Critical | Exit::Command(_)
         );
         if !is_known {
             // If the stream is closed, there is no other place to report it.

@@ -5,6 +5,7 @@ mod fields;
 mod format;
 mod json;
 mod layout;
+pub(crate) mod rates;
 mod table;
 mod tasks;
 mod terminal;

@@ -8,7 +8,7 @@ use tokio::process::Command;
 
 use super::{Dir, Manager, eventually, joining, node, socket};
 
-async fn logging(dir: &Path, mut command: Command) -> Manager {
+pub(super) async fn logging(dir: &Path, mut command: Command) -> Manager {
     command.env("SWARM_LOG_LEVEL", "info");
     command.stderr(fs::File::create(dir.with_extension("log")).unwrap());
     let manager = Manager {

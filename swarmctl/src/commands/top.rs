@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use self::{
-    feed::{Update, ask, follow, load},
+    feed::{Update, ask, follow, keep_measuring, load, measure},
     model::Model,
     screen::{Screen, View},
     terminal::Terminal,
@@ -45,7 +45,7 @@ const QUEUE: usize = 64;
 /// Shows services, nodes and waiting tasks while they change.
 ///
 /// Enter shows the tasks of a service or node, and Esc leads back. `s` sorts by the next column, `r` reverses the
-/// order, and `/` filters. The load of a node is what its tasks have reserved, as in `swarmctl node usage`.
+/// order, and `/` filters. The figures are those of `swarmctl stats` and `swarmctl node usage`.
 #[derive(Debug, Args)]
 pub(crate) struct Top {
     /// Print everything once, and end
@@ -64,11 +64,13 @@ impl Top {
         let mut model = Model::default();
         if self.once {
             model.update(load(&client).await?);
+            model.update(measure(&client, &mut Default::default()).await);
             model.update(ask(client, model.waiting_services()).await);
             return print(session, &model);
         }
         let (sender, mut updates) = mpsc::channel(QUEUE);
         let mut tasks = JoinSet::new();
+        tasks.spawn(keep_measuring(client.clone(), sender.clone()));
         tasks.spawn(follow(client.clone(), sender));
 
         let mut interrupt = signal(SignalKind::interrupt())?;

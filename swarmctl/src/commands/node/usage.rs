@@ -3,19 +3,21 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use skep_client::usage::{Meter, Reading};
 use skep_model::units::bytes;
 use skep_proto::v1::{ListNodesRequest, ListTasksRequest, Node, Resources, Task, TaskState};
 
 use super::ls::{FILTERS, properties, status};
 use crate::{
     Error,
-    commands::{Session, list::ListFlags},
-    output::{Table, natural, node_name},
+    commands::{Session, list::ListFlags, stats::silences},
+    output::{Table, natural, node_name, rates},
 };
 
-/// Shows the free resources of nodes, fullest node first.
+/// Shows the free and the used resources of nodes, fullest node first.
 ///
-/// A resource is free unless a task has reserved it. Like the scheduler, this command ignores actual usage.
+/// A resource is free unless a task has reserved it; only that counts for the scheduler. The other columns show what the
+/// whole machine really uses. NETWORK and DISK are as in `swarmctl stats`. Space is that of the state directory.
 #[derive(Debug, Args)]
 pub(crate) struct Usage {
     #[command(flatten)]
@@ -45,8 +47,16 @@ impl Usage {
             let order = first.total_cmp(&second);
             order.then_with(|| natural(&node_name(a), &node_name(b)))
         });
-        self.list
-            .print(session, &nodes, |nodes| table(nodes, &rooms))
+        if self.list.print_plain(session, &nodes)? {
+            return Ok(());
+        }
+        let reading = Meter::default().read(&client).await;
+        let warnings = match &reading {
+            Ok(reading) => silences(reading, &nodes),
+            Err(error) => vec![format!("no figures of real use: {error}")],
+        };
+        session.print_table(&table(&nodes, &rooms, &reading.unwrap_or_default()))?;
+        session.print_warnings(&warnings)
     }
 }
 
@@ -106,7 +116,7 @@ pub(crate) fn rooms<'a>(
     rooms
 }
 
-fn table(nodes: &[Node], rooms: &BTreeMap<String, Room>) -> Table {
+fn table(nodes: &[Node], rooms: &BTreeMap<String, Room>, reading: &Reading) -> Table {
     let mut table = Table::new([
         "HOSTNAME",
         "STATUS",
@@ -114,9 +124,15 @@ fn table(nodes: &[Node], rooms: &BTreeMap<String, Room>) -> Table {
         "TASKS",
         "FREE CPUS",
         "FREE MEMORY",
+        "USED CPUS",
+        "USED MEMORY",
+        "USED SPACE",
+        "NETWORK",
+        "DISK",
     ]);
     for node in nodes {
-        let room = rooms[&node.id];
+        let (room, used) = (rooms[&node.id], reading.nodes.get(&node.id));
+        let busy = used.and_then(|it| it.rates.cpus);
         table.row([
             node_name(node),
             status(node),
@@ -124,6 +140,11 @@ fn table(nodes: &[Node], rooms: &BTreeMap<String, Room>) -> Table {
             room.tasks.to_string(),
             format!("{} of {}", cpus(room.free.0), cpus(room.total.0)),
             format!("{} of {}", bytes(room.free.1), bytes(room.total.1)),
+            busy.map_or("-".to_owned(), |it| format!("{it:.2}")),
+            rates::size(used.map(|it| it.rates.memory)),
+            rates::part(used.map(|it| (it.used_space, it.total_space))),
+            rates::traffic(used.and_then(|it| it.rates.network)),
+            rates::traffic(used.and_then(|it| it.rates.disk)),
         ]);
     }
     table

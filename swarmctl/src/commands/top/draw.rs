@@ -9,7 +9,7 @@ use ratatui::{
 use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 
 use super::{
-    lists::{List, TASKS},
+    lists::{List, REASON},
     model::Model,
     screen::{Details, Screen, Sorting, View},
 };
@@ -37,7 +37,7 @@ pub(super) fn frame(
     buffer: &mut Buffer,
 ) {
     let list = screen.list(model, now);
-    let reason_lines = match list.heading == TASKS {
+    let reason_lines = match list.heading.last() == Some(&REASON) {
         true => REASON_LINES,
         false => 0,
     };

@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use jiff::Timestamp;
-use skep_client::{Client, Error, Mirror, Mirrored, Objects};
+use skep_client::{
+    Client, Error, Mirror, Mirrored, Objects,
+    usage::{Meter, Reading},
+};
 use skep_proto::{skep::GetRaftStatusResponse, v1::WatchMessage};
 use tokio::{sync::mpsc, time::timeout};
 
@@ -25,6 +28,8 @@ pub(super) enum Update {
         /// The reasons why tasks wait, by task ID.
         waits: BTreeMap<String, String>,
     },
+    /// The real use of nodes and tasks.
+    Usage(Reading),
     /// An error that prevents updates.
     Problem(String),
 }
@@ -46,6 +51,24 @@ pub(super) async fn follow(client: Client, updates: mpsc::Sender<Update>) {
         if updates.send(update).await.is_err() {
             return;
         }
+    }
+}
+
+/// Measures the real use. Without an answer, the lists show no figures.
+pub(super) async fn measure(client: &Client, meter: &mut Meter) -> Update {
+    let reading = timeout(2 * TIMEOUT, meter.read(client)).await;
+    Update::Usage(reading.ok().and_then(Result::ok).unwrap_or_default())
+}
+
+/// Sends the real use regularly, until the receiver is dropped.
+pub(super) async fn keep_measuring(client: Client, updates: mpsc::Sender<Update>) {
+    let mut meter = Meter::default();
+    while updates
+        .send(measure(&client, &mut meter).await)
+        .await
+        .is_ok()
+    {
+        tokio::time::sleep(super::QUESTION).await;
     }
 }
 

@@ -6,6 +6,7 @@ use std::{
 };
 
 use jiff::Timestamp;
+use skep_client::usage::Rates;
 use skep_model::{image::without_digest, task::short_name, units::bytes};
 use skep_proto::v1::{
     Node, Service, Task, TaskSpec, TaskState, node_spec::Availability, node_status::State,
@@ -15,7 +16,7 @@ use skep_proto::v1::{
 use super::model::{Model, is_waiting, is_wanted};
 use crate::{
     commands::node::{Room, availability, cpus, manager_status, rooms, status},
-    output::{enum_name, natural, node_name, one_line},
+    output::{enum_name, natural, node_name, one_line, rates},
 };
 
 /// A list with a heading.
@@ -96,6 +97,22 @@ struct Count {
     completed: u64,
     /// Running tasks with the newest spec. Only counted during an update.
     updated: u64,
+    /// The busy processors and the memory of those that were measured.
+    used: Option<(f64, u64)>,
+}
+
+fn percent(share: Option<f64>) -> Cell {
+    Cell::ordered(rates::percent(share), share.unwrap_or(-1.0))
+}
+
+fn size(bytes: Option<u64>) -> Cell {
+    Cell::ordered(rates::size(bytes), bytes.map_or(-1.0, |it| it as f64))
+}
+
+/// Returns the cells for the network and the disk.
+fn traffic(used: Option<Rates>) -> [Cell; 2] {
+    let both = [used.and_then(|it| it.network), used.and_then(|it| it.disk)];
+    both.map(|it| Cell::ordered(rates::traffic(it), it.map_or(-1.0, |it| it.0 + it.1)))
 }
 
 pub(super) fn services(model: &Model) -> List {
@@ -104,6 +121,11 @@ pub(super) fn services(model: &Model) -> List {
         let count = counts.entry(&task.service_id).or_default();
         let state = task.status().state();
         count.completed += u64::from(state == TaskState::Complete);
+        if let Some(used) = model.usage.tasks.get(&task.id) {
+            let (cpus, memory) = count.used.get_or_insert_default();
+            *cpus += used.rates.cpus.unwrap_or(0.0);
+            *memory = memory.saturating_add(used.rates.memory);
+        }
         if is_wanted(task) {
             count.wanted += 1;
             if state == TaskState::Running {
@@ -128,11 +150,13 @@ pub(super) fn services(model: &Model) -> List {
                 replicas(service, count),
                 update(service, count),
                 Cell::new(image),
+                percent(count.used.map(|it| it.0)),
+                size(count.used.map(|it| it.1)),
             ],
         }
     });
     List {
-        heading: &["SERVICE", "TASKS", "UPDATE", "IMAGE"],
+        heading: &["SERVICE", "TASKS", "UPDATE", "IMAGE", "CPU", "MEMORY"],
         rows: rows.collect(),
     }
 }
@@ -197,6 +221,11 @@ pub(super) fn nodes(model: &Model) -> List {
     let rooms = rooms(model.nodes.values(), model.tasks.values());
     let rows = model.nodes.values().map(|node| {
         let room = rooms.get(&node.id).copied().unwrap_or_default();
+        let used = model.usage.nodes.get(&node.id).map(|it| it.rates);
+        let busy = used.and_then(|it| Some(it.cpus? * 1e9 / room.total.0.max(1) as f64));
+        let filled = used.map(|it| it.memory as f64 / it.memory_limit.max(1) as f64);
+        let [cpu, memory] = [busy, filled].map(|it| percent(it).bad_if(it > Some(0.9)));
+        let [network, disk] = traffic(used);
         Row {
             id: node.id.clone(),
             cells: vec![
@@ -206,11 +235,26 @@ pub(super) fn nodes(model: &Model) -> List {
                 Cell::ordered(room.tasks.to_string(), room.tasks as f64),
                 reserved(room.free.0, room.total.0, |nano| cpus(nano).to_string()),
                 reserved(room.free.1, room.total.1, bytes),
+                cpu,
+                memory,
+                network,
+                disk,
             ],
         }
     });
     List {
-        heading: &["NODE", "STATUS", "MANAGER", "TASKS", "CPUS", "MEMORY"],
+        heading: &[
+            "NODE",
+            "STATUS",
+            "MANAGER",
+            "TASKS",
+            "RESERVED CPUS",
+            "RESERVED MEMORY",
+            "USED CPU",
+            "USED MEMORY",
+            "NETWORK",
+            "DISK",
+        ],
         rows: rows.collect(),
     }
 }
@@ -237,12 +281,17 @@ fn reserved(free: i64, total: i64, text: impl Fn(i64) -> String) -> Cell {
     Cell::ordered(text, share).bad_if(share > 0.9)
 }
 
-/// The heading of a list of tasks.
-pub(super) const TASKS: &[&str] = &["TASK", "STATE", "SINCE", "NODE", "REASON"];
+/// The last column of a list of tasks.
+pub(super) const REASON: &str = "REASON";
 
 /// Returns the tasks that should be running but have not started yet.
 pub(super) fn waiting(model: &Model, now: Timestamp) -> List {
-    tasks(model, now, is_waiting)
+    let mut list = tasks(model, now, is_waiting);
+    list.heading = &["TASK", "STATE", "SINCE", "NODE", REASON];
+    list.rows
+        .iter_mut()
+        .for_each(|row| drop(row.cells.drain(4..8)));
+    list
 }
 
 /// Returns the tasks for which `is_shown` is true.
@@ -265,6 +314,8 @@ pub(super) fn tasks(model: &Model, now: Timestamp, is_shown: impl Fn(&Task) -> b
             state,
             TaskState::Failed | TaskState::Rejected | TaskState::Orphaned
         );
+        let used = model.usage.tasks.get(&task.id).map(|it| it.rates);
+        let [network, disk] = traffic(used);
         Row {
             id: task.id.clone(),
             cells: vec![
@@ -272,12 +323,18 @@ pub(super) fn tasks(model: &Model, now: Timestamp, is_shown: impl Fn(&Task) -> b
                 Cell::new(&enum_name(status.state, TaskState::as_str_name)).bad_if(has_failed),
                 Cell::ordered(short_age(age), age as f64),
                 Cell::new(&model.node_name(&task.node_id)),
+                percent(used.and_then(|it| it.cpus)),
+                size(used.map(|it| it.memory)),
+                network,
+                disk,
                 Cell::new(reason),
             ],
         }
     });
     List {
-        heading: TASKS,
+        heading: &[
+            "TASK", "STATE", "SINCE", "NODE", "CPU", "MEMORY", "NETWORK", "DISK", REASON,
+        ],
         rows: rows.collect(),
     }
 }

@@ -22,6 +22,7 @@ pub(super) struct Model {
     pub raft: Option<GetRaftStatusResponse>,
     /// The reasons why tasks wait, by task ID.
     pub waits: BTreeMap<String, String>,
+    pub usage: skep_client::usage::Reading,
     /// The error that prevents updates. If it is set, the model may be out of date.
     pub problem: Option<String>,
 }
@@ -49,6 +50,9 @@ impl Model {
                 let is_same = self.raft == raft && self.waits == waits && self.problem.is_none();
                 (self.raft, self.waits, self.problem) = (raft, waits, None);
                 return !is_same;
+            }
+            Update::Usage(reading) => {
+                return std::mem::replace(&mut self.usage, reading) != self.usage;
             }
             Update::Problem(text) => {
                 let is_same = self.problem.as_ref() == Some(&text);
