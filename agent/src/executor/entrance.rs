@@ -62,7 +62,7 @@ pub(crate) type Output = (Bytes, bool);
 
 /// A command that a user has started in a task.
 pub(crate) struct RunningCommand {
-    /// `None` if it has ended already, or if this daemon cannot see the processes of the task.
+    /// The leader of its session. `None` if it has ended already, or if this daemon cannot see the processes of the task.
     pub(crate) pid: Option<Pid>,
     pub(crate) input: Pin<Box<dyn AsyncWrite + Send>>,
     /// Ends soon after the command, even if a process in the background keeps it open.

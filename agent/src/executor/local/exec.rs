@@ -49,9 +49,8 @@ pub(super) struct LocalEntrance<B: Backend> {
 
 /// A command that a backend has started.
 pub(crate) struct Started {
-    /// The command, or a process that exits with its code.
+    /// The command, or a process that exits with its code. It leads a session.
     pub(crate) child: Child,
-    pub(crate) pid: Option<Pid>,
     pub(crate) streams: Streams,
 }
 
@@ -117,6 +116,10 @@ impl<B: Backend> Inside for LocalEntrance<B> {
 }
 
 fn watch(mut started: Started) -> io::Result<RunningCommand> {
+    let pid = started
+        .child
+        .id()
+        .and_then(|it| Pid::from_raw(it.try_into().ok()?));
     let exit = async move {
         let status = started
             .child
@@ -142,7 +145,7 @@ fn watch(mut started: Started) -> io::Result<RunningCommand> {
     // A terminal can be read and written like a pipe.
     rustix::io::ioctl_fionbio(&input, true)?;
     Ok(RunningCommand {
-        pid: started.pid,
+        pid,
         input: Box::pin(Sender::from_owned_fd_unchecked(input)?),
         output: stream::select_all(outputs.collect::<io::Result<Vec<_>>>()?).boxed(),
         resize: Box::new(move |size| {

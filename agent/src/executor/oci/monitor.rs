@@ -15,6 +15,7 @@ use std::{
     process::ExitCode,
 };
 
+use nix::sys::signal::{SigSet, Signal};
 use rustix::{
     io::Errno,
     process::{Pid, WaitOptions, getpid, set_child_subreaper, setsid, wait},
@@ -183,6 +184,8 @@ fn enter(
     socket: &UnixStream,
 ) -> ExitCode {
     let prepare = || {
+        // crun leaves the command in this session. The daemon finds its processes by that.
+        setsid()?;
         set_child_subreaper(Some(getpid()))?;
         input.map_or(Ok(()), |path| {
             io::Result::Ok(dup2_stdin(File::open(path)?)?)
@@ -190,6 +193,8 @@ fn enter(
     };
     let prepared = prepare().map_err(|error| format!("cannot open the input: {error}"));
     let started = prepared.and_then(|()| container.runtime().spawn(files, input.is_none()));
+    // The daemon sends SIGHUP to the whole session, and this process must still reap the command.
+    let _ = SigSet::from(Signal::SIGHUP).thread_block();
     answer(socket, started.clone().map(drop));
     let code = match started.map(wait_for) {
         Ok((code, signal)) => code

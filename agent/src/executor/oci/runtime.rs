@@ -89,20 +89,10 @@ impl ExecFiles {
         self.dir.join("pid")
     }
 
-    /// Returns its process, unless that has ended.
-    pub(super) fn read_pid(&self) -> Option<Pid> {
-        read_pid(&self.pid())
-    }
-
     pub(super) fn remove(&self) {
         // The files also go with the container.
         let _ = disk::remove_dir(&self.dir);
     }
-}
-
-fn read_pid(file: &Path) -> Option<Pid> {
-    let pid: i32 = std::fs::read_to_string(file).ok()?.trim().parse().ok()?;
-    Pid::from_raw(pid.max(0))
 }
 
 /// The images of a container's processes.

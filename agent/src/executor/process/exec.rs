@@ -54,11 +54,7 @@ pub(super) fn exec(
         .id()
         .and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
     start.release(pid.ok_or("the launcher has ended")?, Some(socket))?;
-    Ok(Started {
-        child,
-        pid,
-        streams,
-    })
+    Ok(Started { child, streams })
 }
 
 /// Makes a new terminal the output of a command.

@@ -1,8 +1,9 @@
 //! Starts the command of a user in a container.
 
-use std::{fs, io, path::Path};
+use std::{fs, io, os::unix::process::CommandExt as _, path::Path};
 
 use oci_spec::runtime::{BoxBuilder, Process, Spec};
+use rustix::process::getpgrp;
 use skep_proto::skep::ExecRequest;
 
 use super::{MAX_FILE, OciBackend};
@@ -90,6 +91,8 @@ impl OciBackend {
         let json = serde_json::to_vec(process).map_err(|error| failed(error.into()))?;
         fs::write(files.process(), json).map_err(failed)?;
         let (mut command, socket) = self.host.monitor(&self.container)?;
+        // The leader of a process group could not begin a session.
+        command.process_group(getpgrp().as_raw_pid());
         let user = process.user().uid();
         let (console, pipes) = match request.terminal {
             Some(_) => (
@@ -118,11 +121,6 @@ impl OciBackend {
                 Streams::Terminal(master.into())
             }
         };
-        let pid = files.read_pid();
-        Ok(Started {
-            child,
-            pid,
-            streams,
-        })
+        Ok(Started { child, streams })
     }
 }

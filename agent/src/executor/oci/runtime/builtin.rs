@@ -186,13 +186,10 @@ impl Runtime for Builtin<'_> {
     }
 
     fn spawn(&self, files: &ExecFiles, has_terminal: bool) -> Result<Pid, String> {
-        let pid = self.join(
+        self.join(
             &files.process(),
             has_terminal.then(|| files.console()).as_deref(),
-        )?;
-        // Without the file, the daemon finds the process by its environment.
-        let _ = fs::write(files.pid(), pid.as_raw_pid().to_string());
-        Ok(pid)
+        )
     }
 
     fn delete(&self) -> Result<(), String> {

@@ -10,7 +10,7 @@ use std::{
 use rustix::process::Pid;
 use serde::Deserialize;
 
-use super::{Container, ExecFiles, Images, Runtime, compiled_filter, criu_config, read_pid};
+use super::{Container, ExecFiles, Images, Runtime, compiled_filter, criu_config};
 
 /// The longest text of an error in bytes.
 const MAX_ERROR: usize = 1000;
@@ -133,7 +133,11 @@ impl<'a> External<'a> {
 
     /// Returns the first process of a container that the runtime has created.
     fn pid(&self, file: &Path) -> Result<Pid, String> {
-        read_pid(file)
+        let pid = fs::read_to_string(file)
+            .ok()
+            .and_then(|text| text.trim().parse().ok());
+        pid.filter(|pid: &i32| *pid > 0)
+            .and_then(Pid::from_raw)
             .ok_or_else(|| "the runtime did not report the process of the container".to_owned())
     }
 }
