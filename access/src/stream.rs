@@ -102,8 +102,7 @@ impl Stream {
     }
 
     /// Returns two ends that are joined in memory.
-    #[cfg(test)]
-    pub(crate) fn pair() -> (Self, Self) {
+    pub fn pair() -> (Self, Self) {
         let ((ours, one), (theirs, other)) = (Opening::new(None), Opening::new(None));
         (one.complete(theirs.map(Ok)), other.complete(ours.map(Ok)))
     }

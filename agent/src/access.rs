@@ -51,7 +51,13 @@ pub(crate) async fn open(
     Ok(())
 }
 
-async fn serve(mut stream: Stream, entrance: Entrance, dir: PathBuf, purpose: Option<Purpose>) {
+/// Does what a stream was opened for. `dir` is the directory of the task.
+pub(crate) async fn serve(
+    mut stream: Stream,
+    entrance: Entrance,
+    dir: PathBuf,
+    purpose: Option<Purpose>,
+) {
     let done = match purpose {
         Some(Purpose::Exec(request)) => exec::run(&mut stream, &entrance, &dir, request).await,
         purpose => {

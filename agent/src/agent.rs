@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
 use crate::{
+    Containers,
     backoff::Backoff,
     checkpoint::Received,
     dependencies::Dependencies,
@@ -20,6 +21,7 @@ use crate::{
     error::Error,
     executor::{Executor, local::procfs},
     isolation::Isolation,
+    logs::Source,
     metrics::Observer,
     remotes::{self, Remote, Remotes},
     reporter::Reporter,
@@ -79,6 +81,7 @@ pub struct Agent {
     stop: CancellationToken,
     worker: Handle,
     meter: Meter,
+    containers: Option<Containers>,
     reporter: Arc<Reporter>,
     session: watch::Receiver<Option<Arc<v1::SessionMessage>>>,
     ready: watch::Receiver<bool>,
@@ -156,6 +159,7 @@ impl Agent {
                 architecture: description::architecture(),
             }),
         };
+        let node = Arc::clone(&shared.node);
         let (contact, contacted) = watch::channel(Instant::now());
         let (worker, handle) = Worker::new(shared, stored, Isolation::new(contacted));
         let (latest, session) = watch::channel(None);
@@ -165,6 +169,16 @@ impl Agent {
             worker: handle.clone(),
             state_dir: config.state_dir,
         };
+        let containers = config.executor.images().map(|images| Containers {
+            source: Source {
+                node_id: node.id.clone(),
+                executor: Arc::clone(&config.executor),
+                worker: handle.clone(),
+            },
+            reporter: Arc::clone(&reporter),
+            node,
+            images,
+        });
         let sessions = Sessions {
             meter: meter.clone(),
             node: NodeInfo {
@@ -195,6 +209,7 @@ impl Agent {
             stop,
             worker: handle,
             meter,
+            containers,
             reporter,
             session,
             ready,
@@ -265,6 +280,11 @@ impl Agent {
     /// Returns the named volumes of this node, if its executor has them.
     pub fn volumes(&self) -> Option<Volumes> {
         self.volumes.clone()
+    }
+
+    /// Returns the containers of this node, if swarmd runs them itself.
+    pub fn containers(&self) -> Option<Containers> {
+        self.containers.clone()
     }
 
     /// Returns the number of tasks on this node, in any state.

@@ -99,6 +99,12 @@ pub trait Executor: Send + Sync + 'static {
         None
     }
 
+    /// Returns the images of this node, if the executor runs containers without an engine.
+    #[doc(hidden)]
+    fn images(&self) -> Option<skep_images::Store> {
+        None
+    }
+
     /// Receives the connection of each new session, for the executor's own calls to managers.
     fn connected(&self, channel: &Channel) {
         let _ = channel;

@@ -32,6 +32,7 @@ mod backoff;
 mod calls;
 pub mod checkpoint;
 mod commands;
+mod containers;
 mod database;
 mod dependencies;
 mod description;
@@ -57,6 +58,7 @@ pub mod volumes;
 mod worker;
 
 pub use agent::{Agent, Config, OnStop};
+pub use containers::Containers;
 pub use dependencies::Dependencies;
 pub use error::Error;
 pub use leftovers::end_leftovers;

@@ -135,7 +135,7 @@ async fn publish(
 }
 
 /// A line with its origin and its details. `None` marks the end of a task's log.
-type Line = Option<(LogContext, Vec<v1::LogAttr>, Result<LogLine, Failure>)>;
+pub(crate) type Line = Option<(LogContext, Vec<v1::LogAttr>, Result<LogLine, Failure>)>;
 
 impl Source {
     /// Sends all lines of a subscription, and then a message that closes it.
@@ -215,7 +215,7 @@ impl Source {
     }
 
     /// Returns the log of a task, or `None` if the executor keeps no logs.
-    fn open(
+    pub(crate) fn open(
         &self,
         task: MatchingTask,
         options: LogSubscriptionOptions,

@@ -73,14 +73,18 @@ impl Reporter {
         self.change(|inner| inner.put(task_id, status));
     }
 
-    /// Tells the managers that a running task is about to stop. Returns `false` if it does not run.
-    pub(crate) fn announce_stop(&self, task_id: &str) -> bool {
-        let status = self
-            .inner
+    /// Returns the newest status of a task.
+    pub(crate) fn status(&self, task_id: &str) -> Option<v1::TaskStatus> {
+        self.inner
             .lock()
             .entries
             .get(task_id)
-            .map(|it| it.status.clone());
+            .map(|it| it.status.clone())
+    }
+
+    /// Tells the managers that a running task is about to stop. Returns `false` if it does not run.
+    pub(crate) fn announce_stop(&self, task_id: &str) -> bool {
+        let status = self.status(task_id);
         let Some(mut status) = status.filter(|it| it.state() == v1::TaskState::Running) else {
             return false;
         };

@@ -9,8 +9,8 @@ use std::{path::PathBuf, time::SystemTime};
 use futures_util::{StreamExt as _, stream};
 use skep_model::task::short_name;
 use skep_proto::{
-    skep::{NodeUsage, TaskUsage},
-    v1::TaskState,
+    skep::{NodeUsage, TaskUsage, UsageCounters},
+    v1::{Task, TaskState},
 };
 use tokio::{
     task::spawn_blocking,
@@ -18,7 +18,10 @@ use tokio::{
 };
 
 pub(crate) use self::sample::sample;
-use crate::worker;
+use crate::{
+    executor::{entrance::MainProcess, local::procfs},
+    worker,
+};
 
 /// The time in which executors must name the processes of their tasks. An engine can hang.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,17 +63,7 @@ impl Meter {
                 .into_iter()
                 .flatten()
                 .filter_map(|(task, process)| {
-                    let mut counters = host.counters(&process)?;
-                    let limits = task
-                        .spec()
-                        .resources
-                        .as_ref()
-                        .and_then(|it| it.limits.as_ref());
-                    let limit = limits
-                        .and_then(|it| u64::try_from(it.memory_bytes).ok())
-                        .filter(|it| *it > 0);
-                    counters.memory_limit =
-                        limit.or(machine.map(|it| it.memory_limit)).unwrap_or(0);
+                    let counters = with_limit(host.counters(&process)?, &task);
                     Some(TaskUsage {
                         task_id: task.id.clone(),
                         service_id: task.service_id.clone(),
@@ -91,6 +84,31 @@ impl Meter {
     }
 }
 
+/// Adds the limit of a task to its counters, or else the memory of the machine.
+fn with_limit(counters: UsageCounters, task: &Task) -> UsageCounters {
+    let limits = task
+        .spec()
+        .resources
+        .as_ref()
+        .and_then(|it| it.limits.as_ref());
+    let limit = limits
+        .and_then(|it| u64::try_from(it.memory_bytes).ok())
+        .filter(|it| *it > 0);
+    let memory_limit = limit
+        .or_else(|| Some(procfs::memory().ok()?.mem_total))
+        .unwrap_or(0);
+    UsageCounters {
+        memory_limit,
+        ..counters
+    }
+}
+
+/// Returns the counters of a container, and the number of its processes and threads. Blocks.
+pub(crate) fn of_container(task: &Task, process: &MainProcess) -> Option<(UsageCounters, u64)> {
+    let counters = with_limit(task::Host::default().counters(process)?, task);
+    Some((counters, task::threads(process).unwrap_or(0)))
+}
+
 /// Returns the number after `name` on the first line that begins with it.
 fn field(text: &str, name: &str) -> Option<u64> {
     let mut lines = text.lines().filter_map(|it| it.split_once(' '));
@@ -98,6 +116,6 @@ fn field(text: &str, name: &str) -> Option<u64> {
 }
 
 /// Converts clock ticks to nanoseconds.
-fn nanos(ticks: u64) -> u64 {
+pub(crate) fn nanos(ticks: u64) -> u64 {
     ticks.saturating_mul(1_000_000_000 / rustix::param::clock_ticks_per_second())
 }

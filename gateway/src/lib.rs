@@ -9,7 +9,7 @@
 //!
 //! 1. [`serve`] accepts connections, with limits for their number, their size and their time.
 //! 2. [`Gateway`] checks the version of the API that the path begins with, and finds the handler. Paths that the
-//!    cluster does not need go to the Docker engine of this machine, if there is one.
+//!    cluster does not need go to the Docker engine of this machine. Without one, the node shows its own containers.
 //! 3. [`json`] reads the body. Engines are written in Go, and clients rely on how Go reads JSON. Field names are
 //!    case-insensitive, `null` means absent, and unknown fields are ignored.
 //! 4. [`api`] contains the types that the body consists of. They have exactly the fields that an engine
@@ -45,7 +45,9 @@ mod unread;
 
 pub use error::Error;
 pub use gateway::Gateway;
-pub use local::{Change, Found, Join, LocalNode, Member, NodeVolumes, Reach, State};
+pub use local::{
+    Change, Found, Join, LocalNode, Member, NodeContainers, NodeVolumes, Reach, State,
+};
 pub use server::{Listener, TlsConfig, serve};
 pub use shared::Config;
 pub use skep_client::Access;

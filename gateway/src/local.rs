@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
+use futures_util::{future::BoxFuture, stream::BoxStream};
 use http::StatusCode;
-use skep_model::volume::NodeVolume;
-use skep_proto::v1::{Peer, node_spec::Availability};
+use skep_model::{node_container::NodeContainer, volume::NodeVolume};
+use skep_proto::{
+    skep::{ExecRequest, UsageCounters},
+    v1::{LogMessage, LogSubscriptionOptions, Peer, node_spec::Availability},
+};
 use tonic::Status;
 
 use crate::{error::Error, json::Hidden};
@@ -55,6 +58,38 @@ pub trait LocalNode: Send + Sync {
     fn volumes(&self) -> Option<Arc<dyn NodeVolumes>> {
         None
     }
+
+    /// Returns the containers of the node, while it runs them without an engine.
+    fn containers(&self) -> Option<Arc<dyn NodeContainers>> {
+        None
+    }
+}
+
+/// The containers of a node. Each is named by the ID of its task.
+#[tonic::async_trait]
+pub trait NodeContainers: Send + Sync {
+    /// Returns all containers, also those that have ended.
+    async fn list(&self) -> Vec<NodeContainer>;
+
+    /// Returns the log of a container.
+    async fn logs(
+        &self,
+        task_id: &str,
+        options: LogSubscriptionOptions,
+    ) -> Result<BoxStream<'static, Result<LogMessage, Status>>, Status>;
+
+    /// Returns the counters of a running container, and the number of its processes and threads.
+    async fn usage(&self, task_id: &str) -> Option<(UsageCounters, u64)>;
+
+    /// Starts a command in a container.
+    async fn exec(
+        &self,
+        task_id: &str,
+        request: ExecRequest,
+    ) -> Result<skep_access::Stream, Status>;
+
+    /// Returns the images of the node.
+    fn images(&self) -> skep_images::Store;
 }
 
 /// The named volumes of a node.

@@ -48,6 +48,15 @@ pub fn text(status: StatusCode, text: impl Into<Body>) -> Response {
     response
 }
 
+/// Creates a response whose body arrives bit by bit.
+pub fn streamed(content_type: &'static str, body: Body) -> Response {
+    let mut response = Response::new(body);
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
 /// Creates a response without a body.
 pub fn empty(status: StatusCode) -> Response {
     let mut response = Response::new(Body::empty());

@@ -1,6 +1,7 @@
 //! The routes of the API. There is one module for each object.
 
 mod configs;
+mod containers;
 mod disk_usage;
 mod distribution;
 mod events;
@@ -29,6 +30,7 @@ use axum::{
 use http::StatusCode;
 use tokio::{sync::Semaphore, time::timeout};
 
+pub(crate) use self::containers::Execs;
 use crate::{error::Error, shared::Shared, unread};
 
 /// The time limit for a request that concerns the cluster, until its response begins. It includes sending the body and
@@ -66,6 +68,7 @@ pub fn router(shared: Arc<Shared>) -> Router {
         .route("/system/df", get(disk_usage::show))
         .route("/events", get(events::stream))
         .route("/distribution/{*path}", get(distribution::inspect))
+        .route("/auth", post(distribution::log_in))
         .route("/swarm", get(swarm::inspect))
         .route("/swarm/init", post(swarm::init))
         .route("/swarm/join", post(swarm::join))
@@ -121,13 +124,20 @@ pub fn router(shared: Arc<Shared>) -> Router {
         .with_state(shared)
 }
 
-/// Sends a request that no handler serves to the engine.
+/// Sends a request that no handler serves to the engine, or to the node's own containers.
 async fn forward(State(shared): State<Arc<Shared>>, request: Request) -> Response {
-    shared
-        .engine
-        .forward(request)
-        .await
-        .unwrap_or_else(Error::into_response)
+    let answer = match shared.containers().await {
+        Some(node) => timeout(TIMEOUT, containers::answer(&shared, node, request))
+            .await
+            .unwrap_or_else(|_| {
+                Err(Error::new(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    format!("the node did not answer within {TIMEOUT:?}"),
+                ))
+            }),
+        None => shared.engine.forward(request).await,
+    };
+    answer.unwrap_or_else(Error::into_response)
 }
 
 /// Applies the request timeout and the shared memory budget.

@@ -12,7 +12,8 @@ use tokio::{
 use crate::{
     engine::Engine,
     error::Error,
-    local::{Change, LocalNode, NodeVolumes, State},
+    local::{Change, LocalNode, NodeContainers, NodeVolumes, State},
+    routes::Execs,
 };
 
 /// The time that a request waits for a manager that is starting. Engines give up after the same time.
@@ -57,6 +58,8 @@ pub struct Shared {
     access: Access,
     /// The engine for requests that do not concern the cluster.
     pub engine: Engine,
+    /// The commands in containers, if there is no engine.
+    pub execs: Execs,
     /// How registries are reached if there is no engine.
     pub registries: skep_images::Settings,
     /// The version of the daemon, for people.
@@ -75,6 +78,7 @@ impl Shared {
             node: config.node,
             access: config.access,
             engine,
+            execs: Execs::default(),
             registries: config.registries,
             version: config.version,
         }
@@ -93,6 +97,16 @@ impl Shared {
             .await
             .is_none()
             .then_some(volumes)
+    }
+
+    /// Like [`Self::volumes`], for the containers.
+    pub async fn containers(&self) -> Option<Arc<dyn NodeContainers>> {
+        let containers = self.node.containers().filter(|_| self.access.is_full())?;
+        self.engine
+            .open("/_ping")
+            .await
+            .is_none()
+            .then_some(containers)
     }
 
     /// Returns an error unless clients may do everything.

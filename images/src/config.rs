@@ -29,6 +29,8 @@ pub struct ImageConfig {
     pub os: String,
     /// The processor architecture in Go's names, such as `amd64`.
     pub architecture: String,
+    /// The time of the build in the format of RFC 3339. It can be empty.
+    pub created: String,
 }
 
 /// The health check of an image. `None` means that the image does not set the value.

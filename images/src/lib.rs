@@ -56,7 +56,7 @@ pub mod volume;
 pub use config::{HealthCheck, ImageConfig};
 pub use error::Error;
 pub use login::Credentials;
-pub use lookup::{Published, look_up};
+pub use lookup::{Published, check_login, look_up};
 pub use platform::Platform;
 pub use store::{Image, Limits, Removed, Root, Settings, Store, Summary};
 pub use tree::copy_tree;

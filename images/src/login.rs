@@ -42,7 +42,7 @@ impl Credentials {
         })
     }
 
-    fn from_json(text: &[u8]) -> Self {
+    pub(crate) fn from_json(text: &[u8]) -> Self {
         #[derive(Default, Deserialize)]
         #[serde(default)]
         struct Auth {

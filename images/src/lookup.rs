@@ -1,4 +1,4 @@
-//! Asks a registry about an image without pulling it.
+//! Asks a registry about an image or a login, without pulling anything.
 
 use std::sync::Arc;
 
@@ -41,6 +41,33 @@ pub async fn look_up(
         read(registry, named.version())
     });
     Box::pin(found).await.map_err(|error| error.of(reference))
+}
+
+/// Checks a login, as `docker login` does. `login` is Docker's JSON, with the credentials and the registry.
+///
+/// # Errors
+/// Fails if the address or a setting is invalid, or the registry does not answer or refuses the login.
+pub async fn check_login(login: &[u8], settings: &Settings) -> Result<(), Error> {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Target {
+        serveraddress: String,
+    }
+    // The error could contain a secret.
+    let target: Target = crate::json::from_slice(login)
+        .map_err(|_| Error::Invalid("the login cannot be read".to_owned()))?;
+    let address = target
+        .serveraddress
+        .rsplit("://")
+        .next()
+        .unwrap_or_default();
+    let name = match address.split('/').next().unwrap_or_default() {
+        "" | "index.docker.io" | "registry-1.docker.io" => skep_model::image::DOCKER_HUB,
+        name => name,
+    };
+    let settings = settings.clone();
+    let registries = run(move || Registries::new(&settings)).await?;
+    Box::pin(registries.check_login(name, Credentials::from_json(login))).await
 }
 
 async fn read(registry: Arc<Registry>, version: &str) -> Result<Published, Error> {

@@ -136,6 +136,7 @@ pub(crate) fn parse_config(
         labels: run.labels,
         os: raw.os,
         architecture: raw.architecture,
+        created: raw.created.as_str().unwrap_or_default().to_owned(),
     };
     Ok((config, layers))
 }
@@ -146,6 +147,8 @@ struct RawConfig {
     architecture: String,
     #[serde(default)]
     os: String,
+    #[serde(default)]
+    created: serde_json::Value,
     #[serde(default)]
     config: RawRun,
     rootfs: RawLayers,

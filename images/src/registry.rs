@@ -228,7 +228,11 @@ impl Registry {
                 _,
             ) => {
                 let scope = Some(scope).filter(|scope| has_scope && !scope.is_empty());
-                let scope = scope.unwrap_or_else(|| format!("repository:{}:pull", self.repository));
+                let scope = scope.unwrap_or_else(|| match self.repository.as_str() {
+                    // A login alone is for no repository.
+                    "" => String::new(),
+                    name => format!("repository:{name}:pull"),
+                });
                 format!("Bearer {}", self.token(&realm, &service, &scope).await?)
             }
             (Challenge::Basic, Credentials::Password { user, password }) => {

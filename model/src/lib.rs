@@ -14,6 +14,7 @@ pub mod image;
 pub mod labels;
 pub mod login;
 pub mod node;
+pub mod node_container;
 pub mod overlay;
 pub mod placement;
 pub mod resource;

@@ -33,6 +33,7 @@ pub struct Observer {
     pub(crate) tls: Tls,
     pub(crate) agent: skep_agent::Observer,
     pub(crate) volumes: Option<skep_agent::volumes::Volumes>,
+    pub(crate) containers: Option<skep_agent::Containers>,
     /// The newest message of the managers.
     pub(crate) session: watch::Receiver<Option<Arc<SessionMessage>>>,
     /// `None` while the node is a worker.

@@ -152,6 +152,7 @@ impl Node {
             tls: self.tls.clone(),
             agent: self.agent.observer(),
             volumes: self.agent.volumes(),
+            containers: self.agent.containers(),
             session: self.agent.session(),
             manager: self.supervisor.observe(),
         }

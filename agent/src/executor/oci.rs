@@ -178,7 +178,7 @@ pub fn check() -> Result<(), String> {
 }
 
 /// Whether a task runs as a process of the host.
-fn is_process(task: &v1::Task) -> bool {
+pub(crate) fn is_process(task: &v1::Task) -> bool {
     match &task.spec().runtime {
         Some(task_spec::Runtime::Container(spec)) => {
             spec.image.is_empty() || spec.image == executor::PROCESS_IMAGE
@@ -187,7 +187,17 @@ fn is_process(task: &v1::Task) -> bool {
     }
 }
 
+/// Returns the address of a running container on the bridge.
+pub(crate) fn bridge_address(state_dir: &Path, task_id: &str) -> Option<std::net::Ipv4Addr> {
+    let bundle = run_dir::run_dir(state_dir).join(task_id);
+    Some(skep_network::bridge::Connection::load(&bundle)?.address)
+}
+
 impl Executor for OciExecutor {
+    fn images(&self) -> Option<Store> {
+        Some(self.host.images.clone())
+    }
+
     fn describe(&self, description: &mut v1::NodeDescription) {
         let plugin = |kind: &str, name: &str| v1::PluginDescription {
             r#type: kind.to_owned(),

@@ -81,6 +81,22 @@ fn directory(root: &Path, groups: &str, controller: &str, id: &str) -> Option<Pa
     )
 }
 
+/// Returns the number of processes and threads in a container.
+pub(super) fn threads(process: &MainProcess) -> Option<u64> {
+    let (groups, id) = (
+        fs::read_to_string(process.path("cgroup")).ok()?,
+        process.container.as_ref()?,
+    );
+    let dir = ["pids", ""]
+        .iter()
+        .find_map(|it| directory(Path::new(CGROUPS), &groups, it, id))?;
+    fs::read_to_string(dir.join("pids.current"))
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
+}
+
 /// Reads the counters that `docker stats` shows.
 fn of_groups(root: &Path, groups: &str, id: &str) -> Option<UsageCounters> {
     let read = |controller, file| {

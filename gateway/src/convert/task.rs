@@ -8,6 +8,22 @@ use skep_proto::v1::{
 use super::{Invalid, container, network, values, words};
 use crate::api;
 
+/// Returns the ID that the container of a task has in this API, if no engine runs it. Nodes name it by the ID of the
+/// task, but `docker inspect` must find the task under that.
+pub fn container_id(task_id: &str) -> String {
+    let digest = ring::digest::digest(&ring::digest::SHA256, task_id.as_bytes());
+    digest
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
+}
+
+fn is_container(task: &v1::Task) -> bool {
+    let spec = skep_model::service::container(task.spec());
+    spec.is_some_and(|it| !["", skep_model::executor::PROCESS_IMAGE].contains(&it.image.as_str()))
+}
+
 /// The runtime that engines use for plugins, and the type of its payload.
 const PLUGIN: &str = "plugin";
 const PLUGIN_URL: &str = "types.docker.com/RuntimePlugin";
@@ -60,7 +76,10 @@ pub fn to_json(task: &v1::Task) -> api::Task {
             err: status.err.clone(),
             container_status: container.map(|RuntimeStatus::Container(container)| {
                 api::ContainerStatus {
-                    container_id: container.container_id.clone(),
+                    container_id: match container.container_id == task.id && is_container(task) {
+                        true => container_id(&task.id),
+                        false => container.container_id.clone(),
+                    },
                     pid: container.pid.into(),
                     exit_code: container.exit_code.into(),
                 }

@@ -78,6 +78,16 @@ impl Filters {
         labels.collect()
     }
 
+    /// Whether these labels have each value of the filter `label`, which is `key` or `key=value`.
+    pub fn has_labels(&self, labels: &Map) -> bool {
+        self.values("label")
+            .iter()
+            .all(|label| match label.split_once('=') {
+                None => labels.contains_key(label),
+                Some((key, value)) => labels.get(key).is_some_and(|it| it == value),
+            })
+    }
+
     /// Whether `value` is among the values of a filter, or the filter is not set.
     pub fn pass(&self, name: &str, value: &str) -> bool {
         let values = self.values(name);

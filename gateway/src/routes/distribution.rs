@@ -1,4 +1,4 @@
-//! The digests of images. Clients add them to services, so that all nodes run the same image even if its tag moves.
+//! Logins at registries, and the digests of images. Clients add those to services, so that all nodes run the same image even if its tag moves.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use axum::{
     response::Response,
 };
 use http::StatusCode;
-use skep_images::{Credentials, look_up};
+use skep_images::{Credentials, check_login, look_up};
 use skep_model::executor::PROCESS_IMAGE;
 
 use super::services::registry_auth;
@@ -41,6 +41,25 @@ pub async fn inspect(
         "Platforms": found.platforms,
     });
     Ok(json(StatusCode::OK, &answer))
+}
+
+/// Answers `POST /auth`. It only checks a login; the client stores it.
+pub async fn log_in(
+    State(shared): State<Arc<Shared>>,
+    request: Request,
+) -> Result<Response, Error> {
+    if shared.check_full().is_err() || shared.engine.open("/_ping").await.is_some() {
+        return shared.engine.forward(request).await;
+    }
+    let (parts, body) = request.into_parts();
+    let login = crate::request::read(&parts.headers, body).await?;
+    check_login(&login, &shared.registries)
+        .await
+        .map_err(refusal)?;
+    Ok(json(
+        StatusCode::OK,
+        &serde_json::json!({"Status": "Login Succeeded", "IdentityToken": ""}),
+    ))
 }
 
 fn refusal(error: skep_images::Error) -> Error {

@@ -1,7 +1,8 @@
-//! Events: the changes of the cluster, and those of the engine if there is one.
+//! Events: the changes of the cluster, and those of the engine or of the containers of the node.
 //!
 //! If changes were lost, the gateway aborts the connection, so that the client notices the gap.
 
+mod containers;
 mod engine;
 mod message;
 mod properties;
@@ -10,7 +11,7 @@ use std::{io, sync::Arc};
 
 use axum::{body::Body, extract::State, response::Response};
 use bytes::Bytes;
-use http::{HeaderValue, StatusCode, Uri, header::CONTENT_TYPE, uri::PathAndQuery};
+use http::{Uri, uri::PathAndQuery};
 use skep_client::{
     Error as ClientError,
     events::{Events, Period},
@@ -23,7 +24,7 @@ use super::logs::time;
 use crate::{
     error::Error,
     request::{Filters, Query},
-    response::empty,
+    response::streamed,
     shared::Shared,
 };
 
@@ -45,11 +46,16 @@ pub async fn stream(
     let filters = query.filters(&message::FILTERS)?;
     let path = uri.path_and_query().map_or("/events", PathAndQuery::as_str);
     let engine = shared.engine.open(path).await;
+    let mut local = None;
+    if let Some(node) = shared.containers().await {
+        let mut watcher = containers::Watcher::default();
+        local = Some((watcher.look(&*node).await, watcher, node));
+    }
     // Open the watch before the response begins, so that a failure can set the HTTP status.
     let changes = match shared.client().await {
         Ok(client) => Some(Events::start(client, &KINDS, period).await?),
-        // A worker can still serve the events of its engine.
-        Err(_) if engine.is_some() => None,
+        // A worker can still serve the events of its containers.
+        Err(_) if engine.is_some() || local.is_some() => None,
         Err(error) => return Err(error),
     };
     let (sender, mut events) = mpsc::channel(QUEUE);
@@ -61,6 +67,9 @@ pub async fn stream(
             }
         };
         let engine = async {
+            if let Some((past, watcher, node)) = local {
+                watcher.send(&*node, past, &period, &filters, &sender).await;
+            }
             match engine {
                 Some(body) => engine::relay(body, period.until.is_some(), &sender).await,
                 None => Ok(()),
@@ -76,11 +85,7 @@ pub async fn stream(
         }
     });
     let body = futures_util::stream::poll_fn(move |context| events.poll_recv(context));
-    let mut response = empty(StatusCode::OK);
-    *response.body_mut() = Body::from_stream(body);
-    let json = HeaderValue::from_static("application/json");
-    response.headers_mut().insert(CONTENT_TYPE, json);
-    Ok(response)
+    Ok(streamed("application/json", Body::from_stream(body)))
 }
 
 /// Reads the time range that a client asks for.

@@ -1,4 +1,4 @@
-//! The logs of services and tasks.
+//! The logs of services, tasks and containers.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -9,7 +9,6 @@ use axum::{
 };
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
-use http::{HeaderValue, StatusCode, header::CONTENT_TYPE};
 use jiff::Timestamp;
 use skep_client::{LogReader, lookup};
 use skep_proto::v1::{
@@ -17,7 +16,10 @@ use skep_proto::v1::{
 };
 use tonic::Status;
 
-use crate::{error::Error, request::Query, response::empty, shared::Shared};
+use super::containers::Container;
+use crate::{
+    error::Error, local::NodeContainers, request::Query, response::streamed, shared::Shared,
+};
 
 /// The number of the stream for errors of the server itself. Clients print them and end with an error.
 const SYSTEM_ERROR: u8 = 3;
@@ -66,11 +68,7 @@ async fn answer(
     spec: &TaskSpec,
 ) -> Result<Response, Error> {
     let is_terminal = matches!(&spec.runtime, Some(Runtime::Container(container)) if container.tty);
-    let format = Format {
-        timestamps: query.flag("timestamps"),
-        details: query.flag("details"),
-        is_terminal,
-    };
+    let format = Format::new(query, is_terminal);
     let options = options(query)?;
     let mut reader = LogReader::new(shared.client().await?, selector);
     reader.subscribe(options).await?;
@@ -87,14 +85,42 @@ async fn answer(
         };
         stream::iter(frames.into_iter().map(Ok::<_, std::convert::Infallible>))
     });
-    let mut response = empty(StatusCode::OK);
-    *response.body_mut() = Body::from_stream(frames);
-    let content_type = HeaderValue::from_static(match is_terminal {
-        true => "application/vnd.docker.raw-stream",
-        false => "application/vnd.docker.multiplexed-stream",
-    });
-    response.headers_mut().insert(CONTENT_TYPE, content_type);
-    Ok(response)
+    Ok(format.response(Body::from_stream(frames)))
+}
+
+/// Answers `GET /containers/{id}/logs` on a node without an engine.
+pub async fn of_container(
+    node: &dyn NodeContainers,
+    container: &Container,
+    query: &Query,
+) -> Result<Response, Error> {
+    let (format, mut options) = (Format::new(query, container.spec.tty), options(query)?);
+    let until = match query.get("until") {
+        "" | "0" => Timestamp::MAX,
+        until => time(until)
+            .ok_or_else(|| Error::invalid(format!("invalid value for until: {until:?}")))?,
+    };
+    options.follow &= until > Timestamp::now();
+    let end = match options.follow {
+        true => Timestamp::now().duration_until(until).unsigned_abs(),
+        false => std::time::Duration::MAX,
+    };
+    let messages = node.logs(&container.local.task.id, options).await;
+    let messages = messages.map_err(|status| Error::unimplemented(status.message()))?;
+    let is_wanted = move |it: &LogMessage| {
+        it.timestamp.is_none_or(|it| {
+            (it.seconds, it.nanos) <= (until.as_second(), until.subsec_nanosecond())
+        })
+    };
+    let frames = messages
+        .take_while(move |it| std::future::ready(it.iter().all(is_wanted)))
+        .take_until(tokio::time::sleep(end))
+        .map(move |it| {
+            Ok::<_, std::convert::Infallible>(
+                it.map_or_else(|it| format.error(&it), |it| format.frame(&it)),
+            )
+        });
+    Ok(format.response(Body::from_stream(frames)))
 }
 
 fn options(query: &Query) -> Result<LogSubscriptionOptions, Error> {
@@ -149,6 +175,22 @@ pub(super) fn time(text: &str) -> Option<Timestamp> {
 }
 
 impl Format {
+    fn new(query: &Query, is_terminal: bool) -> Self {
+        Self {
+            timestamps: query.flag("timestamps"),
+            details: query.flag("details"),
+            is_terminal,
+        }
+    }
+
+    fn response(self, frames: Body) -> Response {
+        let content_type = match self.is_terminal {
+            true => "application/vnd.docker.raw-stream",
+            false => "application/vnd.docker.multiplexed-stream",
+        };
+        streamed(content_type, frames)
+    }
+
     /// Returns a message as the client reads it. A piece of a line gets no newline, as on an engine.
     fn frame(self, message: &LogMessage) -> Bytes {
         let mut line = Vec::with_capacity(message.data.len() + 256);
@@ -183,7 +225,7 @@ impl Format {
 }
 
 /// Prefixes a line with a frame header: the stream number, three zero bytes, and the big-endian length.
-fn framed(stream: u8, line: &[u8]) -> Bytes {
+pub(super) fn framed(stream: u8, line: &[u8]) -> Bytes {
     let mut frame = BytesMut::with_capacity(8 + line.len());
     frame.put_u32(u32::from(stream) << 24);
     frame.put_u32(u32::try_from(line.len()).unwrap_or(u32::MAX));
@@ -199,6 +241,8 @@ fn details(message: &LogMessage) -> String {
         ("com.docker.swarm.service.id", &*from.service_id),
         ("com.docker.swarm.task.id", &*from.task_id),
     ];
+    // The log of a container names no origin.
+    details.retain(|_| message.context.is_some());
     details.extend(message.attrs.iter().map(|attr| (&*attr.key, &*attr.value)));
     details.sort_unstable();
     let escape = |text: &str| -> String {

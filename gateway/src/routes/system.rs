@@ -7,6 +7,7 @@ use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 use skep_proto::v1::{Cluster, ListClustersRequest, ListNodesRequest, Node};
 
+use super::containers::Phase;
 use crate::{
     convert,
     error::{Error, LOCKED},
@@ -94,6 +95,21 @@ pub async fn info(State(shared): State<Arc<Shared>>) -> Response {
             _ => serde_json::Map::new(),
         },
     };
+    if let Some(node) = shared.containers().await {
+        let phases: Vec<_> = node.list().await.iter().map(Phase::of).collect();
+        let running = phases
+            .iter()
+            .filter(|it| matches!(it, Phase::Starting | Phase::Running))
+            .count();
+        let images = node.images().list().await.map_or(0, |it| it.len());
+        let counts = [
+            ("Containers", phases.len()),
+            ("ContainersRunning", running),
+            ("ContainersStopped", phases.len() - running),
+            ("Images", images),
+        ];
+        info.extend(counts.map(|(name, count)| (name.to_owned(), count.into())));
+    }
     info.insert("Swarm".to_owned(), swarm);
     respond(StatusCode::OK, &info)
 }
@@ -102,13 +118,30 @@ pub async fn info(State(shared): State<Arc<Shared>>) -> Response {
 fn without_engine(shared: &Shared, node: Option<&Node>) -> Value {
     let description = node.and_then(|node| node.description.clone());
     let description = description.unwrap_or_default();
-    let resources = description.resources.unwrap_or_default();
+    // A worker cannot read its node object.
+    let resources = description
+        .resources
+        .map(|it| (it.nano_cpus / 1_000_000_000, it.memory_bytes));
+    let (cpus, memory) = resources.unwrap_or_else(|| {
+        let (cpus, system) = (
+            std::thread::available_parallelism(),
+            rustix::system::sysinfo(),
+        );
+        (
+            cpus.map_or(0, |it| it.get() as i64),
+            system.totalram as i64 * i64::from(system.mem_unit),
+        )
+    });
+    let id = match shared.state() {
+        local::State::Member(member) => member.id,
+        _ => String::new(),
+    };
     let hostname = match description.hostname {
         none if none.is_empty() => kernel("hostname"),
         name => name,
     };
     json!({
-        "ID": node.map_or("", |node| &node.id),
+        "ID": id,
         "Name": hostname,
         "Containers": 0,
         "ContainersRunning": 0,
@@ -116,8 +149,8 @@ fn without_engine(shared: &Shared, node: Option<&Node>) -> Value {
         "ContainersStopped": 0,
         "Images": 0,
         "Debug": false,
-        "NCPU": resources.nano_cpus / 1_000_000_000,
-        "MemTotal": resources.memory_bytes,
+        "NCPU": cpus,
+        "MemTotal": memory,
         "OSType": consts::OS,
         "Architecture": consts::ARCH,
         "KernelVersion": kernel("osrelease"),

@@ -51,6 +51,27 @@ impl Registries {
         Ok(self)
     }
 
+    /// Checks exactly this login at a registry. Mirrors and the node's own logins do not count.
+    pub(crate) async fn check_login(
+        &self,
+        name: &str,
+        credentials: Credentials,
+    ) -> Result<(), Error> {
+        let transport = Arc::new(self.transport(Endpoint::of(name)?).await?);
+        let registry = Registry::open(
+            transport,
+            String::new(),
+            credentials,
+            Arc::clone(&self.pauses),
+        )
+        .await?;
+        let request = registry.transport.client.get(registry.root.clone());
+        registry
+            .get(request.timeout(super::SHORT_TIMEOUT))
+            .await
+            .map(drop)
+    }
+
     /// Runs an operation with each mirror of an image and then with its registry, until it succeeds.
     pub(crate) async fn ask<T, F: Future<Output = Result<T, Error>>>(
         &self,

@@ -263,6 +263,7 @@ fn config(image: &Value) -> ImageConfig {
         labels: map(&run["Labels"]),
         os: text(&image["Os"]),
         architecture: text(&image["Architecture"]),
+        created: text(&image["Created"]).replace("0001-01-01T00:00:00Z", ""),
     }
 }
 

@@ -50,7 +50,8 @@ pub struct Request {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Connection {
     pub(super) bridge: String,
-    pub(super) address: Ipv4Addr,
+    /// The address on the bridge.
+    pub address: Ipv4Addr,
     /// The published ports with their chosen numbers.
     pub ports: Vec<Port>,
     #[serde(default)]

@@ -1,11 +1,15 @@
-//! The interface through which the Docker API reads and changes the membership and the volumes of this node.
+//! The interface through which the Docker API reads and changes the membership, the volumes and the containers of this node.
 
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
+use futures_util::{future::BoxFuture, stream::BoxStream};
 use http::StatusCode;
-use skep_gateway::{Change, Error, Member, NodeVolumes, State};
-use skep_model::volume::NodeVolume;
+use skep_gateway::{Change, Error, Member, NodeContainers, NodeVolumes, State};
+use skep_model::{node_container::NodeContainer, volume::NodeVolume};
+use skep_proto::{
+    skep::{ExecRequest, UsageCounters},
+    v1::{LogMessage, LogSubscriptionOptions},
+};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
@@ -59,6 +63,46 @@ impl skep_gateway::LocalNode for LocalNode {
             Status::Member(observer) => Some(Arc::new(Volumes(observer.volumes.clone()?))),
             _ => None,
         }
+    }
+
+    fn containers(&self) -> Option<Arc<dyn NodeContainers>> {
+        match &*self.status.borrow() {
+            Status::Member(observer) => Some(Arc::new(Containers(observer.containers.clone()?))),
+            _ => None,
+        }
+    }
+}
+
+struct Containers(skep_agent::Containers);
+
+#[tonic::async_trait]
+impl NodeContainers for Containers {
+    async fn list(&self) -> Vec<NodeContainer> {
+        self.0.list().await
+    }
+
+    async fn logs(
+        &self,
+        task_id: &str,
+        options: LogSubscriptionOptions,
+    ) -> Result<BoxStream<'static, Result<LogMessage, tonic::Status>>, tonic::Status> {
+        self.0.logs(task_id, options).await
+    }
+
+    async fn usage(&self, task_id: &str) -> Option<(UsageCounters, u64)> {
+        self.0.usage(task_id).await
+    }
+
+    async fn exec(
+        &self,
+        task_id: &str,
+        request: ExecRequest,
+    ) -> Result<skep_access::Stream, tonic::Status> {
+        self.0.exec(task_id, request).await
+    }
+
+    fn images(&self) -> skep_images::Store {
+        self.0.images.clone()
     }
 }
 

@@ -5,7 +5,7 @@ use skep_client::events::Event;
 use skep_model::task::slot_name;
 use skep_proto::v1::{Annotations, object::Object as Kind};
 
-use crate::{api::Map, request::Filters};
+use crate::{api::Map, request::Filters, routes::containers::Container};
 
 /// The supported event filters. A filter such as `service` matches the IDs and names of objects of that type.
 pub const FILTERS: [&str; 14] = [
@@ -43,6 +43,9 @@ const KINDS: [&str; 10] = [
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Message {
+    /// The old names of three fields. Clients before version 1.52 of the API may rely on them.
+    #[serde(flatten)]
+    legacy: Map,
     r#type: &'static str,
     action: &'static str,
     actor: Actor,
@@ -79,6 +82,7 @@ impl Message {
             attributes.retain(|_, value| !value.is_empty());
         }
         Self {
+            legacy: Map::new(),
             r#type: event.kind,
             action: event.action,
             actor: Actor {
@@ -92,6 +96,41 @@ impl Message {
         }
     }
 
+    /// Returns an event of a container on this node.
+    pub fn of_container(
+        container: &Container,
+        action: &'static str,
+        time: jiff::Timestamp,
+    ) -> Self {
+        let owned = |(key, value): (&str, &str)| (key.to_owned(), value.to_owned());
+        let (image, mut attributes) = (container.spec.image.as_str(), container.labels.clone());
+        attributes.extend([("name", &*container.name), ("image", image)].map(owned));
+        // The code of a container that was removed while it ran is not known.
+        if action == "die" && !container.is_running() {
+            attributes.insert("exitCode".to_owned(), container.exit_code().to_string());
+        }
+        Self {
+            legacy: [("status", action), ("id", &container.id), ("from", image)]
+                .map(owned)
+                .into(),
+            r#type: "container",
+            action,
+            actor: Actor {
+                id: container.id.clone(),
+                attributes,
+            },
+            scope: "local",
+            seconds: time.as_second(),
+            nanos: time.as_nanosecond().try_into().unwrap_or_default(),
+            labels: container.labels.clone(),
+        }
+    }
+
+    /// Returns the time in nanoseconds since 1970.
+    pub fn nanos(&self) -> i64 {
+        self.nanos
+    }
+
     /// Whether the client wants this event.
     pub fn passes(&self, filters: &Filters) -> bool {
         let name = self.actor.attributes.get("name");
@@ -101,16 +140,22 @@ impl Message {
                     || name.is_some_and(|name| name.starts_with(wanted.as_str())))
         };
         let mut objects = KINDS.iter().map(|kind| (*kind, filters.values(kind)));
-        let has_label = |label: &String| match label.split_once('=') {
-            None => self.labels.contains_key(label),
-            Some((key, value)) => self.labels.get(key).is_some_and(|it| it == value),
+        let has_image = |wanted: &String| {
+            let rest = self
+                .legacy
+                .get("from")
+                .and_then(|it| it.strip_prefix(wanted.as_str()));
+            rest.is_some_and(|it| it.is_empty() || it.starts_with([':', '@']))
         };
         filters.pass("type", self.r#type)
-            && filters.pass("event", self.action)
+            && (filters.pass("event", self.action)
+                || filters.pass("event", self.action.split(':').next().unwrap_or_default()))
             && filters.pass("scope", self.scope)
-            && filters.values("label").iter().all(has_label)
+            && filters.has_labels(&self.labels)
             && objects.all(|(kind, wanted)| {
-                wanted.is_empty() || kind == self.r#type && wanted.iter().any(is_named)
+                wanted.is_empty()
+                    || kind == self.r#type && wanted.iter().any(is_named)
+                    || kind == "image" && wanted.iter().any(has_image)
             })
     }
 }
