@@ -11,7 +11,7 @@ import statistics
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from cluster import PROBE_IMAGE, Cluster, Node
@@ -109,14 +109,14 @@ def measure(bed: Bed, rounds: int) -> Iterator[tuple[str, float]]:
     yield "missed heartbeats", (manager.directory / "swarmd.log").read_text().count("no heartbeat in time")
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+def report(description: str, run: Callable[[Bed, int], Iterator[tuple[str, float]]]) -> None:
+    parser = argparse.ArgumentParser(description=description)
     parser.add_argument("programs", type=Path, help="directory with optimised builds of swarmd and swarmctl")
     parser.add_argument("--rounds", type=int, default=3)
     arguments = parser.parse_args()
     results: dict[str, list[float]] = defaultdict(list)
     with Bed(arguments.programs) as bed:
-        for what, value in measure(bed, arguments.rounds):
+        for what, value in run(bed, arguments.rounds):
             print(what, value, file=sys.stderr)
             results[what].append(value)
     print("| measurement | median | range |\n|---|---|---|")
@@ -125,4 +125,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    report(__doc__, measure)
