@@ -37,7 +37,7 @@ pub(crate) mod container;
 pub mod docker;
 pub(crate) mod entrance;
 pub(crate) mod local;
-mod memory_dir;
+pub(crate) mod memory_dir;
 pub mod null;
 pub mod oci;
 pub mod process;

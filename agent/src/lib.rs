@@ -50,6 +50,7 @@ mod reporter;
 mod session;
 pub mod survivors;
 mod task;
+pub mod task_sockets;
 mod task_store;
 #[doc(hidden)]
 pub mod testing;

@@ -82,6 +82,8 @@ pub struct Engine {
     socket: Option<PathBuf>,
     /// The answer if there is no engine.
     absence: &'static str,
+    /// Whether clients may only look at containers and images.
+    pub is_read_only: bool,
     /// The newest version of the API that the engine supports, or 0 while that is not known.
     version: AtomicU32,
 }
@@ -110,6 +112,7 @@ impl Engine {
         Self {
             socket,
             absence: NO_ENGINE,
+            is_read_only: false,
             version: AtomicU32::new(0),
         }
     }
@@ -119,6 +122,35 @@ impl Engine {
         Self {
             absence: FORBIDDEN,
             ..Self::new(None)
+        }
+    }
+
+    /// Creates a handle for clients that may only look.
+    pub fn read_only(socket: Option<PathBuf>) -> Self {
+        Self {
+            is_read_only: true,
+            ..Self::new(socket)
+        }
+    }
+
+    /// Refuses a request that a read-only client may not make. Some GET requests read the files of a container, with
+    /// its secrets, or write to its input.
+    pub fn check(&self, request: &Request) -> Result<(), Error> {
+        let parts: Vec<_> = request.uri().path().split('/').skip(1).collect();
+        let only_looks = matches!(
+            parts[..],
+            ["containers" | "images", "json"]
+                | ["containers", _, "json" | "logs" | "stats"]
+                | ["images", .., "json"]
+        );
+        // An engine decodes a path before it chooses its route.
+        let is_plain = !request.uri().path().contains('%');
+        match !self.is_read_only || (request.method() == Method::GET && only_looks && is_plain) {
+            true => Ok(()),
+            false => Err(Error::new(
+                StatusCode::FORBIDDEN,
+                "this socket is read-only",
+            )),
         }
     }
 
@@ -177,11 +209,13 @@ impl Engine {
     /// # Errors
     /// Fails if the engine does not serve such a path, if there is no engine, or if it does not answer.
     pub async fn forward(&self, mut request: Request) -> Result<Response, Error> {
-        if self.socket.is_none() {
+        let allowed = self.check(&request);
+        if self.socket.is_none() || allowed.is_err() {
             // Otherwise the client may fail to send the body, and never read the refusal.
             let body = Limited::new(std::mem::take(request.body_mut()), MAX_REFUSED_BYTES);
             let _ = timeout(CALL_TIMEOUT, body.collect()).await;
         }
+        allowed?;
         let path = request.uri().path();
         let first = path.split('/').nth(1).unwrap_or_default();
         if !ENGINE_PATHS.contains(&first) || !is_clean(path) {

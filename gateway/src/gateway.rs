@@ -40,12 +40,22 @@ pub struct Gateway {
 impl Gateway {
     /// Creates a gateway. It connects to the manager when the first request comes.
     pub fn new(config: Config) -> Self {
+        Self::create(config, false)
+    }
+
+    /// Creates a gateway that changes nothing. Unlike other limited ones, it also shows the containers of its node.
+    pub fn for_monitoring(mut config: Config) -> Self {
+        config.access.is_read_only = true;
+        Self::create(config, true)
+    }
+
+    fn create(config: Config, shows_containers: bool) -> Self {
         let server = format!("Skep/{} ({})", config.version, std::env::consts::OS);
         Self {
             server: HeaderValue::from_str(&server)
                 .unwrap_or_else(|_| HeaderValue::from_static("Skep")),
             allowed_origin: config.allowed_origin.clone(),
-            router: routes::router(Arc::new(Shared::new(config))),
+            router: routes::router(Arc::new(Shared::new(config, shows_containers))),
         }
     }
 

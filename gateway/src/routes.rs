@@ -126,7 +126,11 @@ pub fn router(shared: Arc<Shared>) -> Router {
 
 /// Sends a request that no handler serves to the engine, or to the node's own containers.
 async fn forward(State(shared): State<Arc<Shared>>, request: Request) -> Response {
-    let answer = match shared.containers().await {
+    let answer = match shared
+        .containers()
+        .await
+        .filter(|_| shared.engine.check(&request).is_ok())
+    {
         Some(node) => timeout(TIMEOUT, containers::answer(&shared, node, request))
             .await
             .unwrap_or_else(|_| {

@@ -67,9 +67,10 @@ pub struct Shared {
 }
 
 impl Shared {
-    pub fn new(config: Config) -> Self {
+    pub fn new(config: Config, shows_containers: bool) -> Self {
         let engine = match config.access.is_full() {
             true => Engine::new(config.engine),
+            false if shows_containers => Engine::read_only(config.engine),
             false => Engine::forbidden(),
         };
         Self {
@@ -101,7 +102,10 @@ impl Shared {
 
     /// Like [`Self::volumes`], for the containers.
     pub async fn containers(&self) -> Option<Arc<dyn NodeContainers>> {
-        let containers = self.node.containers().filter(|_| self.access.is_full())?;
+        let containers = self
+            .node
+            .containers()
+            .filter(|_| self.access.is_full() || self.engine.is_read_only)?;
         self.engine
             .open("/_ping")
             .await

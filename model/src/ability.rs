@@ -33,11 +33,13 @@ pub enum Ability {
     SyslogTls,
     /// Isolation and credential specs.
     Windows,
+    /// A socket of the Docker API that allows no change.
+    ReadOnlySocket,
 }
 
 impl Ability {
     /// All abilities.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::HostAccess,
         Self::Terminal,
         Self::VolumeOptions,
@@ -47,6 +49,7 @@ impl Ability {
         Self::Selinux,
         Self::SyslogTls,
         Self::Windows,
+        Self::ReadOnlySocket,
     ];
 
     /// Returns the word in the label, the name for users, and the nodes that have the ability.
@@ -68,6 +71,11 @@ impl Ability {
             Self::Selinux => ("selinux", "SELinux labels", ENGINE),
             Self::SyslogTls => ("syslog-tls", "syslog over TLS", ENGINE),
             Self::Windows => ("windows", "settings of Windows", "an engine in the swarm"),
+            Self::ReadOnlySocket => (
+                "read-only-socket",
+                "a read-only Docker socket",
+                "a current swarmd, because engines in a swarm cannot enforce it",
+            ),
         }
     }
 
@@ -90,6 +98,7 @@ impl Ability {
         let privileges = spec.privileges.as_ref();
         match self {
             Self::HostAccess => !HostAccess::asked(spec).is_empty(),
+            Self::ReadOnlySocket => crate::docker_socket::is_read_only(spec),
             Self::Terminal => spec.tty || spec.open_stdin,
             Self::VolumeOptions => spec.mounts.iter().any(has_volume_options),
             Self::LogOptions => log.is_some_and(|log| {
@@ -122,7 +131,7 @@ impl Ability {
             None => {
                 let has_engine =
                     !has_plugin(node, PLUGIN, OCI) && !has_plugin(node, PLUGIN, PROCESS);
-                has_engine && self != Self::HostAccess
+                has_engine && !matches!(self, Self::HostAccess | Self::ReadOnlySocket)
             }
         }
     }

@@ -34,6 +34,9 @@ pub const HOST_ACCESS: &str = "host-access";
 /// As a leader, the node keeps tasks with their [local volumes](crate::volume).
 pub const VOLUMES: &str = "volumes";
 
+/// As a leader, the node places tasks with a [read-only socket](crate::docker_socket) where that is enforced.
+pub const DOCKER_SOCKET: &str = "docker-socket";
+
 /// The features of this version.
 pub const ALL: &[&str] = &[
     MODES,
@@ -42,6 +45,7 @@ pub const ALL: &[&str] = &[
     NULL_OPTIONS,
     HOST_ACCESS,
     VOLUMES,
+    DOCKER_SOCKET,
 ];
 
 /// Whether the node runs a version of Skep without this feature. That is false for Docker engines.

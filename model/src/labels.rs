@@ -14,6 +14,7 @@ pub use self::{
 };
 use crate::{
     constraint::Subject,
+    docker_socket::Socket,
     executor, features, overlay,
     placement::{self, Rule, Strategy, Target},
     service::container,
@@ -127,6 +128,8 @@ settings! {
         "The container has these devices of its node, as with `docker run --device`.";
     SHM_SIZE: Size = "skep.shm-size", Container,
         "The size of `/dev/shm`. The default is 64 MiB.";
+    DOCKER_SOCKET: Socket = "skep.docker-socket", Container,
+        "What a mount of `/var/run/docker.sock` leads to: the Docker API of the node, the same without changes, or the file of the host.";
     MIX: bool = "skep.mix-networks", Cluster,
         "Skep's nodes and Docker engines share networks.";
     ENCRYPT: bool = "skep.encrypt-networks", Cluster,

@@ -7,6 +7,7 @@
 pub mod ability;
 pub mod caller;
 pub mod constraint;
+pub mod docker_socket;
 pub mod executor;
 pub mod features;
 pub mod host_access;

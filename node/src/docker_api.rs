@@ -7,6 +7,7 @@ mod tls;
 
 use std::{
     fs,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -14,6 +15,7 @@ use std::{
 
 use anyhow::{Context as _, bail};
 use http::HeaderValue;
+use skep_agent::task_sockets;
 use skep_gateway::{Access, Config, Gateway, Listener, serve};
 use tokio::{task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -25,7 +27,7 @@ use crate::args::Run;
 pub(crate) use local_node::LocalNode;
 
 /// The name of the socket beside the control socket. The name `docker.sock` would collide with an engine's socket.
-pub(crate) const SOCKET: &str = "swarmd-docker.sock";
+pub(crate) const SOCKET: &str = task_sockets::OWN;
 
 /// The value that turns the API off.
 const OFF: &str = "none";
@@ -41,6 +43,21 @@ pub(crate) struct DockerApi {
     /// One task for each gateway.
     serving: JoinSet<()>,
     stop: CancellationToken,
+    /// The directory with the sockets for tasks.
+    for_tasks: Option<PathBuf>,
+}
+
+fn config(args: &Run, node: &Arc<LocalNode>) -> Config {
+    let engine = args.docker_host.trim_start_matches("unix://");
+    Config {
+        control_socket: args.listen_control_api.clone(),
+        engine: engine.starts_with('/').then(|| engine.into()),
+        registries: args.registries.settings(),
+        version: env!("CARGO_PKG_VERSION"),
+        node: node.clone(),
+        access: Access::default(),
+        allowed_origin: None,
+    }
 }
 
 impl DockerApi {
@@ -48,14 +65,13 @@ impl DockerApi {
     ///
     /// # Errors
     /// Fails if an address that the user has chosen cannot be used.
-    pub(crate) async fn open(args: &Run, node: LocalNode) -> anyhow::Result<Self> {
+    pub(crate) async fn open(args: &Run, node: &Arc<LocalNode>) -> anyhow::Result<Self> {
         let mut api = Self {
             sockets: Vec::new(),
             serving: JoinSet::new(),
             stop: CancellationToken::new(),
+            for_tasks: None,
         };
-        let node = Arc::new(node);
-        let engine = args.docker_host.trim_start_matches("unix://");
         let origin = args.docker_api.api_cors_header.as_ref();
         let origin = origin.filter(|origin| !origin.is_empty());
         let allowed_origin = origin
@@ -64,13 +80,9 @@ impl DockerApi {
             .context("--api-cors-header is not a valid origin")?;
         let gateway = |access: Access| {
             Gateway::new(Config {
-                control_socket: args.listen_control_api.clone(),
-                engine: engine.starts_with('/').then(|| engine.into()),
-                registries: args.registries.settings(),
-                version: env!("CARGO_PKG_VERSION"),
-                node: node.clone(),
                 access,
                 allowed_origin: allowed_origin.clone(),
+                ..config(args, node)
             })
         };
         let listeners = api.listeners(args).await?;
@@ -81,6 +93,42 @@ impl DockerApi {
             api.serve(gateway(socket.access), vec![listener]);
         }
         Ok(api)
+    }
+
+    /// Opens the sockets that containers get for a mount of Docker's. They have the group that Docker's would have.
+    pub(crate) fn open_for_tasks(
+        &mut self,
+        args: &Run,
+        node: &Arc<LocalNode>,
+    ) -> anyhow::Result<()> {
+        let dir = task_sockets::directory(&args.state_dir)?;
+        let of_engine = config(args, node)
+            .engine
+            .and_then(|it| fs::metadata(it).ok());
+        let named = args
+            .docker_api
+            .docker_api_group
+            .as_deref()
+            .filter(|it| !it.is_empty());
+        let group = of_engine
+            .map(|it| it.gid())
+            .or_else(|| listeners::group_id(named.unwrap_or("docker")).ok());
+        for (name, gateway) in [
+            (task_sockets::FULL, Gateway::new(config(args, node))),
+            (
+                task_sockets::READ_ONLY,
+                Gateway::for_monitoring(config(args, node)),
+            ),
+        ] {
+            let path = dir.join(name);
+            let listener = self.unix(&path, None)?;
+            self.serve(gateway, vec![listener]);
+            // The directory keeps the users of the host out.
+            chown(&path, None, group)?;
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o660))?;
+        }
+        self.for_tasks = Some(dir);
+        Ok(())
     }
 
     fn serve(&mut self, gateway: Gateway, listeners: Vec<Listener>) {
@@ -157,5 +205,6 @@ impl Drop for DockerApi {
             // The listener is closed a moment later, so this does not check whether anybody uses the socket.
             let _ = fs::remove_file(socket);
         }
+        let _ = self.for_tasks.as_ref().map(fs::remove_dir);
     }
 }

@@ -70,11 +70,18 @@ pub async fn run(mut args: Run) -> anyhow::Result<()> {
     let (sender, requests) = mpsc::channel(MAX_WAITING);
     let (status, observed) = watch::channel(Status::Starting);
     // Clients that come early wait for the node.
-    let docker_api = DockerApi::open(&args, LocalNode::new(observed, sender)).await?;
+    let local_node = Arc::new(LocalNode::new(observed, sender));
+    let mut docker_api = DockerApi::open(&args, &local_node).await?;
     let chosen = tokio::select! {
         chosen = executor::choose(&args) => chosen?,
         reason = stop.wanted() => return reason.map_or(Ok(()), |reason| bail!(reason)),
     };
+    // Exactly the executors for containers have volumes.
+    if chosen.executor.volumes(&args.state_dir).is_some()
+        && let Err(error) = docker_api.open_for_tasks(&args, &local_node)
+    {
+        tracing::warn!(%error, "tasks cannot mount /var/run/docker.sock");
+    }
     let can_be_idle = args.idle;
     let local_engine = LocalEngine::new(&args);
     let mut config = config(args, chosen.executor)?;

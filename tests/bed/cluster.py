@@ -18,10 +18,10 @@ PROBE_IMAGE = f"{REGISTRY}/probe:1"
 ENGINE = "/run/docker.sock"
 
 
-def request(connection: socket.socket, path: str, body: str | None = None) -> Any:
+def request(connection: socket.socket, path: str, body: str | None = None, host: str = "localhost") -> Any:
     """Sends a GET request, or POST if there is a body. Returns the JSON of the answer and closes the connection."""
     with connection:
-        client = http.client.HTTPConnection("localhost")
+        client = http.client.HTTPConnection(host)
         client.sock = connection
         client.request("GET" if body is None else "POST", path, body, {"Content-Type": "application/json"})
         response = client.getresponse()

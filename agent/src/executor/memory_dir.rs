@@ -25,7 +25,7 @@ const MEMORY: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 ///
 /// This function is not async, so it cannot be cancelled. A cancelled call could otherwise write
 /// files after [`remove`].
-pub(super) fn make(task_id: &str, fallback: &Path, has_program: bool) -> io::Result<PathBuf> {
+pub(crate) fn make(task_id: &str, fallback: &Path, has_program: bool) -> io::Result<PathBuf> {
     remove(task_id, Some(fallback))?;
     // The directory must not exist yet. Every user can write to some of these places, and could
     // have created it.
@@ -48,7 +48,7 @@ pub(super) fn make(task_id: &str, fallback: &Path, has_program: bool) -> io::Res
 }
 
 /// Returns the directory that [`make`] has created, if there is one.
-pub(super) fn find(task_id: &str, fallback: &Path) -> Option<PathBuf> {
+pub(crate) fn find(task_id: &str, fallback: &Path) -> Option<PathBuf> {
     all(task_id, Some(fallback)).find(|dir| is_ours(dir))
 }
 

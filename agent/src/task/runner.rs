@@ -31,6 +31,7 @@ use crate::{
     executor::{Adopted, Controller, Entrance, Executor, Failure, TaskContext, Withdrawal},
     metrics::EXECUTOR_ERRORS,
     reporter::Reporter,
+    task_sockets,
     task_store::TaskStore,
     volumes::{Use, Volumes},
 };
@@ -87,6 +88,8 @@ pub(crate) struct Runner {
     dependencies: Dependencies,
     withdrawal: Withdrawal,
     volumes: Option<Use>,
+    /// The mounts of this daemon's sockets.
+    sockets: Vec<v1::Mount>,
     /// Set when the task has a controller with an entrance.
     pub(crate) entrance: Arc<OnceLock<Entrance>>,
 }
@@ -114,6 +117,7 @@ impl Runner {
                 desired,
                 id: task.id.clone(),
                 stored,
+                sockets: Vec::new(),
                 entrance: Arc::default(),
                 status,
                 state,
@@ -145,6 +149,14 @@ impl Runner {
                 if is_resumed {
                     let dir = self.shared.store.dir(&self.id);
                     let _ = tokio::task::spawn_blocking(move || access::end_leftovers(&dir)).await;
+                }
+                if is_resumed && !self.sockets.is_empty() {
+                    let mounts = std::mem::take(&mut self.sockets);
+                    tokio::spawn(task_sockets::renew(
+                        entrance.clone(),
+                        self.id.clone(),
+                        mounts,
+                    ));
                 }
                 let _ = self.entrance.set(entrance);
             }
@@ -331,17 +343,20 @@ impl Runner {
     /// Creates the controller of the task. Returns `None` if that failed; then the task has failed too.
     async fn controller(&mut self) -> Option<Box<dyn Controller>> {
         let task = Arc::clone(&self.desired.borrow().task);
-        let task = match skep_model::template::expand_task(&task, &self.shared.node) {
+        let task = skep_model::template::expand_task(&task, &self.shared.node)
+            .map_err(|it| it.to_string());
+        let task = match task.and_then(|it| task_sockets::apply(it, &self.shared.state_dir)) {
             Ok(task) => task,
             Err(error) => {
                 // After a restart of the agent, the stored status already has the error.
                 if self.status.state() < TaskState::Complete {
-                    let outcome = Outcome::failed(self.status.state(), error.to_string());
+                    let outcome = Outcome::failed(self.status.state(), error);
                     self.enter(outcome, RuntimeFacts::default()).await;
                 }
                 return None;
             }
         };
+        self.sockets = task_sockets::mounts(&task, &self.shared.state_dir);
         self.dependencies = self
             .shared
             .dependencies

@@ -8,7 +8,8 @@ mod status;
 use std::sync::Arc;
 
 use skep_model::{
-    features::{HOST_ACCESS, MODES, NULL_OPTIONS, lacks},
+    docker_socket,
+    features::{DOCKER_SOCKET, HOST_ACCESS, MODES, NULL_OPTIONS, lacks},
     host_access,
     service::{is_job, service_networks},
     validate,
@@ -165,6 +166,18 @@ fn check_managers(tx: &Tx, spec: &ServiceSpec) -> Result<(), ApiError> {
 /// Accepts the labels that give rights on the host. An older manager may have forwarded them for a team.
 fn admit(tx: &Tx, spec: &mut ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), ApiError> {
     let is_new = host_access::admit(spec.task_mut(), stored.map(ServiceSpec::task));
+    docker_socket::admit(spec.task_mut(), stored.map(ServiceSpec::task));
+    let is_narrowed = |it: &ServiceSpec| {
+        skep_model::service::container(it.task()).is_some_and(docker_socket::is_read_only)
+    };
+    if is_narrowed(spec)
+        && !stored.is_some_and(is_narrowed)
+        && let Some(names) = managers_without(tx.find(By::All), DOCKER_SOCKET)
+    {
+        return Err(ApiError::FailedPrecondition(format!(
+            "the version of swarmd on {names} would not enforce a read-only Docker socket; upgrade all managers first"
+        )));
+    }
     let old = is_new.then(|| managers_without(tx.find(By::All), HOST_ACCESS));
     match old.flatten() {
         None => Ok(()),

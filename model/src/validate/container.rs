@@ -22,6 +22,8 @@ pub fn check(spec: &ContainerSpec, service: &Annotations) -> Result<(), Error> {
     }
     settings::check(&spec)?;
     mounts::check(&spec.mounts)?;
+    crate::docker_socket::check(&spec)
+        .map_err(|why| Error::invalid(format!("ContainerSpec: {why}")))?;
     health::check(spec.healthcheck.as_ref())
 }
 
