@@ -11,7 +11,7 @@ mod tests;
 use std::{
     fmt::Display,
     io,
-    os::fd::{AsFd, OwnedFd},
+    os::fd::{AsFd, AsRawFd as _, OwnedFd},
     path::Path,
 };
 
@@ -25,7 +25,7 @@ pub use self::{receive::receive, send::send};
 
 /// The greatest depth of a directory. Deeper trees would need too many open files.
 const MAX_DEPTH: usize = 128;
-/// The permissions that a copy keeps. A copy from the other side must not run with the rights of its new owner.
+/// The permissions that the copy of a file keeps. A copy from the other side must not run with the rights of its new owner.
 const PERMISSIONS: u32 = 0o777;
 /// The types of `/proc`, `/sys` and the control groups. The daemon has more rights to their files than a task.
 const KERNEL_FILE_SYSTEMS: [u64; 4] = [0x9fa0, 0x6265_6572, 0x0027_e0eb, 0x6367_7270];
@@ -76,8 +76,15 @@ fn child(dir: impl AsFd, name: &[u8]) -> Result<OwnedFd, Errno> {
 
 /// Opens the file of a handle for reading. Its type cannot have changed, so this never opens a device by mistake.
 fn reopen(handle: &OwnedFd) -> Result<OwnedFd, Errno> {
-    let path = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(handle));
-    fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
+    fs::open(
+        path_of(handle),
+        OFlags::RDONLY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )
+}
+
+fn path_of(file: &OwnedFd) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
 fn is_of_kernel(handle: &OwnedFd) -> bool {

@@ -17,11 +17,11 @@ use std::{
 use procfs_core::{FromRead as _, process::Status as ProcessStatus};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use skep_access::{
-    Stream,
+    Sender, Stream,
     files::{self, Root},
 };
 use skep_proto::skep::{AccessCall, AccessContent, AccessResult, access_request::Purpose};
-use tokio::{sync::oneshot, task::spawn_blocking};
+use tokio::{io::unix::AsyncFd, sync::oneshot, task::spawn_blocking};
 use tonic::{Status, transport::Channel};
 
 pub(crate) use self::processes::end_leftovers;
@@ -30,6 +30,8 @@ use crate::{
     worker,
 };
 
+/// The reason why a command or a copy has stopped.
+const ENDED: &str = "the task has ended";
 /// The time in which a task must accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -72,6 +74,13 @@ pub(crate) async fn serve(
             done.map(|()| AccessResult::default())
         }
     };
+    finish(&stream.sender, done).await;
+    // The client closes the stream when it has the result. An earlier end could lose the last frames.
+    stream.closed.cancelled().await;
+}
+
+/// Sends the result, unless the client has left.
+async fn finish(sender: &Sender, done: Result<AccessResult, Status>) {
     let result = done.unwrap_or_else(|status| AccessResult {
         code: status.code().into(),
         error: status.message().to_owned(),
@@ -81,9 +90,7 @@ pub(crate) async fn serve(
         result: Some(result),
         ..Default::default()
     };
-    // The client closes the stream when it has the result. An earlier end could lose the last frames.
-    let _ = stream.sender.send(last).await;
-    stream.closed.cancelled().await;
+    let _ = sender.send(last).await;
 }
 
 /// Copies files or carries a connection. Returns `None` after a panic.
@@ -104,7 +111,8 @@ async fn transfer(
         let carried = closed.run_until_cancelled(carried).await;
         return Some((stream, carried.unwrap_or(Ok(()))));
     }
-    let copied = spawn_blocking(move || {
+    let (sender, ended) = (stream.sender.clone(), process.identity.open());
+    let mut copied = spawn_blocking(move || {
         let root = || root(&process).map_err(unreachable);
         let done = match &purpose {
             Some(Purpose::Download(path)) => {
@@ -120,6 +128,17 @@ async fn transfer(
         };
         (stream, done)
     });
+    let ended = async {
+        match ended.map(|it| AsyncFd::new(it.pidfd)) {
+            Some(Ok(pidfd)) => drop(pidfd.readable().await),
+            _ => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        copied = &mut copied => return copied.ok(),
+        // The client closes the stream after this, which ends the copy.
+        () = ended => finish(&sender, Err(Status::failed_precondition(ENDED))).await,
+    }
     copied.await.ok()
 }
 

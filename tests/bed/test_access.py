@@ -118,6 +118,9 @@ def test_input_output_errors_and_the_exit_code_arrive_unchanged(place: Place) ->
     given = bytes(range(256)) * 20_000
     assert place.run(place.shell("cat; echo wrong >&2; exit 42"), given) == (42, given, "wrong\n")
     assert place.run(place.shell("kill -KILL $$"))[0] == 137
+    assert (
+        place.user.run(f"({place.shell('busybox yes')} || echo $? >/run/code) | head -n 1; cat /run/code") == "y\n141"
+    )
     code, output, errors = place.run(f"swarmctl exec {place.name}.1 -- missing")
     assert code == 127
     assert "missing" in errors + output.decode()
@@ -186,6 +189,29 @@ def test_files_are_copied_in_both_directions_without_tar(place: Place) -> None:
     )
 
 
+def test_a_copy_does_not_replace_a_mount(place: Place) -> None:
+    assert "it is a mount" in place.user.run(f"swarmctl cp /etc/passwd {place.name}:/etc/hosts", check=False)
+    assert " /etc/hosts " in (place.task.proc / "mounts").read_text()
+
+
+@pytest.mark.slow
+def test_a_command_and_a_copy_end_with_their_task(remote: Place) -> None:
+    task = remote.task
+    task.run("busybox truncate -s 1000G /m/endless")
+    remote.user.run("mkdir /run/copies")
+    with remote.start(remote.shell("echo; sleep 600")) as command:
+        assert command.stdout
+        command.stdout.readline()
+        with remote.running(f"swarmctl cp {remote.name}:/m/endless /run/copies") as copy:
+            opened = "ls -l /proc/$(cat /run/client.id)/fd"
+            wait("the copy", lambda: "/run/copies/" in remote.user.run(opened), pause=0.01)
+            task.node.run(f"kill -KILL {task.proc.name}")
+            for client in command, copy:
+                assert b"the task has ended" in client.communicate(timeout=DEADLINE)[1]
+    assert remote.user.run("ls -A /run/copies") == ""
+    wait("the next task", lambda: remote.task.id != task.id and remote.task.ask("127.0.0.1"))
+
+
 @contextlib.contextmanager
 def forwarded(place: Place, port: int) -> Iterator[int]:
     with place.running(f"swarmctl port-forward {place.name} 0:{port}") as client:
@@ -204,6 +230,14 @@ def test_a_forwarded_port_leads_into_the_network_of_the_task(place: Place) -> No
         assert connection.makefile("rb").read().endswith(b" last")
 
 
+def test_many_connections_can_arrive_at_once(remote: Place) -> None:
+    with forwarded(remote, PROBE) as port, contextlib.ExitStack() as opened:
+        connections = [
+            opened.enter_context(remote.user.connect("127.0.0.1", port, timeout=DEADLINE)) for _ in range(60)
+        ]
+        assert all(exchange(it) for it in connections)
+
+
 def test_a_stalled_reader_delays_nobody_else(remote: Place) -> None:
     with forwarded(remote, PROBE) as port, contextlib.ExitStack() as stalled:
         for _ in range(3):
@@ -216,6 +250,7 @@ def test_a_stalled_reader_delays_nobody_else(remote: Place) -> None:
         assert remote.user.run(remote.shell("echo free")) == "free"
 
 
+@pytest.mark.slow
 def test_a_forwarded_port_follows_the_task_that_replaces_its_own(remote: Place) -> None:
     with forwarded(remote, PROBE) as port:
         remote.cluster.update(remote.name)

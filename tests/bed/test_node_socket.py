@@ -75,9 +75,11 @@ def answers(nodes: list[Node], script: str) -> list[str]:
         "2>/run/errors || echo $?; cat /run/errors",
         "docker exec -t $app busybox tty; docker exec $app missing >/dev/null 2>&1 || echo $?",
         "docker exec -d -u root $app touch /data/late; until docker exec $app test -e /data/late; do :; done",
-        "docker exec $ended sh; docker logs other; docker inspect other",
+        "set +e; docker exec $ended sh; docker logs other; docker inspect other; "
+        "docker exec -d $app missing 2>/dev/null || echo $?",
         "docker stats --no-stream --format '{{.Name}} {{.MemUsage}}' | sed 's/ [0-9.]*.iB//'",
-        "docker images --digests --format '{{.Repository}} {{.Digest}}'; docker images -q other",
+        "docker images --digests --format '{{.Repository}} {{.Digest}}'; docker images -q other; "
+        "docker inspect -f '{{.Os}}' $(docker inspect -f '{{.Config.Image}}' $app)",
         "docker image inspect --format '{{.Os}} {{.Config.Cmd}}' $(docker inspect --format '{{.Image}}' $app)",
         "docker events --since 1h --until 0s --filter container=$ended --filter event=create --filter event=start "
         "--filter event=die --format '{{.Action}} {{.Actor.Attributes.name}} {{index .Actor.Attributes \"exitCode\"}}'",

@@ -8,7 +8,7 @@ from cluster import Cluster, lines_with
 from stacks import Shop
 from waiting import FULL, Load, wait
 
-KINDS = "oci,docker,oci+docker+stock"
+KINDS = "oci,docker,oci+docker+stock" if FULL else "oci,oci+docker+stock"
 UPDATES, REQUESTS, PAUSE = (20, 50_000, 0.005) if FULL else (2, 1000, 0.03)
 if os.getenv("SKEP_BED_EMULATED"):
     # More requests leave the nodes no processor time to withdraw a task within their five seconds.

@@ -9,14 +9,16 @@ use std::{
 };
 
 use rustix::{
-    fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid},
+    fs::{
+        self, AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid,
+    },
     io::Errno,
 };
 use skep_proto::skep::{AccessContent, FileEntry};
 use tokio::runtime::Handle;
 use tonic::Status;
 
-use super::{MAX_DEPTH, PERMISSIONS, Root, at, child, is_of_kernel, refused, reopen};
+use super::{MAX_DEPTH, PERMISSIONS, Root, at, child, is_of_kernel, path_of, refused, reopen};
 use crate::Receiver;
 
 /// Receives a file or directory. If `path` is a directory, the copy gets `name` in it. Otherwise it gets `path`.
@@ -94,6 +96,17 @@ impl Copy<'_> {
             }
             (FileType::RegularFile | FileType::Symlink, None | Some(FileType::RegularFile))
             | (FileType::Symlink, Some(FileType::Symlink)) => {
+                // From outside of a task, the kernel would remove the mount instead of refusing.
+                let (flags, here) = (
+                    OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+                    ResolveFlags::NO_XDEV,
+                );
+                if fs::openat2(dir, name, flags, Mode::empty(), here).err() == Some(Errno::XDEV) {
+                    return Err(refused(
+                        path,
+                        "it is a mount, such as a secret or a config, and cannot be replaced; change its source",
+                    ));
+                }
                 // The old file is only replaced by a complete one.
                 let draft = format!(".skep-{}", skep_proto::id::random());
                 let written = self.draft(dir, &draft, entry, old, path);
@@ -168,8 +181,18 @@ impl Copy<'_> {
             let _ = fs::chownat(dir, draft, user, group, AtFlags::SYMLINK_NOFOLLOW);
             return self.next()?.is_end.then_some(()).ok_or_else(malformed);
         }
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let file = fs::openat(dir, draft, flags, Mode::RUSR | Mode::WUSR);
+        // A file without a name leaves nothing behind, even after SIGKILL. Not every file system has them.
+        let create = |name, flags| {
+            fs::openat(
+                dir,
+                name,
+                flags | OFlags::WRONLY | OFlags::CLOEXEC,
+                Mode::RUSR | Mode::WUSR,
+            )
+        };
+        let unnamed = create(".", OFlags::TMPFILE);
+        let is_unnamed = unnamed.is_ok();
+        let file = unnamed.or_else(|_| create(draft, OFlags::CREATE | OFlags::EXCL));
         let mut file = File::from(file.map_err(at(path))?);
         loop {
             let content = self.next()?;
@@ -178,7 +201,12 @@ impl Copy<'_> {
             }
             file.write_all(&content.data).map_err(at(path))?;
             if content.is_end {
-                return self.describe(&file.into(), entry, old).map_err(at(path));
+                let file = OwnedFd::from(file);
+                if is_unnamed {
+                    fs::linkat(fs::CWD, path_of(&file), dir, draft, AtFlags::SYMLINK_FOLLOW)
+                        .map_err(at(path))?;
+                }
+                return self.describe(&file, entry, old).map_err(at(path));
             }
         }
     }
@@ -204,7 +232,14 @@ impl Copy<'_> {
             last_modification: time,
         };
         let (user, group) = self.owner(old);
-        let mode = Mode::from_raw_mode(entry.mode & PERMISSIONS);
+        let mode = Mode::from_raw_mode(
+            entry.mode
+                & if kind(entry.mode) == FileType::Directory {
+                    0o3777
+                } else {
+                    PERMISSIONS
+                },
+        );
         let results = [
             fs::futimens(file, &times),
             fs::fchmod(file, mode),

@@ -73,7 +73,12 @@ fn entry(
             while file.limit() > 0 {
                 let mut data = vec![0; file.limit().min(CHUNK as u64) as usize];
                 match file.read(&mut data).map_err(at(path))? {
-                    0 => break,
+                    0 => {
+                        return Err(refused(
+                            path,
+                            "it has become shorter during the copy; try again",
+                        ));
+                    }
                     length => data.truncate(length),
                 }
                 runtime.block_on(sender.data(data.into(), false))?;

@@ -14,6 +14,8 @@ use tonic::Status;
 use super::processes::OpenCommand;
 use crate::executor::entrance::{Entrance, NOT_RUNNING, RunningCommand};
 
+/// The exit code after SIGKILL.
+const KILLED: i32 = 137;
 /// The key that ends the input of a terminal: Ctrl-D.
 const END_OF_INPUT: u8 = 4;
 
@@ -28,11 +30,12 @@ pub(super) async fn run(
     let open = OpenCommand::begin(dir)?;
     request.env.push(open.mark());
     let has_terminal = request.terminal.is_some();
+    let program = request.command[0].clone();
     let mut command = match entrance.0.exec(request).await {
         Ok(command) => command,
         Err(why) => {
             open.forget();
-            return not_started(why);
+            return not_started(&program, why);
         }
     };
     open.add(command.pid);
@@ -40,7 +43,18 @@ pub(super) async fn run(
     let ended = closed
         .run_until_cancelled(attach(stream, &mut command, has_terminal))
         .await;
-    let result = ended.unwrap_or_else(|| Err(Status::cancelled("the client is lost")));
+    let mut result = ended.unwrap_or_else(|| Err(Status::cancelled("the client is lost")));
+    if let Ok(result) = &mut result
+        && result.exit_code == KILLED
+        && entrance
+            .0
+            .process()
+            .await
+            .ok()
+            .is_none_or(|it| it.is_ending())
+    {
+        result.error = super::ENDED.to_owned();
+    }
     match result {
         // As in a shell, the processes that a command has left in the background go on.
         Ok(_) => open.forget(),
@@ -74,7 +88,7 @@ fn check(request: &ExecRequest) -> Result<(), &'static str> {
 }
 
 /// Returns the exit code that a shell has for such an error.
-fn not_started(error: String) -> Result<AccessResult, Status> {
+fn not_started(program: &str, error: String) -> Result<AccessResult, Status> {
     if error == NOT_RUNNING {
         return Err(Status::failed_precondition(error));
     }
@@ -83,7 +97,11 @@ fn not_started(error: String) -> Result<AccessResult, Status> {
         .any(|it| error.to_lowercase().contains(it));
     Ok(AccessResult {
         code: 0,
-        error,
+        error: if error.contains(program) {
+            error
+        } else {
+            format!("{program}: {error}")
+        },
         exit_code: if is_missing { 127 } else { 126 },
     })
 }
@@ -107,6 +125,8 @@ async fn attach(
         pending::<Infallible>().await
     };
     let output = async {
+        // An empty frame tells the client that the command runs.
+        sender.send(Default::default()).await?;
         while let Some((data, is_error)) = command.output.next().await {
             sender.data(data, is_error).await?;
         }

@@ -46,6 +46,15 @@ impl MainProcess {
         format!("/proc/{}/{name}", self.identity.pid).into()
     }
 
+    /// Whether it has begun to exit. The kernel then kills the other processes of its container.
+    pub(crate) fn is_ending(&self) -> bool {
+        const PF_EXITING: u32 = 4;
+        self.identity
+            .pid()
+            .and_then(super::local::procfs::stat)
+            .is_none_or(|it| it.flags & PF_EXITING != 0)
+    }
+
     /// Opens one of its files in `/proc`, and checks that the ID still belongs to this process.
     pub(crate) fn open(&self, name: &str) -> io::Result<fs::File> {
         let file = fs::File::open(self.path(name));

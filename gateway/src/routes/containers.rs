@@ -89,9 +89,10 @@ pub async fn answer(
     let parts: Vec<_> = path.split('/').skip(1).collect();
     match (request.method().clone(), &parts[..]) {
         (Method::GET, ["containers", "json"]) => list::list(&*node, &query).await,
-        (Method::GET, ["containers", id, "json"]) => {
-            Ok(json(StatusCode::OK, &find(&*node, id).await?.details()))
-        }
+        (Method::GET, ["containers", id @ .., "json"]) => Ok(json(
+            StatusCode::OK,
+            &find(&*node, &id.join("/")).await?.details(),
+        )),
         (Method::GET, ["containers", id, "logs"]) => {
             super::logs::of_container(&*node, &find(&*node, id).await?, &query).await
         }
@@ -108,6 +109,10 @@ pub async fn answer(
         (Method::GET, ["images", "json"]) => images::list(&node.images(), &query).await,
         (Method::GET, ["images", name @ .., "json"]) => {
             images::inspect(&node.images(), &name.join("/")).await
+        }
+        // `docker inspect` asks for each kind of object.
+        (Method::GET, ["plugins", .., "json"]) => {
+            Err(Error::new(StatusCode::NOT_FOUND, "plugin not found"))
         }
         (_, [kind, ..]) => {
             let is_local = ["containers", "images"].contains(kind);

@@ -238,6 +238,10 @@ async fn locate(shared: &Shared, wanted: &str, path: &str) -> Result<Owner, Erro
         (Ok((cluster, _)), Some(local)) if local < cluster => Ok(Owner::Engine(unknown(wanted))),
         (Ok((_, network)), _) => Ok(Owner::Cluster(Box::new(network))),
         (Err(error), None) if error.status() == StatusCode::BAD_REQUEST => Err(error),
+        // `docker inspect` asks a worker for a network, too, and stops at any other error.
+        (Err(_), None) if matches!(shared.state(), crate::local::State::Member(it) if !it.is_manager) => {
+            Ok(Owner::Engine(unknown(wanted)))
+        }
         (Err(error), _) => Ok(Owner::Engine(error)),
     }
 }

@@ -10,8 +10,11 @@ use skep_proto::{
     v1::{Task, TaskState},
 };
 use skep_store::Kind;
-use tokio::{sync::oneshot, time::timeout};
-use tonic::{Request, Response, Status, Streaming, async_trait};
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
+use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
 use super::{
     CommandBroker,
@@ -27,6 +30,9 @@ const MAX_STREAMS_OF_SERVICE: usize = 128;
 pub(crate) const MAX_FRAME: usize = 256 << 10;
 /// The time in which each side must send its first frame.
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The pause before a node with too many calls is called again.
+const PAUSE: Duration = Duration::from_millis(20);
 
 /// The open streams, by ID.
 pub(super) type Streams = HashMap<String, Entry>;
@@ -101,7 +107,13 @@ impl TaskAccess for CommandBroker {
         });
         let silent = || Status::unavailable("the node of the task does not answer");
         let joined = async {
-            term.call(&task.node_id, call).await?;
+            // Many connections can arrive at once. The calls for them are short.
+            while let Err(status) = term.call(&task.node_id, call.clone()).await {
+                match status.code() {
+                    Code::ResourceExhausted => sleep(PAUSE).await,
+                    _ => return Err(status),
+                }
+            }
             joined.await.map_err(|_| silent())
         };
         let frames = timeout(TIMEOUT, joined).await.map_err(|_| silent())??;

@@ -160,6 +160,7 @@ fn entering(frame: AccessFrame) -> String {
         Some(Purpose::Exec(exec)) => format!("exec {}", exec.command.first().map_or("", |it| it)),
         Some(Purpose::Download(path)) => format!("copy from {path}"),
         Some(Purpose::Upload(upload)) => format!("copy to {}", upload.path),
+        Some(Purpose::Connect(0)) => "check of access".to_owned(),
         Some(Purpose::Connect(port)) => format!("port {port}"),
         _ => "unknown".to_owned(),
     };

@@ -61,27 +61,17 @@ impl Stats {
         let mut meter = Meter::of_services(selected.iter().map(|it| it.0.clone()).collect());
         let is_live = !self.once && session.io.out_is_terminal && session.is_for_people();
         loop {
-            let mut reading = meter.read(&client).await?;
-            reading.tasks.retain(|_, task| {
-                let matches = |(service, name): &Selection| {
-                    *service == task.service_id && name.iter().all(|it| *it == task.name)
-                };
-                selected.is_empty() || selected.iter().any(matches)
-            });
-            let nodes = client
-                .control()
-                .list_nodes(ListNodesRequest::default())
-                .await?;
-            let nodes = nodes
-                .into_inner()
-                .nodes
-                .into_iter()
-                .map(|it| (it.id.clone(), it))
-                .collect();
+            let measured = measure(&client, &mut meter, &selected).await;
             if is_live {
                 write!(session.io.out, "{CLEAR}")?;
             }
-            print(session, &reading, &nodes)?;
+            match measured {
+                Ok((reading, nodes)) => print(session, &reading, &nodes)?,
+                Err(error) if is_live && error.is_transient() => {
+                    session.print_warnings(&[error.to_string()])?
+                }
+                Err(error) => return Err(error.into()),
+            }
             if !is_live {
                 return Ok(());
             }
@@ -89,6 +79,34 @@ impl Stats {
             sleep(PERIOD).await;
         }
     }
+}
+
+/// Returns the use of the selected tasks, and all nodes by ID.
+async fn measure(
+    client: &Client,
+    meter: &mut Meter,
+    selected: &[Selection],
+) -> Result<(Reading, BTreeMap<String, Node>), skep_client::Error> {
+    let mut reading = meter.read(client).await?;
+    reading.tasks.retain(|_, task| {
+        let matches = |(service, name): &Selection| {
+            *service == task.service_id && name.iter().all(|it| *it == task.name)
+        };
+        selected.is_empty() || selected.iter().any(matches)
+    });
+    let nodes = client
+        .control()
+        .list_nodes(ListNodesRequest::default())
+        .await?;
+    Ok((
+        reading,
+        nodes
+            .into_inner()
+            .nodes
+            .into_iter()
+            .map(|it| (it.id.clone(), it))
+            .collect(),
+    ))
 }
 
 /// Returns a warning for each node that has given no figures.
@@ -147,5 +165,8 @@ fn print(
     if session.format != Format::Json {
         session.print_table(&table)?;
     }
+    let is_empty =
+        session.is_for_people() && reading.tasks.is_empty() && reading.silent_nodes.is_empty();
+    session.print_note(is_empty.then(|| "No such task runs on a node that is up.".to_owned()))?;
     session.print_warnings(&silences(reading, nodes.values()))
 }

@@ -110,6 +110,7 @@ impl Output {
                 Err(status) => break end(126, status.message())?,
                 Ok(content) => match content.result {
                     Some(result) => break end(result.exit_code, &result.error)?,
+                    None if content.data.is_empty() => {}
                     None if [options.has_output, options.has_errors]
                         [usize::from(content.is_error)] =>
                     {
@@ -249,15 +250,22 @@ impl Execs {
         *command.state.lock() = State::Running(Arc::downgrade(&sender));
         let has_input = options.has_input && upgrade.is_some() && !start.is_detached;
         let has_terminal = options.has_terminal;
-        let output = Output {
+        let mut output = Output {
             command,
             receiver: stream.receiver,
             _sender: Arc::clone(&sender),
             is_framed: !start.has_terminal,
         };
+        // The first frame is empty if the command runs. A client that does not wait for it must get the error now.
+        if start.is_detached
+            && let Some(result) = output.receiver.next().await?.result
+        {
+            return Err(Error::untyped(result.error));
+        }
         let output = output.stream();
         if !has_input && !has_terminal {
-            sender.end().await?;
+            // An error means that the command has ended already.
+            let _ = sender.end().await;
         }
         let kind = match start.has_terminal {
             true => "application/vnd.docker.raw-stream",

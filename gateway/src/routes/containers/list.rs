@@ -14,6 +14,22 @@ const FILTERS: [&str; 10] = [
 /// Answers `GET /containers/json`, newest first.
 pub(super) async fn list(node: &dyn NodeContainers, query: &Query) -> Result<Response, Error> {
     let filters = query.filters(&FILTERS)?;
+    let states = [
+        "created",
+        "restarting",
+        "running",
+        "removing",
+        "paused",
+        "exited",
+        "dead",
+    ];
+    if let Some(unknown) = filters
+        .values("status")
+        .iter()
+        .find(|it| !states.contains(&it.as_str()))
+    {
+        return Err(Error::invalid(format!("invalid filter 'status={unknown}'")));
+    }
     let patterns = filters.values("name").iter().map(|it| Regex::new(it));
     let patterns: Result<Vec<_>, _> = patterns.collect();
     let patterns =

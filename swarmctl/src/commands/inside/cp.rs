@@ -1,6 +1,6 @@
 //! `swarmctl cp`.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_access::{
@@ -8,14 +8,11 @@ use skep_access::{
     files::{self, Root},
 };
 use skep_proto::skep::{UploadRequest, access_request::Purpose};
-use tokio::{signal::ctrl_c, task::spawn_blocking, time::timeout};
+use tokio::task::spawn_blocking;
 use tonic::{Code, Status};
 
 use super::{choose, enter};
 use crate::{Error, commands::Session};
-
-/// How long an interrupted copy may take to remove its unfinished file.
-const CLEAN_UP: Duration = Duration::from_secs(2);
 
 /// Copies a file or directory to a task or from it. The image needs no program for that.
 ///
@@ -60,12 +57,12 @@ impl Cp {
                 };
                 let stream =
                     enter(&client, &task, Purpose::Download(path.to_owned()), docker).await?;
-                download(
+                Ok(download(
                     stream,
                     self.destination.clone(),
                     files::name(path).to_owned(),
                 )
-                .await
+                .await?)
             }
             (None, Some((wanted, path))) => {
                 let (client, task) = choose(session, wanted).await?;
@@ -77,24 +74,20 @@ impl Cp {
                 let stream = enter(&client, &task, Purpose::Upload(request), docker).await?;
                 Ok(upload(stream, self.source.clone()).await?)
             }
-            _ => usage("one of the two paths must be local, and the other SERVICE[.SLOT]:PATH"),
+            _ => usage(
+                "one of the two paths must be local, and the other SERVICE[.SLOT]:PATH; write a local name with a colon as ./NAME",
+            ),
         }
     }
 }
 
-async fn download(mut stream: Stream, path: String, name: String) -> Result<(), Error> {
-    let closed = stream.closed.clone();
-    let mut received = spawn_blocking(move || {
+async fn download(mut stream: Stream, path: String, name: String) -> Result<(), Status> {
+    let received = spawn_blocking(move || {
         files::receive(&Root::Here, Path::new(&path), &name, &mut stream.receiver)
     });
-    tokio::select! {
-        done = &mut received => Ok(done.map_err(|error| Error::Input(error.to_string()))??),
-        _ = ctrl_c() => {
-            closed.cancel();
-            let _ = timeout(CLEAN_UP, received).await;
-            Err(Error::Interrupted)
-        }
-    }
+    received
+        .await
+        .map_err(|error| Status::internal(error.to_string()))?
 }
 
 async fn upload(mut stream: Stream, path: String) -> Result<(), Status> {

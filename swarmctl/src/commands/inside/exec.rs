@@ -11,6 +11,7 @@ use tokio::{
     signal::unix::{SignalKind, signal},
     task::spawn_blocking,
 };
+use tonic::{Code, Status};
 
 use super::{choose, enter};
 use crate::{Error, Io, commands::Session};
@@ -135,7 +136,17 @@ fn feed(mut input: impl Read, sender: &Sender) -> io::Result<()> {
 /// Prints the output of a command, and returns its result.
 async fn print(stream: &mut Stream, io: &mut Io) -> Result<AccessResult, Error> {
     loop {
-        let content = stream.receiver.next().await?;
+        let content = stream
+            .receiver
+            .next()
+            .await
+            .map_err(|status| match status.code() {
+                Code::Aborted | Code::Unavailable | Code::Unknown => Status::unavailable(format!(
+                    "the connection to the command is lost, so its node ends it ({})",
+                    status.message()
+                )),
+                _ => status,
+            })?;
         if let Some(result) = content.result {
             return Ok(result);
         }
@@ -144,8 +155,16 @@ async fn print(stream: &mut Stream, io: &mut Io) -> Result<AccessResult, Error> 
         } else {
             &mut io.out
         };
-        output.write_all(&content.data)?;
-        output.flush()?;
+        match output
+            .write_all(&content.data)
+            .and_then(|()| output.flush())
+        {
+            // The command is ended half-way, as by SIGPIPE.
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+                return Err(Error::Command(141));
+            }
+            written => written?,
+        }
     }
 }
 
@@ -153,6 +172,7 @@ async fn print(stream: &mut Stream, io: &mut Io) -> Result<AccessResult, Error> 
 async fn follow_terminal(sender: &Sender) -> io::Result<()> {
     let mut resized = signal(SignalKind::window_change())?;
     let mut terminate = signal(SignalKind::terminate())?;
+    let mut hang_up = signal(SignalKind::hangup())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     loop {
         // The size can have changed before the handler was installed. An error means that the command has ended.
@@ -160,6 +180,7 @@ async fn follow_terminal(sender: &Sender) -> io::Result<()> {
         tokio::select! {
             _ = resized.recv() => {}
             _ = terminate.recv() => return Ok(()),
+            _ = hang_up.recv() => return Ok(()),
             _ = interrupt.recv() => return Ok(()),
         }
     }
