@@ -21,7 +21,11 @@ use skep_access::{
     files::{self, Root},
 };
 use skep_proto::skep::{AccessCall, AccessContent, AccessResult, access_request::Purpose};
-use tokio::{io::unix::AsyncFd, sync::oneshot, task::spawn_blocking};
+use tokio::{
+    io::{Interest, unix::AsyncFd},
+    sync::oneshot,
+    task::spawn_blocking,
+};
 use tonic::{Status, transport::Channel};
 
 pub(crate) use self::processes::end_leftovers;
@@ -129,7 +133,7 @@ async fn transfer(
         (stream, done)
     });
     let ended = async {
-        match ended.map(|it| AsyncFd::new(it.pidfd)) {
+        match ended.map(|it| AsyncFd::with_interest(it.pidfd, Interest::READABLE)) {
             Some(Ok(pidfd)) => drop(pidfd.readable().await),
             _ => std::future::pending().await,
         }
