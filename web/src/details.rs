@@ -1,11 +1,14 @@
-//! The details that the page loads only for the selected service: its settings, and the tasks that have ended.
+//! The details that the page loads only for the selected service: its settings, its networks, and the tasks that have ended.
+
+use std::collections::BTreeSet;
 
 use serde::Serialize;
 use skep_client::Client;
 use skep_proto::{
     Duration,
     v1::{
-        GetServiceRequest, ListTasksRequest, ServiceSpec, Task, TaskState, UpdateConfig,
+        GetServiceRequest, ListNetworksRequest, ListTasksRequest, Network, Service, ServiceSpec,
+        Task, TaskState, UpdateConfig, list_networks_request,
         list_tasks_request::Filters,
         task_spec::Runtime,
         update_config::{FailureAction, UpdateOrder},
@@ -15,6 +18,7 @@ use tonic::Status;
 
 use crate::{
     error::Error,
+    settings::{Settings, attachments, changed_variables},
     view::{image, seconds, short, word},
 };
 
@@ -40,12 +44,30 @@ pub struct Details {
     on_failure: &'static str,
     /// The tasks that have ended recently, newest first.
     ended: Vec<Ended>,
+    settings: Settings,
+    /// The networks of the current and the previous spec, and the ingress network if the service is in it.
+    networks: Vec<NetworkView>,
 }
 
 #[derive(Debug, Serialize)]
 struct Previous {
     image: String,
     replicas: Option<u64>,
+    settings: Settings,
+    /// The names of the environment variables that had another value.
+    changed_variables: BTreeSet<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct NetworkView {
+    id: String,
+    name: String,
+    driver: String,
+    subnets: Vec<String>,
+    /// The virtual address of the service. Empty if it has none.
+    address: String,
+    ingress: bool,
+    internal: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -75,11 +97,53 @@ pub async fn read(client: &Client, service_id: String) -> Result<Details, Error>
         }),
     };
     let tasks = control.list_tasks(request).await?.into_inner().tasks;
-    Ok(details(
-        service.spec(),
-        service.previous_spec.as_ref(),
-        &tasks,
-    ))
+    Ok(Details {
+        networks: networks(client, &service).await?,
+        ..details(service.spec(), service.previous_spec.as_ref(), &tasks)
+    })
+}
+
+async fn networks(client: &Client, service: &Service) -> Result<Vec<NetworkView>, Error> {
+    let specs = service.spec.iter().chain(&service.previous_spec);
+    let attached = specs.flat_map(attachments).map(|it| it.target.clone());
+    let addresses = service
+        .endpoint
+        .as_ref()
+        .map_or(&[][..], |it| &it.virtual_ips);
+    let ids: BTreeSet<_> = attached
+        .chain(addresses.iter().map(|it| it.network_id.clone()))
+        .collect();
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+    let request = ListNetworksRequest {
+        filters: Some(list_networks_request::Filters {
+            id_prefixes: ids.into_iter().collect(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let networks = client
+        .control()
+        .list_networks(request)
+        .await?
+        .into_inner()
+        .networks;
+    let view = |network: &Network| {
+        let (spec, driver) = (network.spec(), network.driver_state.as_ref());
+        let subnets = network.ipam.iter().flat_map(|it| &it.configs);
+        let address = addresses.iter().find(|it| it.network_id == network.id);
+        NetworkView {
+            id: network.id.clone(),
+            name: spec.annotations().name.clone(),
+            driver: driver.map_or("", |it| &it.name).to_owned(),
+            subnets: subnets.map(|it| it.subnet.clone()).collect(),
+            address: address.map_or("", |it| &it.addr).to_owned(),
+            ingress: spec.ingress,
+            internal: spec.internal,
+        }
+    };
+    Ok(networks.iter().map(view).collect())
 }
 
 fn details(spec: &ServiceSpec, previous: Option<&ServiceSpec>, tasks: &[Task]) -> Details {
@@ -113,6 +177,8 @@ fn details(spec: &ServiceSpec, previous: Option<&ServiceSpec>, tasks: &[Task]) -
                 Some(skep_proto::v1::service_spec::Mode::Replicated(it)) => Some(it.replicas),
                 _ => None,
             },
+            settings: previous.into(),
+            changed_variables: changed_variables(previous, spec),
         }),
         parallelism: update.parallelism,
         delay: or(&update.delay, DEFAULT_DELAY),
@@ -127,6 +193,8 @@ fn details(spec: &ServiceSpec, previous: Option<&ServiceSpec>, tasks: &[Task]) -
             FailureAction::Rollback => "rollback",
         },
         ended,
+        settings: spec.into(),
+        networks: Vec::new(),
     }
 }
 

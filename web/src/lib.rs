@@ -32,6 +32,7 @@ mod logs;
 mod mirror;
 mod routes;
 mod server;
+mod settings;
 mod state;
 mod status;
 mod stream;

@@ -17,8 +17,9 @@ use tonic::Status;
 
 use crate::error::Error;
 
-/// The number of old lines that the page gets first.
-const TAIL: i64 = 200;
+/// The number of old lines of each task that the page gets first: the default, and the maximum.
+const TAIL: u16 = 200;
+const MAX_TAIL: u16 = 5000;
 
 /// The maximum length of a line in bytes. The page shows the beginning of longer ones.
 const MAX_LINE_BYTES: usize = 8 * 1024;
@@ -33,6 +34,9 @@ pub struct Wanted {
     /// The time of the last line that the page has, if its connection was interrupted.
     #[serde(default)]
     since: Option<String>,
+    /// The number of old lines of each task.
+    #[serde(default)]
+    tail: Option<u16>,
 }
 
 /// A line.
@@ -63,10 +67,11 @@ pub async fn follow(
         task_ids: ids(&wanted.task),
         node_ids: Vec::new(),
     };
+    let tail = i64::from(wanted.tail.unwrap_or(TAIL).min(MAX_TAIL));
     let options = LogSubscriptionOptions {
         streams: Vec::new(),
         follow: true,
-        tail: if since.is_some() { 0 } else { -(TAIL + 1) },
+        tail: if since.is_some() { 0 } else { -(tail + 1) },
         since,
     };
     let mut reader = LogReader::new(client, selector);

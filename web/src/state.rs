@@ -1,9 +1,6 @@
 //! The cluster state that the page shows, with change tracking. This module does no I/O.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use skep_proto::v1::{
@@ -13,7 +10,7 @@ use skep_proto::v1::{
 use crate::{
     lately::{self, Lately},
     status::{Managers, Waits},
-    view::{NodeView, ServiceView, TaskView},
+    view::{NodeView, ServiceView, TaskView, unix_now},
 };
 
 /// The maximum number of services that the managers are asked about at a time.
@@ -300,9 +297,4 @@ fn pick<'a, T>(
 /// Serialises a value to JSON. This cannot fail, because the values have only plain fields.
 fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap_or_default()
-}
-
-fn unix_now() -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.map_or(0, |now| now.as_secs() as i64)
 }

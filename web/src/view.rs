@@ -1,10 +1,13 @@
 //! The objects of a cluster as the page needs them.
 
-use std::hash::{DefaultHasher, Hasher as _};
+use std::{
+    hash::{DefaultHasher, Hasher as _},
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use prost::Message as _;
 use serde::Serialize;
-use skep_model::image::without_digest;
+use skep_model::{image::without_digest, labels::STACK};
 use skep_proto::{
     Timestamp,
     v1::{
@@ -40,6 +43,10 @@ pub struct NodeView {
 pub struct ServiceView {
     pub id: String,
     pub name: String,
+    /// The name of its stack, or an empty string.
+    pub stack: String,
+    /// The version of the spec.
+    pub version: u64,
     pub image: String,
     pub mode: &'static str,
     /// The number of tasks. `None` if it depends on the number of nodes.
@@ -140,6 +147,8 @@ impl From<&Service> for ServiceView {
         Self {
             id: service.id.clone(),
             name: spec.annotations().name.clone(),
+            stack: short(spec.annotations().labels.get(STACK).map_or("", |it| it)),
+            version: service.spec_version.map_or(0, |version| version.index),
             image: image(spec.task()),
             mode,
             replicas,
@@ -233,6 +242,12 @@ pub fn seconds(time: Option<&Timestamp>) -> i64 {
     time.map_or(0, |time| time.seconds)
 }
 
+/// Returns the current time in Unix seconds.
+pub fn unix_now() -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    now.map_or(0, |now| now.as_secs() as i64)
+}
+
 /// Cuts a text that is too long for the page.
 pub fn short(text: &str) -> String {
     text[..text.floor_char_boundary(MAX_REASON_BYTES)].to_owned()
@@ -250,7 +265,8 @@ fn digest(spec: &TaskSpec) -> u32 {
     hasher.finish() as u32
 }
 
-fn processors(nano_cpus: i64) -> f64 {
+/// Converts billionths of a processor to processors.
+pub fn processors(nano_cpus: i64) -> f64 {
     nano_cpus as f64 / 1e9
 }
 
