@@ -9,7 +9,7 @@ use skep_client::Error as ClientError;
 use tonic::{Code, Status};
 
 /// An error with its text for the user.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Error {
     status: StatusCode,
     message: String,
@@ -19,6 +19,11 @@ impl Error {
     pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
         let message = message.into();
         Self { status, message }
+    }
+
+    /// Whether the request was refused. Repeating it would not help.
+    pub fn is_refusal(&self) -> bool {
+        self.status == StatusCode::FORBIDDEN
     }
 }
 

@@ -12,6 +12,7 @@
 //! - `mirror` follows the cluster with one watch for all browsers. It runs only while a browser is connected.
 //! - `state` is the copy of the cluster that all browsers share, and finds out what has changed in it.
 //! - `view` contains the objects as the page needs them. Its functions are pure.
+//! - `recent` shares expensive answers between browsers: the findings of the doctor, and the volumes.
 //! - `change` previews and applies changes.
 //!
 //! # Security
@@ -24,12 +25,14 @@ mod assets;
 mod change;
 mod connection;
 mod details;
+mod doctor;
 mod error;
 mod guard;
 mod lately;
 mod logins;
 mod logs;
 mod mirror;
+mod recent;
 mod routes;
 mod server;
 mod settings;
@@ -37,6 +40,7 @@ mod state;
 mod status;
 mod stream;
 mod view;
+mod volumes;
 
 pub use routes::{Config, Web};
 pub use server::serve;

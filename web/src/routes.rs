@@ -23,12 +23,14 @@ use crate::{
     assets, change,
     connection::Connection,
     details,
+    doctor::Doctor,
     error::{Error, text},
     guard,
     logins::{Keys, Logins, Rights},
     logs,
     mirror::Mirror,
     stream,
+    volumes::Volumes,
 };
 
 /// The maximum number of connected browsers, and the maximum number of log streams.
@@ -78,12 +80,29 @@ pub struct Web {
 
 struct Shared {
     addr: SocketAddr,
-    /// The manager refuses changes on this connection.
-    reading: Connection,
-    changing: Connection,
+    /// The manager refuses changes on the connection of these sessions.
+    reading: Sessions,
+    changing: Sessions,
     logins: Arc<Logins>,
     mirror: Arc<Mirror>,
     streams: Arc<Semaphore>,
+}
+
+/// The connection and the answers that all sessions with the same rights share.
+struct Sessions {
+    connection: Connection,
+    doctor: Doctor,
+    volumes: Volumes,
+}
+
+impl Sessions {
+    fn new(control_socket: PathBuf, is_read_only: bool) -> Self {
+        Self {
+            connection: Connection::new(control_socket.clone(), is_read_only),
+            doctor: Doctor::new(control_socket),
+            volumes: Volumes::default(),
+        }
+    }
 }
 
 #[derive(Deserialize)]
@@ -106,8 +125,8 @@ impl Web {
     pub fn new(config: Config) -> Self {
         let shared = Shared {
             addr: config.addr,
-            reading: Connection::new(config.control_socket.clone(), true),
-            changing: Connection::new(config.control_socket, false),
+            reading: Sessions::new(config.control_socket.clone(), true),
+            changing: Sessions::new(config.control_socket, false),
             logins: Arc::default(),
             mirror: Mirror::new(),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
@@ -137,7 +156,10 @@ impl Web {
 
     /// Keeps the page up to date while there are browsers. Never returns.
     pub(crate) async fn follow(&self) {
-        self.shared.mirror.run(&self.shared.reading).await;
+        self.shared
+            .mirror
+            .run(&self.shared.reading.connection)
+            .await;
     }
 
     /// Answers a request.
@@ -173,10 +195,11 @@ impl Web {
         let session = keys.and_then(|keys| Some((shared.logins.rights(&keys)?, keys)));
         let (rights, keys) =
             session.ok_or_else(|| Error::new(StatusCode::UNAUTHORIZED, NO_SESSION))?;
-        let connection = match rights {
+        let sessions = match rights {
             Rights::Change => &shared.changing,
             Rights::Read => &shared.reading,
         };
+        let connection = &sessions.connection;
         match (request.method(), call) {
             (&Method::GET, "whoami") => json(&Whoami {
                 may_change: rights == Rights::Change,
@@ -188,6 +211,14 @@ impl Web {
             (&Method::GET, call) if call.starts_with("services/") => {
                 let id = call.trim_start_matches("services/").to_owned();
                 json(&details::read(connection.client().await?, id).await?)
+            }
+            (method @ (&Method::GET | &Method::POST), "doctor") => {
+                let is_new = method == Method::POST;
+                json(&*sessions.doctor.report(connection, is_new).await?)
+            }
+            (method @ (&Method::GET | &Method::POST), "volumes") => {
+                let is_new = method == Method::POST;
+                json(&*sessions.volumes.list(connection, is_new).await?)
             }
             (&Method::POST, "logs") => {
                 let wanted = read(request).await?;

@@ -64,7 +64,14 @@ async fn only_the_static_files_are_public() {
     let policy = page.headers()["content-security-policy"].to_str().unwrap();
     assert!(policy.starts_with("default-src 'none'; script-src 'self';"));
     assert_eq!(browser.get("/../Cargo.toml").await, StatusCode::NOT_FOUND);
-    for path in ["/api/events", "/api/whoami", "/api/services/a", "/api/x"] {
+    for path in [
+        "/api/events",
+        "/api/whoami",
+        "/api/services/a",
+        "/api/doctor",
+        "/api/volumes",
+        "/api/x",
+    ] {
         assert_eq!(browser.get(path).await, StatusCode::UNAUTHORIZED, "{path}");
     }
     assert_eq!(browser.log_in().await, StatusCode::OK);

@@ -1,0 +1,85 @@
+//! The findings of the doctor.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use serde::Serialize;
+use skep_client::doctor::{self, Finding};
+
+use crate::{connection::Connection, error::Error, recent::Recent, view::unix_now};
+
+/// The time for which browsers share a report. The doctor reads all objects and connects to other nodes.
+const MAX_AGE: Duration = Duration::from_secs(60);
+
+/// The same for a user who asks for a new report.
+const MIN_AGE: Duration = Duration::from_secs(2);
+
+/// The maximum number of findings that are shown.
+const MAX_FINDINGS: usize = 200;
+
+/// Examines the cluster for browsers with the same rights.
+pub struct Doctor {
+    control_socket: PathBuf,
+    report: Recent<Arc<Report>>,
+}
+
+/// The result of all checks.
+#[derive(Serialize)]
+pub struct Report {
+    at: i64,
+    /// The worst first.
+    findings: Vec<FindingView>,
+    /// The number of findings that are not in the list.
+    more: usize,
+    extent: String,
+    unchecked: Option<String>,
+}
+
+#[derive(Serialize)]
+struct FindingView {
+    severity: &'static str,
+    check: &'static str,
+    problem: String,
+    consequence: String,
+    remedy: String,
+}
+
+impl Doctor {
+    /// Creates a doctor that also examines the process behind this socket.
+    pub fn new(control_socket: PathBuf) -> Self {
+        Self {
+            control_socket,
+            report: Recent::default(),
+        }
+    }
+
+    /// Returns a recent report, or a new one if the user has asked for that.
+    pub async fn report(&self, from: &Connection, is_new: bool) -> Result<Arc<Report>, Error> {
+        let examine = Box::pin(async {
+            let sockets = std::slice::from_ref(&self.control_socket);
+            let report = doctor::examine(from.client().await?, sockets).await?;
+            let more = report.findings.len().saturating_sub(MAX_FINDINGS);
+            let findings = report.findings.into_iter().take(MAX_FINDINGS);
+            Ok(Arc::new(Report {
+                at: unix_now(),
+                findings: findings.map(FindingView::from).collect(),
+                more,
+                extent: report.extent,
+                unchecked: report.unchecked,
+            }))
+        });
+        let max_age = if is_new { MIN_AGE } else { MAX_AGE };
+        self.report.get(max_age, examine).await
+    }
+}
+
+impl From<Finding> for FindingView {
+    fn from(finding: Finding) -> Self {
+        Self {
+            severity: finding.severity.word(),
+            check: finding.check,
+            problem: finding.problem,
+            consequence: finding.consequence,
+            remedy: finding.remedy,
+        }
+    }
+}
