@@ -3,6 +3,7 @@
 const KEY = "skep-key";
 
 export class NotLoggedIn extends Error {}
+export class Refused extends Error {}
 
 /** Exchanges the token in the address of the page for a session. */
 export async function logIn() {
@@ -30,7 +31,7 @@ export async function call(path, body, signal) {
   });
   if (response.ok) return response;
   const text = await response.text();
-  throw response.status === 401 ? new NotLoggedIn(text) : new Error(text);
+  throw response.status === 401 ? new NotLoggedIn(text) : response.status === 403 ? new Refused(text) : new Error(text);
 }
 
 /** Calls `take` with each line of a response. Fails if nothing arrives for `silence` milliseconds. */

@@ -11,9 +11,11 @@ export const cluster = {
   lately: [],
 };
 
-const HUES = 12;
+export const HUES = 12;
 const hues = new Map();
 const byService = new Map();
+/** The ID of the task that has ended last, by service. */
+const lastEnded = new Map();
 
 /** Applies a message from the server. Returns a summary of the changes. */
 export function take(message) {
@@ -42,8 +44,10 @@ export function take(message) {
       byService.get(task.service).add(id);
     } else {
       cluster.tasks.delete(id);
+      if (old) lastEnded.set(old.service, id);
     }
   }
+  if ("services" in message) forgetRemoved();
   chooseHues();
   return {
     isWhole,
@@ -54,6 +58,9 @@ export function take(message) {
 }
 
 export const tasksOf = (service) => [...(byService.get(service) ?? [])].map((id) => cluster.tasks.get(id));
+
+/** Returns a text that changes when a task of the service ends. */
+export const endings = (service) => `${lastEnded.get(service)} ${cluster.lately.findLast((event) => event.about === service)?.at}`;
 
 export const nodeName = (id) => cluster.nodes.get(id)?.name ?? id.slice(0, 8);
 
@@ -72,6 +79,12 @@ export const isUpdating = (service) => ["updating", "rolling back"].includes(ser
 
 /** Returns the index of a service's colour. All browsers choose the same one while there are enough colours. */
 export const hue = (service) => hues.get(service) ?? 0;
+
+function forgetRemoved() {
+  for (const map of [hues, lastEnded]) {
+    for (const id of map.keys()) if (!cluster.services.has(id)) map.delete(id);
+  }
+}
 
 function chooseHues() {
   const known = [...cluster.services.values()].filter((service) => !hues.has(service.id));

@@ -1,13 +1,18 @@
 // Builds DOM elements and patches the page. Patching preserves focus, scroll positions and input values.
 
+const SVG = ["svg", "path"];
+
+/** Schedules a render of the page. */
+export const refresh = () => dispatchEvent(new Event("refresh"));
+
 /** Creates an element. `on` contains event listeners; `key` identifies a child in a list that changes. */
 export function h(tag, props, ...children) {
-  const element = document.createElement(tag);
+  const element = SVG.includes(tag) ? document.createElementNS("http://www.w3.org/2000/svg", tag) : document.createElement(tag);
   const { on = {}, key, ...attributes } = props ?? {};
   for (const [name, value] of Object.entries(attributes)) {
     if (value !== false && value != null) element.setAttribute(name, value === true ? "" : value);
   }
-  element.append(...children.flat(2).filter((child) => child != null && child !== false));
+  element.append(...children.flat(Infinity).filter((child) => child != null && child !== false));
   if (key != null) element.key = key;
   listen(element, on);
   return element;
@@ -15,9 +20,15 @@ export function h(tag, props, ...children) {
 
 /** Changes the children of `parent` to these. Elements with the attribute `data-own` are left alone. */
 export function show(parent, ...children) {
-  const next = children.flat(2).filter((child) => child != null && child !== false);
+  const next = children.flat(Infinity).filter((child) => child != null && child !== false);
   const keyed = new Map();
-  for (const child of parent.childNodes) if (child.key != null) keyed.set(child.key, child);
+  const keys = new Set(next.map((child) => child.key));
+  // Moving an element resets its focus and its scroll position. Removing its old neighbours first avoids most moves.
+  for (const child of [...parent.childNodes]) {
+    if (child.key == null) continue;
+    if (keys.has(child.key)) keyed.set(child.key, child);
+    else child.remove();
+  }
   let place = parent.firstChild;
   for (const item of next) {
     const fresh = item instanceof Node ? item : document.createTextNode(item);

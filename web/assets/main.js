@@ -2,10 +2,13 @@
 
 import { NotLoggedIn, call, lines, logIn, pause } from "./api.js";
 import { cluster, take } from "./cluster.js";
+import { doctorBadge, doctorPanel } from "./doctor.js";
 import { h, show } from "./dom.js";
+import { closeLogs } from "./logs.js";
 import { nodePanel } from "./node.js";
 import { headline, overview, showWaiting, summary } from "./overview.js";
 import { servicePanel } from "./service.js";
+import { volumesPanel } from "./volumes.js";
 import * as yard from "./yard.js";
 
 const SILENCE = 15000;
@@ -17,8 +20,35 @@ let problem = "";
 let timer = 0;
 let told = Infinity;
 
-/** Returns the selection in the URL fragment: `["service", id]`, `["node", id]`, or nothing. */
-const chosen = () => location.hash.slice(2).split("/");
+/** Returns the parts of the URL fragment: `service/id/tab/task`, `node/id`, `volumes/filter`, `doctor`, or nothing. */
+function chosen() {
+  try {
+    return location.hash.slice(2).split("/").map(decodeURIComponent);
+  } catch {
+    return [""];
+  }
+}
+
+/** Returns the name of the chosen view, which decides the layout, and a function that returns its panel. */
+function view() {
+  const [kind, id = "", tab, task = ""] = chosen();
+  if (kind === "service") {
+    const known = ["logs", "settings"].includes(tab) ? tab : "";
+    return [known || "service", () => servicePanel(id, known, task, mayChange)];
+  }
+  if (kind === "node") return [kind, () => nodePanel(id, mayChange)];
+  if (kind === "volumes") return [kind, () => volumesPanel(id)];
+  return kind === "doctor" ? [kind, doctorPanel] : ["overview", overview];
+}
+
+function places(name) {
+  const link = (to, isCurrent, ...content) => h("a", { href: `#/${to}`, "aria-current": isCurrent && "page" }, content);
+  return [
+    link("", !["volumes", "doctor"].includes(name), "Cluster"),
+    link("volumes", name === "volumes", "Volumes"),
+    link("doctor", name === "doctor", h("span", { class: "name" }, "Doctor"), doctorBadge()),
+  ];
+}
 
 /** Schedules a render of the panel. A burst of changes causes only one render. */
 function refresh() {
@@ -31,10 +61,13 @@ function render() {
   byId("problem").hidden = !(problem || cluster.problem);
   byId("problem").textContent = problem || cluster.problem;
   document.querySelector("main").hidden = !cluster.loaded;
+  byId("places").hidden = !cluster.loaded;
+  const [name, panel] = view();
+  if (name !== "logs" || !cluster.services.has(chosen()[1])) closeLogs();
   if (!cluster.loaded) return;
-  const [kind, id] = chosen();
-  const panel = kind === "service" ? servicePanel(id, mayChange) : kind === "node" ? nodePanel(id, mayChange) : overview();
-  show(byId("panel"), panel);
+  document.body.dataset.view = name;
+  show(byId("places"), places(name));
+  show(byId("panel"), panel());
   showWaiting();
   yard.showHives();
   const text = headline();
@@ -51,15 +84,20 @@ function tell() {
   if (events.length) byId("told").textContent = events.slice(-3).map((event) => event.text).join(". ");
 }
 
-function navigate() {
+function markChosen() {
   const [kind, id] = chosen();
-  yard.highlight(kind === "service" ? id : "");
+  yard.highlight(kind === "service" ? [id] : []);
   yard.choose(kind === "node" ? id : "");
+}
+
+function navigate() {
+  markChosen();
   render();
   const panel = byId("panel");
   panel.scrollTop = 0;
   panel.focus({ preventScroll: true });
-  if (kind && innerWidth <= 960) panel.scrollIntoView();
+  if (chosen()[0] === "node" && innerWidth <= 960) panel.scrollIntoView();
+  else if (chosen()[0]) scrollTo(0, 0);
 }
 
 async function follow() {
@@ -87,6 +125,7 @@ async function follow() {
 function refuse(error) {
   problem = "";
   cluster.loaded = false;
+  closeLogs();
   render();
   byId("headline").textContent = "Log in";
   byId("summary").textContent = error.message;
@@ -95,7 +134,7 @@ function refuse(error) {
 addEventListener("hashchange", () => (location.hash.startsWith("#login=") ? location.reload() : navigate()));
 addEventListener("refresh", refresh);
 addEventListener("keydown", (event) => {
-  if (event.target.closest("input, dialog") || event.ctrlKey || event.metaKey || event.altKey) return;
+  if (event.target.closest("input, select, dialog") || event.ctrlKey || event.metaKey || event.altKey) return;
   if (event.key === "Escape" && chosen()[0]) location.hash = "#/";
   if (event.key === "/" && byId("filter")) {
     event.preventDefault();
@@ -109,9 +148,7 @@ try {
   await logIn();
   mayChange = (await (await call("whoami")).json()).may_change;
   yard.start();
-  const [kind, id] = chosen();
-  yard.highlight(kind === "service" ? id : "");
-  yard.choose(kind === "node" ? id : "");
+  markChosen();
   await follow();
 } catch (error) {
   refuse(error);

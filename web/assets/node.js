@@ -2,9 +2,8 @@
 
 import { cluster, hue } from "./cluster.js";
 import { h } from "./dom.js";
-import { lately } from "./overview.js";
+import { back, lately } from "./parts.js";
 import { propose } from "./plan.js";
-import { back } from "./service.js";
 import { byName, count, size } from "./words.js";
 
 export function nodePanel(id, mayChange) {

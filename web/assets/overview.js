@@ -1,15 +1,11 @@
 // The overview panel, shown when nothing is selected, and the summary above the picture of the cluster.
 
 import { logOut } from "./api.js";
-import { cluster, hue, isOld, isUpdating, nodeName, taskName, tasksOf } from "./cluster.js";
+import { cluster, isUpdating, nodeName, taskName } from "./cluster.js";
 import { h, show } from "./dom.js";
-import { ago, byName, count, list, now, span } from "./words.js";
-import { highlight } from "./yard.js";
-
-const MAX_ROWS = 200;
-const MANY = 12;
-
-let filter = "";
+import { lately } from "./parts.js";
+import { serviceList } from "./services.js";
+import { byName, count, list, now, span } from "./words.js";
 
 /** Groups waiting tasks by reason. Omits waits during an update, which the service panel shows. */
 function waiting() {
@@ -77,42 +73,14 @@ export function summary() {
 }
 
 export function overview() {
-  const services = [...cluster.services.values()].sort((a, b) => byName(a.name, b.name));
   const members = cluster.managers.members.toSorted((a, b) => byName(nodeName(a.node), nodeName(b.node)));
-  const found = services.filter((service) => `${service.name} ${service.image}`.includes(filter));
   return [
-    h("section", { key: "services" },
-      h("h2", {}, "Services"),
-      services.length > MANY && h("input", { class: "filter", type: "search", placeholder: "Filter by name or image", "aria-label": "Filter services",
-        id: "filter", on: { input: (event) => { filter = event.target.value.trim(); dispatchEvent(new Event("refresh")); } } }),
-      services.length ? h("ul", { class: "rows services" }, found.slice(0, MAX_ROWS).map(row))
-        : h("p", { class: "quiet" }, "There are none. ", h("code", {}, "swarmctl service create --name web nginx"), " creates one."),
-      found.length > MAX_ROWS && h("p", { class: "quiet small" }, `and ${found.length - MAX_ROWS} more`)),
+    serviceList(),
     h("section", { key: "managers" }, h("h2", {}, "Managers"), h("ul", { class: "rows" }, members.map(manager))),
     h("section", { key: "lately" }, h("h2", {}, "Lately"), lately(cluster.lately, 12)),
     h("p", { key: "end" }, h("button", { type: "button", on: { click: logOut } }, "Log out")),
   ];
 }
-
-function row(service) {
-  const tasks = tasksOf(service.id).filter((task) => !task.stopping);
-  const running = tasks.filter((task) => task.state === "running").length;
-  const wanted = service.replicas ?? tasks.length;
-  const fresh = tasks.filter((task) => !isOld(task) && task.state === "running").length;
-  const paused = /paused/.test(service.update?.state);
-  const [state, tone] = paused ? ["paused", "bad"] : isUpdating(service) ? [`${fresh} of ${wanted} updated`, "wait"]
-    : running < wanted ? [`${running} of ${wanted}`, "wait"] : [String(running), ""];
-  const light = () => highlight(service.id);
-  const dark = () => highlight("");
-  return h("li", { key: service.id, on: { pointerenter: light, pointerleave: dark, focusin: light, focusout: dark } },
-    h("a", { href: `#/service/${service.id}` },
-      h("i", { class: `cell hue-${hue(service.id)}` }), h("span", { class: "name" }, service.name),
-      h("span", { class: "image quiet small", "aria-hidden": "true" }, shortImage(service.image))),
-    h("span", { class: `end ${tone}` }, state));
-}
-
-/** Shortens an image name by omitting the registry. */
-const shortImage = (image) => image.split("/").at(-1);
 
 function manager(member) {
   const leads = member.node === cluster.managers.leader;
@@ -121,11 +89,4 @@ function manager(member) {
   return h("li", { key: member.node },
     h("a", { class: "grow", href: `#/node/${member.node}` }, nodeName(member.node)),
     h("span", { class: `end ${tone}` }, state));
-}
-
-export function lately(events, most) {
-  if (!events.length) return h("p", { class: "quiet" }, "Nothing has happened.");
-  return h("ul", { class: "rows" }, events.slice(-most).reverse().map(({ at, tone, text }) =>
-    h("li", {}, h("time", { class: "at", datetime: new Date(at * 1000).toISOString() }, ago(at)),
-      h("span", { class: tone === "bad" ? "grow bad" : "grow" }, text))));
 }

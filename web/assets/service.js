@@ -1,53 +1,77 @@
-// The panel of a service.
+// The view of a service, with its three tabs.
 
-import { call } from "./api.js";
-import { cluster, hue, isOld, isUpdating, nodeName, taskName, tasksOf } from "./cluster.js";
+import { cluster, endings, hue, isOld, isUpdating, nodeName, taskName, tasksOf } from "./cluster.js";
 import { colours, drawCells, prepare, sheet } from "./comb.js";
-import { h } from "./dom.js";
+import { h, refresh } from "./dom.js";
 import { logs } from "./logs.js";
-import { lately } from "./overview.js";
+import { back, health, lately, nodeLink, section, serviceCell, table } from "./parts.js";
 import { propose } from "./plan.js";
-import { ago, count, now, span } from "./words.js";
+import { shortName } from "./services.js";
+import { lastChange, settingsView } from "./settings.js";
+import { Source } from "./source.js";
+import { ago, byName, count, now, span } from "./words.js";
 import { look } from "./yard.js";
 
 const MAX_TASKS = 100;
+const MAX_ENDED = 5;
+const MAX_SIBLINGS = 20;
+const TABS = { "": "Activity", logs: "Logs", settings: "Settings" };
 
-let details = null;
-let read = "";
+/** The details that the event stream omits. */
+const details = new Source();
+let isAllEnded = false;
 
-/** Fetches the details that the event stream omits, once for each version of the service. */
-async function readDetails(service) {
-  const version = `${service.id} ${service.spec} ${service.update?.state}`;
-  if (read === version) return;
-  read = version;
-  const response = await call(`services/${service.id}`).catch(() => null);
-  const found = await response?.json();
-  if (read !== version) return;
-  details = found && { ...found, service: service.id };
-  dispatchEvent(new Event("refresh"));
-}
-
-export function servicePanel(id, mayChange) {
+/** Shows a tab of a service. `task` is the only task whose logs are shown, if it is not empty. */
+export function servicePanel(id, tab, task, mayChange) {
   const service = cluster.services.get(id);
   if (!service) return [back(), h("p", { key: "gone" }, "There is no such service. It may have been removed.")];
-  readDetails(service);
-  const more = details?.service === id ? details : null;
-  const tasks = tasksOf(id).sort((a, b) => a.slot - b.slot || a.since - b.since);
-  return [
-    h("div", { key: `title ${id}` }, back(),
-      h("h2", { class: "title" }, h("i", { class: `cell hue-${hue(id)}` }), service.name),
-      h("p", { class: "quiet" }, h("code", {}, service.image))),
-    h("section", { key: `rollout ${id}` }, h("h2", {}, "Tasks"), comb(tasks, more), rollout(service, tasks, more)),
-    mayChange && h("section", { key: `actions ${id}`, "aria-label": "Change this service" }, actions(service, more)),
-    h("section", { key: `logs ${id}` }, h("h2", {}, "Logs"), logs({ service: id })),
-    h("section", { key: `history ${id}` }, h("h2", {}, "History"),
-      lately(cluster.lately.filter((event) => event.about === id), 8), more && ended(service, more)),
-    h("section", { key: `list ${id}` }, h("h2", {}, "Where its tasks run"), taskList(service, tasks)),
-    more && h("section", { key: `facts ${id}` }, h("h2", {}, "Settings"), facts(service, more)),
-  ];
+  const more = details.read(`services/${id}`, { version: `${service.version} ${service.update?.state} ${endings(id)}` });
+  const content = () => {
+    // The details have the slots of ended tasks, whose lines are in the logs too.
+    if (tab === "logs") return (more || details.problem) && logs(service, task, more?.ended ?? []);
+    return tab === "settings" ? more && settingsView(service, more) : activity(service, more, mayChange);
+  };
+  return [head(service, tab), details.problem && h("p", { key: "problem", class: "bad" }, details.problem), content() || null];
 }
 
-export const back = () => h("a", { class: "back", href: "#/" }, "Overview");
+function head(service, tab) {
+  const [state, tone] = health(service);
+  const siblings = [...cluster.services.values()].filter((other) => service.stack && other.stack === service.stack);
+  siblings.sort((a, b) => byName(a.name, b.name));
+  const link = (id, to, isCurrent, ...content) => h("a", { key: `${id} ${to}`, href: `#/service/${id}/${to}`, "aria-current": isCurrent && "page" }, content);
+  return h("div", { key: `title ${service.id}` },
+    h("nav", { class: "siblings", "aria-label": "Services of this stack" }, back(),
+      service.stack && h("bdi", { class: "quiet" }, `${service.stack}:`),
+      siblings.slice(0, MAX_SIBLINGS).map((other) => link(other.id, tab, other === service, serviceCell(other.id), shortName(other))),
+      siblings.length > MAX_SIBLINGS && h("span", { class: "quiet" }, `and ${siblings.length - MAX_SIBLINGS} more`)),
+    h("div", { class: "head" },
+      h("div", { class: "names" }, h("h2", { class: "title" }, serviceCell(service.id), service.name),
+        h("code", { class: "quiet" }, service.image), tone && h("span", { class: tone }, state)),
+      h("nav", { class: "tabs", "aria-label": "Views of this service" }, Object.entries(TABS).map(([to, name]) => link(service.id, to, to === tab, name)))));
+}
+
+function activity(service, more, mayChange) {
+  const tasks = tasksOf(service.id).sort((a, b) => a.slot - b.slot || a.since - b.since);
+  return h("div", { key: `activity ${service.id}`, class: "sections" },
+    h("div", { key: "now", class: "columns" },
+      h("section", {}, h("h2", { class: "unseen" }, "State"), comb(tasks, more), rollout(service, tasks, more), failure(service, more)),
+      mayChange && h("section", { "aria-label": "Change this service" }, actions(service, more))),
+    tasks.length > 0 && section("Tasks", taskList(service, tasks)),
+    more?.ended.length > 0 && section("Ended tasks", ended(service, more)),
+    h("div", { key: "past", class: "columns" },
+      section("History", lately(cluster.lately.filter((event) => event.about === service.id), 10)),
+      more && lastChange(service, more)));
+}
+
+const logsLink = (service, task, text = "Logs") => h("a", { href: `#/service/${service.id}/logs/${task.id}` }, text);
+
+/** Shows the latest failure, if it is recent or if tasks are missing. */
+function failure(service, more) {
+  const task = more?.ended.find((task) => ["failed", "rejected"].includes(task.state));
+  if (!task || (now() - task.at > 300 && !health(service)[1])) return null;
+  return h("p", { class: "failure" }, h("span", { class: "bad" }, `A task ${task.state === "failed" ? "failed" : "was rejected"} ${span(now() - task.at)} ago on ${nodeName(task.node)}: ${task.reason}. `),
+    logsLink(service, task, "Read its logs"));
+}
 
 function rollout(service, tasks, more) {
   const wanted = service.replicas ?? tasks.filter((task) => !task.stopping).length;
@@ -77,10 +101,11 @@ function comb(tasks, more) {
   const canvas = h("canvas", { key: "comb", "data-own": true, "aria-hidden": "true" });
   requestAnimationFrame(() => {
     const place = document.querySelector("#panel canvas");
-    if (!place || !tasks.length) return;
+    if (!place) return;
     const width = place.parentElement.clientWidth;
     const shape = sheet(width, tasks.length > 400 ? 5 : tasks.length > 60 ? 7 : 11, tasks.length);
     const context = prepare(place, width, shape.height);
+    if (!tasks.length) return;
     const isUpdated = isUpdating(cluster.services.get(tasks[0].service) ?? {});
     const trial = isUpdated && isOnTrial(tasks, more);
     drawCells(context, shape.r, tasks.map((task, i) => [
@@ -118,35 +143,29 @@ function actions(service, more) {
 }
 
 function ended(service, more) {
-  if (!more.ended.length) return null;
-  return h("details", {}, h("summary", {}, `${count(more.ended.length, "task")} ended`),
-    h("ul", { class: "rows" }, more.ended.map((task) => h("li", { key: task.id },
-      h("span", { class: "at" }, ago(task.at)),
-      h("span", { class: "grow" }, `${service.name}${task.slot ? `.${task.slot}` : ""} ${task.state} on ${nodeName(task.node)}`,
-        task.reason && h("span", { class: "bad" }, `: ${task.reason}`)),
-      h("span", { class: "end quiet small" }, task.image.split("/").at(-1))))));
+  const rows = (tasks) => table(["Task", "Node", "State", "Image", "Ended", ""], tasks.map((task) => [
+    task.id, taskName({ ...task, service: service.id }), task.node && nodeLink(task.node),
+    h("span", { class: task.reason && "bad" }, task.state, task.reason && `: ${task.reason}`),
+    task.image.split("/").at(-1), ago(task.at), task.node && logsLink(service, task),
+  ]), ["Ended", ""]);
+  return [rows(more.ended.slice(0, isAllEnded ? undefined : MAX_ENDED)),
+    more.ended.length > MAX_ENDED && h("button", { type: "button", class: "more", on: { click: toggleEnded } }, isAllEnded ? "Show fewer" : `Show all ${more.ended.length}`)];
+}
+
+function toggleEnded() {
+  isAllEnded = !isAllEnded;
+  refresh();
 }
 
 function taskList(service, tasks) {
   const waits = new Map((cluster.waits[service.id]?.tasks ?? []).map((wait) => [wait.task, wait.reason]));
-  return [h("ul", { class: "rows" }, tasks.slice(0, MAX_TASKS).map((task) => h("li", { key: task.id },
-    h("span", { class: "grow" }, taskName(task), waits.has(task.id) && h("span", { class: "wait small" }, ` waits for ${waits.get(task.id)}`)),
-    task.node ? h("a", { class: "grow", href: `#/node/${task.node}` }, nodeName(task.node)) : h("span", { class: "grow wait" }, task.reason || "waits"),
-    h("span", { class: "end quiet small" }, task.stopping ? "stops" : task.state === "running" ? span(now() - task.since) : task.state)))),
-    tasks.length > MAX_TASKS && h("p", { class: "quiet small" }, `and ${tasks.length - MAX_TASKS} more`)];
-}
-
-function facts(service, more) {
-  const batch = more.parallelism ? `${more.parallelism} at a time` : "all at once";
-  const order = more.order === "start-first" ? "new tasks start first" : "old tasks stop first";
-  const failure = { pause: "pauses", continue: "continues", rollback: "returns to the previous version" }[more.on_failure];
-  const rows = [
-    ["Command", more.command.length && h("code", {}, more.command.join(" "))],
-    ["Ports", service.ports.join(", ")],
-    ["Placed on", more.constraints.join(", ")],
-    ["Updates", `${batch}, ${order}, each is observed for ${span(more.monitor)}`],
-    ["On failure", `an update ${failure}`],
-    ["Previously", more.previous && `${more.previous.image}${more.previous.replicas != null ? `, ${count(more.previous.replicas, "task")}` : ""}`],
-  ];
-  return h("dl", { class: "facts" }, rows.filter(([, value]) => value).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+  const state = (task) => {
+    if (waits.has(task.id)) return h("span", { class: "wait" }, `waits for ${waits.get(task.id)}`);
+    if (!task.node) return h("span", { class: "wait" }, task.reason || "waits");
+    return task.stopping ? "stops" : task.state === "running" ? `runs for ${span(now() - task.since)}` : task.state;
+  };
+  return [table(["Task", "Node", "State", ""], tasks.slice(0, MAX_TASKS).map((task) => [
+    task.id, taskName(task), task.node && nodeLink(task.node), state(task), task.node && logsLink(service, task),
+  ]), [""]),
+  tasks.length > MAX_TASKS && h("p", { class: "quiet small" }, `and ${tasks.length - MAX_TASKS} more`)];
 }

@@ -16,9 +16,18 @@ export function span(seconds) {
 
 export const ago = (time) => (now() - time < 5 ? "now" : `${span(now() - time)} ago`);
 
+/** Formats the time of a date in the zone of the browser: "14:05:09". */
+export const clock = (date) => date.toTimeString().slice(0, 8);
+
 /** Formats a size: "2 GiB". */
-export const size = (bytes) =>
-  bytes >= 2 ** 30 ? `${+(bytes / 2 ** 30).toFixed(1)} GiB` : `${Math.round(bytes / 2 ** 20)} MiB`;
+export function size(bytes) {
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
+  const number = bytes / 1024 ** power;
+  return `${+number.toFixed(power && number < 100 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+/** Formats a number of processor cores: "0.25 cores". */
+export const cores = (number) => count(+number.toFixed(number < 0.1 ? 3 : 2), "core");
 
 /** Formats a list: "a, b and c". */
 export function list(words, most = 4) {

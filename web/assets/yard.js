@@ -1,4 +1,5 @@
 // The picture of the cluster. Each node is a skep (a straw beehive), with a cell for each task.
+// Nodes without tasks are only listed below the hives.
 
 import { cluster, hue, isOld, isUpdating, nodeName, taskName } from "./cluster.js";
 import { colours, drawCells, drawSkep, prepare, readColours, skep } from "./comb.js";
@@ -10,8 +11,12 @@ const FLIGHT = 650;
 const MAX_FLIGHTS = 60;
 /** The height of the text below a hive. */
 const LABEL = 42;
+/** The seconds for which a node keeps its hive after its last task. Otherwise a task that restarts would move all hives. */
+const LINGER = 30;
 
 const list = document.getElementById("hives");
+const empty = document.getElementById("empty");
+const nodeList = document.getElementById("nodes");
 const tip = document.getElementById("tip");
 const calm = matchMedia("(prefers-reduced-motion: reduce)");
 
@@ -22,7 +27,9 @@ const places = new Map();
 const dirty = new Map();
 let shape = null;
 let capacity = 0;
-let highlighted = "";
+/** The last time at which a node had a task, for the nodes that have a hive. */
+const occupied = new Map();
+let highlighted = new Set();
 let chosen = "";
 let frame = 0;
 let columns = 1;
@@ -38,9 +45,9 @@ export function start() {
   new ResizeObserver(() => layOut()).observe(list);
   list.addEventListener("pointermove", point);
   list.addEventListener("pointerleave", () => (tip.hidden = true));
-  list.addEventListener("keydown", move);
-  list.addEventListener("focusin", (event) => {
-    current = event.target.querySelector("canvas")?.dataset.node ?? current;
+  nodeList.addEventListener("keydown", move);
+  nodeList.addEventListener("focusin", (event) => {
+    current = event.target.dataset.node ?? current;
     showHives();
   });
   list.addEventListener("click", (event) => {
@@ -51,10 +58,10 @@ export function start() {
   });
 }
 
-/** Shows one service over all nodes, or all services if `service` is empty. */
-export function highlight(service) {
-  if (highlighted === service) return;
-  highlighted = service;
+/** Shows the services with these IDs over all nodes, or all services if the list is empty. */
+export function highlight(services) {
+  if ([...highlighted].join() === services.join()) return;
+  highlighted = new Set(services);
   redraw();
 }
 
@@ -132,7 +139,7 @@ function change(id) {
 
 /** Returns the cell of the task that this one replaces, if that is on another node. */
 function predecessor(task) {
-  if (!task.slot || calm.matches || document.hidden || (highlighted && highlighted !== task.service)) return null;
+  if (!task.slot || calm.matches || document.hidden || isDim(task)) return null;
   for (const hive of hives.values()) {
     for (const cell of hive.cells) {
       if (!cell || cell.task.service !== task.service || cell.task.slot !== task.slot) continue;
@@ -142,10 +149,12 @@ function predecessor(task) {
   return null;
 }
 
+const isDim = (task) => highlighted.size > 0 && !highlighted.has(task.service);
+
 function position(cell) {
   const canvas = hives.get(cell.task.node)?.canvas;
   const place = shape?.cells[cell.place];
-  if (!canvas || !place) return null;
+  if (!canvas?.offsetParent || !place) return null;
   const box = canvas.getBoundingClientRect();
   return [box.left + scrollX + place[0], box.top + scrollY + place[1], box.bottom > 0 && box.top < innerHeight];
 }
@@ -171,19 +180,27 @@ export function showHives() {
   const tasks = new Map();
   for (const task of cluster.tasks.values()) tasks.set(task.node, (tasks.get(task.node) ?? 0) + 1);
   const nodes = [...cluster.nodes.values()].sort((a, b) => b.manager - a.manager || byName(a.name, b.name));
-  const reached = cluster.nodes.has(current) ? current : nodes[0]?.id;
-  show(list, nodes.map((node) => {
+  const before = occupied.size;
+  for (const { id } of nodes) if (tasks.has(id)) occupied.set(id, now());
+  for (const [id, time] of occupied) if (now() - time > LINGER || !cluster.nodes.has(id)) occupied.delete(id);
+  const busy = nodes.filter((node) => occupied.has(node.id));
+  const idle = nodes.filter((node) => !occupied.has(node.id)).sort((a, b) => (a.state === "ready") - (b.state === "ready"));
+  const reached = cluster.nodes.has(current) ? current : (busy[0] ?? idle[0])?.id;
+  const item = (node) => {
     const number = tasks.get(node.id) ?? 0;
+    const hasHive = occupied.has(node.id);
     const leads = node.id === cluster.managers.leader;
     const state = node.state !== "ready" ? node.state : { active: "", pause: "paused", drain: "drained" }[node.availability];
     const label = [node.name, leads && "leads the cluster", state, count(number, "task")].filter(Boolean).join(", ");
     return h("li", { key: node.id },
       h("a", { class: `hive ${node.state}${node.id === chosen ? " chosen" : ""}`, href: `#/node/${node.id}`, "aria-label": label,
-               "aria-current": node.id === chosen && "true", tabindex: node.id === reached ? 0 : -1 },
-        h("canvas", { "data-own": true, "data-node": node.id }),
+               "data-node": node.id, "aria-current": node.id === chosen && "true", tabindex: node.id === reached ? 0 : -1 },
+        hasHive && h("canvas", { "data-own": true, "data-node": node.id }),
         h("span", { class: leads ? "name leads" : "name" }, node.name),
-        h("span", { class: "note" }, state || String(number))));
-  }));
+        (state || hasHive) && h("span", { class: "note" }, state || String(number))));
+  };
+  show(list, busy.map(item));
+  show(empty, idle.length > 0 && [h("h2", {}, `${count(idle.length, "node")} without tasks`), h("ul", {}, idle.map(item))]);
   for (const canvas of list.getElementsByTagName("canvas")) {
     const hive = hives.get(canvas.dataset.node);
     if (hive && hive.canvas !== canvas) {
@@ -191,6 +208,8 @@ export function showHives() {
       dirty.set(canvas.dataset.node, null);
     }
   }
+  if (occupied.size !== before) layOut();
+  schedule();
 }
 
 /** Chooses a new shape if the tasks do not fit any more, or have become much fewer. */
@@ -204,13 +223,14 @@ function fit() {
 
 /** Gives the hives the largest size at which all fit into the window. A minimum size keeps them readable. */
 function layOut() {
-  const nodes = cluster.nodes.size;
+  const nodes = occupied.size;
   const room = list.clientWidth;
   if (!nodes || !room) return;
   const isPhone = room < 600;
   const gap = isPhone ? 8 : 14;
   const height = isPhone ? innerHeight * 0.55 : innerHeight - 260;
-  const [least, most] = isPhone ? [66, 150] : [78, 310];
+  // A hive with a few tasks does not need much room.
+  const [least, most] = isPhone ? [66, 112] : [78, Math.min(310, Math.max(140, 62 * Math.sqrt(capacity)))];
   const widthFor = (number) => (room - gap * (number - 1)) / number;
   columns = Math.max(1, Math.min(nodes, Math.floor((room + gap) / (least + gap))));
   let width = Math.min(most, widthFor(columns));
@@ -264,9 +284,8 @@ function drawHive(id, hive, cells, time) {
       if (grown === 1 && hive.cells[cell.place] === cell) hive.cells[cell.place] = undefined;
       grown = 1 - grown;
     }
-    const isDim = highlighted && cell.task.service !== highlighted;
-    const colour = isDim ? colours.dim : colours[`hue-${hue(cell.task.service)}`];
-    drawn.push([...place, colour, isDim ? "full" : look(cell.task), grown * (cell.task.stopping ? 0.55 : 1)]);
+    const colour = isDim(cell.task) ? colours.dim : colours[`hue-${hue(cell.task.service)}`];
+    drawn.push([...place, colour, isDim(cell.task) ? "full" : look(cell.task), grown * (cell.task.stopping ? 0.55 : 1)]);
   }
   while (hive.cells.length && !hive.cells.at(-1)) hive.cells.pop();
   drawSkep(context, shape, isDown, cells && drawn);
@@ -283,8 +302,10 @@ function move(event) {
   const step = { ArrowLeft: -1, ArrowRight: 1, ArrowUp: -columns, ArrowDown: columns }[event.key];
   if (!step) return;
   event.preventDefault();
-  const links = [...list.getElementsByTagName("a")];
-  links[links.indexOf(document.activeElement) + step]?.focus();
+  const links = [...nodeList.getElementsByTagName("a")];
+  const from = links.indexOf(document.activeElement);
+  const to = from < occupied.size ? Math.min(from + step, occupied.size) : from + Math.sign(step);
+  links[to]?.focus();
 }
 
 /** Returns the task under the pointer. */

@@ -137,20 +137,54 @@ impl Browser {
 
     /// Waits until the text of the page contains `text`.
     pub async fn shows(&mut self, text: &str) {
-        let deadline = Instant::now() + TIMEOUT;
+        let contains = format!("document.body.innerText.includes({})", json!(text));
+        self.has(&contains, true).await;
+    }
+
+    /// Waits until an expression in the page has this value.
+    pub async fn has(&mut self, expression: &str, value: impl Into<Value>) {
+        let (deadline, value) = (Instant::now() + TIMEOUT, value.into());
         loop {
-            let page = self.evaluate("document.body.innerText").await;
-            let page = page.as_str().unwrap_or_default();
-            if page.contains(text) {
+            let found = self.evaluate(expression).await;
+            if found == value {
                 return;
             }
-            assert!(
-                Instant::now() < deadline,
-                "no {text:?} in {page}; errors: {:?}",
-                self.errors
-            );
+            if Instant::now() > deadline {
+                let page = self.evaluate("document.body.innerText").await;
+                panic!(
+                    "{expression} is {found}, not {value}, in {page}; errors: {:?}",
+                    self.errors
+                );
+            }
             sleep(Duration::from_millis(50)).await;
         }
+    }
+
+    /// Waits until the elements that a selector finds have these texts.
+    pub async fn lists(&mut self, selector: &str, texts: &[&str]) {
+        let all =
+            format!("[...document.querySelectorAll({selector:?})].map((it) => it.textContent)");
+        self.has(&all, texts).await;
+    }
+
+    /// Gives the window a size in CSS pixels.
+    pub async fn resize(&mut self, width: u32, height: u32) {
+        let size =
+            json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
+        self.call("Emulation.setDeviceMetricsOverride", size).await;
+    }
+
+    /// Presses a key, such as `/` or `Escape`.
+    pub async fn press(&mut self, key: &str) {
+        for kind in ["keyDown", "keyUp"] {
+            let event = json!({ "type": kind, "key": key });
+            self.call("Input.dispatchKeyEvent", event).await;
+        }
+    }
+
+    /// Types into the field that has the focus.
+    pub async fn write(&mut self, text: &str) {
+        self.call("Input.insertText", json!({ "text": text })).await;
     }
 
     /// Clicks the button or link with this text or name. If a dialog is open, only the dialog is searched.
@@ -161,10 +195,6 @@ impl Browser {
                 const found = [...place.querySelectorAll('button:enabled, a')].find((it) => text(it) === {text:?});
                 found?.click(); return Boolean(found); }})()"
         );
-        let deadline = Instant::now() + TIMEOUT;
-        while self.evaluate(&find).await != true {
-            assert!(Instant::now() < deadline, "no button {text:?}");
-            sleep(Duration::from_millis(50)).await;
-        }
+        self.has(&find, true).await;
     }
 }

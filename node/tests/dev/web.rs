@@ -1,19 +1,55 @@
 //! The web page of a manager in a real browser.
 
+use std::path::Path;
+
 use serde_json::json;
-use skep_client::Client;
-use skep_proto::{skep::CreateWebLoginRequest, v1::node_status::State};
+use skep_client::{Client, Objects, doctor, lookup, resources};
+use skep_proto::{
+    skep::{CreateWebLoginRequest, VolumeRecord},
+    v1::node_status::State,
+};
+use swarmctl::Exit;
 
 use crate::{
     browser::Browser,
     cluster::{Dev, processes_of},
+    command_line::swarmctl,
+    wait::eventually,
 };
 
-/// Returns a link to the page of a manager.
-async fn link(dir: &std::path::Path, manager: &str) -> String {
+/// A text that would add an element to the page if it were read as HTML.
+const HOSTILE: &str = r#""><img src=x class=hostile onerror=alert(1)>"#;
+
+async fn connect(dir: &Path, manager: &str) -> Client {
     let socket = dir.join(manager).join("swarmd.sock");
-    let client = Client::connect(&socket).await.unwrap();
-    let request = CreateWebLoginRequest::default();
+    Client::connect(&socket).await.unwrap()
+}
+
+/// Runs `swarmctl` with the words of `line`, followed by `more`.
+async fn run(dir: &Path, line: &str, more: &[&str]) {
+    let words = Vec::from_iter(line.split(' ').chain(more.iter().copied()));
+    assert_eq!(swarmctl(dir, &words).await.0, Exit::Ok, "{line}");
+}
+
+/// Waits until the page shows a text that contains `HOSTILE`. Checks that it has not become an element.
+async fn shows_as_text(browser: &mut Browser, text: &str) {
+    browser.shows(text).await;
+    let elements = "document.querySelectorAll('.hostile').length";
+    assert_eq!(browser.evaluate(elements).await, 0);
+}
+
+/// Checks that nothing is wider than the screen of a phone.
+async fn fits_a_phone(browser: &mut Browser) {
+    browser.resize(360, 740).await;
+    let fits = "innerWidth === 360 && document.documentElement.scrollWidth <= 360";
+    browser.has(fits, true).await;
+    browser.resize(1280, 800).await;
+}
+
+/// Returns a link to the page of a manager.
+async fn link(dir: &Path, manager: &str, read_only: bool) -> String {
+    let client = connect(dir, manager).await;
+    let request = CreateWebLoginRequest { read_only };
     let login = client.node().create_web_login(request).await;
     login.unwrap().into_inner().url
 }
@@ -40,10 +76,10 @@ async fn the_page_shows_a_rollout_and_survives_the_leader() {
     let managers = ["manager-1", "manager-2", "manager-3"];
     let follower = managers.into_iter().find(|name| *name != leader).unwrap();
 
-    browser.open(&link(dir.path(), follower).await).await;
+    browser.open(&link(dir.path(), follower, false).await).await;
     browser.shows("All 3 tasks run").await;
     browser.shows(&format!("{leader} leads.")).await;
-    let hives = "document.querySelectorAll('.hive canvas').length";
+    let hives = "document.querySelectorAll('.hive').length";
     assert_eq!(browser.evaluate(hives).await, json!(5));
 
     browser.click("demo").await;
@@ -68,4 +104,190 @@ async fn the_page_shows_a_rollout_and_survives_the_leader() {
 
     dev.interrupt().await;
     assert_eq!(processes_of(dir.path()), Vec::<i32>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logs_are_wide_coloured_searchable_and_only_text() {
+    let Some(mut browser) = Browser::find().await else {
+        return;
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let mut dev = Dev::start(dir.path(), &["--managers", "1", "--workers", "0"]).await;
+    let flood = dir.path().join("flood");
+    let script = r#"
+        printf '\033[1;32mgreen\033[0m and \033[38;2;0;0;255mblue\033[m\n'
+        printf '\033]8;;javascript:alert(1)\033\\link\033]8;;\007\033[2J\033[38;5;999m\342\200\256.\n'
+        printf '10%%\r\033[K100%%\n%s\nplain\n' "$0"
+        echo notice >&2
+        until [ -e "$1" ]; do sleep 0.1; done
+        seq 4000; exec sleep 1000"#;
+    let words = [script, HOSTILE, flood.to_str().unwrap()];
+    run(dir.path(), "service create -d --name talk -- sh -c", &words).await;
+    let service = dev.service("talk").await.id;
+    browser.resize(1280, 800).await;
+    browser
+        .open(&link(dir.path(), "manager-1", true).await)
+        .await;
+    browser.shows("All 4 tasks run").await;
+    browser
+        .evaluate(&format!("location.hash = '#/service/{service}/logs'"))
+        .await;
+
+    browser.shows("notice").await;
+    shows_as_text(&mut browser, HOSTILE).await;
+    let size = "(({ width, height }) => width > 1200 && height > 450)(document.querySelector('.logs').getBoundingClientRect())";
+    assert_eq!(
+        browser.evaluate(size).await,
+        true,
+        "the logs fill the window"
+    );
+    let lines = ["green and blue", "link.", "100%", HOSTILE, "plain"];
+    browser.lists(".logs p:not(.stderr) samp", &lines).await;
+    browser.lists(".logs .stderr samp", &["notice"]).await;
+    let colours = "['plain', 'notice', 'green', 'blue'].map((text) =>
+        getComputedStyle([...document.querySelectorAll('.logs *')].findLast((it) => it.textContent === text)).color)";
+    let colours = browser.evaluate(colours).await;
+    let [plain, notice, green, blue] = &colours.as_array().unwrap()[..] else {
+        panic!("{colours}");
+    };
+    assert_eq!(notice, plain, "standard error has no colour");
+    assert!(
+        green != plain && blue != plain && green != blue,
+        "{colours}"
+    );
+    fits_a_phone(&mut browser).await;
+
+    browser.press("/").await;
+    browser.write("EN AND b").await;
+    browser.lists(".logs samp", &["green and blue"]).await;
+    browser.lists(".logs mark", &["en", " and ", "b"]).await;
+    browser.evaluate("document.activeElement.select()").await;
+    browser.write("alert(1)>").await;
+    browser.lists(".logs samp", &[HOSTILE]).await;
+
+    std::fs::write(&flood, "").unwrap();
+    browser.evaluate("document.activeElement.select()").await;
+    browser.write("4000").await;
+    browser.lists(".logs samp", &["4000"]).await;
+    browser.shows("1 of 3000 lines").await;
+    assert_eq!(browser.errors, Vec::<String>::new());
+    dev.interrupt().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stacks_settings_volumes_and_findings_are_shown_as_text_within_the_rights_of_a_login() {
+    let Some(mut browser) = Browser::find().await else {
+        return;
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let mut dev = Dev::start(dir, &["--managers", "1", "--workers", "1"]).await;
+    let client = connect(dir, "manager-1").await;
+    run(dir, "service rm demo", &[]).await;
+    run(dir, "node pause manager-1", &[]).await;
+    let stack = format!("--label=com.docker.stack.namespace={HOSTILE}");
+    let missing = format!("--entrypoint='/{HOSTILE}'");
+    run(dir, "network create --subnet 10.77.0.0/24 back", &[]).await;
+    let create = "service create -d --name shop_db --replicas 0 --network name=back,alias=sql -e PASSWORD=hunter2 \
+                  --mount type=volume,source=orders,target=/<b>data --label com.docker.stack.namespace=shop";
+    run(
+        dir,
+        create,
+        &[&format!("--label=note={HOSTILE}"), "postgres:17"],
+    )
+    .await;
+    run(
+        dir,
+        "service update -d --env-add PASSWORD=hunter3 --image postgres:18 shop_db",
+        &[],
+    )
+    .await;
+    run(
+        dir,
+        "service create -d --name odd",
+        &[&stack, "--", "sleep", "1000"],
+    )
+    .await;
+    dev.task_processes("odd", 1).await;
+    run(dir, "service update -d odd", &[&missing]).await;
+    let odd = dev.service("odd").await.id;
+    let node_id = lookup::node(&client, "worker-1").await.unwrap().id;
+    let name = format!("orders/{node_id}");
+    let record = |it: &mut VolumeRecord| {
+        (it.name, it.node_id, it.outdated) = ("orders".to_owned(), node_id, true)
+    };
+    resources::change(&client, &name, None, record)
+        .await
+        .unwrap();
+    let finding = eventually("a finding about the paused update", async || {
+        let findings = doctor::examine(&client, &[]).await.ok()?.findings;
+        findings
+            .into_iter()
+            .find(|it| it.remedy.contains("rollback odd"))
+    })
+    .await;
+
+    eventually("the end of all tasks on the manager", async || {
+        let tasks = Objects::read(&client).await.ok()?.tasks;
+        tasks.iter().all(|it| it.service_id == odd).then_some(())
+    })
+    .await;
+
+    browser.resize(1280, 800).await;
+    browser.open(&link(dir, "manager-1", true).await).await;
+    browser.lists(".stack h3 .name", &[HOSTILE, "shop"]).await;
+    browser
+        .lists(".stack .services .name", &["odd", "db"])
+        .await;
+    browser.lists("#hives .name", &["worker-1"]).await;
+    browser.lists("#empty .name", &["manager-1"]).await;
+    browser
+        .evaluate("document.querySelector('#hives a').focus()")
+        .await;
+    browser.press("ArrowRight").await;
+    browser
+        .has("document.activeElement.matches('#empty a')", true)
+        .await;
+    fits_a_phone(&mut browser).await;
+
+    browser.click("odd").await;
+    browser.shows("Read its logs").await;
+    shows_as_text(&mut browser, &format!("/{HOSTILE}")).await;
+    browser.lists("#panel form", &[]).await;
+    fits_a_phone(&mut browser).await;
+
+    browser.press("Escape").await;
+    browser.click("db").await;
+    browser
+        .lists("del, ins", &["postgres:17", "postgres:18"])
+        .await;
+    browser.shows("PASSWORD has another value").await;
+    browser.click("Settings").await;
+    shows_as_text(&mut browser, &format!("note={HOSTILE}")).await;
+    browser.shows("/<b>data").await;
+    let network = "td:is([data-column=Subnet], [data-column=Aliases])";
+    browser.lists(network, &["10.77.0.0/24", "sql"]).await;
+    let has_password = "document.body.innerHTML.includes('hunter')";
+    assert_eq!(browser.evaluate(has_password).await, false);
+    fits_a_phone(&mut browser).await;
+
+    browser.click("orders").await;
+    browser
+        .lists(
+            "td:is([data-column=Node], [data-column=State])",
+            &["worker-1", "outdated"],
+        )
+        .await;
+    browser.click("Doctor").await;
+    browser.shows("more than a read-only login may").await;
+
+    browser.open(&link(dir, "manager-1", false).await).await;
+    browser
+        .has("Boolean(document.querySelector('#places .badge'))", true)
+        .await;
+    browser.click("Doctor").await;
+    browser.shows(&finding.remedy).await;
+    browser.shows(&finding.consequence).await;
+    assert_eq!(browser.errors, Vec::<String>::new());
+    dev.interrupt().await;
 }
