@@ -54,6 +54,7 @@ export class Logbook {
   async resume() {
     const { signal } = this.#stop = new AbortController();
     while (!signal.aborted) {
+      this.problem = "";
       const since = this.entries.at(-1)?.at;
       await lines("logs", { ...this.#wanted, since }, (line) => this.#take(JSON.parse(line)), { signal }).catch((error) => {
         if (!signal.aborted) this.problem = error.message;
@@ -84,8 +85,10 @@ export class Logbook {
   }
 
   #take({ at, task, node, text: raw, error, end }) {
-    this.problem = end ?? "";
-    if (end != null) return;
+    if (end != null) {
+      this.problem = end;
+      return;
+    }
     // Lines from different nodes arrive out of order, and a new stream repeats the last ones.
     const place = this.entries.findLastIndex((entry) => entry.at <= at) + 1;
     for (let i = place - 1; this.entries[i]?.at === at; i--) {

@@ -9,6 +9,7 @@ import { propose } from "./plan.js";
 import { shortName } from "./services.js";
 import { lastChange, settingsView } from "./settings.js";
 import { Source } from "./source.js";
+import { TRAFFIC_COLUMNS, USE_COLUMNS, graphs, trafficCells, usage, useCells } from "./usage.js";
 import { ago, byName, count, now, span } from "./words.js";
 import { look } from "./yard.js";
 
@@ -52,11 +53,16 @@ function head(service, tab) {
 
 function activity(service, more, mayChange) {
   const tasks = tasksOf(service.id).sort((a, b) => a.slot - b.slot || a.since - b.since);
-  return h("div", { key: `activity ${service.id}`, class: "sections" },
+  const use = usage("services", service.id);
+  const running = tasks.filter((task) => task.state === "running");
+  const sum = (amount) => ({ cpus: running.reduce((sum, task) => sum + amount(task).cpus, 0), memory: running.reduce((sum, task) => sum + amount(task).memory, 0) });
+  const limit = sum(() => more?.settings.limit ?? { cpus: 0, memory: 0 });
+  return h("div", { key: `activity ${service.id}`, class: `sections hue-${hue(service.id)}` },
     h("div", { key: "now", class: "columns" },
       h("section", {}, h("h2", { class: "unseen" }, "State"), comb(tasks, more), rollout(service, tasks, more), failure(service, more)),
       mayChange && h("section", { "aria-label": "Change this service" }, actions(service, more))),
-    tasks.length > 0 && section("Tasks", taskList(service, tasks)),
+    section("Use of all tasks", graphs(use, sum((task) => task), limit)),
+    tasks.length > 0 && section("Tasks", taskList(service, tasks, use.tasks)),
     more?.ended.length > 0 && section("Ended tasks", ended(service, more)),
     h("div", { key: "past", class: "columns" },
       section("History", lately(cluster.lately.filter((event) => event.about === service.id), 10)),
@@ -157,15 +163,17 @@ function toggleEnded() {
   refresh();
 }
 
-function taskList(service, tasks) {
+function taskList(service, tasks, rates) {
   const waits = new Map((cluster.waits[service.id]?.tasks ?? []).map((wait) => [wait.task, wait.reason]));
+  const figures = [...USE_COLUMNS, ...TRAFFIC_COLUMNS, ""];
   const state = (task) => {
     if (waits.has(task.id)) return h("span", { class: "wait" }, `waits for ${waits.get(task.id)}`);
     if (!task.node) return h("span", { class: "wait" }, task.reason || "waits");
     return task.stopping ? "stops" : task.state === "running" ? `runs for ${span(now() - task.since)}` : task.state;
   };
-  return [table(["Task", "Node", "State", ""], tasks.slice(0, MAX_TASKS).map((task) => [
-    task.id, taskName(task), task.node && nodeLink(task.node), state(task), task.node && logsLink(service, task),
-  ]), [""]),
+  return [table(["Task", "Node", "State", ...figures], tasks.slice(0, MAX_TASKS).map((task) => [
+    task.id, taskName(task), task.node && nodeLink(task.node), state(task),
+    ...useCells(rates[task.id]), ...trafficCells(rates[task.id]), task.node && logsLink(service, task),
+  ]), figures),
   tasks.length > MAX_TASKS && h("p", { class: "quiet small" }, `and ${tasks.length - MAX_TASKS} more`)];
 }

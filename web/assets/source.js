@@ -6,7 +6,7 @@ import { refresh } from "./dom.js";
 /** The minimum time between two requests for the same thing, in milliseconds. */
 const PAUSE = 1500;
 
-/** The latest answer of the server about one thing. `receive` is called with each answer. */
+/** The latest answer of the server about one thing. `receive` is called with each answer and its path. */
 export class Source {
   value = null;
   problem = "";
@@ -47,7 +47,7 @@ export class Source {
       .then((value) => [value], (error) => [null, error]);
     if (asked !== this.#asked) return;
     Object.assign(this, { value: value ?? this.value, problem: error?.message ?? "", isRefused: error instanceof Refused, isBusy: false });
-    if (value) this.#receive?.(value);
+    if (value) this.#receive?.(value, this.#path);
     refresh();
   }
 }

@@ -12,7 +12,7 @@
 //! - `mirror` follows the cluster with one watch for all browsers. It runs only while a browser is connected.
 //! - `state` is the copy of the cluster that all browsers share, and finds out what has changed in it.
 //! - `view` contains the objects as the page needs them. Its functions are pure.
-//! - `recent` shares expensive answers between browsers: the findings of the doctor, and the volumes.
+//! - `recent` shares expensive answers between browsers: the findings of the doctor, the volumes, and `usage`.
 //! - `change` previews and applies changes.
 //!
 //! # Security
@@ -39,6 +39,7 @@ mod settings;
 mod state;
 mod status;
 mod stream;
+mod usage;
 mod view;
 mod volumes;
 

@@ -30,6 +30,7 @@ use crate::{
     logs,
     mirror::Mirror,
     stream,
+    usage::Usage,
     volumes::Volumes,
 };
 
@@ -92,6 +93,7 @@ struct Shared {
 struct Sessions {
     connection: Connection,
     doctor: Doctor,
+    usage: Usage,
     volumes: Volumes,
 }
 
@@ -100,6 +102,7 @@ impl Sessions {
         Self {
             connection: Connection::new(control_socket.clone(), is_read_only),
             doctor: Doctor::new(control_socket),
+            usage: Usage::default(),
             volumes: Volumes::default(),
         }
     }
@@ -219,6 +222,14 @@ impl Web {
             (method @ (&Method::GET | &Method::POST), "volumes") => {
                 let is_new = method == Method::POST;
                 json(&*sessions.volumes.list(connection, is_new).await?)
+            }
+            (&Method::GET, call) if call.starts_with("usage/services/") => {
+                let id = call.trim_start_matches("usage/services/");
+                json(&sessions.usage.service(connection, id).await?)
+            }
+            (&Method::GET, call) if call.starts_with("usage/nodes/") => {
+                let id = call.trim_start_matches("usage/nodes/");
+                json(&sessions.usage.node(connection, id).await?)
             }
             (&Method::POST, "logs") => {
                 let wanted = read(request).await?;

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// A text that would add an element to the page if it were read as HTML.
-const HOSTILE: &str = r#""><img src=x class=hostile onerror=alert(1)>"#;
+const HOSTILE: &str = "'><img src=x class=hostile onerror=alert(1)>";
 
 async fn connect(dir: &Path, manager: &str) -> Client {
     let socket = dir.join(manager).join("swarmd.sock");
@@ -186,7 +186,7 @@ async fn stacks_settings_volumes_and_findings_are_shown_as_text_within_the_right
     run(dir, "service rm demo", &[]).await;
     run(dir, "node pause manager-1", &[]).await;
     let stack = format!("--label=com.docker.stack.namespace={HOSTILE}");
-    let missing = format!("--entrypoint='/{HOSTILE}'");
+    let missing = format!("/{HOSTILE}");
     run(dir, "network create --subnet 10.77.0.0/24 back", &[]).await;
     let create = "service create -d --name shop_db --replicas 0 --network name=back,alias=sql -e PASSWORD=hunter2 \
                   --mount type=volume,source=orders,target=/<b>data --label com.docker.stack.namespace=shop";
@@ -204,12 +204,12 @@ async fn stacks_settings_volumes_and_findings_are_shown_as_text_within_the_right
     .await;
     run(
         dir,
-        "service create -d --name odd",
+        "service create -d --name odd --replicas 2",
         &[&stack, "--", "sleep", "1000"],
     )
     .await;
-    dev.task_processes("odd", 1).await;
-    run(dir, "service update -d odd", &[&missing]).await;
+    dev.task_processes("odd", 2).await;
+    run(dir, "service update -d odd --", &[&missing]).await;
     let odd = dev.service("odd").await.id;
     let node_id = lookup::node(&client, "worker-1").await.unwrap().id;
     let name = format!("orders/{node_id}");
@@ -252,7 +252,7 @@ async fn stacks_settings_volumes_and_findings_are_shown_as_text_within_the_right
 
     browser.click("odd").await;
     browser.shows("Read its logs").await;
-    shows_as_text(&mut browser, &format!("/{HOSTILE}")).await;
+    shows_as_text(&mut browser, &missing).await;
     browser.lists("#panel form", &[]).await;
     fits_a_phone(&mut browser).await;
 
@@ -288,6 +288,40 @@ async fn stacks_settings_volumes_and_findings_are_shown_as_text_within_the_right
     browser.click("Doctor").await;
     browser.shows(&finding.remedy).await;
     browser.shows(&finding.consequence).await;
+    assert_eq!(browser.errors, Vec::<String>::new());
+    dev.interrupt().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_and_a_node_show_their_use_beside_their_reservations() {
+    let Some(mut browser) = Browser::find().await else {
+        return;
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let mut dev = Dev::start(dir.path(), &["--managers", "1", "--workers", "0"]).await;
+    let create = "service create -d --name idle --reserve-memory 48M -- sleep 1000";
+    run(dir.path(), create, &[]).await;
+    dev.task_processes("idle", 1).await;
+    browser
+        .open(&link(dir.path(), "manager-1", true).await)
+        .await;
+
+    browser.click("idle").await;
+    browser.shows("cores used").await;
+    browser.shows("48 MiB reserved").await;
+    let memory =
+        "/^[1-9].* [KM]iB$/.test(document.querySelector('td[data-column=Memory]').textContent)";
+    browser.has(memory, true).await;
+    let lines = "[...document.querySelectorAll('.graph path.series-0')].filter((it) => it.getBBox().width > 0).length >= 2";
+    browser.has(lines, true).await;
+    fits_a_phone(&mut browser).await;
+
+    browser.click("manager-1").await;
+    let meter =
+        |name| format!("document.querySelector('meter[aria-label=\"Memory, {name}\"]')?.value");
+    browser.has(&meter("reserved"), 48 << 20).await;
+    browser.has(&format!("{} > 0", meter("used")), true).await;
+    fits_a_phone(&mut browser).await;
     assert_eq!(browser.errors, Vec::<String>::new());
     dev.interrupt().await;
 }

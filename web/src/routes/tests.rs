@@ -70,6 +70,7 @@ async fn only_the_static_files_are_public() {
         "/api/services/a",
         "/api/doctor",
         "/api/volumes",
+        "/api/usage/nodes/a",
         "/api/x",
     ] {
         assert_eq!(browser.get(path).await, StatusCode::UNAUTHORIZED, "{path}");
