@@ -106,82 +106,30 @@ async fn the_page_shows_a_rollout_and_survives_the_leader() {
     assert_eq!(processes_of(dir.path()), Vec::<i32>::new());
 }
 
+/// The parts share a cluster and a browser, because starting those takes most of the time.
 #[tokio::test(flavor = "multi_thread")]
-async fn logs_are_wide_coloured_searchable_and_only_text() {
+async fn the_views_of_the_page_show_the_cluster_and_keep_the_text_of_users_as_text() {
     let Some(mut browser) = Browser::find().await else {
         return;
     };
     let dir = tempfile::tempdir().unwrap();
-    let mut dev = Dev::start(dir.path(), &["--managers", "1", "--workers", "0"]).await;
-    let flood = dir.path().join("flood");
-    let script = r#"
-        printf '\033[1;32mgreen\033[0m and \033[38;2;0;0;255mblue\033[m\n'
-        printf '\033]8;;javascript:alert(1)\033\\link\033]8;;\007\033[2J\033[38;5;999m\342\200\256.\n'
-        printf '10%%\r\033[K100%%\n%s\nplain\n' "$0"
-        echo notice >&2
-        until [ -e "$1" ]; do sleep 0.1; done
-        seq 4000; exec sleep 1000"#;
-    let words = [script, HOSTILE, flood.to_str().unwrap()];
-    run(dir.path(), "service create -d --name talk -- sh -c", &words).await;
-    let service = dev.service("talk").await.id;
+    let mut dev = Dev::start(dir.path(), &["--managers", "1", "--workers", "1"]).await;
     browser.resize(1280, 800).await;
-    browser
-        .open(&link(dir.path(), "manager-1", true).await)
-        .await;
-    browser.shows("All 4 tasks run").await;
-    browser
-        .evaluate(&format!("location.hash = '#/service/{service}/logs'"))
-        .await;
-
-    browser.shows("notice").await;
-    shows_as_text(&mut browser, HOSTILE).await;
-    let size = "(({ width, height }) => width > 1200 && height > 450)(document.querySelector('.logs').getBoundingClientRect())";
-    assert_eq!(
-        browser.evaluate(size).await,
-        true,
-        "the logs fill the window"
-    );
-    let lines = ["green and blue", "link.", "100%", HOSTILE, "plain"];
-    browser.lists(".logs p:not(.stderr) samp", &lines).await;
-    browser.lists(".logs .stderr samp", &["notice"]).await;
-    let colours = "['plain', 'notice', 'green', 'blue'].map((text) =>
-        getComputedStyle([...document.querySelectorAll('.logs *')].findLast((it) => it.textContent === text)).color)";
-    let colours = browser.evaluate(colours).await;
-    let [plain, notice, green, blue] = &colours.as_array().unwrap()[..] else {
-        panic!("{colours}");
+    let parts = async {
+        objects_are_shown_within_the_rights_of_a_login(&mut browser, &dev, dir.path()).await;
+        use_is_shown_beside_reservations(&mut browser, &dev, dir.path()).await;
+        logs_are_wide_coloured_and_searchable(&mut browser, &dev, dir.path()).await;
     };
-    assert_eq!(notice, plain, "standard error has no colour");
-    assert!(
-        green != plain && blue != plain && green != blue,
-        "{colours}"
-    );
-    fits_a_phone(&mut browser).await;
-
-    browser.press("/").await;
-    browser.write("EN AND b").await;
-    browser.lists(".logs samp", &["green and blue"]).await;
-    browser.lists(".logs mark", &["en", " and ", "b"]).await;
-    browser.evaluate("document.activeElement.select()").await;
-    browser.write("alert(1)>").await;
-    browser.lists(".logs samp", &[HOSTILE]).await;
-
-    std::fs::write(&flood, "").unwrap();
-    browser.evaluate("document.activeElement.select()").await;
-    browser.write("4000").await;
-    browser.lists(".logs samp", &["4000"]).await;
-    browser.shows("1 of 3000 lines").await;
+    Box::pin(parts).await;
     assert_eq!(browser.errors, Vec::<String>::new());
     dev.interrupt().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn stacks_settings_volumes_and_findings_are_shown_as_text_within_the_rights_of_a_login() {
-    let Some(mut browser) = Browser::find().await else {
-        return;
-    };
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
-    let mut dev = Dev::start(dir, &["--managers", "1", "--workers", "1"]).await;
+async fn objects_are_shown_within_the_rights_of_a_login(
+    browser: &mut Browser,
+    dev: &Dev,
+    dir: &Path,
+) {
     let client = connect(dir, "manager-1").await;
     run(dir, "service rm demo", &[]).await;
     run(dir, "node pause manager-1", &[]).await;
@@ -233,7 +181,6 @@ async fn stacks_settings_volumes_and_findings_are_shown_as_text_within_the_right
     })
     .await;
 
-    browser.resize(1280, 800).await;
     browser.open(&link(dir, "manager-1", true).await).await;
     browser.lists(".stack h3 .name", &[HOSTILE, "shop"]).await;
     browser
@@ -248,13 +195,13 @@ async fn stacks_settings_volumes_and_findings_are_shown_as_text_within_the_right
     browser
         .has("document.activeElement.matches('#empty a')", true)
         .await;
-    fits_a_phone(&mut browser).await;
+    fits_a_phone(browser).await;
 
     browser.click("odd").await;
     browser.shows("Read its logs").await;
-    shows_as_text(&mut browser, &missing).await;
+    shows_as_text(browser, &missing).await;
     browser.lists("#panel form", &[]).await;
-    fits_a_phone(&mut browser).await;
+    fits_a_phone(browser).await;
 
     browser.press("Escape").await;
     browser.click("db").await;
@@ -263,13 +210,13 @@ async fn stacks_settings_volumes_and_findings_are_shown_as_text_within_the_right
         .await;
     browser.shows("PASSWORD has another value").await;
     browser.click("Settings").await;
-    shows_as_text(&mut browser, &format!("note={HOSTILE}")).await;
+    shows_as_text(browser, &format!("note={HOSTILE}")).await;
     browser.shows("/<b>data").await;
     let network = "td:is([data-column=Subnet], [data-column=Aliases])";
     browser.lists(network, &["10.77.0.0/24", "sql"]).await;
     let has_password = "document.body.innerHTML.includes('hunter')";
     assert_eq!(browser.evaluate(has_password).await, false);
-    fits_a_phone(&mut browser).await;
+    fits_a_phone(browser).await;
 
     browser.click("orders").await;
     browser
@@ -288,23 +235,13 @@ async fn stacks_settings_volumes_and_findings_are_shown_as_text_within_the_right
     browser.click("Doctor").await;
     browser.shows(&finding.remedy).await;
     browser.shows(&finding.consequence).await;
-    assert_eq!(browser.errors, Vec::<String>::new());
-    dev.interrupt().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_service_and_a_node_show_their_use_beside_their_reservations() {
-    let Some(mut browser) = Browser::find().await else {
-        return;
-    };
-    let dir = tempfile::tempdir().unwrap();
-    let mut dev = Dev::start(dir.path(), &["--managers", "1", "--workers", "0"]).await;
+async fn use_is_shown_beside_reservations(browser: &mut Browser, dev: &Dev, dir: &Path) {
     let create = "service create -d --name idle --reserve-memory 48M -- sleep 1000";
-    run(dir.path(), create, &[]).await;
+    run(dir, create, &[]).await;
     dev.task_processes("idle", 1).await;
-    browser
-        .open(&link(dir.path(), "manager-1", true).await)
-        .await;
+    browser.click("Cluster").await;
 
     browser.click("idle").await;
     browser.shows("cores used").await;
@@ -314,14 +251,67 @@ async fn a_service_and_a_node_show_their_use_beside_their_reservations() {
     browser.has(memory, true).await;
     let lines = "[...document.querySelectorAll('.graph path.series-0')].filter((it) => it.getBBox().width > 0).length >= 2";
     browser.has(lines, true).await;
-    fits_a_phone(&mut browser).await;
+    fits_a_phone(browser).await;
 
-    browser.click("manager-1").await;
+    browser.click("worker-1").await;
     let meter =
         |name| format!("document.querySelector('meter[aria-label=\"Memory, {name}\"]')?.value");
     browser.has(&meter("reserved"), 48 << 20).await;
     browser.has(&format!("{} > 0", meter("used")), true).await;
-    fits_a_phone(&mut browser).await;
-    assert_eq!(browser.errors, Vec::<String>::new());
-    dev.interrupt().await;
+    fits_a_phone(browser).await;
+}
+
+async fn logs_are_wide_coloured_and_searchable(browser: &mut Browser, dev: &Dev, dir: &Path) {
+    let flood = dir.join("flood");
+    let script = r#"
+        printf '\033[1;32mgreen\033[0m and \033[38;2;0;0;255mblue\033[m\n'
+        printf '\033]8;;javascript:alert(1)\033\\link\033]8;;\007\033[2J\033[38;5;999m\342\200\256.\n'
+        printf '10%%\r\033[K100%%\n%s\nplain\n' "$0"
+        echo notice >&2
+        until [ -e "$1" ]; do sleep 0.1; done
+        seq 4000; exec sleep 1000"#;
+    let words = [script, HOSTILE, flood.to_str().unwrap()];
+    run(dir, "service create -d --name talk -- sh -c", &words).await;
+    dev.task_processes("talk", 1).await;
+    browser.click("Cluster").await;
+    browser.click("talk").await;
+    browser.click("Logs").await;
+
+    browser.shows("notice").await;
+    shows_as_text(browser, HOSTILE).await;
+    let size = "(({ width, height }) => width > 1200 && height > 450)(document.querySelector('.logs').getBoundingClientRect())";
+    assert_eq!(
+        browser.evaluate(size).await,
+        true,
+        "the logs fill the window"
+    );
+    let lines = ["green and blue", "link.", "100%", HOSTILE, "plain"];
+    browser.lists(".logs p:not(.stderr) samp", &lines).await;
+    browser.lists(".logs .stderr samp", &["notice"]).await;
+    let colours = "['plain', 'notice', 'green', 'blue'].map((text) =>
+        getComputedStyle([...document.querySelectorAll('.logs *')].findLast((it) => it.textContent === text)).color)";
+    let colours = browser.evaluate(colours).await;
+    let [plain, notice, green, blue] = &colours.as_array().unwrap()[..] else {
+        panic!("{colours}");
+    };
+    assert_eq!(notice, plain, "standard error has no colour");
+    assert!(
+        green != plain && blue != plain && green != blue,
+        "{colours}"
+    );
+    fits_a_phone(browser).await;
+
+    browser.press("/").await;
+    browser.write("EN AND b").await;
+    browser.lists(".logs samp", &["green and blue"]).await;
+    browser.lists(".logs mark", &["en", " and ", "b"]).await;
+    browser.evaluate("document.activeElement.select()").await;
+    browser.write("alert(1)>").await;
+    browser.lists(".logs samp", &[HOSTILE]).await;
+
+    std::fs::write(&flood, "").unwrap();
+    browser.evaluate("document.activeElement.select()").await;
+    browser.write("4000").await;
+    browser.lists(".logs samp", &["4000"]).await;
+    browser.shows("1 of 3000 lines").await;
 }
