@@ -34,7 +34,7 @@ export function graph({ title, text, least, series, marks, samples, absent, isCu
     h("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true" },
       drawn.map(([name, value]) => h("path", { class: name, d: `M0 ${y(value)}H100` })), lines),
     h("p", { class: "small" }, current.some(Boolean) ? current : h("span", { class: "quiet" }, absent),
-      marks.map(([name, value]) => h("span", { class: `key quiet ${name}` }, `${text(value)} ${name}`))));
+      marks.map(([name, value]) => h("span", { class: `key quiet ${drawn.some(([it]) => it === name) ? name : ""}` }, `${text(value)} ${name}`))));
 }
 
 /** Splits the samples where a figure is missing, or where the page has not asked for some time. */

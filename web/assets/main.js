@@ -91,9 +91,11 @@ function markChosen() {
 }
 
 function navigate() {
+  const panel = byId("panel");
+  // Otherwise fields would keep what the user has entered for the previous address.
+  panel.replaceChildren();
   markChosen();
   render();
-  const panel = byId("panel");
   panel.scrollTop = 0;
   panel.focus({ preventScroll: true });
   if (chosen()[0] === "node" && innerWidth <= 960) panel.scrollIntoView();

@@ -58,7 +58,7 @@ export function graphs({ samples, silent, isKnown }, reserved, limit) {
   const reasons = [...Map.groupBy(Object.keys(silent), (id) => silent[id])].slice(0, 3);
   return [
     h("div", { class: "graphs" },
-      draw("Processor", cores, 1 / 100, used("cpus"), marks("cpus")),
+      draw("Processor", cores, 1 / 64, used("cpus"), marks("cpus")),
       draw("Memory", size, 2 ** 20, used("memory"), marks("memory")),
       draw("Network", rate, 2 ** 10, both("network", "in", "out")),
       draw("Disk", rate, 2 ** 10, both("disk", "read", "written"))),

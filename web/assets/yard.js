@@ -230,7 +230,7 @@ function layOut() {
   const gap = isPhone ? 8 : 14;
   const height = isPhone ? innerHeight * 0.55 : innerHeight - 260;
   // A hive with a few tasks does not need much room.
-  const [least, most] = isPhone ? [66, 112] : [78, Math.min(310, Math.max(140, 62 * Math.sqrt(capacity)))];
+  const [least, most] = isPhone ? [66, 112] : [78, Math.min(310, Math.max(140, 52 * Math.sqrt(capacity)))];
   const widthFor = (number) => (room - gap * (number - 1)) / number;
   columns = Math.max(1, Math.min(nodes, Math.floor((room + gap) / (least + gap))));
   let width = Math.min(most, widthFor(columns));

@@ -25,9 +25,12 @@ const MAX_METERS: usize = 64;
 /// Measures for browsers with the same rights.
 #[derive(Default)]
 pub struct Usage {
-    /// The meters with their last use, by service. All nodes share the meter `None`, which measures the whole cluster.
-    meters: Mutex<BTreeMap<Option<String>, (Instant, Arc<SharedMeter>)>>,
+    /// The meters by service. All nodes share the meter `None`, which measures the whole cluster.
+    meters: Mutex<BTreeMap<Option<String>, Used>>,
 }
+
+/// A meter with the time of its last use.
+type Used = (Instant, Arc<SharedMeter>);
 
 struct SharedMeter {
     meter: Mutex<Meter>,
