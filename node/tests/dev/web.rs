@@ -228,6 +228,8 @@ async fn objects_are_shown_within_the_rights_of_a_login(
     browser.click("Doctor").await;
     browser.shows("more than a read-only login may").await;
 
+    // An open page would reload itself for the new link, which can interrupt a command of the test.
+    browser.open("about:blank").await;
     browser.open(&link(dir, "manager-1", false).await).await;
     browser
         .has("Boolean(document.querySelector('#places .badge'))", true)
