@@ -306,7 +306,7 @@ def test_memory_is_counted_as_docker_stats_does(cluster: Cluster) -> None:
 
 def test_top_node_usage_and_prometheus_have_the_real_use(cluster: Cluster) -> None:
     assert re.search(r"^crun .* \d+% +[\d.]+ MiB$", cluster.manager.run("swarmctl top --once"), re.MULTILINE)
-    usage = cluster.manager.run("swarmctl node usage --filter name=node3 --format '{{.UsedMemory}} {{.UsedCpus}}'")
+    usage = cluster.manager.run("swarmctl node usage --filter name=node3 --format '{{.Memory}} {{.Cpus}}'")
     assert re.fullmatch(r"[\d.]+ [MG]iB [\d.]+", usage)
     metrics = cluster.manager.run("busybox wget -qO- 127.0.0.1:9100/metrics")
     for name in "cpu_seconds_total", "memory_bytes", "network_sent_bytes_total":

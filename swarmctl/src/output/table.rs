@@ -35,6 +35,15 @@ impl Table {
         self.rows.push(cells);
     }
 
+    /// Moves the columns from `at` on to a second table. It begins with the first column, too.
+    pub(crate) fn split_off(&mut self, at: usize) -> Self {
+        let rest = |cells: &mut Vec<String>| [vec![cells[0].clone()], cells.split_off(at)].concat();
+        Self {
+            heading: rest(&mut self.heading),
+            rows: self.rows.iter_mut().map(rest).collect(),
+        }
+    }
+
     /// Returns the width of each column, without the space after it.
     pub(super) fn widths(&self) -> Vec<usize> {
         let mut widths: Vec<_> = self.heading.iter().map(|cell| cell.width()).collect();

@@ -17,7 +17,7 @@ use crate::{
 /// Shows the free and the used resources of nodes, fullest node first.
 ///
 /// A resource is free unless a task has reserved it; only that counts for the scheduler. The other columns show what the
-/// whole machine really uses. NETWORK and DISK are as in `swarmctl stats`. Space is that of the state directory.
+/// whole machine really uses. NETWORK and DISK are as in `swarmctl stats`. SPACE is the used share of the disk with the state directory.
 #[derive(Debug, Args)]
 pub(crate) struct Usage {
     #[command(flatten)]
@@ -53,9 +53,17 @@ impl Usage {
         let reading = Meter::default().read(&client).await;
         let warnings = match &reading {
             Ok(reading) => silences(reading, &nodes),
-            Err(error) => vec![format!("no figures of real use: {error}")],
+            Err(error) => vec![error.to_string()],
         };
-        session.print_table(&table(&nodes, &rooms, &reading.unwrap_or_default()))?;
+        let mut table = table(&nodes, &rooms, &reading.unwrap_or_default());
+        // No terminal is wide enough for both halves.
+        if session.io.out_is_terminal && session.is_for_people() {
+            let used = table.split_off(6);
+            session.print_table(&table)?;
+            writeln!(session.io.out)?;
+            table = used;
+        }
+        session.print_table(&table)?;
         session.print_warnings(&warnings)
     }
 }
@@ -124,9 +132,9 @@ fn table(nodes: &[Node], rooms: &BTreeMap<String, Room>, reading: &Reading) -> T
         "TASKS",
         "FREE CPUS",
         "FREE MEMORY",
-        "USED CPUS",
-        "USED MEMORY",
-        "USED SPACE",
+        "CPUS",
+        "MEMORY",
+        "SPACE",
         "NETWORK",
         "DISK",
     ]);
@@ -142,7 +150,7 @@ fn table(nodes: &[Node], rooms: &BTreeMap<String, Room>, reading: &Reading) -> T
             format!("{} of {}", bytes(room.free.1), bytes(room.total.1)),
             busy.map_or("-".to_owned(), |it| format!("{it:.2}")),
             rates::size(used.map(|it| it.rates.memory)),
-            rates::part(used.map(|it| (it.used_space, it.total_space))),
+            rates::percent(used.map(|it| it.used_space as f64 / it.total_space.max(1) as f64)),
             rates::traffic(used.and_then(|it| it.rates.network)),
             rates::traffic(used.and_then(|it| it.rates.disk)),
         ]);

@@ -160,7 +160,7 @@ fn draw_row(
     buffer: &mut Buffer,
 ) {
     let mut x = 0;
-    for ((text, style), width) in cells.zip(widths) {
+    for ((text, style), width) in cells.zip(widths).filter(|it| *it.1 > 0) {
         let left = usize::from(area.width).saturating_sub(x);
         // `x` fits into a u16, because `left > 0` means that it is less than the width of the area.
         if left > 0 && y < area.height {
@@ -170,7 +170,7 @@ fn draw_row(
     }
 }
 
-/// Returns the width of each column. If the list is too wide, the widest columns are cut first.
+/// Returns the width of each column. If the list is too wide, the traffic is left out, and then the widest columns are cut.
 fn widths(list: &List, width: usize) -> Vec<usize> {
     // One more character for the arrow.
     let mut widths: Vec<_> = list.heading.iter().map(|it| it.width() + 1).collect();
@@ -179,7 +179,19 @@ fn widths(list: &List, width: usize) -> Vec<usize> {
             *width = cell.text.width().max(*width);
         }
     }
-    let gaps = GAP * widths.len().saturating_sub(1);
+    if widths.iter().map(|it| it + GAP).sum::<usize>() > width + GAP {
+        let traffic = widths
+            .iter_mut()
+            .zip(list.heading)
+            .filter(|it| ["NETWORK", "DISK"].contains(it.1));
+        traffic.for_each(|it| *it.0 = 0);
+    }
+    let gaps = GAP
+        * widths
+            .iter()
+            .filter(|it| **it > 0)
+            .count()
+            .saturating_sub(1);
     let available = width.saturating_sub(gaps);
     loop {
         let too_much = widths.iter().sum::<usize>().saturating_sub(available);

@@ -211,18 +211,18 @@ fn every_view_fits_a_small_terminal() {
         [
             "one leads, 2/3 managers, 2 nodes, 2 services, 3 tasks running, 1 waiting",
             " 1 Services  2 Nodes  3 Waiting tasks",
-            "SERVICE↑  TASKS   UPDATE        IMAGE",
-            "api       0/1                   api:1",
-            "web       3/3     updating 1/3  nginx:2",
+            "SERVICE↑  TASKS   UPDATE        IMAGE    CPU   MEMORY",
+            "api       0/1                   api:1    -     -",
+            "web       3/3     updating 1/3  nginx:2  -     -",
             "Tab view  Enter tasks  s sort  r reverse  / filter  q quit",
         ]
     );
     assert_eq!(
         user.types("2").sees()[2..5],
         [
-            "NODE↑  STATUS   MANAGER   TASKS   CPUS      MEMORY",
-            "one    Ready              1       25% of 4  12% of 8 GiB",
-            "two    Down               2       50% of 4  25% of 8 GiB",
+            "NODE↑  STATUS   MANAGER   TASKS   RESERVED CPU   RESERVED MEM   CPU   MEM",
+            "one    Ready              1       25% of 4       12% of 8 GiB   -     -",
+            "two    Down               2       50% of 4       25% of 8 GiB   -     -",
         ]
     );
     assert_eq!(
@@ -246,8 +246,14 @@ fn enter_leads_to_the_tasks_and_esc_back() {
     user.press(&[KeyCode::Down, KeyCode::Enter]);
     let lines = user.sees();
     assert_eq!(lines[1], "Tasks of web");
-    assert_eq!(lines[3], "web.1  Running  1m      one");
-    assert_eq!(lines[4], "web.1  Failed   11m     one    exit code 1");
+    assert_eq!(
+        lines[3],
+        "web.1  Running  1m      one    -     -        -         -"
+    );
+    assert_eq!(
+        lines[4],
+        "web.1  Failed   11m     one    -     -        -         -      exit code 1"
+    );
     assert_eq!(lines.len(), 8);
     user.press(&[KeyCode::Esc]);
     assert_eq!(user.names(), ["api", "web"]);
