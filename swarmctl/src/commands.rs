@@ -25,7 +25,7 @@ pub(crate) mod takeover;
 pub(crate) mod task;
 pub(crate) mod top;
 pub(crate) mod volume;
-mod waits;
+pub(crate) mod waits;
 pub(crate) mod web;
 
 use crate::{

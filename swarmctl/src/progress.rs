@@ -7,10 +7,14 @@ mod text;
 
 use std::time::Duration;
 
-use skep_client::{Client, Convergence, Progress};
+use skep_client::{
+    Client, Convergence, Progress,
+    convergence::{Slot, Stage},
+};
+use skep_proto::v1::TaskState;
 use tokio::time::timeout;
 
-use crate::Error;
+use crate::{Error, commands::waits};
 pub(crate) use report::{Bars, Lines, Quiet, Report};
 pub(crate) use steps::Steps;
 
@@ -62,7 +66,10 @@ impl Wait {
         }
         loop {
             match convergence.next().await {
-                Ok(Some(progress)) => {
+                Ok(Some(mut progress)) => {
+                    if progress.wanted == 0 && progress.stage == Stage::Tasks {
+                        progress.slots = missing_node(client, service_id).await;
+                    }
                     report.show(&progress)?;
                     *seen = Some(progress);
                 }
@@ -74,6 +81,17 @@ impl Wait {
             }
         }
     }
+}
+
+/// Returns a slot with the reason why a global service has no tasks. There is none if the managers give no reason.
+async fn missing_node(client: &Client, service_id: &str) -> Vec<Slot> {
+    let waits = waits::of_service(client, service_id).await;
+    let wait = waits.ok().and_then(|it| it.update.into_iter().next());
+    Vec::from_iter(wait.map(|wait| Slot {
+        name: String::new(),
+        state: TaskState::Pending,
+        error: Some(wait.reason),
+    }))
 }
 
 /// Returns the name of the service, or its ID if no manager has answered.

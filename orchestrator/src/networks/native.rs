@@ -67,7 +67,7 @@ pub(crate) fn unavailable<'a>(nodes: impl Iterator<Item = &'a Node> + Clone) -> 
 }
 
 /// Returns a text from a node as a short line.
-pub(super) fn shown(text: &str) -> String {
+pub(crate) fn shown(text: &str) -> String {
     let shown = text.chars().filter(|it| !it.is_control());
     shown.take(MAX_REASON_CHARS).collect()
 }

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use skep_proto::v1::{Node, Service, Task};
+use skep_proto::v1::{Node, Service, Task, service_spec::Mode};
 use skep_store::{By, Snapshot};
 
 pub use super::wait::Wait;
@@ -12,7 +12,7 @@ use skep_model::labels::Settings;
 
 use super::{
     context::Context,
-    modes, moves, restart, slots,
+    global, modes, moves, restart, slots,
     update::Update,
     wait::{name, name_of},
     warnings,
@@ -37,7 +37,7 @@ pub struct TaskWait {
 /// Everything that a service waits for.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Waits {
-    /// The reasons why the update, the rollback or the run of a job waits. Empty if none is in progress.
+    /// The reasons why the update, the rollback or the run of a job waits. Also why a global service has no node.
     pub update: Vec<Wait>,
     /// The reasons why tasks wait. A task without a node has its reason in its status instead.
     pub tasks: Vec<TaskWait>,
@@ -71,8 +71,14 @@ pub fn service(snapshot: &Snapshot, service: &Service, now: Time) -> Waits {
     });
     let stalled = warnings::concurrency(service.spec());
     let stalled = stalled.map(|text| Wait::new(format!("a higher limit, because {text}"), None));
+    let is_empty = staying.is_empty() && matches!(service.spec().mode, Some(Mode::Global(_)));
+    let unplaced = is_empty.then(|| global::wait(&context)).flatten();
     Waits {
-        update: update.waits(&context).into_iter().chain(stalled).collect(),
+        update: unplaced
+            .into_iter()
+            .chain(update.waits(&context))
+            .chain(stalled)
+            .collect(),
         tasks: tasks.collect(),
     }
 }

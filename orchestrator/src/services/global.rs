@@ -1,16 +1,19 @@
 //! The slots of global services: one on each suitable node.
 
+use std::collections::BTreeMap;
+
 use skep_model::{
     ability::Ability,
     constraint::{self, Constraint},
     executor::Image,
-    overlay::OVERLAY,
+    node::label,
+    overlay::{OVERLAY, UNAVAILABLE},
 };
 use skep_proto::v1::{Node, TaskState, node_spec::Availability};
 
-use super::{context::Context, demand::Demand, slots::Slot};
+use super::{context::Context, demand::Demand, slots::Slot, wait::Wait};
 use crate::{
-    facts::{is_invalid, state},
+    facts::{is_down, is_drained, is_invalid, state},
     ids::NodeId,
     networks::{
         native::{self, Side},
@@ -36,6 +39,30 @@ pub(super) fn demand<'a, 'b>(context: &Context<'_>, held: Vec<&'b Slot<'a>>) -> 
         .filter(|node| is_suitable(node) && !is_paused(node))
         .map(|node| SlotId::Node(NodeId::of(node).clone()));
     Demand::new(staying, leaving, new, u64::MAX)
+}
+
+/// Returns why no node gets a task of the service. `None` if one does.
+pub(super) fn wait(context: &Context<'_>) -> Option<Wait> {
+    let requirements = Requirements::of(context);
+    let mut groups = BTreeMap::<_, Vec<&Node>>::new();
+    for node in context.snapshot.all::<Node>() {
+        let reason = match requirements.lack(node) {
+            Some(lack) => lack.explain(node),
+            None if is_down(Some(node)) => "down".to_owned(),
+            None if is_drained(Some(node)) => "drained".to_owned(),
+            None if is_paused(node) => "paused".to_owned(),
+            None => return None,
+        };
+        groups.entry(reason).or_default().push(node);
+    }
+    let groups = groups.into_iter().filter_map(|(reason, nodes)| {
+        Some(format!("{}: {reason}", native::names(nodes.into_iter())?))
+    });
+    let reasons = Vec::from_iter(groups).join("; ");
+    Some(Wait::new(
+        format!("a node that can run its tasks ({reasons})"),
+        None,
+    ))
 }
 
 /// Whether the service needs a task on this node, which may not exist any more.
@@ -112,13 +139,48 @@ impl Requirements {
 
     /// Whether a task may be on the node.
     pub fn are_met_by(&self, node: &Node) -> bool {
-        !is_invalid(Some(node))
-            && self.constraints.iter().all(|it| it.matches(node))
-            && self.image.runs_on(node)
-            && self.abilities.iter().all(|it| it.is_on(node))
-            && (!self.needs_overlay || has_network_driver(node, OVERLAY))
-            && self.networks.obstacle(node).is_none()
-            && !self.is_on_other_side(node)
+        !is_invalid(Some(node)) && self.lack(node).is_none()
+    }
+
+    /// Returns the first requirement that the node does not meet, whatever its state is.
+    fn lack(&self, node: &Node) -> Option<Lack<'_>> {
+        if let Some(constraint) = self.constraints.iter().find(|it| !it.matches(node)) {
+            Some(Lack::Constraint(constraint))
+        } else if !self.image.runs_on(node) {
+            Some(Lack::Other("no executor for the image"))
+        } else if let Some(ability) = self.abilities.iter().find(|it| !it.is_on(node)) {
+            Some(Lack::Ability(*ability))
+        } else if self.needs_overlay && !has_network_driver(node, OVERLAY) {
+            Some(Lack::Overlay)
+        } else {
+            let side = "its networks are on the other kind of node";
+            let obstacle = self.networks.obstacle(node);
+            obstacle
+                .or(self.is_on_other_side(node).then_some(side))
+                .map(Lack::Other)
+        }
+    }
+}
+
+/// A requirement that a node does not meet.
+enum Lack<'a> {
+    Constraint(&'a Constraint),
+    Ability(Ability),
+    Overlay,
+    Other(&'static str),
+}
+
+impl Lack<'_> {
+    fn explain(self, node: &Node) -> String {
+        match self {
+            Self::Constraint(constraint) => format!("the constraint {constraint} is not met"),
+            Self::Ability(ability) => ability.advice(),
+            Self::Overlay => match label(node, UNAVAILABLE) {
+                Some(reason) => format!("no overlay networks, because {}", native::shown(reason)),
+                None => "no overlay networks".to_owned(),
+            },
+            Self::Other(text) => text.to_owned(),
+        }
     }
 }
 

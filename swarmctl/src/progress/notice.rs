@@ -22,7 +22,7 @@ pub(super) fn notice(progress: &Progress) -> Option<String> {
         return None;
     }
     let (reason, help) = match progress.wanted {
-        0 => no_node(&progress.service),
+        0 => no_node(progress),
         _ => waiting_tasks(progress)?,
     };
     let text = format!(
@@ -32,15 +32,12 @@ pub(super) fn notice(progress: &Progress) -> Option<String> {
 }
 
 /// Returns why a global service has no tasks, and advice.
-fn no_node(service: &Service) -> (String, String) {
-    let placement = service.spec().task().placement.as_ref();
-    let has_constraints = placement.is_some_and(|placement| !placement.constraints.is_empty());
-    // The scheduler only explains tasks that exist. So this uses the texts that it would report.
-    let reason = match has_constraints {
-        true => "scheduling constraints not satisfied",
-        false => "not available for new tasks",
-    };
-    (format!("a node: {reason}"), help(service, reason))
+fn no_node(progress: &Progress) -> (String, String) {
+    let reason = progress.slots.first().and_then(text::error);
+    (
+        reason.unwrap_or_else(|| "a node that can run its tasks".to_owned()),
+        "Change a node or the service.".to_owned(),
+    )
 }
 
 /// Returns what the tasks wait for, and advice.
@@ -172,23 +169,15 @@ mod tests {
 
     #[test]
     fn a_global_service_without_nodes_waits_for_one() {
-        let mut service = service("nginx");
         let mut progress = Progress {
-            service: service.clone(),
             unchanged_for: NOTICE_AFTER,
             ..Default::default()
         };
+        let unknown = notice(&progress).unwrap();
+        assert!(unknown.contains("can run its tasks. Change"), "{unknown}");
+        progress.slots = vec![slot(TaskState::Pending, "a node (a: drained)")];
         let drained = notice(&progress).unwrap();
-        assert!(drained.contains("swarmctl node ls"), "{drained}");
-        let placement = service
-            .spec_mut()
-            .task_mut()
-            .placement
-            .get_or_insert_default();
-        placement.constraints = vec!["node.labels.gpu==1".to_owned()];
-        progress.service = service;
-        let unlabelled = notice(&progress).unwrap();
-        assert!(unlabelled.contains("node.labels.gpu==1:"), "{unlabelled}");
+        assert!(drained.contains("for a node (a: drained)."), "{drained}");
         progress.unchanged_for = Duration::ZERO;
         assert_eq!(notice(&progress), None);
     }

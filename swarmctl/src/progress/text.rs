@@ -42,7 +42,7 @@ pub(super) fn overall(progress: &Progress) -> String {
 
 /// Returns the slots that are shown one by one: none if there are too many.
 pub(super) fn rows(progress: &Progress) -> &[Slot] {
-    match progress.wanted <= MAX_ROWS {
+    match (1..=MAX_ROWS).contains(&progress.wanted) {
         true => &progress.slots,
         false => &[],
     }

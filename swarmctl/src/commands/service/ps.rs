@@ -2,6 +2,7 @@
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
+use skep_model::service::is_global;
 use skep_proto::v1::{ListTasksRequest, list_tasks_request::Filters};
 
 use crate::{
@@ -24,12 +25,12 @@ impl Ps {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         self.list.check(&task::FILTERS)?;
         let client = session.connect().await?;
-        let mut service_ids = Vec::new();
+        let mut services = Vec::new();
         for name in &self.services {
-            service_ids.push(lookup::service(&client, name).await?.id);
+            services.push(lookup::service(&client, name).await?);
         }
         let filters = Filters {
-            service_ids: service_ids.clone(),
+            service_ids: services.iter().map(|it| it.id.clone()).collect(),
             ..Default::default()
         };
         let request = ListTasksRequest {
@@ -45,16 +46,20 @@ impl Ps {
             return task::print_tasks(session, &client, tasks, &[], &self.list).await;
         }
         let (mut waiting, mut updates) = (Vec::new(), Vec::new());
-        for (name, id) in self.services.iter().zip(&service_ids) {
-            let waits = waits::of_service(&client, id).await?;
+        for (name, service) in self.services.iter().zip(&services) {
+            let waits = waits::of_service(&client, &service.id).await?;
             waiting.extend(waits.tasks);
-            updates.extend(waits.update.into_iter().map(|wait| (name, wait)));
+            let subject = match is_global(service.spec()) && service.update_status.is_none() {
+                true => format!("The service {name}"),
+                false => format!("The update of {name}"),
+            };
+            updates.extend(waits.update.into_iter().map(|wait| (subject.clone(), wait)));
         }
         task::print_tasks(session, &client, tasks, &waiting, &self.list).await?;
         let now = jiff::Timestamp::now();
-        let updates = updates.iter().map(|(name, wait)| {
+        let updates = updates.iter().map(|(subject, wait)| {
             let text = waits::text(wait, now);
-            one_line(&format!("The update of {name} waits for {text}"))
+            one_line(&format!("{subject} waits for {text}"))
         });
         let note = updates.collect::<Vec<_>>().join("\n");
         session.print_note(Some(note).filter(|note| !note.is_empty()))
