@@ -10,6 +10,7 @@ use std::{
 use skep_model::overlay::{ENGINE_GOSSIP, MANAGER_GOSSIP};
 use skep_proto::skep::TableChanges;
 
+use self::engine_rules::EngineRules;
 use crate::{
     bridge::{BridgeDriver, Protocol},
     files,
@@ -24,6 +25,7 @@ use crate::{
     tunnel::{self, Tunnel},
 };
 
+mod engine_rules;
 pub(crate) mod report;
 
 pub(crate) struct Driver {
@@ -43,6 +45,7 @@ pub(crate) struct Driver {
     uplink: Option<Uplink>,
     /// `None` if the rules of the host are unknown.
     host_rules: Option<HostRules>,
+    engine_rules: EngineRules,
     path_mtu: u32,
     /// The error of each part whose last change has failed.
     errors: BTreeMap<Part, String>,
@@ -90,6 +93,7 @@ impl Driver {
             tunnel: Tunnel::new(dir.clone()),
             dir,
             uplink: None,
+            engine_rules: EngineRules::default(),
             path_mtu: 0,
             errors: BTreeMap::new(),
         };
@@ -123,6 +127,7 @@ impl Driver {
 
     /// Restores what someone has removed, and repeats what has failed.
     pub(crate) fn mend(&mut self) {
+        self.engine_rules.inspect();
         let mended = self.bridge.mend();
         if let Ok(bridge) = &mended {
             self.uplink

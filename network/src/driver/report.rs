@@ -2,7 +2,7 @@
 
 use skep_proto::skep::{NetworkProblem, NetworkReport};
 
-use super::{Driver, Part};
+use super::{Driver, EngineRules, Part};
 use crate::{
     bridge::{Protocol, subnet},
     ports,
@@ -11,6 +11,14 @@ use crate::{
 /// The length of each list in a report.
 const MAX_FACTS: usize = 256;
 pub(crate) const MAX_PROBLEMS: usize = 16;
+
+/// Returns the advice for a port that cannot be published.
+fn republish(protocol: Protocol) -> String {
+    format!(
+        "publish another port: swarmctl service update --publish-rm TARGET/{protocol} --publish-add \
+         PORT:TARGET/{protocol} SERVICE"
+    )
+}
 
 impl Driver {
     pub(crate) fn report(&self) -> NetworkReport {
@@ -69,10 +77,16 @@ impl Driver {
                 "remove the cause; the node tries again by itself",
             );
         }
+        if self.engine_rules == EngineRules::Lost {
+            add(
+                "the Docker engine has lost its firewall rules, so its containers cannot reach other hosts".to_owned(),
+                "restart the engine on that node, and its containers with it: systemctl restart docker",
+            );
+        }
         for (protocol, port) in self.mesh_ports().0 {
             add(
                 format!("port {port}/{protocol} is not published, because the cluster uses it"),
-                "publish another port",
+                &republish(protocol),
             );
         }
         // Among nodes on one host, only one can have a port.
@@ -90,7 +104,7 @@ impl Driver {
                     format!(
                         "port {port}/{protocol} is not published, because a program of the host uses it"
                     ),
-                    "stop that program, or publish another port",
+                    &format!("stop that program, or {}", republish(*protocol)),
                 );
             }
         }
@@ -102,7 +116,10 @@ impl Driver {
                         format!(
                             "subnet {own} of network {name} collides with the host's route to {theirs}, so its containers cannot reach hosts in both"
                         ),
-                        "create the network with another subnet",
+                        &format!(
+                            "move its services to another subnet: swarmctl network create --subnet SUBNET {name}-2 && \
+                             swarmctl service update --network-add {name}-2 --network-rm {name} SERVICE"
+                        ),
                     );
                 }
             }
