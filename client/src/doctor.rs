@@ -3,6 +3,7 @@
 //! The module `facts` reads everything that the checks look at. The checks are functions of these facts, without any
 //! other input.
 
+mod advice;
 mod facts;
 mod finding;
 mod machine;
@@ -10,7 +11,9 @@ mod managers;
 mod network;
 mod nodes;
 mod overlays;
+mod placement;
 mod process;
+mod restarts;
 mod services;
 #[cfg(test)]
 mod tests;

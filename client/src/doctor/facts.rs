@@ -5,10 +5,14 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use jiff::Timestamp;
 use skep_model::node::{self, has_plugin};
 use skep_proto::{
-    skep::{GetRaftStatusResponse, NetworkReport, VolumeRecord},
+    skep::{
+        ExplainServiceRequest, GetRaftStatusResponse, NetworkReport, VolumeRecord,
+        explain_client::ExplainClient,
+    },
     v1::{
         Cluster, ListClustersRequest, ListNetworksRequest, ListServiceStatusesRequest, Network,
         Node, Service, Task, list_service_statuses_response::ServiceStatus, node_status::State,
+        service_spec::Mode,
     },
 };
 use tokio::{net::TcpStream, task::JoinSet, time::timeout};
@@ -25,6 +29,9 @@ const MAX_PORTS: usize = 200;
 /// The port on which Docker engines exchange the names of services.
 const GOSSIP_PORT: u16 = 7946;
 
+/// The beginning of the managers' reason if no node can run a global service.
+const NO_NODE: &str = "a node that can run";
+
 /// The state of the cluster that the checks examine.
 #[derive(Debug, Clone)]
 pub(super) struct Facts {
@@ -36,6 +43,8 @@ pub(super) struct Facts {
     pub nodes: Vec<Node>,
     pub services: Vec<Service>,
     pub statuses: BTreeMap<String, ServiceStatus>,
+    /// What each global service without a suitable node waits for, by its ID.
+    pub unplaced: BTreeMap<String, String>,
     pub tasks: Vec<Task>,
     pub networks: Vec<(Network, Vec<SubnetUsage>)>,
     /// The reports of Skep's nodes about their networks.
@@ -67,6 +76,7 @@ impl Facts {
             nodes: Vec::new(),
             services: Vec::new(),
             statuses: BTreeMap::new(),
+            unplaced: BTreeMap::new(),
             tasks: Vec::new(),
             networks: Vec::new(),
             reports: Vec::new(),
@@ -76,10 +86,18 @@ impl Facts {
         }
     }
 
+    pub(super) fn node(&self, id: &str) -> Option<&Node> {
+        self.nodes.iter().find(|node| node.id == id)
+    }
+
     /// Returns the name of a node, or its ID if it was removed.
     pub(super) fn node_name(&self, id: &str) -> String {
-        let node = self.nodes.iter().find(|node| node.id == id);
-        node.map_or_else(|| id.to_owned(), |it| node::name(it).to_owned())
+        self.node(id).map_or(id, node::name).to_owned()
+    }
+
+    pub(super) fn seconds_since(&self, time: Option<skep_proto::Timestamp>) -> i64 {
+        let time = time.map_or(0, |it| it.seconds);
+        self.now.as_second().saturating_sub(time)
     }
 
     /// Returns a summary of the checked objects.
@@ -133,6 +151,7 @@ async fn read_objects(client: &Client, facts: &mut Facts) -> Result<(), Error> {
     let statuses = control.list_service_statuses(request).await?.into_inner();
     let statuses = statuses.statuses.into_iter();
     facts.statuses = statuses.map(|it| (it.service_id.clone(), it)).collect();
+    facts.unplaced = unplaced(client, facts).await;
     let networks = control
         .list_networks(ListNetworksRequest::default())
         .await?;
@@ -148,6 +167,31 @@ async fn read_objects(client: &Client, facts: &mut Facts) -> Result<(), Error> {
     facts.volumes = volumes.into_iter().map(|(_, record)| record).collect();
     facts.reports = client.network_reports().await?;
     Ok(())
+}
+
+/// Asks why global services have no tasks.
+async fn unplaced(client: &Client, facts: &Facts) -> BTreeMap<String, String> {
+    let empty = facts.services.iter().filter(|service| {
+        let status = facts.statuses.get(&service.id);
+        matches!(service.spec().mode, Some(Mode::Global(_)))
+            && status.is_some_and(|it| it.desired_tasks == 0)
+    });
+    let mut explain = ExplainClient::new(client.channel());
+    let mut reasons = BTreeMap::new();
+    for service in empty {
+        let service_id = service.id.clone();
+        // Managers of SwarmKit lack this call, and the service may have been removed meanwhile.
+        let Ok(answer) = explain
+            .explain_service(ExplainServiceRequest { service_id })
+            .await
+        else {
+            continue;
+        };
+        let mut waits = answer.into_inner().update.into_iter();
+        let wait = waits.find(|it| it.reason.starts_with(NO_NODE));
+        reasons.extend(wait.map(|it| (service.id.clone(), it.reason)));
+    }
+    reasons
 }
 
 /// Tries the ports that other nodes need. They must be open for this machine, too.

@@ -2,10 +2,14 @@
 
 use jiff::Timestamp;
 use skep_model::labels::RESTORED;
-use skep_proto::{skep::GetRaftStatusResponse, v1::node_status::State};
+use skep_proto::{
+    skep::{GetRaftStatusResponse, RaftStatusMember},
+    v1::node_status::State,
+};
 use x509_parser::{parse_x509_certificate, pem::parse_x509_pem};
 
 use super::{
+    advice,
     facts::Facts,
     finding::{Finding, Severity},
 };
@@ -45,10 +49,35 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
             check: "quorum",
             problem: format!("the managers do not answer: {reason}"),
             consequence: "Tasks keep running, but nothing can be changed or repaired.".to_owned(),
-            remedy: "swarmctl cluster members".to_owned(),
+            remedy: match other_leader(facts) {
+                Some((host, port)) => format!(
+                    "open TCP port {port} of {host} for all managers. It is the leader: swarmctl cluster members"
+                ),
+                None => "swarmctl cluster members".to_owned(),
+            },
         });
     }
     root(facts, findings);
+}
+
+/// Returns the host and the port of the leader, unless that is the manager that was asked.
+fn other_leader(facts: &Facts) -> Option<(&str, &str)> {
+    let raft = facts.raft.as_ref()?;
+    let mut others = raft.members.iter().filter(|it| it.raft_id != raft.raft_id);
+    others.find(|it| it.leader)?.addr.rsplit_once(':')
+}
+
+/// Returns the command that starts a manager. Without a leader, only its address is known.
+fn start(facts: &Facts, member: &RaftStatusMember) -> String {
+    let host = member
+        .addr
+        .rsplit_once(':')
+        .map_or(&*member.addr, |it| it.0);
+    let node = facts.node(&member.node_id);
+    node.map_or_else(
+        || format!("on {host}: systemctl start swarmd"),
+        advice::start,
+    )
 }
 
 fn quorum(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Finding>) {
@@ -56,17 +85,27 @@ fn quorum(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Findin
         return;
     };
     let (reachable, voters, needed) = (quorum.reachable, quorum.voters, quorum.needed);
+    let dead = raft.members.iter().filter(|it| it.reachable == Some(false));
+    let starts = Vec::from_iter(dead.clone().map(|it| start(facts, it))).join("; ");
     if reachable < needed {
+        // Without the directory, swarmd would create an empty cluster in the current one.
+        let process = facts.process.as_ref();
+        let directory = process.map_or("DIRECTORY".into(), |it| it.state_dir.to_string_lossy());
         findings.push(Finding {
             severity: Severity::Critical,
             check: "quorum",
             problem: format!("{reachable} of {voters} managers are reachable, and {needed} are needed"),
             consequence: "Tasks keep running, but nothing can be changed or repaired.".to_owned(),
-            remedy: "start the other managers. If they are lost for good, start one manager with: swarmd \
-                     --force-new-cluster"
-                .to_owned(),
+            remedy: format!(
+                "start the other managers ({starts}). If they are lost for good, stop this one (systemctl stop \
+                 swarmd), and run it once with its usual options and these: swarmd --state-dir {directory} \
+                 --force-new-cluster"
+            ),
         });
-    } else if reachable == needed && reachable < voters {
+        // The remedies of the other findings need a leader.
+        return;
+    }
+    if reachable == needed && reachable < voters {
         findings.push(Finding {
             severity: Severity::Critical,
             check: "quorum",
@@ -74,10 +113,14 @@ fn quorum(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Findin
                 "{reachable} of {voters} managers are reachable, and all of them are needed"
             ),
             consequence: "If one more fails, nothing can be changed or repaired.".to_owned(),
-            remedy: "start the other managers, or replace them".to_owned(),
+            remedy: format!("start the other managers ({starts}), or replace them"),
         });
     }
-    if voters > 1 && voters % 2 == 0 {
+    // The demotion of a manager that works would leave the cluster with even fewer of them.
+    let followers = raft.members.iter().filter(|it| !it.learner && !it.leader);
+    let spare =
+        followers.min_by_key(|it| (it.reachable != Some(false), it.raft_id == raft.raft_id));
+    if let Some(spare) = spare.filter(|_| voters % 2 == 0) {
         findings.push(Finding {
             severity: Severity::Warning,
             check: "quorum",
@@ -86,12 +129,14 @@ fn quorum(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Findin
                 "It tolerates no more failures than {}, and one more machine can cause one.",
                 voters - 1
             ),
-            remedy: "add a manager (swarmctl cluster join-token manager) or demote one (swarmctl node demote NODE)"
-                .to_owned(),
+            remedy: format!(
+                "add a manager (swarmctl cluster join-token manager), or demote {} (swarmctl node demote {})",
+                facts.node_name(&spare.node_id),
+                spare.node_id
+            ),
         });
     }
-    let dead = raft.members.iter();
-    for member in dead.filter(|member| member.reachable == Some(false)) {
+    for member in dead {
         let (name, id) = (facts.node_name(&member.node_id), &member.node_id);
         findings.push(Finding {
             severity: Severity::Warning,
@@ -100,7 +145,8 @@ fn quorum(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Findin
             consequence: "It still counts as a member, so the cluster tolerates one failure less."
                 .to_owned(),
             remedy: format!(
-                "start it. If it is lost: swarmctl node demote {id} && swarmctl node rm {id}"
+                "start it ({}). If it is lost: swarmctl node demote {id} && swarmctl node rm {id}",
+                start(facts, member)
             ),
         });
     }
@@ -117,9 +163,10 @@ fn lag(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Finding>)
         } else {
             0
         };
-        (member.raft_id, facts.node_name(&member.node_id), lag)
+        (member.raft_id, &member.node_id, lag)
     });
-    for (raft_id, name, lag) in lags {
+    for (raft_id, id, lag) in lags {
+        let name = facts.node_name(id);
         let own = raft.committed_index.saturating_sub(raft.applied_index);
         let lag = if raft_id == raft.raft_id { own } else { lag };
         if lag > MAX_LAG {
@@ -129,7 +176,9 @@ fn lag(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Finding>)
                 problem: format!("manager {name} lacks {lag} entries of the log"),
                 consequence: "It cannot take over when the leader fails. Its disk or its network may be too slow."
                     .to_owned(),
-                remedy: format!("on {name}: journalctl -u swarmd"),
+                remedy: format!(
+                    "read its log (on {name}: journalctl -u swarmd). If it stays slow: swarmctl node demote {id}"
+                ),
             });
         }
     }
@@ -160,8 +209,8 @@ fn root(facts: &Facts, findings: &mut Vec<Finding>) {
         return;
     }
     let away = facts.nodes.iter();
-    let away = away.filter(|node| node.status().state() == State::Down);
-    let names: Vec<_> = away.map(|node| facts.node_name(&node.id)).collect();
+    let away = Vec::from_iter(away.filter(|node| node.status().state() == State::Down));
+    let names: Vec<_> = away.iter().map(|node| facts.node_name(&node.id)).collect();
     if !names.is_empty() {
         findings.push(Finding {
             severity: Severity::Warning,
@@ -171,10 +220,7 @@ fn root(facts: &Facts, findings: &mut Vec<Finding>) {
                 names.join(", ")
             ),
             consequence: "Until it ends, every node trusts the old root CA, too.".to_owned(),
-            remedy: format!(
-                "start them, or remove them: swarmctl node rm {}",
-                names.join(" ")
-            ),
+            remedy: format!("start them, or remove them: {}", advice::remove(&away)),
         });
     }
 }

@@ -1,8 +1,13 @@
 //! Checks ports and address pools.
 
-use skep_proto::v1::Network;
+use std::net::Ipv4Addr;
+
+use ipnet::IpNet;
+use skep_model::service::service_networks;
+use skep_proto::v1::{Network, NetworkAttachmentConfig, Service};
 
 use super::{
+    advice,
     facts::{ClosedPort, Facts},
     finding::{Finding, Severity},
 };
@@ -21,7 +26,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         .iter()
         .for_each(|port| findings.push(closed(port)));
     for (network, usage) in &facts.networks {
-        findings.extend(usage.iter().filter_map(|usage| full(network, usage)));
+        findings.extend(usage.iter().filter_map(|usage| full(facts, network, usage)));
     }
     findings.extend(pools(facts));
 }
@@ -52,7 +57,7 @@ fn closed(port: &ClosedPort) -> Finding {
     }
 }
 
-fn full(network: &Network, usage: &SubnetUsage) -> Option<Finding> {
+fn full(facts: &Facts, network: &Network, usage: &SubnetUsage) -> Option<Finding> {
     let total = usage.used.saturating_add(usage.free);
     let is_full = total > 0 && usage.used.saturating_mul(100) / total >= FULL;
     let name = &network.spec().annotations().name;
@@ -67,11 +72,62 @@ fn full(network: &Network, usage: &SubnetUsage) -> Option<Finding> {
             usage.used, usage.address, usage.prefix_len
         ),
         consequence: "New tasks in this network wait for a free address.".to_owned(),
-        remedy: format!(
-            "create a larger one (swarmctl network create --subnet 10.200.0.0/16 {name}-2) and move services to it \
-             (swarmctl service update --network-add {name}-2 --network-rm {name} SERVICE)"
-        ),
+        remedy: enlarge(facts, network),
     })
+}
+
+/// Returns the advice that replaces a network by a larger one with the same options and aliases.
+fn enlarge(facts: &Facts, network: &Network) -> String {
+    let (spec, name) = (network.spec(), &network.spec().annotations().name);
+    let subnet = free_subnet(facts).map_or("SUBNET".to_owned(), |it| it.to_string());
+    let flags = [
+        (spec.attachable, " --attachable"),
+        (spec.internal, " --internal"),
+        (spec.ipv6_enabled, " --ipv6"),
+        (spec.ingress, " --ingress"),
+    ];
+    let mut create = format!("swarmctl network create --subnet {subnet}");
+    create.extend(flags.iter().filter(|it| it.0).map(|it| it.1));
+    let options = spec.driver_config.iter().flat_map(|it| &it.options);
+    create.extend(
+        options.map(|(key, value)| format!(" --opt {}", advice::quoted(&format!("{key}={value}")))),
+    );
+    if spec.ingress {
+        return format!(
+            "remove the published ports of all services, replace the network (swarmctl network rm {name} && {create} \
+             {name}), and publish them again"
+        );
+    }
+    let moves = facts.services.iter().filter_map(|service| {
+        let attachment = attachments(service).find(|it| it.target == network.id)?;
+        let aliases = attachment.aliases.iter().map(|it| format!(",alias={it}"));
+        let new = advice::quoted(&format!("name={name}-2{}", String::from_iter(aliases)));
+        let service = &service.spec().annotations().name;
+        Some(format!(
+            " && swarmctl service update --detach --network-add {new} --network-rm {name} {service}"
+        ))
+    });
+    format!(
+        "move its services to a larger one: {create} {name}-2{}",
+        String::from_iter(moves)
+    )
+}
+
+/// Returns a large subnet that overlaps no network of the cluster and no route of a node.
+fn free_subnet(facts: &Facts) -> Option<IpNet> {
+    let routes = facts.reports.iter().flat_map(|it| &it.routes);
+    let routes = routes.filter_map(|it| it.parse().ok());
+    let subnets = facts.networks.iter().flat_map(|it| subnets(&it.1));
+    let taken: Vec<IpNet> = subnets.chain(routes).collect();
+    let mut candidates =
+        (200..=255).map(|it| IpNet::new_assert(Ipv4Addr::new(10, it, 0, 0).into(), 16));
+    candidates.find(|new| !taken.iter().any(|it| it.contains(new) || new.contains(it)))
+}
+
+fn subnets(usage: &[SubnetUsage]) -> impl Iterator<Item = IpNet> {
+    usage
+        .iter()
+        .filter_map(|it| IpNet::new(it.address, it.prefix_len).ok())
 }
 
 /// Checks whether there are subnets left for new networks.
@@ -86,14 +142,19 @@ fn pools(facts: &Facts) -> Option<Finding> {
         [] => &default[..],
         pools => pools,
     };
-    let subnets = |pool: &String| {
-        let prefix: u32 = pool.split_once('/')?.1.parse().ok()?;
-        1_u64.checked_shl(size.checked_sub(prefix)?)
+    let pools: Vec<IpNet> = pools.iter().filter_map(|it| it.parse().ok()).collect();
+    let count =
+        |subnet: &IpNet| 2_u64.saturating_pow(size.saturating_sub(subnet.prefix_len().into()));
+    let total: u64 = pools.iter().map(count).sum();
+    let share = |usage: &[SubnetUsage]| -> u64 {
+        let inside = subnets(usage).filter(|it| pools.iter().any(|pool| pool.contains(it)));
+        inside.map(|it| count(&it)).sum()
     };
-    let total: u64 = pools.iter().filter_map(subnets).sum();
-    // This also counts networks whose user-defined subnet is outside the pools. They are rare, so the error is small.
-    let used = facts.networks.iter().filter(|(_, usage)| !usage.is_empty());
-    let used = used.count() as u64;
+    let used: u64 = facts.networks.iter().map(|it| share(&it.1)).sum();
+    let unused = facts.networks.iter();
+    let unused = unused.filter(|(network, usage)| share(usage) > 0 && !is_needed(facts, network));
+    let unused = unused.map(|it| &*it.0.spec().annotations().name);
+    let own = "give new networks a subnet outside of the pools: swarmctl network create --subnet SUBNET NAME";
     let is_full = total > 0 && used * 100 / total >= FULL;
     is_full.then(|| Finding {
         severity: match used >= total {
@@ -101,10 +162,30 @@ fn pools(facts: &Facts) -> Option<Finding> {
             false => Severity::Warning,
         },
         check: "pools",
-        problem: format!("{used} of {total} subnets in the address pools of the cluster are in use"),
+        problem: format!(
+            "{used} of {total} subnets in the address pools of the cluster are in use"
+        ),
         consequence: "Without a free subnet, a new network cannot be used.".to_owned(),
-        remedy: "remove networks that nobody needs (swarmctl network rm NAME), or give new ones a subnet: swarmctl \
-                 network create --subnet 172.30.0.0/24 NAME"
-            .to_owned(),
+        remedy: match &*Vec::from_iter(unused).join(" ") {
+            "" => own.to_owned(),
+            names => format!(
+                "remove the networks that nothing uses (swarmctl network rm {names}), or {own}"
+            ),
+        },
     })
+}
+
+fn is_needed(facts: &Facts, network: &Network) -> bool {
+    let of_services = facts.services.iter().flat_map(attachments);
+    // Containers outside of services have tasks, too.
+    let of_tasks = facts.tasks.iter().flat_map(|it| &it.spec().networks);
+    network.spec().ingress
+        || of_services
+            .chain(of_tasks)
+            .any(|it| it.target == network.id)
+}
+
+fn attachments(service: &Service) -> impl Iterator<Item = &NetworkAttachmentConfig> {
+    let spec = service.spec();
+    spec.task().networks.iter().chain(service_networks(spec))
 }

@@ -8,10 +8,11 @@ use skep_model::{
 };
 use skep_proto::{
     Timestamp,
-    v1::{Node, TaskState, node_status::State},
+    v1::{Node, TaskState, issuance_status::State as Issuance, node_status::State},
 };
 
 use super::{
+    advice,
     facts::{Facts, is_engine},
     finding::{Finding, Severity},
     managers::validity,
@@ -20,6 +21,9 @@ use super::{
 /// The largest tolerated clock skew, in seconds.
 const MAX_SKEW: i64 = 5;
 
+/// The time in which a CA that works issues a certificate, in seconds.
+const MAX_ISSUANCE_SECONDS: i64 = 10;
+
 /// A part of the status message that managers set when two machines use the same node certificate.
 const DUPLICATE: &str = "use the identity of this node";
 
@@ -27,6 +31,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     for node in &facts.nodes {
         state(facts, node, findings);
         certificate(facts, node, findings);
+        findings.extend(renewal(facts, node));
     }
     clocks(facts, findings);
     findings.extend(versions(facts));
@@ -76,7 +81,8 @@ fn state(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
             consequence: "Only one of the machines runs tasks. This happens if a machine is copied after it has \
                           joined."
                 .to_owned(),
-            remedy: "on the copy: swarmd leave --force, then join it again (swarmctl cluster join-token worker)"
+            remedy: "on the copy: leave (swarmd leave --force), and join again (swarmctl cluster join-token worker). \
+                     This finding ends two minutes later"
                 .to_owned(),
         });
         return;
@@ -113,7 +119,7 @@ fn state(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
                         Some(volume) => format!("It has data that no other node has, such as the volume {}. Tasks that are bound to it wait.", volume.name),
                         None => "Its tasks run on other nodes if there is room.".to_owned(),
                     },
-                    remedy: format!("start it. If it is lost: swarmctl node rm {id}"),
+                    remedy: format!("start it ({}). If it is lost: {}", advice::start(node), advice::remove(&[node])),
                 },
             });
         }
@@ -148,17 +154,48 @@ fn certificate(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
         },
         consequence: "Then the node cannot connect to the managers any more, and must join again."
             .to_owned(),
-        remedy: format!("its log has the reason. On {name}: journalctl -u swarmd"),
+        remedy: format!(
+            "check its clock and its log (on {name}: journalctl -u swarmd), and try again (on {name}: systemctl \
+             restart swarmd)"
+        ),
     });
+}
+
+/// Reports a request for a certificate that stays open. It has replaced the stored certificate, whose end is unknown.
+fn renewal(facts: &Facts, node: &Node) -> Option<Finding> {
+    let state = node.certificate().status().state();
+    let is_stuck = matches!(state, Issuance::Renew | Issuance::Failed)
+        && node.status().state() == State::Ready
+        && facts.seconds_since(node.meta().updated_at) > MAX_ISSUANCE_SECONDS;
+    let mut members = facts.raft.iter().flat_map(|it| &it.members);
+    let leader = members.find(|it| it.leader).filter(|_| is_stuck)?;
+    Some(Finding {
+        severity: Severity::Warning,
+        check: "certificates",
+        problem: format!(
+            "the managers do not issue a new certificate to {}",
+            node::name(node)
+        ),
+        consequence:
+            "When its certificate expires, the node cannot connect to the managers any more."
+                .to_owned(),
+        remedy: format!(
+            "remove the cause, such as an external CA that is down (on {}: journalctl -u swarmd)",
+            facts.node_name(&leader.node_id)
+        ),
+    })
 }
 
 /// Compares the clocks of nodes with those of the managers.
 ///
 /// The node sets the timestamp of a task's status. The managers set the creation and update times of the task. If the
-/// clocks agree, the timestamp lies between those two times.
+/// clocks agree, the timestamp lies between those two times. Only the newest task of a node counts, because the others
+/// keep their timestamps after the clock was set.
 fn clocks(facts: &Facts, findings: &mut Vec<Finding>) {
     let mut skews: BTreeMap<&str, i64> = BTreeMap::new();
-    for task in &facts.tasks {
+    let mut tasks = Vec::from_iter(&facts.tasks);
+    tasks.sort_by_key(|task| task.meta().created_at.map(|at| (at.seconds, at.nanos)));
+    for task in tasks {
         let status = task.status();
         // Managers set these states, so the timestamp does not come from the node's clock.
         if status.state() <= TaskState::Assigned || status.state() == TaskState::Orphaned {
@@ -178,10 +215,7 @@ fn clocks(facts: &Facts, findings: &mut Vec<Finding>) {
             seen if seen < created => seen - created,
             _ => 0,
         };
-        let largest = skews.entry(&task.node_id).or_default();
-        if skew.abs() > largest.abs() {
-            *largest = skew;
-        }
+        skews.insert(&task.node_id, skew);
     }
     for (id, skew) in skews.into_iter().filter(|(_, skew)| skew.abs() > MAX_SKEW) {
         let name = facts.node_name(id);
@@ -195,7 +229,9 @@ fn clocks(facts: &Facts, findings: &mut Vec<Finding>) {
             ),
             consequence: "Logs are in the wrong order. With a difference of an hour, certificates are refused."
                 .to_owned(),
-            remedy: format!("on {name}: timedatectl set-ntp true"),
+            remedy: format!(
+                "set the clock (on {name}: timedatectl set-ntp true). This warning ends when the node starts its next task"
+            ),
         });
     }
 }

@@ -45,7 +45,10 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         }
     }
     // Without such a service, nothing is missing.
-    if facts.tasks.iter().all(|it| it.networks.is_empty()) {
+    let mut endpoints = facts.services.iter().flat_map(|it| &it.endpoint);
+    if facts.tasks.iter().all(|it| it.networks.is_empty())
+        && endpoints.all(|it| it.virtual_ips.is_empty())
+    {
         return;
     }
     let encrypts_all = facts
@@ -70,7 +73,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
                     ),
                     consequence: "It gets no tasks with encrypted networks.".to_owned(),
                     remedy: format!(
-                        "on {}: remove this cause, and restart swarmd",
+                        "remove this cause, and restart the node (on {}: systemctl restart swarmd)",
                         node::name(node).to_owned()
                     ),
                 }),
@@ -87,7 +90,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
                     "It gets no tasks with networks, and publishes no ports of the routing mesh."
                         .to_owned(),
                 remedy: format!(
-                    "on {}: remove this cause, and restart swarmd",
+                    "remove this cause, and restart the node (on {}: systemctl restart swarmd)",
                     node::name(node).to_owned()
                 ),
             }

@@ -1,59 +1,31 @@
-//! Checks the services: missing tasks and stopped updates.
+//! Checks the services: their tasks, stopped updates and jobs that cannot start.
 
-use skep_proto::v1::{Service, TaskState, service_spec::Mode, update_status::UpdateState};
+use std::collections::BTreeMap;
+
+use skep_model::service::is_job;
+use skep_proto::v1::{Service, service_spec::Mode, update_status::UpdateState};
 
 use super::{
     facts::Facts,
     finding::{Finding, Severity},
+    placement, restarts,
 };
 
-/// A task is reported if it is still not running this many seconds after its creation.
-const MAX_START_SECONDS: i64 = 60;
-
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+    let mut tasks = BTreeMap::<_, Vec<_>>::new();
+    for task in &facts.tasks {
+        tasks.entry(&task.service_id).or_default().push(task);
+    }
     for service in &facts.services {
-        findings.extend(missing_tasks(facts, service));
+        if !is_job(service.spec()) {
+            let tasks = tasks.remove(&service.id).unwrap_or_default();
+            // A task also waits during the delay before its restart. The failures are the better explanation.
+            let failures = restarts::check(facts, service, &tasks);
+            findings.extend(failures.or_else(|| placement::check(facts, service, &tasks)));
+        }
         findings.extend(stopped_update(service));
         findings.extend(idle_job(service));
     }
-}
-
-fn missing_tasks(facts: &Facts, service: &Service) -> Option<Finding> {
-    let mode = &service.spec().mode;
-    let is_lasting = matches!(mode, Some(Mode::Replicated(_) | Mode::Global(_)));
-    let status = facts.statuses.get(&service.id).filter(|_| is_lasting)?;
-    let (running, desired) = (status.running_tasks, status.desired_tasks);
-    // A service that was changed just now needs time.
-    let waiting = facts.tasks.iter().filter(|task| {
-        let created = task.meta().created_at.as_ref().map_or(0, |at| at.seconds);
-        task.service_id == service.id
-            && task.desired_state <= TaskState::Running as i32
-            && task.status().state() < TaskState::Running
-            && facts.now.as_second() - created > MAX_START_SECONDS
-    });
-    let waiting: Vec<_> = waiting.collect();
-    // With start-first, all old tasks can run while an update waits for a new one.
-    let has_reason = waiting.iter().any(|task| !task.status().err.is_empty());
-    if waiting.is_empty() || (running >= desired && !has_reason) {
-        return None;
-    }
-    let reason = waiting.iter().map(|task| &task.status().err);
-    let reason = reason.filter(|error| !error.is_empty()).max();
-    let name = &service.spec().annotations().name;
-    Some(Finding {
-        severity: match running {
-            0 => Severity::Critical,
-            _ => Severity::Warning,
-        },
-        check: "services",
-        problem: match reason {
-            Some(reason) if running >= desired => format!("a new task of {name} waits: {reason}"),
-            Some(reason) => format!("{running} of {desired} tasks of {name} run: {reason}"),
-            None => format!("{running} of {desired} tasks of {name} run"),
-        },
-        consequence: "The other tasks wait, or fail when they start.".to_owned(),
-        remedy: format!("swarmctl service ps {name}"),
-    })
 }
 
 fn idle_job(service: &Service) -> Option<Finding> {
@@ -86,7 +58,7 @@ fn stopped_update(service: &Service) -> Option<Finding> {
         remedy: match what {
             "update" => format!("swarmctl service rollback {name}"),
             _ => format!(
-                "swarmctl service ps {name}, then correct it with: swarmctl service update {name}"
+                "find the cause (swarmctl service ps {name}), remove it, and start again (swarmctl service update --force {name})"
             ),
         },
     })

@@ -4,8 +4,8 @@ use jiff::Timestamp;
 use skep_proto::{
     skep::{GetRaftStatusResponse, Quorum, RaftStatusMember},
     v1::{
-        Network, Node, NodeDescription, RootRotation, Service, Task, TaskState, UpdateStatus,
-        list_service_statuses_response::ServiceStatus, node_status::State,
+        Network, NetworkAttachmentConfig, Node, NodeDescription, RootRotation, Service, Task,
+        TaskState, UpdateStatus, list_service_statuses_response::ServiceStatus, node_status::State,
         update_status::UpdateState,
     },
 };
@@ -170,7 +170,7 @@ fn a_lost_quorum_is_found_although_no_manager_answers() {
         lost,
         Severity::Critical,
         "1 of 3 managers",
-        "--force-new-cluster",
+        "swarmd --state-dir /var/lib/swarmd --force-new-cluster",
     );
     let unknown = |facts: &mut Facts| {
         lost(facts);
@@ -417,14 +417,23 @@ fn pools_that_run_full_are_found() {
         "network create --subnet",
     );
     check(
-        |facts| facts.networks = vec![network(254, 0)],
+        |facts| {
+            facts.networks = vec![network(254, 0)];
+            facts.networks[0].0.id = "net1".to_owned();
+            let attachment = NetworkAttachmentConfig {
+                target: "net1".to_owned(),
+                aliases: vec!["www".to_owned()],
+                ..Default::default()
+            };
+            facts.services[0].spec_mut().task_mut().networks = vec![attachment];
+        },
         Severity::Critical,
         "254 of 254",
-        "--network-rm front",
+        "--network-add 'name=front-2,alias=www' --network-rm front web",
     );
     check(
         |facts| {
-            facts.cluster.default_address_pool = vec!["10.20.0.0/20".to_owned()];
+            facts.cluster.default_address_pool = vec!["10.0.0.0/20".to_owned()];
             facts.networks = vec![network(1, 253); 15];
         },
         Severity::Warning,
@@ -475,6 +484,45 @@ fn services_that_do_not_run_are_found() {
         "the update of web has stopped",
         "service rollback web",
     );
+}
+
+/// Gives the task of the service three predecessors that have failed, and lets it start `age` seconds ago.
+fn fail_thrice(facts: &mut Facts, age: i64) {
+    let mut running = facts.tasks.remove(0);
+    for seconds in [age + 60, age + 40, age + 20, age] {
+        running.meta_mut().created_at = at(NOW - seconds);
+        running.meta_mut().updated_at = at(NOW - seconds);
+        running.status_mut().timestamp = at(NOW - seconds);
+        let mut task = running.clone();
+        if seconds > age {
+            task.set_desired_state(TaskState::Shutdown);
+            task.status_mut().set_state(TaskState::Failed);
+            task.status_mut().err = "exit 1".to_owned();
+        }
+        facts.tasks.push(task);
+    }
+}
+
+#[test]
+fn repeated_failures_are_found_until_a_task_lasts() {
+    check(
+        |facts| fail_thrice(facts, 10),
+        Severity::Critical,
+        "tasks of web fail again and again: exit 1",
+        "service logs web",
+    );
+    let ends: [fn(&mut Facts); 4] = [
+        |facts| facts.now = Timestamp::from_second(NOW + 60).unwrap(),
+        |facts| facts.tasks[0].meta_mut().updated_at = at(NOW - 3600),
+        |facts| facts.tasks[1].status_mut().set_state(TaskState::Shutdown),
+        |facts| facts.tasks[1].slot = 2,
+    ];
+    for (index, end) in ends.iter().enumerate() {
+        let mut facts = healthy();
+        fail_thrice(&mut facts, 10);
+        end(&mut facts);
+        assert_eq!(findings(&facts), [], "{index}");
+    }
 }
 
 #[test]

@@ -31,7 +31,8 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         .nodes
         .iter()
         .filter(|it| it.role() == NodeRole::Manager && !is_aware(it));
-    let unaware: Vec<&str> = unaware.map(node::name).collect();
+    let (unaware, ids): (Vec<&str>, Vec<&str>) =
+        unaware.map(|it| (node::name(it), &*it.id)).unzip();
     if !unaware.is_empty() && services().next().is_some() {
         findings.push(warn(
             format!(
@@ -39,7 +40,10 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
                 unaware.join(", ")
             ),
             "A task could then start on another node with an empty volume. Volumes cannot move.",
-            "upgrade swarmd on these managers, or demote them",
+            &format!(
+                "upgrade swarmd on these managers, or demote them: swarmctl node demote {}",
+                ids.join(" ")
+            ),
         ));
     }
     let owned = facts.volumes.iter().filter(|it| !it.services.is_empty());

@@ -1,0 +1,41 @@
+//! The commands for nodes that several checks advise.
+
+use skep_model::node;
+use skep_proto::v1::{Node, NodeRole, node_spec::Availability, node_status::State};
+
+use super::facts::is_engine;
+
+/// Returns the command that starts a node, with the machine on which it must run.
+pub(super) fn start(node: &Node) -> String {
+    let unit = if is_engine(node) { "docker" } else { "swarmd" };
+    format!("on {}: systemctl start {unit}", node::name(node))
+}
+
+/// Returns the command that removes nodes. It uses IDs, because a name can be ambiguous.
+pub(super) fn remove(nodes: &[&Node]) -> String {
+    let ids = |only_managers: bool| {
+        let nodes = nodes.iter();
+        let nodes =
+            nodes.filter(|it| !only_managers || it.spec().desired_role() == NodeRole::Manager);
+        Vec::from_iter(nodes.map(|it| &*it.id)).join(" ")
+    };
+    match (&*ids(true), ids(false)) {
+        ("", all) => format!("swarmctl node rm {all}"),
+        (managers, all) => format!("swarmctl node demote {managers} && swarmctl node rm {all}"),
+    }
+}
+
+/// Returns the advice that lets a node get tasks again. `None` if it is active and not down.
+pub(super) fn revive(node: &Node) -> Option<String> {
+    let name = node::name(node);
+    if node.status().state() == State::Down {
+        return Some(format!("start {name} ({})", start(node)));
+    }
+    (node.spec().availability() != Availability::Active)
+        .then(|| format!("let {name} get tasks (swarmctl node activate {})", node.id))
+}
+
+/// Returns a text as one word for a shell.
+pub(super) fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}

@@ -1,0 +1,116 @@
+//! Checks for tasks that fail again and again, or are not started again.
+
+use std::collections::BTreeMap;
+
+use skep_model::service::is_global;
+use skep_proto::v1::{Service, Task, TaskState, update_status::UpdateState};
+
+use super::{
+    advice,
+    facts::Facts,
+    finding::{Finding, Severity},
+};
+
+/// A slot is reported after this many failures in a row. The default history of tasks keeps four.
+const FAILURES: usize = 3;
+
+/// Older failures do not count. With the longest default delay, a task is started every five minutes.
+const RECENT_SECONDS: i64 = 30 * 60;
+
+/// A task that has run for this long has recovered. Managers then also reset the delay of its restart.
+const STABLE_SECONDS: i64 = 60;
+
+pub(super) fn check(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Finding> {
+    let status = facts.statuses.get(&service.id)?;
+    let (spec, name) = (service.spec(), &service.spec().annotations().name);
+    let mut slots = BTreeMap::<_, Vec<&Task>>::new();
+    for &task in tasks {
+        let node = is_global(spec).then_some(&task.node_id);
+        slots.entry((task.slot, node)).or_default().push(task);
+    }
+    for slot in slots.values_mut() {
+        slot.sort_by_key(|task| task.meta().created_at.map(|at| (at.seconds, at.nanos)));
+    }
+    let looping: Vec<_> = slots
+        .values()
+        .filter_map(|it| repeated(facts, it))
+        .collect();
+    // A global service wants only the tasks that it has.
+    let lacks_tasks = is_global(spec) || status.running_tasks < status.desired_tasks;
+    let mut last = slots.values().filter_map(|it| it.last().copied());
+    let abandoned = last.find(|task| lacks_tasks && is_abandoned(facts, service, task));
+    let (problem, consequence) = match (looping.first(), abandoned) {
+        (Some(task), _) => (
+            format!(
+                "tasks of {name} fail again and again: {}",
+                task.status().err
+            ),
+            "The delay before each restart doubles.",
+        ),
+        (None, Some(task)) => (
+            format!(
+                "a task of {name} has failed for good: {}",
+                task.status().err
+            ),
+            "Its restart policy allows no further attempt.",
+        ),
+        (None, None) => return None,
+    };
+    let mut remedy = format!(
+        "find the cause (swarmctl service logs {name}), remove it, and start again (swarmctl service update --force {name})"
+    );
+    let previous = service.previous_spec.as_ref();
+    // After a rollback, the previous spec is the one that has failed.
+    let state = service.update_status.as_ref().map(|it| it.state());
+    let is_update = matches!(
+        state,
+        Some(UpdateState::Updating | UpdateState::Paused | UpdateState::Completed)
+    );
+    if is_update && previous.is_some_and(|it| it.task().runtime != spec.task().runtime) {
+        remedy =
+            format!("{remedy}. If the last update is the cause: swarmctl service rollback {name}");
+    }
+    Some(Finding {
+        severity: match status.running_tasks == 0 || looping.len() == slots.len() {
+            true => Severity::Critical,
+            false => Severity::Warning,
+        },
+        check: "services",
+        problem,
+        consequence: consequence.to_owned(),
+        remedy,
+    })
+}
+
+/// Returns the last failed task of a slot that keeps failing with its present settings. The oldest task comes first.
+fn repeated<'a>(facts: &Facts, slot: &[&'a Task]) -> Option<&'a Task> {
+    let newest = slot.last()?;
+    let is_stable = newest.status().state() == TaskState::Running
+        && facts.seconds_since(newest.status().timestamp) > STABLE_SECONDS;
+    let ended = slot.iter().rev().skip(usize::from(!has_failed(newest)));
+    let failed = ended.take_while(|task| {
+        has_failed(task)
+            && task.spec() == newest.spec()
+            && facts.seconds_since(task.meta().updated_at) < RECENT_SECONDS
+    });
+    let failed: Vec<_> = failed.collect();
+    let is_live = newest.desired_state() <= TaskState::Running;
+    (is_live && !is_stable && failed.len() >= FAILURES).then(|| *failed[0])
+}
+
+/// Whether the newest task of a slot has failed, and the managers have decided against a successor.
+fn is_abandoned(facts: &Facts, service: &Service, task: &Task) -> bool {
+    // The slot of a global service ends when its node is removed, down or drained.
+    let node = facts.node(&task.node_id);
+    (!is_global(service.spec()) || node.is_some_and(|it| advice::revive(it).is_none()))
+        && has_failed(task)
+        && task.desired_state() == TaskState::Shutdown
+        && task.spec() == service.spec().task()
+}
+
+fn has_failed(task: &Task) -> bool {
+    matches!(
+        task.status().state(),
+        TaskState::Failed | TaskState::Rejected
+    )
+}
