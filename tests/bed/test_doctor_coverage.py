@@ -1,0 +1,38 @@
+"""Notices a kind of finding that no test causes in a real cluster."""
+
+import re
+
+from registry import HERE
+
+ROOT = HERE.parents[1]
+# The files that describe problems, and a pattern for the code in them that does.
+SOURCES = {
+    "client/src/doctor/*.rs": r"(?:problem: |\(problem, consequence\) =|push\(warn\()(.*?)(?:consequence|remedy|\)\);)",
+    "network/src/driver/report.rs": r'\badd\(\s*(?:format!\(\s*)?(".*?")',
+    "network/src/networks/paths.rs": r'\(\s+format!\((".*?")',
+    "manager/src/overlays/gossip.rs": r'text(?::| =) format!\(\s*(".*?")',
+}
+# The texts that a test need not have, with the reason.
+EXCEPTIONS = {
+    "the nodes run different versions": "test_upgrades.py has it, with earlier releases",
+    "these services are not bound to their volumes": "test_upgrades.py has it, with earlier releases",
+    "the root certificate has expired": "it is the last stage of a root certificate near its end",
+}
+
+
+def phrases() -> set[str]:
+    """Returns the longest fixed part of the text of each problem."""
+    found = set()
+    for files, pattern in SOURCES.items():
+        code = "".join(it.read_text() for it in ROOT.glob(files) if it.name not in ("tests.rs", "finding.rs"))
+        texts = re.findall(r'"([^"]*)"', "".join(re.findall(pattern, code, re.DOTALL)))
+        assert texts, f"the pattern for {files} is outdated"
+        # Consequences end with a full stop, and remedies have a command.
+        problems = [it for it in texts if not it.endswith(".") and "swarmctl" not in it]
+        found |= {max(re.split(r"\{.*?\}|[:,] ", it), key=len).strip() for it in problems}
+    return found
+
+
+def test_each_kind_of_finding_has_a_test() -> None:
+    tests = "".join(it.read_text() for it in HERE.glob("test_doctor_*.py") if it.stem != __name__)
+    assert {it for it in phrases() if it not in tests} == set(EXCEPTIONS)
