@@ -1,5 +1,6 @@
 """Measures `swarmctl exec`, `cp` and `port-forward` to a task on another node, beside a local `docker exec` and SSH."""
 
+import itertools
 import os
 import statistics
 import time
@@ -27,7 +28,7 @@ def milliseconds(node: Node, command: str) -> float:
     """Returns the median time of a command, without that of entering the server."""
     script = f"for _ in $(seq 21); do date +%s%N; {command}; done"
     times = [int(it) for it in node.run(script).split()]
-    return statistics.median((after - before) / 1e6 for before, after in zip(times, times[1:], strict=False))
+    return statistics.median((after - before) / 1e6 for before, after in itertools.pairwise(times))
 
 
 def copy(node: Node, command: str) -> float:

@@ -47,10 +47,9 @@ class Place:
     def task(self) -> Task:
         return self.cluster.tasks(self.name)[0]
 
-    def start(self, command: str, **options: Any) -> subprocess.Popen[bytes]:
-        streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    def start(self, command: str, stream: int = subprocess.PIPE) -> subprocess.Popen[bytes]:
         script = f"echo $$ >/run/client.id; exec {command}"
-        return subprocess.Popen([*self.user.enter(), "sh", "-c", script], **(streams | options))
+        return subprocess.Popen([*self.user.enter(), "sh", "-c", script], stdin=stream, stdout=stream, stderr=stream)
 
     def run(self, command: str, given: bytes = b"") -> tuple[int, bytes, str]:
         with self.start(command) as process:
@@ -61,10 +60,10 @@ class Place:
         return f"swarmctl exec {flags} {self.name} -- sh -c {shlex.quote(script)}"
 
     @contextlib.contextmanager
-    def running(self, command: str, **options: Any) -> Iterator[subprocess.Popen[bytes]]:
+    def running(self, command: str, stream: int = subprocess.PIPE) -> Iterator[subprocess.Popen[bytes]]:
         """Runs a client, and kills it at the end."""
         self.user.path("/run/client.id").unlink(missing_ok=True)
-        with self.start(command, **options) as process:
+        with self.start(command, stream) as process:
             pid = wait("the client", self.user.path("/run/client.id").read_text, pause=0.01)
             try:
                 yield process
@@ -143,7 +142,7 @@ def test_a_terminal_has_the_size_and_the_keys_of_the_user(place: Place) -> None:
     settings = termios.tcgetattr(theirs)
     script = "busybox stty size; trap 'busybox stty size' WINCH; trap 'exit 9' INT; busybox tty >/dev/tty"
     command = f"setsid --ctty {place.shell(f'{script}; while :; do sleep 0.1; done')}"
-    with place.running(command, stdin=theirs, stdout=theirs, stderr=theirs) as client:
+    with place.running(command, theirs) as client:
         wait("the terminal", lambda: shows(b"31 97\r\n/dev/pts/"))
         resize(12, 34)
         wait("the new size", lambda: shows(b"12 34"))

@@ -67,22 +67,32 @@ def answers(nodes: list[Node], script: str) -> list[str]:
     [
         "docker ps -a --no-trunc --format '{{.Names}} {{.Image}} {{.Command}} {{.Status}} {{.Networks}}' | sort",
         'docker ps --format \'{{.Label "com.docker.swarm.service.name"}} {{.Label "tier"}}\'',
-        "for it in label=tier=web label=tier=db status=exited health=healthy volume=data network=own id=$app "
-        f"ancestor={PROBE_IMAGE} is-task=true; do docker ps -aq --filter $it | wc -l; done",
+        (
+            "for it in label=tier=web label=tier=db status=exited health=healthy volume=data network=own id=$app "
+            f"ancestor={PROBE_IMAGE} is-task=true; do docker ps -aq --filter $it | wc -l; done"
+        ),
         "docker logs $app 2>/dev/null; docker logs --tail 2 --timestamps $app 2>&1 >/dev/null; docker logs -f $ended",
         "docker logs --since $(($(date +%s) + 5)) $app; docker logs --until 1h $app",
-        "echo honey | docker exec -i -u root -w /data -e B=c $app sh -c 'cat; pwd; echo $A$B >/dev/stderr; exit 7' "
-        "2>/run/errors || echo $?; cat /run/errors",
+        (
+            "echo honey | docker exec -i -u root -w /data -e B=c $app sh -c 'cat; pwd; echo $A$B >/dev/stderr; exit 7' "
+            "2>/run/errors || echo $?; cat /run/errors"
+        ),
         "docker exec -t $app busybox tty; docker exec $app missing >/dev/null 2>&1 || echo $?",
         "docker exec -d -u root $app touch /data/late; until docker exec $app test -e /data/late; do :; done",
-        "set +e; docker exec $ended sh; docker logs other; docker inspect other; "
-        "docker exec -d $app missing 2>/dev/null || echo $?",
+        (
+            "set +e; docker exec $ended sh; docker logs other; docker inspect other; "
+            "docker exec -d $app missing 2>/dev/null || echo $?"
+        ),
         "docker stats --no-stream --format '{{.Name}} {{.MemUsage}}' | sed 's/ [0-9.]*.iB//'",
-        "docker images --digests --format '{{.Repository}} {{.Digest}}'; docker images -q other; "
-        "docker inspect -f '{{.Os}}' $(docker inspect -f '{{.Config.Image}}' $app)",
+        (
+            "docker images --digests --format '{{.Repository}} {{.Digest}}'; docker images -q other; "
+            "docker inspect -f '{{.Os}}' $(docker inspect -f '{{.Config.Image}}' $app)"
+        ),
         "docker image inspect --format '{{.Os}} {{.Config.Cmd}}' $(docker inspect --format '{{.Image}}' $app)",
-        "docker events --since 1h --until 0s --filter container=$ended --filter event=create --filter event=start "
-        "--filter event=die --format '{{.Action}} {{.Actor.Attributes.name}} {{index .Actor.Attributes \"exitCode\"}}'",
+        (
+            "docker events --since 1h --until 0s --filter container=$ended --filter event=create --filter event=start "
+            "--filter event=die --format '{{.Action}} {{.Actor.Attributes.name}} {{index .Actor.Attributes \"exitCode\"}}'"
+        ),
         "docker info --format '{{.ContainersRunning}} {{.ContainersStopped}} {{.Images}} {{.NCPU}} {{.MemTotal}}'",
     ],
     ids=lambda it: "-".join(re.findall(r"docker (\w+)", it)),
