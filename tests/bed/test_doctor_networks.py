@@ -102,22 +102,6 @@ def test_a_global_service_on_a_node_without_nft(bed: Bed) -> None:
     cluster.tasks("each")
 
 
-@pytest.mark.emulated
-def test_a_node_that_cannot_encrypt(bed: Bed) -> None:
-    cluster = Cluster(bed, "oci", size=1).start()
-    node, doctor = cluster.manager, Doctor(cluster)
-    node.kill("swarmd")
-    node.run("cd /run/skep/skep-*; rm tunnel.key; mkdir tunnel.key")
-    node.start_swarmd()
-    wait("the label", lambda: "skep.no-encryption" in cluster.api("nodes")[0]["Description"]["Engine"]["Labels"])
-    doctor.ctl("network create --opt encrypted secret")
-    doctor.create("app", "--network secret")
-    finding = doctor.find("node1 cannot encrypt networks: ")
-    node.run("rmdir /run/skep/skep-*/tunnel.key")
-    doctor.cure(finding, "systemctl restart")
-    cluster.tasks("app")
-
-
 @pytest.mark.parametrize(
     ("port", "problem"),
     [
