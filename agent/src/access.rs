@@ -21,16 +21,15 @@ use skep_access::{
     files::{self, Root},
 };
 use skep_proto::skep::{AccessCall, AccessContent, AccessResult, access_request::Purpose};
-use tokio::{
-    io::{Interest, unix::AsyncFd},
-    sync::oneshot,
-    task::spawn_blocking,
-};
+use tokio::{sync::oneshot, task::spawn_blocking};
 use tonic::{Status, transport::Channel};
 
 pub(crate) use self::processes::end_leftovers;
 use crate::{
-    executor::entrance::{Entrance, MainProcess, NOT_RUNNING},
+    executor::{
+        entrance::{Entrance, MainProcess, NOT_RUNNING},
+        local,
+    },
     worker,
 };
 
@@ -133,7 +132,7 @@ async fn transfer(
         (stream, done)
     });
     let ended = async {
-        match ended.map(|it| AsyncFd::with_interest(it.pidfd, Interest::READABLE)) {
+        match ended.map(|it| local::watch(it.pidfd)) {
             Some(Ok(pidfd)) => drop(pidfd.readable().await),
             _ => std::future::pending().await,
         }

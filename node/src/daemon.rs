@@ -52,7 +52,7 @@ pub(crate) enum Status {
     Idle,
     Starting,
     Locked,
-    Member(Observer),
+    Member(Box<Observer>),
 }
 
 /// A request to change the membership of the node.
@@ -183,7 +183,7 @@ impl Daemon {
     fn publish(&self, status: Status) {
         if let Some(metrics) = &self.stop.metrics {
             metrics.observe(match &status {
-                Status::Member(observer) => Some(observer.clone()),
+                Status::Member(observer) => Some(Observer::clone(observer)),
                 _ => None,
             });
         }
@@ -257,7 +257,7 @@ impl Daemon {
         {
             warn!(%error, "the next start may choose another executor");
         }
-        self.publish(Status::Member(node.observer()));
+        self.publish(Status::Member(Box::new(node.observer())));
         match asked {
             Some(asked) => {
                 let _ = asked.done.send(Ok(()));

@@ -27,7 +27,7 @@ use skep_proto::{
     v1::{self, TaskState},
 };
 
-pub(crate) use self::controller::{LocalController, blocking};
+pub(crate) use self::controller::{LocalController, blocking, watch};
 use self::{
     handle::ProcessHandle,
     health_check::HealthCheck,

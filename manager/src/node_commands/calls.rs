@@ -161,7 +161,9 @@ impl NodeCalls for CommandBroker {
             .of(&node_id)
             .find_map(|it| it.open.remove(&answer.id));
         // A call that was cancelled needs no answer.
-        let _ = waiting.map(|it| it.send(answer));
+        if let Some(waiting) = waiting {
+            let _ = waiting.send(answer);
+        }
         Ok(Response::new(AnswerCallResponse {}))
     }
 }

@@ -375,7 +375,7 @@ impl Running {
     deprecated,
     reason = "an `OwnedFd` stays open and never changes, which is all that this needs; the new method is unsafe"
 )]
-fn watch(pidfd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+pub(crate) fn watch(pidfd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(pidfd, Interest::READABLE)
 }
 

@@ -247,7 +247,7 @@ impl Container {
                 let driver = it.volume_options.as_ref().and_then(|it| it.driver_config.as_ref());
                 let driver = driver.map(|it| it.name.as_str()).filter(|it| !it.is_empty()).unwrap_or("local");
                 let is_known = driver == "local" && !it.source.is_empty();
-                let source = is_known.then(|| self.local.volumes_dir.join(&it.source)).unwrap_or_default();
+                let source = if is_known { self.local.volumes_dir.join(&it.source) } else { Default::default() };
                 (mount["Name"], mount["Driver"], mount["Source"]) = (json!(it.source), json!(driver), json!(source.to_string_lossy()));
             }
             mount

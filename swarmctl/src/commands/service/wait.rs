@@ -53,7 +53,7 @@ impl WaitFlags {
             rollback,
         };
         let interrupted = tokio::select! {
-            result = wait.run(client, &service.id, report.as_mut()) => return result,
+            result = Box::pin(wait.run(client, &service.id, report.as_mut())) => return result,
             signal = tokio::signal::ctrl_c() => signal,
         };
         report.finish();
