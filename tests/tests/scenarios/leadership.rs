@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     time::{Duration, Instant},
 };
 
@@ -96,6 +96,7 @@ async fn r16_every_write_is_answered_during_leadership_transfers() {
     const WRITERS: usize = 24;
     const ANSWER: Duration = Duration::from_secs(30);
     static STOP: AtomicBool = AtomicBool::new(false);
+    static DONE: AtomicUsize = AtomicUsize::new(0);
 
     let cluster = Cluster::start(3, 0).await;
     let mut writers = JoinSet::new();
@@ -110,7 +111,10 @@ async fn r16_every_write_is_answered_during_leadership_transfers() {
                 let name = format!("c-{writer}-{number}");
                 let write = control.create_config(config_of(&name, 10));
                 match timeout(ANSWER, write).await.expect("the write timed out") {
-                    Ok(_) => done.push(name),
+                    Ok(_) => {
+                        done.push(name);
+                        DONE.fetch_add(1, Ordering::Relaxed);
+                    }
                     Err(_) => refused += 1,
                 }
             }
@@ -119,6 +123,12 @@ async fn r16_every_write_is_answered_during_leadership_transfers() {
     }
     let mut leaders = BTreeSet::new();
     for _ in 0..12 {
+        // On a busy machine, one transfer could follow the other before any write has succeeded.
+        let goal = DONE.load(Ordering::Relaxed) + WRITERS / 4;
+        eventually("some writes", async || {
+            (DONE.load(Ordering::Relaxed) >= goal).then_some(())
+        })
+        .await;
         let leader = cluster.leader().await;
         let term = cluster.term_at(&leader).0;
         // This fails if the manager is no longer the leader, which is fine.
