@@ -125,7 +125,18 @@ fn members(
             false => ids.remove(&it.pid),
         };
     }
+    let own = procfs::stat(rustix::process::getpid()).map_or(0, |it| it.session);
+    let existing: BTreeSet<i32> = all.iter().map(|it| it.pid).collect();
     loop {
+        // crun starts a command in a session whose leader ends at once.
+        let sessions = all
+            .iter()
+            .filter(|it| ids.contains(&it.pid))
+            .map(|it| it.session);
+        let abandoned: Vec<_> = sessions
+            .filter(|it| *it > 0 && *it != own && !existing.contains(it))
+            .collect();
+        ids.extend(abandoned);
         let related = all
             .iter()
             .filter(|it| ids.contains(&it.ppid) || ids.contains(&it.session));

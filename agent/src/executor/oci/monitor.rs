@@ -184,7 +184,7 @@ fn enter(
     socket: &UnixStream,
 ) -> ExitCode {
     let prepare = || {
-        // crun leaves the command in this session. The daemon finds its processes by that.
+        // The daemon ends the whole session of a lost command, so that must not be its own.
         setsid()?;
         set_child_subreaper(Some(getpid()))?;
         input.map_or(Ok(()), |path| {
