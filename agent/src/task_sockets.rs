@@ -16,7 +16,10 @@ use std::{
 use nix::sched::{CloneFlags, unshare};
 use rustix::{
     fs::CWD,
-    mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags, move_mount, open_tree, unmount},
+    mount::{
+        MountFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount_remount, move_mount,
+        open_tree, unmount,
+    },
     process::geteuid,
     thread::{LinkNameSpaceType, move_into_link_name_space},
 };
@@ -123,11 +126,15 @@ fn remount(process: &MainProcess, mount: &Mount) -> io::Result<()> {
     if std::os::unix::fs::FileTypeExt::is_socket(&fs::symlink_metadata(&target)?.file_type()) {
         unmount(&target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
     }
-    Ok(move_mount(
+    move_mount(
         &socket,
         "",
         CWD,
         &target,
         MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH,
-    )?)
+    )?;
+    if mount.readonly {
+        mount_remount(&target, MountFlags::BIND | MountFlags::RDONLY, "")?;
+    }
+    Ok(())
 }

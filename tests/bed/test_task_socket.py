@@ -73,3 +73,4 @@ def test_the_sockets_work_again_after_a_restart_of_swarmd(cluster: Cluster) -> N
         cluster.manager.start_swarmd()
         wait("the sockets", lambda: all(isinstance(call(it, "/services"), list) for it in tasks))
     assert " 403 " in call(tasks[1], "/secrets/create", json.dumps({"Name": "other", "Data": "YQ=="}))
+    wait("read-only mounts", lambda: all(" /api.sock ro," in (it.proc / "mountinfo").read_text() for it in tasks[:2]))
