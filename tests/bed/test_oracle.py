@@ -102,7 +102,8 @@ def test_each_field_has_a_case() -> None:
 
     config = (ROOT / "images/src/config.rs").read_text().replace("command:", "cmd:")
     fields = re.findall(r"pub (\w+):", config.split("pub struct ImageConfig")[1].split("\n}")[0])
-    assert not missing(fields, keys([it.image for it in CASES.values()]))
+    # The time of the build has no effect on a container.
+    assert not missing(fields, keys([it.image for it in CASES.values()]) | {"Created"})
 
 
 def test_the_manual_lists_the_differences() -> None:
