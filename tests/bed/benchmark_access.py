@@ -51,8 +51,8 @@ def send(node: Node, port: int) -> float:
 def measure(bed: Bed, rounds: int) -> Iterator[tuple[str, float]]:
     cluster = Cluster(bed, "oci+oci+stock").start()
     manager, worker, engine = cluster.nodes
-    for name, node in ("app", worker), ("stock", engine):
-        options = f"--name {name} --constraint node.hostname=={node} --mount src=data,dst=/data"
+    for name, options in ("app", f"{worker} --mount src=data,dst=/data"), ("stock", str(engine)):
+        options = f"--name {name} --constraint node.hostname=={options}"
         cluster.docker(f"service create -d {options} {PROBE_IMAGE} python3 -S -c '{SINK}'")
     [stock], _ = cluster.tasks("stock"), cluster.tasks("app")
     start_ssh(manager, worker)
