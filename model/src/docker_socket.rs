@@ -1,4 +1,4 @@
-//! What a container gets for a mount of Docker's socket.
+//! Chooses the socket that a container gets for a mount of Docker's.
 //!
 //! In a swarm, the socket of a manager's engine controls the cluster. So such a mount leads to the Docker API of the
 //! task's node. Earlier versions mounted the socket of the host, and an upgrade must not give their services more

@@ -1,4 +1,4 @@
-"""What a task gets for a mount of /var/run/docker.sock."""
+"""The socket that a task gets for a mount of /var/run/docker.sock."""
 
 import json
 import socket

@@ -43,7 +43,7 @@ pub(super) struct Facts {
     pub nodes: Vec<Node>,
     pub services: Vec<Service>,
     pub statuses: BTreeMap<String, ServiceStatus>,
-    /// What each global service without a suitable node waits for, by its ID.
+    /// The reason why no node can run a global service, by the ID of the service.
     pub unplaced: BTreeMap<String, String>,
     pub tasks: Vec<Task>,
     pub networks: Vec<(Network, Vec<SubnetUsage>)>,

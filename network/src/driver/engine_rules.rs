@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use crate::bridge::subnet;
 
-/// What is known about the rules of the engine.
+/// The state of the engine's firewall rules.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum EngineRules {
     /// There is no engine, or it works without `iptables`.
