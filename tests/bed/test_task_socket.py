@@ -46,6 +46,11 @@ def test_a_task_gets_the_cluster_on_a_manager_and_only_its_node_on_a_worker(clus
         assert not has_host_socket or "Skep" not in node.api("version", ENGINE)["Platform"]["Name"]
 
 
+def test_a_task_finds_its_container_by_its_host_name(cluster: Cluster) -> None:
+    task = cluster.tasks("full")[1]
+    assert call(task, f"/containers/{task.run('cat /etc/hostname')}/json")["Name"] == f"/{task.name}"
+
+
 def test_a_read_only_socket_shows_the_cluster_and_the_containers_and_changes_nothing(cluster: Cluster) -> None:
     task, full = cluster.tasks("reader")[0], cluster.tasks("full")[0]
     assert {it["Spec"]["Name"] for it in call(task, "/services")} >= {"full", "reader"}

@@ -58,10 +58,13 @@ impl Images {
 }
 
 /// Finds a container by its name, or by the beginning of its ID.
+///
+/// Programs such as the agent of Portainer find their own container by their host name, which is the ID of the task.
 async fn find(node: &dyn NodeContainers, wanted: &str) -> Result<Container, Error> {
     let mut all = node.list().await;
     all.retain(|it| {
         task::name(&it.task) == wanted.trim_start_matches('/')
+            || it.task.id == wanted
             || (!wanted.is_empty() && container_id(&it.task.id).starts_with(wanted))
     });
     match (all.pop(), all.is_empty()) {
