@@ -200,7 +200,7 @@ pub struct Run {
     #[arg(long, env = "SWARM_JOIN_ENGINE")]
     pub join_engine: bool,
     /// Whether a new node accepts tasks. Change this later with `swarmctl node update`.
-    #[arg(long, value_enum, default_value_t = Availability::Active)]
+    #[arg(long, env = "SWARM_AVAILABILITY", value_enum, default_value_t = Availability::Active)]
     pub availability: Availability,
     /// Key that unlocks this manager. Other users can read command lines, so set the environment variable
     /// instead, or start without it and use `swarmctl cluster unlock`.

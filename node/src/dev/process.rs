@@ -29,7 +29,7 @@ const GRACE: Duration = Duration::from_secs(30);
 
 /// The environment variables with settings of `swarmd`. They are removed, because those in the user's shell are
 /// for other nodes.
-const SETTINGS: [&str; 15] = [
+const SETTINGS: [&str; 16] = [
     "SWARM_STATE_DIR",
     "SWARM_JOIN_ADDR",
     "SWARM_JOIN_TOKEN",
@@ -44,6 +44,7 @@ const SETTINGS: [&str; 15] = [
     "SWARM_LISTEN_METRICS",
     "SWARM_LISTEN_WEB",
     "SWARM_HOSTNAME",
+    "SWARM_AVAILABILITY",
     "SWARM_EXECUTOR",
 ];
 
