@@ -30,6 +30,7 @@ pub mod dispatcher;
 mod gossip_relay;
 mod keys;
 pub mod leader;
+mod leadership;
 pub mod logbroker;
 pub mod manager;
 mod metrics;

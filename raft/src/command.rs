@@ -15,6 +15,8 @@ pub(crate) enum Command {
     Change(MembershipChange, Answer),
     /// Transfers leadership. The answer comes when this member does not lead any more.
     Transfer(Answer),
+    /// Asks the leader to transfer leadership to this member.
+    AskToLead,
     /// Reads the entries after the first index, up to the second one.
     Entries(u64, u64, oneshot::Sender<Result<Vec<Entry>, Error>>),
     /// Reports that the address of a member differs from the one in the log.

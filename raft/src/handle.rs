@@ -141,6 +141,12 @@ impl Raft {
         self.request(Command::Transfer).await
     }
 
+    /// Asks a Docker engine that leads to transfer leadership to this member. The status shows the result.
+    pub async fn ask_to_lead(&self) -> Result<(), Error> {
+        let sent = self.inner.commands.send(Command::AskToLead).await;
+        sent.map_err(|_| Error::Stopped)
+    }
+
     /// Returns a handle for reads. It does not keep replication running.
     pub fn reader(&self) -> Reader {
         Reader::new(&self.inner)

@@ -165,6 +165,7 @@ impl Node {
         match command {
             Command::Change(change, answer) => self.core.change_members(change, answer),
             Command::Transfer(answer) => self.core.request_transfer(answer),
+            Command::AskToLead => self.core.ask_to_lead(),
             Command::Entries(after, through, answer) => {
                 // The caller may have gone away.
                 let _ = answer.send(self.core.replica().entries_after(after, through));

@@ -323,6 +323,13 @@ impl Replica {
         self.node.transfer_leader(to);
     }
 
+    /// Asks the leader to transfer leadership to this replica.
+    pub fn ask_to_lead(&mut self) {
+        if self.can_campaign() && !self.is_raft_leader() {
+            self.node.transfer_leader(self.node.raft.id);
+        }
+    }
+
     /// Whether a transfer of leadership is in progress. The replica accepts no proposals then.
     pub fn is_transferring(&self) -> bool {
         self.leads() && self.node.raft.lead_transferee.is_some()

@@ -246,6 +246,9 @@ static RPCS: &[(&str, &[Rpc])] = {
     ("skep.v1.Takeover", &[
         rpc("CheckTakeover",         Managers, Receiver, Unary),
     ]),
+    ("skep.v1.Leadership", &[
+        rpc("MoveLeadership",        Managers, Receiver, Unary),
+    ]),
     ("skep.v1.Checkpoints", &[
         rpc("CreateCheckpoint",      Managers, LeaderForSocket, ServerStream),
         rpc("ListCheckpoints",       Managers, LeaderForSocket, Unary),

@@ -5,11 +5,11 @@ use skep_proto::{
     skep::{
         backups_server::BackupsServer, checkpoints_server::CheckpointsServer,
         explain_server::ExplainServer, forecast_server::ForecastServer,
-        local_volumes_server::LocalVolumesServer, node_calls_server::NodeCallsServer,
-        node_commands_server::NodeCommandsServer, node_server::NodeServer,
-        overlays_server::OverlaysServer, raft_status_server::RaftStatusServer,
-        takeover_server::TakeoverServer, task_access_server::TaskAccessServer,
-        usage_server::UsageServer,
+        leadership_server::LeadershipServer, local_volumes_server::LocalVolumesServer,
+        node_calls_server::NodeCallsServer, node_commands_server::NodeCommandsServer,
+        node_server::NodeServer, overlays_server::OverlaysServer,
+        raft_status_server::RaftStatusServer, takeover_server::TakeoverServer,
+        task_access_server::TaskAccessServer, usage_server::UsageServer,
     },
     v1::{
         ca_server::CaServer, control_server::ControlServer, dispatcher_server::DispatcherServer,
@@ -33,6 +33,7 @@ use super::Parts;
 use crate::{
     ca::{Ca, MAX_REQUEST_BYTES},
     control::Control,
+    leadership::LeadershipService,
     overlays::{MAX_REPORT_BYTES, Overlays},
     resource_allocator::ResourceAllocator,
     server::{
@@ -101,6 +102,10 @@ impl Apis {
                 store.clone(),
             )))
             .add_service(ForecastServer::new(control.clone()))
+            .add_service(LeadershipServer::new(LeadershipService {
+                raft: raft.clone(),
+                store: store.clone(),
+            }))
             .add_service(TakeoverServer::new(control.clone()))
             .add_service(RaftStatusServer::new(raft_status))
             .add_service(OverlaysServer::new(overlays).max_decoding_message_size(MAX_REPORT_BYTES))

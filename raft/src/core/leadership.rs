@@ -62,6 +62,11 @@ impl Core {
         }
     }
 
+    /// Asks the leader to transfer leadership to this member. Only Docker engines accept that message.
+    pub fn ask_to_lead(&mut self) {
+        self.replica.ask_to_lead();
+    }
+
     /// Fails the requests for a transfer that did not succeed in time.
     pub(super) fn fail_transfers(&mut self) {
         if !self.replica.is_transferring() {
