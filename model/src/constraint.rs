@@ -8,6 +8,8 @@ use std::{fmt, net::IpAddr};
 
 use skep_proto::v1::Node;
 
+use crate::{machine, node::own_hostname};
+
 /// The reason why a constraint is invalid. The messages are the same as in SwarmKit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -95,7 +97,7 @@ impl Subject {
             Self::Id => Some(&node.id),
             Self::Hostname => description.map(|description| &description.hostname),
             Self::Ip => Some(&node.status().addr),
-            Self::Role => return Some(node.role().as_str_name()),
+            Self::Role => return Some(machine::role(node).as_str_name()),
             Self::Os => platform.map(|platform| &platform.os),
             Self::Architecture => platform.map(|platform| &platform.architecture),
             Self::NodeLabel(name) => node.spec().annotations().labels.get(name),
@@ -150,12 +152,29 @@ impl Constraint {
         };
         match &self.subject {
             Subject::Ip => self.compare_ip(actual),
+            Subject::Hostname => {
+                let mut names = machine::shared_name(node).into_iter().chain([actual]);
+                names.any(|it| self.compare(it) == self.equal) == self.equal
+            }
             Subject::Architecture => {
                 let actual = actual.to_lowercase();
                 (go_architecture(&actual) == go_architecture(&self.value)) == self.equal
             }
             _ => self.compare(actual),
         }
+    }
+
+    /// Whether a task with this constraint may stay on the node. An engine keeps the tasks that it has received before
+    /// it got the role and the name of its machine.
+    pub fn tolerates(&self, node: &Node) -> bool {
+        self.matches(node)
+            || match self.subject {
+                Subject::Role => {
+                    machine::was_worker(node) && self.compare(node.role().as_str_name())
+                }
+                Subject::Hostname => self.compare(own_hostname(node)),
+                _ => false,
+            }
     }
 
     /// Compares without regard to case. The value of a constraint contains only ASCII characters.

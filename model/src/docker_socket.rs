@@ -6,10 +6,16 @@
 
 use std::path::Path;
 
-use skep_proto::v1::{ContainerSpec, Mount, ResourceReference, TaskSpec, mount::Type};
+use skep_proto::v1::{
+    ContainerSpec, Mount, Node, NodeRole, ResourceReference, TaskSpec, mount::Type,
+    task_spec::Runtime,
+};
 
 use crate::{
+    ability::is_shared,
     labels::{DOCKER_SOCKET, Value},
+    machine,
+    node::label,
     service::container,
 };
 
@@ -48,11 +54,15 @@ impl Socket {
     /// # Errors
     /// When its label cannot be honoured. A Docker manager does not check that.
     pub fn of(task: &TaskSpec) -> Result<Self, String> {
+        Self::choose(task, is_marked(task))
+    }
+
+    fn choose(task: &TaskSpec, is_granted: bool) -> Result<Self, String> {
         let Some(spec) = container(task).filter(|_| has_mount(task)) else {
             return Ok(Self::Host);
         };
         check(spec)?;
-        let default = if is_marked(task) {
+        let default = if is_granted && shared_parent(spec).is_none() {
             Self::Full
         } else {
             Self::Host
@@ -61,15 +71,54 @@ impl Socket {
     }
 }
 
-/// Whether a mount asks for Docker's socket.
-pub fn is_mount(mount: &Mount) -> bool {
-    mount.r#type() == Type::Bind
-        && PATHS
-            .iter()
-            .any(|it| Path::new(it) == Path::new(&mount.source))
+/// Returns the path of the socket that a task of an engine gets from the `swarmd` beside it. `None` if the task has that
+/// of the engine.
+///
+/// On an engine that has been a manager, each service has had the cluster's API. So it needs no mark there.
+pub fn beside_engine<'a>(task: &TaskSpec, engine: &Node, swarmd: &'a Node) -> Option<&'a str> {
+    let is_granted =
+        is_marked(task) || label(swarmd, machine::ENGINE_WAS) == Some(machine::MANAGER);
+    label(swarmd, machine::ENGINE_SOCKET).filter(|_| {
+        swarmd.role() == NodeRole::Manager
+            && (engine.spec().desired_role() == NodeRole::Worker
+                || engine.role() == NodeRole::Worker)
+            && Socket::choose(task, is_granted) == Ok(Socket::Full)
+    })
 }
 
-fn has_mount(task: &TaskSpec) -> bool {
+/// Lets the mounts of Docker's socket lead to another one.
+pub fn redirect(task: &mut TaskSpec, socket: &str) {
+    if let Some(Runtime::Container(spec)) = &mut task.runtime {
+        for mount in spec.mounts.iter_mut().filter(|it| is_mount(it)) {
+            socket.clone_into(&mut mount.source);
+        }
+    }
+}
+
+/// Returns a mount through which that of another socket would propagate to the host, and cover the socket there.
+fn shared_parent(spec: &ContainerSpec) -> Option<&Mount> {
+    // In most images, `/var/run` is a link to `/run`.
+    let real = |it: &Mount| it.target.replacen("/var/run", "/run", 1);
+    let sockets = || spec.mounts.iter().filter(|it| is_mount(it));
+    let mut shared = spec
+        .mounts
+        .iter()
+        .filter(|it| is_shared(it) && !is_mount(it));
+    shared.find(|parent| sockets().any(|it| Path::new(&real(it)).starts_with(real(parent))))
+}
+
+/// Whether hosts have Docker's socket at this path.
+pub fn is_path(path: &Path) -> bool {
+    PATHS.iter().any(|it| Path::new(it) == path)
+}
+
+/// Whether a mount asks for Docker's socket.
+pub fn is_mount(mount: &Mount) -> bool {
+    mount.r#type() == Type::Bind && is_path(Path::new(&mount.source))
+}
+
+/// Whether a task mounts Docker's socket.
+pub fn has_mount(task: &TaskSpec) -> bool {
     container(task).is_some_and(|it| it.mounts.iter().any(is_mount))
 }
 
@@ -97,6 +146,12 @@ pub fn check(spec: &ContainerSpec) -> Result<(), String> {
         return Err(format!(
             "the label {DOCKER_SOCKET} needs a bind mount of {}; add that, or remove the label",
             PATHS[0]
+        ));
+    }
+    if let Some(mount) = shared_parent(spec).filter(|_| socket != Socket::Host) {
+        return Err(format!(
+            "the label {DOCKER_SOCKET} would replace a socket of the host, because the mount at {:?} is shared; mount the socket outside of it",
+            mount.target
         ));
     }
     let mut others = spec
@@ -135,7 +190,7 @@ pub fn admit(task: &mut TaskSpec, stored: Option<&TaskSpec>) {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::v1::task_spec::Runtime;
+    use skep_proto::v1::mount::bind_options::Propagation;
 
     use super::*;
 
@@ -180,6 +235,48 @@ mod tests {
             assert_eq!(Socket::of(&stored), Ok(Socket::Full));
             assert_eq!(admitted(asked.clone(), Some(&stored)), stored);
         }
+    }
+
+    #[test]
+    fn a_task_of_an_engine_gets_no_rights_that_it_has_not_had() {
+        let gets = |task: &TaskSpec, was: &str| {
+            let mut swarmd = Node::default();
+            swarmd.set_role(NodeRole::Manager);
+            let labels = [(machine::ENGINE_WAS, was), (machine::ENGINE_SOCKET, "/api")];
+            let engine = swarmd
+                .description
+                .get_or_insert_default()
+                .engine
+                .get_or_insert_default();
+            engine.labels = labels.map(|(a, b)| (a.to_owned(), b.to_owned())).into();
+            beside_engine(task, &Node::default(), &swarmd).is_some()
+        };
+        let old = |label| task(&["/run/docker.sock"], label);
+        assert!(!gets(&old(None), machine::WORKER));
+        assert!(gets(&old(None), machine::MANAGER));
+        assert!(gets(&old(Some("full")), machine::WORKER));
+        assert!(gets(&admitted(old(None), None), machine::WORKER));
+        for label in ["host", "read-only"] {
+            assert!(!gets(&old(Some(label)), machine::MANAGER));
+        }
+    }
+
+    #[test]
+    fn no_other_socket_is_mounted_where_it_would_propagate_to_the_host() {
+        let socket = |label| {
+            let mut task = admitted(task(&["/run/docker.sock", "/run"], label), None);
+            if let Some(Runtime::Container(spec)) = &mut task.runtime {
+                spec.mounts[0].target = "/var/run/docker.sock".to_owned();
+                spec.mounts[1].target = "/run".to_owned();
+                spec.mounts[1]
+                    .bind_options
+                    .get_or_insert_default()
+                    .set_propagation(Propagation::Rshared);
+            }
+            Socket::of(&task)
+        };
+        assert_eq!(socket(None), Ok(Socket::Host));
+        assert!(socket(Some("full")).unwrap_err().contains("is shared"));
     }
 
     #[test]

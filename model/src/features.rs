@@ -37,6 +37,9 @@ pub const VOLUMES: &str = "volumes";
 /// As a leader, the node places tasks with a [read-only socket](crate::docker_socket) where that is enforced.
 pub const DOCKER_SOCKET: &str = "docker-socket";
 
+/// As a leader, the node gives an engine the role of its [machine](crate::machine).
+pub const MACHINES: &str = "machines";
+
 /// The features of this version.
 pub const ALL: &[&str] = &[
     MODES,
@@ -46,6 +49,7 @@ pub const ALL: &[&str] = &[
     HOST_ACCESS,
     VOLUMES,
     DOCKER_SOCKET,
+    MACHINES,
 ];
 
 /// Whether the node runs a version of Skep without this feature. That is false for Docker engines.

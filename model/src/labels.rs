@@ -15,7 +15,7 @@ pub use self::{
 use crate::{
     constraint::Subject,
     docker_socket::Socket,
-    executor, features, overlay,
+    executor, features, machine, overlay,
     placement::{self, Rule, Strategy, Target},
     service::container,
 };
@@ -139,7 +139,7 @@ settings! {
 }
 
 /// The engine labels that nodes report, with their values.
-pub const REPORTED: [(&str, &str); 12] = [
+pub const REPORTED: [(&str, &str); 15] = [
     (features::VERSION, "the version of `swarmd`"),
     (features::FEATURES, "its features, separated by commas"),
     (
@@ -167,6 +167,18 @@ pub const REPORTED: [(&str, &str); 12] = [
         "its UDP port for them, if that is not the cluster's",
     ),
     (overlay::PUBLIC_KEY, "its public key for WireGuard"),
+    (
+        machine::ENGINE,
+        "the node ID of the Docker engine on its machine, if that is a member too",
+    ),
+    (
+        machine::ENGINE_WAS,
+        "the role that this engine has had on its own",
+    ),
+    (
+        machine::ENGINE_SOCKET,
+        "the socket of the Docker API for the tasks of this engine",
+    ),
 ];
 
 /// The settings of a service that concern its life on nodes.

@@ -14,6 +14,7 @@ pub mod host_access;
 pub mod image;
 pub mod labels;
 pub mod login;
+pub mod machine;
 pub mod node;
 pub mod node_container;
 pub mod overlay;

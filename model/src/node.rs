@@ -9,8 +9,13 @@ pub fn name(node: &Node) -> &str {
     name.unwrap_or(&node.id)
 }
 
-/// Returns the host name of a node. It is empty until the node has reported for the first time.
+/// Returns the host name of a node's machine.
 pub fn hostname(node: &Node) -> &str {
+    crate::machine::shared_name(node).unwrap_or_else(|| own_hostname(node))
+}
+
+/// Returns the host name that a node reports. It is empty until the node has reported for the first time.
+pub fn own_hostname(node: &Node) -> &str {
     node.description.as_ref().map_or("", |it| &it.hostname)
 }
 

@@ -109,6 +109,7 @@ impl Rule<Subject> {
         let value = self.subject.of(node).unwrap_or_default();
         // An architecture has two names.
         let has = self.has(value)
+            || self.subject == Subject::Hostname && self.has(crate::node::hostname(node))
             || self.subject == Subject::Architecture && self.has(go_architecture(value));
         has == self.is_equal
     }

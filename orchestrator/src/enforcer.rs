@@ -77,7 +77,7 @@ fn meets_constraints(snapshot: &Snapshot, node: &Node, task: &Task) -> bool {
         let placement = spec.placement.as_ref();
         let constraints = placement.and_then(|p| constraint::parse(&p.constraints).ok());
         let mut constraints = constraints.iter().flatten();
-        constraints.all(|constraint| constraint.matches(node))
+        constraints.all(|constraint| constraint.tolerates(node))
     })
 }
 

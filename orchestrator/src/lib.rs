@@ -29,6 +29,7 @@ pub mod forms;
 pub mod heartbeat;
 pub mod ids;
 pub mod live_move;
+pub mod machines;
 pub mod network_keys;
 pub mod networks;
 mod orphans;

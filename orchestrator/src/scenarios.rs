@@ -3,6 +3,7 @@
 mod conflicts;
 mod endings;
 mod live_moves;
+mod machines;
 mod modes;
 mod moves;
 mod networks;

@@ -41,7 +41,7 @@ pub(super) use self::{
     resources::Free,
     single::{Choice, assign, choose, spreads_evenly, would_leave_for},
 };
-use skep_model::{placement::Strategy, volume};
+use skep_model::{machine, placement::Strategy, volume};
 
 use super::facts;
 use crate::{
@@ -155,6 +155,14 @@ impl Scheduler {
         for change in changes {
             if let Some(node) = change.object().get::<Node>() {
                 self.nodes.touch(NodeId::of(node));
+                let old = change.old().and_then(|old| old.get::<Node>());
+                for swarmd in old
+                    .into_iter()
+                    .chain([node])
+                    .filter_map(|it| machine::swarmd_id(it))
+                {
+                    self.nodes.touch(&NodeId::new(swarmd));
+                }
             }
             has_new |= matches!(
                 change.object().kind(),
@@ -243,7 +251,7 @@ impl Scheduler {
                 continue;
             }
             let home = self.sides.of_task(view.snapshot, &task);
-            let needs = Needs::find(&task, view.snapshot).at(home);
+            let needs = Needs::find(&task, view.snapshot).at(home).pinned();
             if let Some(filter) = needs.obstacle(info) {
                 let mut reason = filter.explain(1);
                 if matches!(filter, Filter::Overlay | Filter::Ability) {

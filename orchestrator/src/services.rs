@@ -166,7 +166,9 @@ impl Services {
             tasks.for_each(|task| add(task));
         }
         for node in changed::<Node>(view)? {
-            let slot = Some(SlotId::Node(NodeId::of(node).clone()));
+            // A change of an engine also concerns the slot of the `swarmd` beside it.
+            let is_alone = skep_model::machine::swarmd_id(node).is_none();
+            let slot = is_alone.then(|| SlotId::Node(NodeId::of(node).clone()));
             // If a service needs abilities, the first node that has them changes the slots of all others.
             let is_picky = |id: &ServiceId| {
                 let service = id.find(view.snapshot);

@@ -36,7 +36,7 @@ impl Capacity {
         let mut refusals = Refusals::default();
         let (mut nodes, mut is_any_ready) = (0, false);
         for node in snapshot.all::<Node>() {
-            let info = NodeInfo::new(node.clone());
+            let info = NodeInfo::idle(snapshot, node);
             is_any_ready |= info.is_ready();
             match needs.obstacle(&info) {
                 // Affinity is the last filter, so the node has passed all others. The affinity may be satisfied later,
@@ -51,7 +51,7 @@ impl Capacity {
         if nodes == 0 && is_any_ready {
             let infos = snapshot
                 .all::<Node>()
-                .map(|node| NodeInfo::new(node.clone()));
+                .map(|node| NodeInfo::idle(snapshot, node));
             let infos: Vec<_> = infos.collect();
             return Err(advice::explain(refusals.explain(), &needs, &infos));
         }

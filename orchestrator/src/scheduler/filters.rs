@@ -8,7 +8,7 @@ use skep_model::{
     executor::{self, Image},
     features::{self, ISOLATION},
 };
-use skep_proto::v1::{Node, Platform, Resources, Task};
+use skep_proto::v1::{Node, Platform, Resources, Task, node_spec::Availability};
 use skep_store::Snapshot;
 
 use super::{
@@ -42,11 +42,12 @@ pub(super) enum Filter {
     Volume,
     HostPort,
     MaxReplicas,
+    Machine,
     Affinity,
 }
 
 impl Filter {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 15] = [
         Self::Available,
         Self::Ready,
         Self::Resource,
@@ -60,6 +61,7 @@ impl Filter {
         Self::Volume,
         Self::HostPort,
         Self::MaxReplicas,
+        Self::Machine,
         Self::Affinity,
     ];
 
@@ -87,6 +89,7 @@ impl Filter {
             Self::Volume => on("an outdated or busy copy of a volume"),
             Self::HostPort => on("host-mode port already in use"),
             Self::MaxReplicas => "max replicas per node limit exceed".to_owned(),
+            Self::Machine => on("left to the Docker engine of the same machine"),
             Self::Affinity => on("affinities not satisfied"),
         }
     }
@@ -138,6 +141,8 @@ pub(super) struct Needs {
     stops_when_isolated: bool,
     /// The nodes whose copies of its volumes it must not use.
     closed: Vec<NodeId>,
+    /// Whether its slot or its data has chosen the node.
+    is_pinned: bool,
 }
 
 impl Needs {
@@ -173,6 +178,7 @@ impl Needs {
             stops_when_isolated: (task.service_annotations().labels)
                 .contains_key(executor::STOP_WHEN_ISOLATED),
             closed: Vec::new(),
+            is_pinned: false,
         }
     }
 
@@ -185,6 +191,24 @@ impl Needs {
     pub fn without(self, closed: &[NodeId]) -> Self {
         let closed = closed.to_vec();
         Self { closed, ..self }
+    }
+
+    /// Lets the task return to a node that it had before the two nodes of that machine became one.
+    pub fn pinned(self) -> Self {
+        Self {
+            is_pinned: true,
+            ..self
+        }
+    }
+
+    /// Whether an engine takes such tasks for its machine. If the `swarmd` took them too, the machine would give its
+    /// resources and ports twice.
+    fn suits(&self, engine: &NodeInfo) -> bool {
+        use Filter::{Ability, Constraint, Executor, Overlay, Platform, Plugin};
+        engine.node.spec().availability() == Availability::Active
+            && [Plugin, Executor, Ability, Constraint, Platform, Overlay]
+                .into_iter()
+                .all(|it| self.passes(it, engine))
     }
 
     /// Returns the reason why a node with overlay networks cannot have those of the task.
@@ -233,7 +257,12 @@ impl Needs {
             Filter::Ability => self.abilities.iter().all(|it| it.is_on(&info.node)),
             Filter::Constraint => {
                 let mut rules = self.label_rules.constraints();
-                self.constraints.iter().all(|c| c.matches(&info.node))
+                let holds = if self.is_pinned {
+                    Constraint::tolerates
+                } else {
+                    Constraint::matches
+                };
+                self.constraints.iter().all(|c| holds(c, &info.node))
                     && rules.all(|rule| rule.holds(&info.node))
             }
             Filter::Platform => self.platforms.is_empty() || self.supports_platform(info),
@@ -246,6 +275,9 @@ impl Needs {
             Filter::MaxReplicas => {
                 let most = self.max_replicas.as_ref();
                 most.is_none_or(|(service, most)| (info.active_of(service) as u64) < *most)
+            }
+            Filter::Machine => {
+                self.is_pinned || !info.engine.as_ref().is_some_and(|it| self.suits(it))
             }
             Filter::Affinity => self.label_rules.missing_affinity(info).is_none(),
         }

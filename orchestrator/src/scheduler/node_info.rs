@@ -16,6 +16,7 @@ use super::resources::Free;
 use crate::{
     facts::{is_on_node, state, status_at},
     ids::{NodeId, ServiceId},
+    machines::engine_of,
     time::Time,
 };
 
@@ -40,6 +41,8 @@ pub(super) type HostPort = (i32, u32);
 #[derive(Debug)]
 pub(super) struct NodeInfo {
     pub node: Arc<Node>,
+    /// The Docker engine on the same machine, without its tasks.
+    pub engine: Option<Box<NodeInfo>>,
     /// The resources that are not reserved.
     pub free: Free,
     /// The number of tasks that are supposed to run.
@@ -58,6 +61,7 @@ impl NodeInfo {
         Self {
             free: Free::of(resources),
             node,
+            engine: None,
             active: 0,
             active_by_service: HashMap::new(),
             host_ports: HashSet::new(),
@@ -66,9 +70,17 @@ impl NodeInfo {
         }
     }
 
+    /// Creates the view of a node and its machine, without tasks.
+    pub fn idle(snapshot: &Snapshot, node: &Arc<Node>) -> Self {
+        Self {
+            engine: engine_of(snapshot, node).map(|it| Box::new(Self::new(it.clone()))),
+            ..Self::new(node.clone())
+        }
+    }
+
     /// Creates the view of a node with its tasks.
     pub fn read(snapshot: &Snapshot, node: &Arc<Node>, now: Time) -> Self {
-        let mut info = Self::new(node.clone());
+        let mut info = Self::idle(snapshot, node);
         let tasks = snapshot.find::<Task>(By::node(&node.id));
         tasks.for_each(|task| info.count(task, now));
         info
@@ -96,8 +108,7 @@ impl NodeInfo {
 
     /// Returns the name of the node for users.
     pub fn name(&self) -> &str {
-        let description = self.node.description.as_ref();
-        let hostname = description.map_or("", |description| &description.hostname);
+        let hostname = skep_model::node::hostname(&self.node);
         if hostname.is_empty() {
             &self.node.id
         } else {

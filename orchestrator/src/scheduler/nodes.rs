@@ -146,7 +146,7 @@ impl Nodes {
     /// Reads all nodes and tasks.
     fn collect(&mut self, snapshot: &Snapshot, now: Time) {
         let nodes = snapshot.all::<Node>();
-        self.infos = nodes.map(|node| NodeInfo::new(node.clone())).collect();
+        self.infos = nodes.map(|node| NodeInfo::idle(snapshot, node)).collect();
         let infos = self.infos.iter().enumerate();
         self.places = infos
             .map(|(place, info)| (info.id().clone(), place))

@@ -41,7 +41,8 @@ impl Scheduler {
         let home = self.sides.of_task(view.snapshot, task);
         let needs = Needs::find(task, view.snapshot)
             .at(home)
-            .without(&site.closed);
+            .without(&site.closed)
+            .pinned();
         let decision = self.decide(task, &site, &needs, view.snapshot);
         (waiting.closed, waiting.is_anchored) = (site.closed, !matches!(decision, Decision::Free));
         match decision {

@@ -1,6 +1,6 @@
 //! The slots of global services: one on each suitable node.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use skep_model::{
     ability::Ability,
@@ -9,12 +9,13 @@ use skep_model::{
     node::label,
     overlay::{OVERLAY, UNAVAILABLE},
 };
-use skep_proto::v1::{Node, TaskState, node_spec::Availability};
+use skep_proto::v1::{Node, Task, TaskState, node_spec::Availability};
 
 use super::{context::Context, demand::Demand, slots::Slot, wait::Wait};
 use crate::{
     facts::{is_down, is_drained, is_invalid, state},
     ids::NodeId,
+    machines::{engine_of, swarmd_of},
     networks::{
         native::{self, Side},
         policy::{Demands, Policy},
@@ -29,15 +30,16 @@ use crate::{
 /// A paused node keeps its task, but gets no new one.
 pub(super) fn demand<'a, 'b>(context: &Context<'_>, held: Vec<&'b Slot<'a>>) -> Demand<'a, 'b> {
     let requirements = Requirements::of(context);
-    let is_suitable = |node: &Node| requirements.are_met_by(node);
     let (staying, leaving): (Vec<_>, Vec<_>) = held
         .into_iter()
-        .partition(|slot| node(context, &slot.id).is_some_and(is_suitable));
+        .partition(|slot| requirements.keep(context, slot));
     let new = context
         .snapshot
         .all::<Node>()
-        .filter(|node| is_suitable(node) && !is_paused(node))
+        .filter(|node| requirements.are_met_by(node) && !is_paused(node))
+        .filter(|node| !requirements.is_served(context, node, &staying))
         .map(|node| SlotId::Node(NodeId::of(node).clone()));
+    let new = Vec::from_iter(new).into_iter();
     Demand::new(staying, leaving, new, u64::MAX)
 }
 
@@ -46,11 +48,12 @@ pub(super) fn wait(context: &Context<'_>) -> Option<Wait> {
     let requirements = Requirements::of(context);
     let mut groups = BTreeMap::<_, Vec<&Node>>::new();
     for node in context.snapshot.all::<Node>() {
-        let reason = match requirements.lack(node) {
+        let reason = match requirements.lack(node, Constraint::matches) {
             Some(lack) => lack.explain(node),
             None if is_down(Some(node)) => "down".to_owned(),
             None if is_drained(Some(node)) => "drained".to_owned(),
             None if is_paused(node) => "paused".to_owned(),
+            None if requirements.is_served(context, node, &[]) => continue,
             None => return None,
         };
         groups.entry(reason).or_default().push(node);
@@ -139,12 +142,43 @@ impl Requirements {
 
     /// Whether a task may be on the node.
     pub fn are_met_by(&self, node: &Node) -> bool {
-        !is_invalid(Some(node)) && self.lack(node).is_none()
+        !is_invalid(Some(node)) && self.lack(node, Constraint::matches).is_none()
+    }
+
+    /// Whether a slot stays. A constraint that an update has added applies in full.
+    fn keep(&self, context: &Context<'_>, slot: &Slot<'_>) -> bool {
+        let is_unchanged = |task: &&Arc<Task>| {
+            let texts = task.spec().placement.iter().flat_map(|it| &it.constraints);
+            self.constraints
+                .iter()
+                .all(|it| texts.clone().any(|text| *text == it.to_string()))
+        };
+        node(context, &slot.id).is_some_and(|node| {
+            self.are_met_by(node)
+                || !is_invalid(Some(node))
+                    && self.lack(node, Constraint::tolerates).is_none()
+                    && slot.holders().iter().all(is_unchanged)
+        })
+    }
+
+    /// Whether the other node of the same machine has or gets the task. The engine has priority.
+    pub fn is_served(&self, context: &Context<'_>, node: &Node, staying: &[&Slot<'_>]) -> bool {
+        let has_slot = |other: &Arc<Node>| {
+            staying
+                .iter()
+                .any(|it| matches!(&it.id, SlotId::Node(id) if id == NodeId::of(other)))
+        };
+        let takes_it = |engine: &Node| {
+            engine.spec().availability() == Availability::Active
+                && self.lack(engine, Constraint::matches).is_none()
+        };
+        engine_of(context.snapshot, node).is_some_and(|it| takes_it(it) || has_slot(it))
+            || swarmd_of(context.snapshot, node).is_some_and(has_slot)
     }
 
     /// Returns the first requirement that the node does not meet, whatever its state is.
-    fn lack(&self, node: &Node) -> Option<Lack<'_>> {
-        if let Some(constraint) = self.constraints.iter().find(|it| !it.matches(node)) {
+    fn lack(&self, node: &Node, holds: fn(&Constraint, &Node) -> bool) -> Option<Lack<'_>> {
+        if let Some(constraint) = self.constraints.iter().find(|it| !holds(it, node)) {
             Some(Lack::Constraint(constraint))
         } else if !self.image.runs_on(node) {
             Some(Lack::Other("no executor for the image"))

@@ -34,10 +34,12 @@ pub(super) fn global<'a, 'b>(context: &Context<'_>, held: Vec<&'b Slot<'a>>) -> 
     let started = started(context);
     let suitable = context.snapshot.all::<Node>().filter(|node| {
         requirements.are_met_by(node)
+            && !requirements.is_served(context, node, &staying)
             && node.status().state() == node_status::State::Ready
             && node.spec().availability() == Availability::Active
             && node.meta().created_at.map(Time::from) <= Some(started)
     });
+    let suitable = Vec::from_iter(suitable).into_iter();
     Demand::new(
         staying,
         leaving,
