@@ -2,16 +2,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skep_model::constraint;
-use skep_orchestrator::heartbeat;
+use skep_model::{constraint, docker_socket, node};
+use skep_orchestrator::{heartbeat, machines};
 use skep_proto::{
     skep::{TakeoverFinding, takeover_finding::Severity},
     v1::{
         Cluster, Config, Extension, Network, Node, NodeRole, Resource, Secret, Service, Volume,
-        task_spec::Runtime,
+        service_spec::Mode,
     },
 };
-use skep_store::{Kind, Object, Snapshot, Tx};
+use skep_store::{By, Kind, Object, Snapshot, Tx};
 
 use crate::{
     control::{ApiError, cluster, config, network, secret, service, volume},
@@ -40,7 +40,16 @@ impl Findings {
         self.check(snapshot, |_: &Volume| vec![volume::no_changes()]);
         self.check(snapshot, |_: &Extension| Vec::new());
         self.check(snapshot, |_: &Resource| Vec::new());
-        let engines: Vec<_> = snapshot.all::<Node>().filter(|it| is_engine(it)).collect();
+        let pairs = machines::pairs(snapshot);
+        let stays_manager = |id: &str| {
+            pairs
+                .swarmd(id)
+                .is_some_and(|it| it.role() == NodeRole::Manager)
+        };
+        let managers = snapshot.find::<Node>(By::role(NodeRole::Manager));
+        let engines: Vec<_> = managers
+            .filter(|it| is_engine(it) && !stays_manager(&it.id))
+            .collect();
         for service in snapshot.all::<Service>() {
             self.check_placement(service, &engines);
             for warning in skep_orchestrator::warnings(snapshot, service.spec()) {
@@ -65,29 +74,49 @@ impl Findings {
         }
     }
 
-    /// Reports the constraints and mounts of a service that stop working when the Docker engines become workers.
+    /// Reports what changes for a service when these engines become workers without a manager beside them.
     fn check_placement(&mut self, service: &Service, engines: &[&Arc<Node>]) {
-        for constraint in only_for_managers(service, engines) {
+        let task = service.spec().task();
+        let texts = task
+            .placement
+            .as_ref()
+            .map_or(&[][..], |it| &it.constraints);
+        // Invalid constraints are reported by the rules of the control API.
+        let constraints = constraint::parse(texts).unwrap_or_default();
+        let suits = |node: &Node, role: NodeRole| {
+            let node = Node {
+                role: role.into(),
+                ..node.clone()
+            };
+            constraints.iter().all(|it| it.matches(&node))
+        };
+        let names = |before: bool, after: bool| {
+            let found = engines.iter().filter(|it| {
+                suits(it, NodeRole::Manager) == before && suits(it, NodeRole::Worker) == after
+            });
+            let mut names = Vec::from_iter(found.map(|it| node::name(it)));
+            names.sort_unstable();
+            (!names.is_empty()).then(|| names.join(", "))
+        };
+        let remedy = "add a Skep manager on each of these machines";
+        if let Some(names) = names(true, false) {
             let problem = format!(
-                "Placement: the constraint {constraint:?} excludes the engines when they are workers, so the tasks there \
-                 stop"
+                "Placement: the constraints {texts:?} exclude {names} as workers, so the tasks there stop"
             );
-            let remedy = format!(
-                "use a label instead: docker node update --label-add edge=true ENGINE, then docker service update \
-                 --constraint-rm '{constraint}' --constraint-add node.labels.edge==true {}",
-                service.name()
-            );
+            let remedy =
+                format!("{remedy}, or replace the constraint on node.role with one on a label");
             self.push(service, Severity::Problem, problem, remedy);
         }
-        if mounts_engine(service) {
-            let notice = "it uses the socket of its engine, which does not answer for the swarm when the engine is a worker";
-            let remedy = "mount the socket swarmd-docker.sock of a Skep manager instead";
-            self.push(
-                service,
-                Severity::Notice,
-                notice.to_owned(),
-                remedy.to_owned(),
+        let is_global = matches!(service.spec().mode, Some(Mode::Global(_)));
+        if let Some(names) = names(false, true).filter(|_| is_global) {
+            let notice = format!("it runs on each worker, so it also starts on {names}");
+            self.push(service, Severity::Notice, notice, remedy.to_owned());
+        }
+        if let Some(names) = names(true, true).filter(|_| docker_socket::has_mount(task)) {
+            let notice = format!(
+                "on {names}, the socket of its engine will not answer for the swarm any more"
             );
+            self.push(service, Severity::Notice, notice, remedy.to_owned());
         }
     }
 
@@ -131,37 +160,6 @@ impl Findings {
             self.found.push(finding);
         }
     }
-}
-
-/// Whether a container of the service can use the API of its engine.
-fn mounts_engine(service: &Service) -> bool {
-    let Some(Runtime::Container(container)) = &service.spec().task().runtime else {
-        return false;
-    };
-    let mut sources = container.mounts.iter().map(|mount| &mount.source);
-    sources.any(|source| source.ends_with("/docker.sock"))
-}
-
-/// Returns the constraints of a service that an engine satisfies only as long as it is a manager.
-fn only_for_managers(service: &Service, engines: &[&Arc<Node>]) -> Vec<String> {
-    let placement = service.spec().task().placement.as_ref();
-    let constraints = placement.map_or(&[][..], |placement| &placement.constraints);
-    // Invalid constraints are reported by the rules of the control API.
-    let Ok(constraints) = constraint::parse(constraints) else {
-        return Vec::new();
-    };
-    let with_role = |node: &Node, role: NodeRole| Node {
-        role: role.into(),
-        ..node.clone()
-    };
-    let excludes = |constraint: &&constraint::Constraint| {
-        engines.iter().any(|engine| {
-            constraint.matches(&with_role(engine, NodeRole::Manager))
-                && !constraint.matches(&with_role(engine, NodeRole::Worker))
-        })
-    };
-    let found = constraints.iter().filter(excludes);
-    found.map(ToString::to_string).collect()
 }
 
 /// Returns what the user should do about a refused object.

@@ -167,7 +167,9 @@ async fn every_setting_that_the_control_api_refuses_is_found() {
 #[tokio::test]
 async fn a_constraint_that_only_managers_satisfy_is_found() {
     let swarm = Swarm::new();
-    swarm.put(node("n1", "10.0.0.1", 1, "overlay")).await;
+    let mut engine = node("n1", "10.0.0.1", 1, "overlay");
+    engine.set_role(skep_proto::v1::NodeRole::Manager);
+    swarm.put(engine).await;
     for (id, constraint) in [
         ("a", "node.role == manager"),
         ("b", "node.role!=worker"),
@@ -179,9 +181,17 @@ async fn a_constraint_that_only_managers_satisfy_is_found() {
             constraints: vec![constraint.to_owned()],
             ..Default::default()
         });
+        spec.mode = Some(skep_proto::v1::service_spec::Mode::Global(
+            Default::default(),
+        ));
         swarm.put(service(id, spec)).await;
     }
     let found = check(&swarm).await;
+    let starting = found
+        .findings
+        .iter()
+        .filter(|it| it.problem.contains("also starts on n1"));
+    assert_eq!(Vec::from_iter(starting.map(|it| &it.name)), ["c"]);
     let problems = found.findings.iter();
     let problems = problems.filter(|it| it.severity() == Severity::Problem);
     let names: Vec<_> = problems.map(|it| it.name.as_str()).collect();
