@@ -90,6 +90,7 @@ pub struct Agent {
     on_stop: OnStop,
     volumes: Option<Volumes>,
     store: TaskStore,
+    labels: watch::Sender<BTreeMap<String, String>>,
 }
 
 impl Agent {
@@ -179,12 +180,13 @@ impl Agent {
             node,
             images,
         });
+        let labels = watch::Sender::new(config.labels);
         let sessions = Sessions {
             meter: meter.clone(),
             node: NodeInfo {
                 instance,
                 hostname: config.hostname,
-                labels: config.labels,
+                labels: labels.clone(),
                 generic_resources: config.generic_resources,
                 tls: config.tls,
                 executor: Arc::clone(&config.executor),
@@ -218,7 +220,13 @@ impl Agent {
             on_stop: config.on_stop,
             volumes,
             store,
+            labels,
         })
+    }
+
+    /// Returns the engine labels. After a change, the node registers again.
+    pub fn labels(&self) -> watch::Sender<BTreeMap<String, String>> {
+        self.labels.clone()
     }
 
     /// Stops the agent. With [`OnStop::Stop`] it first stops all tasks, which can take as long as their

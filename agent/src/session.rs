@@ -69,7 +69,7 @@ pub(crate) struct NodeInfo {
     /// Distinguishes this machine from others with the same certificate.
     pub(crate) instance: String,
     pub(crate) hostname: String,
-    pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) labels: watch::Sender<BTreeMap<String, String>>,
     pub(crate) generic_resources: Vec<v1::GenericResource>,
     pub(crate) tls: Tls,
     pub(crate) executor: Arc<dyn Executor>,
@@ -320,7 +320,7 @@ impl Sessions {
 fn describe_node(node: &NodeInfo, identity: &Credentials) -> v1::NodeDescription {
     describe(
         &node.hostname,
-        &node.labels,
+        &node.labels.borrow(),
         &node.generic_resources,
         identity.tls_info(),
         node.executor.as_ref(),
@@ -360,12 +360,14 @@ async fn changed(
     loop {
         // This must come before the description. Otherwise a change between the two would be missed.
         let executor_changed = node.executor.changed();
+        let mut labels = node.labels.subscribe();
         if describe_node(node, &node.tls.current()) != *sent {
             return;
         }
         tokio::select! {
             _ = credentials.changed() => return,
             () = executor_changed => {}
+            _ = labels.changed() => {}
             () = sleep(DESCRIBE_INTERVAL) => {}
         }
     }

@@ -24,10 +24,10 @@ use rustix::{
     thread::{LinkNameSpaceType, move_into_link_name_space},
 };
 use skep_model::{
-    docker_socket::{Socket, is_mount},
+    docker_socket::{Socket, redirect},
     service::container,
 };
-use skep_proto::v1::{Mount, Task, mount::Type, task_spec::Runtime};
+use skep_proto::v1::{Mount, Task, mount::Type};
 use tokio::sync::oneshot;
 
 use crate::executor::{Entrance, entrance::MainProcess, memory_dir};
@@ -70,11 +70,10 @@ pub(crate) fn apply(mut task: Arc<Task>, state_dir: &Path) -> Result<Arc<Task>, 
     };
     let dir = directory(state_dir)
         .map_err(|error| format!("cannot find the sockets for tasks: {error}"))?;
-    if let Some(Runtime::Container(spec)) = &mut Arc::make_mut(&mut task).spec_mut().runtime {
-        for mount in spec.mounts.iter_mut().filter(|it| is_mount(it)) {
-            mount.source = dir.join(name).to_string_lossy().into_owned();
-        }
-    }
+    redirect(
+        Arc::make_mut(&mut task).spec_mut(),
+        &dir.join(name).to_string_lossy(),
+    );
     Ok(task)
 }
 
@@ -97,18 +96,18 @@ pub(crate) async fn renew(entrance: Entrance, task_id: String, mounts: Vec<Mount
         return;
     };
     for mount in mounts {
-        let (process, (done, result)) = (process.clone(), oneshot::channel());
-        // The thread stays in the namespace, so it must not be one of a pool.
-        let started =
-            thread::Builder::new().spawn(move || done.send(remount(&process, &mount)).is_ok());
-        let result = match started {
-            Ok(_) => result.await.map_err(io::Error::other).flatten(),
-            Err(error) => Err(error),
-        };
-        if let Err(error) = result {
+        if let Err(error) = replace(process.clone(), mount).await {
             tracing::error!(task_id, %error, "the Docker socket of this task is dead; use `swarmctl service update --force`");
         }
     }
+}
+
+/// Mounts a socket in a running container, unless it is there already.
+pub(crate) async fn replace(process: MainProcess, mount: Mount) -> io::Result<()> {
+    let (done, result) = oneshot::channel();
+    // The thread stays in the namespace, so it must not be one of a pool.
+    thread::Builder::new().spawn(move || done.send(remount(&process, &mount)).is_ok())?;
+    result.await.map_err(io::Error::other)?
 }
 
 fn remount(process: &MainProcess, mount: &Mount) -> io::Result<()> {
@@ -117,13 +116,18 @@ fn remount(process: &MainProcess, mount: &Mount) -> io::Result<()> {
         &mount.source,
         OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC,
     )?;
+    let wanted = fs::metadata(&mount.source)?;
     let namespace = process.open("ns/mnt")?;
     // A thread that shares its root directory with others cannot enter the namespace.
     unshare(CloneFlags::CLONE_FS)?;
     move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))?;
-    // The container controls the path. A socket that is mounted there is the old one, and its file was deleted.
+    // The container controls the path. A socket that is mounted there is the old one.
     let target = Path::new("/").join(&mount.target);
-    if std::os::unix::fs::FileTypeExt::is_socket(&fs::symlink_metadata(&target)?.file_type()) {
+    let present = fs::symlink_metadata(&target)?;
+    if (present.dev(), present.ino()) == (wanted.dev(), wanted.ino()) {
+        return Ok(());
+    }
+    if std::os::unix::fs::FileTypeExt::is_socket(&present.file_type()) {
         unmount(&target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
     }
     move_mount(

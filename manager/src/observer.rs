@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::UNIX_EPOCH};
 
 use skep_metrics::Sample;
+use skep_orchestrator::machines::engine_of;
 use skep_proto::v1::{
     Cluster, Config, Extension, Network, Node, Resource, Secret, Service, Task, TaskState, Volume,
     list_service_statuses_response::ServiceStatus, node_status::State as NodeState,
@@ -46,6 +47,11 @@ impl Observer {
         } else {
             None
         }
+    }
+
+    /// Returns the objects that this manager has.
+    pub fn snapshot(&self) -> Snapshot {
+        self.store.snapshot()
     }
 
     /// Adds the current values. This reads every task, so it should not run on an async thread.
@@ -158,7 +164,9 @@ fn objects(sample: &mut Sample, snapshot: &Snapshot) {
             sample.gauge(&name, &format!("The number of {kind}s."), count);
         }
     }
-    let nodes = snapshot.all::<Node>();
+    let nodes = snapshot
+        .all::<Node>()
+        .filter(|it| engine_of(snapshot, it).is_none());
     sample.counts(
         "swarm_manager_nodes",
         "The number of nodes by state.",

@@ -9,6 +9,7 @@ mod decide;
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
+use skep_model::{machine, node::label};
 use skep_proto::v1::{Node, NodeRole};
 use skep_raft::{Error as RaftError, Raft, Status as RaftStatus};
 use skep_store::{AnyObject, Change, Error, Event, Kind, Route, Store, Subscription};
@@ -69,7 +70,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Waits until a node is created or deleted, or the role or desired role of one changes.
+/// Waits until a node is created or deleted, or the role or desired role of one changes. Any change of a manager or of
+/// a machine with two nodes counts too.
 ///
 /// Other parts of node objects change very often. Looking at all nodes each time would delay ten
 /// thousand nodes that reconnect at once.
@@ -93,8 +95,16 @@ fn concerns_roles(change: &Change) -> bool {
         let node = object.get::<Node>()?;
         Some((node.role(), node.spec().desired_role()))
     }
+    let may_pair = |object: &AnyObject| {
+        object.get::<Node>().is_some_and(|it| {
+            it.role() == NodeRole::Manager
+                || machine::swarmd_id(it)
+                    .or(label(it, machine::ENGINE))
+                    .is_some()
+        })
+    };
     match change {
-        Change::Update { old, new } => roles(old) != roles(new),
+        Change::Update { old, new } => roles(old) != roles(new) || may_pair(old),
         Change::Create(object) | Change::Remove(object) => roles(object).is_some(),
     }
 }

@@ -37,6 +37,7 @@ use crate::{
     local_engine::{self, LocalEngine},
     monitoring::{Endpoint, Observer},
     opened::Opened,
+    pairing::Pairing,
 };
 
 /// The time limit for stopping. If it takes longer, something is stuck.
@@ -74,6 +75,7 @@ pub(crate) struct Daemon {
     pub(crate) can_be_idle: bool,
     /// The Docker engine of this host, if it becomes a member together with this node.
     pub(crate) local_engine: Option<LocalEngine>,
+    pub(crate) pairing: Pairing,
     pub(crate) requests: mpsc::Receiver<Request>,
     pub(crate) status: watch::Sender<Status>,
     pub(crate) stop: Stop,
@@ -303,6 +305,11 @@ impl Daemon {
         }
         let (leaver, is_manager) = (node.leaver(), node.manager().is_some());
         let mut joining = JoinSet::new();
+        joining.spawn(
+            self.pairing
+                .clone()
+                .run(node.observer(), node.agent().labels()),
+        );
         if let Some(engine) = self.local_engine.clone() {
             joining.spawn(engine.join(node.identity().node_id));
         }
@@ -337,6 +344,7 @@ impl Daemon {
                 // Tasks may take as long as their grace periods to stop. A second signal ends the wait.
                 let leaving = async {
                     joining.shutdown().await;
+                    self.pairing.end().await;
                     local_engine::leave(&self.config.state_dir).await;
                     node.leave().await
                 };

@@ -131,6 +131,17 @@ impl DockerApi {
         Ok(())
     }
 
+    /// Returns the path of the socket with all rights for containers.
+    pub(crate) fn task_socket(&self) -> Option<String> {
+        Some(
+            self.for_tasks
+                .as_ref()?
+                .join(task_sockets::FULL)
+                .to_str()?
+                .to_owned(),
+        )
+    }
+
     fn serve(&mut self, gateway: Gateway, listeners: Vec<Listener>) {
         if !listeners.is_empty() {
             self.serving

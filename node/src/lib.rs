@@ -31,6 +31,7 @@ mod membership;
 pub mod monitoring;
 mod node;
 mod opened;
+mod pairing;
 mod renewal;
 mod restore;
 pub mod run;

@@ -6,6 +6,10 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -41,15 +45,17 @@ pub(crate) struct LocalEngine {
     host: String,
     state_dir: PathBuf,
     control_socket: PathBuf,
+    has_invited: Arc<AtomicBool>,
 }
 
 impl LocalEngine {
-    /// Returns the engine if the user wants it to join.
-    pub(crate) fn new(args: &Run) -> Option<Self> {
+    /// Returns the engine if the user wants it to join. `has_invited` is set when this daemon lets it join.
+    pub(crate) fn new(args: &Run, has_invited: Arc<AtomicBool>) -> Option<Self> {
         args.join_engine.then(|| Self {
             host: args.docker_host.clone(),
             state_dir: args.state_dir.clone(),
             control_socket: args.listen_control_api.clone(),
+            has_invited,
         })
     }
 
@@ -113,6 +119,7 @@ impl LocalEngine {
             Some(_) => bail!(OTHER_SWARM),
             None => {
                 let (addr, token) = self.invitation(node_id).await?;
+                self.has_invited.store(true, Ordering::Relaxed);
                 engine.join_swarm(&addr, &token).await?;
                 engine.membership().await?.unwrap_or_default()
             }

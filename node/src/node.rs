@@ -277,7 +277,9 @@ fn start_agent(
         labels: BTreeMap::from_iter(
             config
                 .vxlan_port
-                .map(|port| (skep_model::overlay::PORT.to_owned(), port.to_string())),
+                .map(|port| (skep_model::overlay::PORT.to_owned(), port.to_string()))
+                .into_iter()
+                .chain(crate::pairing::stored(state_dir.path())),
         ),
         generic_resources: config.generic_resources.clone(),
         on_stop: config.on_stop,

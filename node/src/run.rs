@@ -1,6 +1,6 @@
 //! Runs a node until it is told to stop.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use anyhow::{Context as _, bail};
 use skep_agent::{OnStop, executor::Executor};
@@ -18,6 +18,7 @@ use crate::{
     executor, generic_resource,
     local_engine::LocalEngine,
     monitoring::Endpoint,
+    pairing::{self, Pairing},
     state_dir,
     web_page::WebPage,
 };
@@ -76,14 +77,27 @@ pub async fn run(mut args: Run) -> anyhow::Result<()> {
         chosen = executor::choose(&args) => chosen?,
         reason = stop.wanted() => return reason.map_or(Ok(()), |reason| bail!(reason)),
     };
+    let engine = args.docker_host.trim_start_matches("unix://").to_owned();
+    // Only root can mount a socket in the containers of an engine.
+    let is_root = rustix::process::geteuid().is_root();
+    let serves_engine = is_root
+        && (args.join_engine
+            || Path::new(&engine).exists()
+            || !pairing::stored(&args.state_dir).is_empty());
     // Exactly the executors for containers have volumes.
-    if chosen.executor.volumes(&args.state_dir).is_some()
+    if (serves_engine || chosen.executor.volumes(&args.state_dir).is_some())
         && let Err(error) = docker_api.open_for_tasks(&args, &local_node)
     {
         tracing::warn!(%error, "tasks cannot mount /var/run/docker.sock");
     }
     let can_be_idle = args.idle;
-    let local_engine = LocalEngine::new(&args);
+    let pairing = Pairing {
+        engine,
+        state_dir: args.state_dir.clone(),
+        socket: docker_api.task_socket().filter(|_| is_root),
+        has_invited: Arc::default(),
+    };
+    let local_engine = LocalEngine::new(&args, pairing.has_invited.clone());
     let mut config = config(args, chosen.executor)?;
     config.web_login = web_page.as_ref().map(WebPage::login);
     if let Some(join) = &mut config.join {
@@ -98,6 +112,7 @@ pub async fn run(mut args: Run) -> anyhow::Result<()> {
         automatic_executor: chosen.automatic,
         can_be_idle,
         local_engine,
+        pairing,
         requests,
         status,
         stop,

@@ -21,7 +21,7 @@ pub(crate) const ASIDE: &str = "before-restore";
 
 /// The files and directories that belong to the membership of a node, in the order in which they are deleted. The Raft
 /// log goes before the certificate that it needs. If that is interrupted, the next start reports the problem.
-const MEMBERSHIP: [&str; 16] = [
+const MEMBERSHIP: [&str; 17] = [
     RESTORING,
     ASIDE,
     "reconnect",
@@ -36,6 +36,7 @@ const MEMBERSHIP: [&str; 16] = [
     "docker-host",
     "docker-networks.json",
     "engine",
+    "paired-engine.json",
     "network",
     "local.sock",
 ];

@@ -18,6 +18,7 @@ mod monitor;
 mod plugin;
 mod ports;
 mod request;
+mod sockets;
 mod volumes;
 mod watch;
 

@@ -1,6 +1,7 @@
 //! Calls for nodes.
 
 mod demotion;
+mod machine;
 mod removal;
 
 use std::sync::Arc;
@@ -65,12 +66,17 @@ pub(super) fn update_in(
     raft: &RaftStatus,
 ) -> Result<Arc<Node>, ApiError> {
     let version = request.node_version.ok_or_else(ApiError::missing)?;
-    let spec = request.spec.ok_or_else(ApiError::missing)?;
+    let mut spec = request.spec.ok_or_else(ApiError::missing)?;
     validate::node(&spec)?;
     let mut node = stored::<Node>(tx, &request.node_id)?;
     let roles = (node.spec().desired_role(), spec.desired_role());
     if roles == (NodeRole::Manager, NodeRole::Worker) {
         demotion::check(tx, &node, raft)?;
+    }
+    // Otherwise the update fails as outdated.
+    if node.meta().version == Some(version) {
+        machine::keep_record(&node, &mut spec)?;
+        machine::update_swarmd(tx, &node, &spec)?;
     }
     node.meta_mut().version = Some(version);
     node.spec = Some(spec);

@@ -10,9 +10,11 @@ use std::{
     sync::Arc,
 };
 
+use skep_model::docker_socket;
+use skep_orchestrator::machines::swarmd_of;
 use skep_proto::v1::{
-    AssignmentChange, AssignmentsMessage, Task, TaskState, Volume, assignment::Item,
-    assignment_change::AssignmentAction, assignments_message::Type,
+    AssignmentChange, AssignmentsMessage, Node, Task, TaskState, Volume, assignment::Item,
+    assignment_change::AssignmentAction, assignments_message::Type, node_status::State,
 };
 use skep_store::{By, Object, Snapshot};
 
@@ -157,7 +159,12 @@ impl Assignments {
             self.dependencies.release(task_id);
         }
         self.sent.insert(task_id.to_owned(), task.clone());
-        must_send.then(|| change(Item::Task(Task::clone(task)), AssignmentAction::Update))
+        must_send.then(|| {
+            change(
+                Item::Task(for_node(snapshot, task)),
+                AssignmentAction::Update,
+            )
+        })
     }
 
     /// Records the current state of a volume. Returns the change to send, if the agent needs one.
@@ -173,6 +180,22 @@ impl Assignments {
         }
         Some(change(Item::Volume(volume), action))
     }
+}
+
+/// Returns a task as its node must run it. An engine beside a manager mounts the manager's Docker API instead of its own.
+fn for_node(snapshot: &Snapshot, task: &Task) -> Task {
+    let socket = || {
+        let engine = snapshot.get::<Node>(&task.node_id)?;
+        // Without the socket, the task could not start. The `swarmd` mounts it when it returns.
+        let swarmd = swarmd_of(snapshot, engine).filter(|it| it.status().state() != State::Down)?;
+        docker_socket::beside_engine(task.spec(), engine, swarmd)
+    };
+    let socket = docker_socket::has_mount(task.spec()).then(socket).flatten();
+    let mut task = task.clone();
+    if let Some(socket) = socket {
+        docker_socket::redirect(task.spec_mut(), socket);
+    }
+    task
 }
 
 /// Whether two versions of a task are equal, except for `meta` and `status`.

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use skep_model::task::short_name;
+use skep_orchestrator::machines::engine_of;
 use skep_proto::{
     skep::{NodeUsage, ReadUsageRequest, ReadUsageResponse, node_call::Call, usage_server::Usage},
     v1::{Node, Task, TaskState, node_status::State},
@@ -26,7 +27,10 @@ async fn ask(
 ) -> Result<NodeUsage, Status> {
     let answer = term.call(node_id, Call::ReadUsage(wanted.clone())).await?;
     let (mut usage, snapshot) = (answer.usage.unwrap_or_default(), term.store.snapshot());
-    usage.node_id = node_id.to_owned();
+    let engine = snapshot
+        .get::<Node>(node_id)
+        .and_then(|it| engine_of(&snapshot, it));
+    usage.node_id = engine.map_or(node_id, |it| &it.id).to_owned();
     // A node only speaks for its own tasks.
     usage.tasks.retain_mut(|it| {
         let task = snapshot.get::<Task>(&it.task_id);

@@ -1,5 +1,6 @@
 //! The decisions of the role manager.
 
+use skep_orchestrator::machines;
 use skep_proto::v1::{Node, NodeRole};
 use skep_raft::{Quorum, Status as RaftStatus};
 use skep_store::{By, Snapshot};
@@ -8,7 +9,7 @@ use skep_store::{By, Snapshot};
 /// that leaves changes the quorum.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct RoleChanges {
-    /// The nodes with a new role. These are stored first.
+    /// The nodes with a new role, or a new record of their machine. These are stored first.
     pub(super) roles: Vec<Node>,
     /// The Raft ID of the member to remove.
     pub(super) remove: Option<u64>,
@@ -18,13 +19,20 @@ pub(super) struct RoleChanges {
 
 /// Decides the next actions from the nodes and the members:
 ///
+/// - An engine gets the role of its machine first. Otherwise its demotion would evict the tasks for managers.
 /// - A member leaves if its node is demoted or deleted. This manager leaves last, because it must
 ///   transfer leadership first.
 /// - A demoted node gets the role of a worker only after it has left the group. So a crash in
 ///   between does no harm.
 /// - A promoted node gets the role of a manager at once.
 pub(super) fn decide(snapshot: &Snapshot, raft: &RaftStatus) -> RoleChanges {
-    let mut plan = RoleChanges::default();
+    let mut plan = RoleChanges {
+        roles: machines::relabelled(snapshot),
+        ..RoleChanges::default()
+    };
+    if !plan.roles.is_empty() {
+        return plan;
+    }
     let called_manager = By::role(NodeRole::Manager);
     for node in snapshot.find::<Node>(called_manager) {
         if node.spec().desired_role() == NodeRole::Worker && raft.member_of(&node.id).is_none() {

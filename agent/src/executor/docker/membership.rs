@@ -21,6 +21,8 @@ pub struct Membership {
     pub node_id: String,
     /// The managers that the engine knows. A new member only knows the address that it has joined, without an ID.
     pub managers: Vec<Peer>,
+    /// Whether the engine answers for the swarm.
+    pub is_manager: bool,
     /// The problem that the engine reports, or an empty text.
     pub error: String,
 }
@@ -77,6 +79,7 @@ fn membership(info: SwarmInfo) -> Option<Membership> {
                 addr: peer.addr.unwrap_or_default(),
             })
             .collect(),
+        is_manager: info.control_available.unwrap_or_default(),
         error: info.error.unwrap_or_default(),
     })
 }

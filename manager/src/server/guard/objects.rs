@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use skep_model::{labels::Labels, team};
+use skep_model::{machine, node::label};
 use skep_proto::v1::{object::Object as Kind, *};
 use tonic::Status;
 
@@ -206,7 +207,8 @@ impl Guard {
     ) -> Result<ListNodesResponse, Status> {
         let filters = request.filters.as_ref();
         let has_labels = |filters: &list_nodes_request::Filters| {
-            !(filters.labels.is_empty() && filters.node_labels.is_empty())
+            !(filters.labels.keys().all(|it| it == machine::ENGINE)
+                && filters.node_labels.is_empty())
         };
         if self.access.stack.is_some() && filters.is_some_and(has_labels) {
             return Err(denied("this socket does not show the labels of nodes"));
@@ -224,8 +226,14 @@ impl Guard {
             return node;
         }
         let (spec, description) = (node.spec(), node.description.clone().unwrap_or_default());
+        // With these two labels, a client shows a machine as one node.
+        let only = |name: &str, value: &str| [(name.to_owned(), value.to_owned())].into();
         Node {
             spec: Some(NodeSpec {
+                annotations: machine::swarmd_id(&node).map(|id| Annotations {
+                    labels: only(machine::SWARMD, id),
+                    ..Default::default()
+                }),
                 desired_role: spec.desired_role,
                 membership: spec.membership,
                 availability: spec.availability,
@@ -234,6 +242,10 @@ impl Guard {
             description: Some(NodeDescription {
                 hostname: description.hostname,
                 platform: description.platform,
+                engine: label(&node, machine::ENGINE).map(|id| EngineDescription {
+                    labels: only(machine::ENGINE, id),
+                    ..Default::default()
+                }),
                 ..Default::default()
             }),
             status: node.status.as_ref().map(|status| NodeStatus {
