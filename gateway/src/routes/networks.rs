@@ -285,6 +285,23 @@ pub async fn inspect(
             if version >= WITH_STATUS {
                 network.status = Some(status(shared.client().await?, &network.id).await?);
             }
+            // An engine in the swarm knows its own containers, and what the other engines have announced.
+            let path = format!("/networks/{}?verbose={}", network.id, query.flag("verbose"));
+            let Some(local) = shared
+                .engine
+                .get(&path)
+                .await
+                .filter(|it| it["Scope"] == SWARM)
+            else {
+                return Ok(json(StatusCode::OK, &network));
+            };
+            let mut network =
+                serde_json::to_value(network).map_err(|error| Error::untyped(error.to_string()))?;
+            for part in ["Containers", "Peers", "Services"] {
+                if !local[part].is_null() {
+                    network[part] = local[part].clone();
+                }
+            }
             Ok(json(StatusCode::OK, &network))
         }
         Owner::Engine(error) => or_engine(&shared, request, error).await,
