@@ -109,7 +109,7 @@ impl Facts {
         let managers = self.raft.as_ref().map_or(0, |raft| raft.members.len());
         [
             count(managers, "manager"),
-            count(self.nodes.len(), "node"),
+            count(skep_model::machine::merge(self.nodes.clone()).len(), "node"),
             count(self.services.len(), "service"),
             count(self.networks.len(), "network"),
         ]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use skep_model::{
     features,
+    machine::{Pair, Pairs},
     node::{self, label},
 };
 use skep_proto::{
@@ -28,8 +29,15 @@ const MAX_ISSUANCE_SECONDS: i64 = 10;
 const DUPLICATE: &str = "use the identity of this node";
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+    let pairs = Pairs::among(&facts.nodes);
     for node in &facts.nodes {
-        state(facts, node, findings);
+        match pairs
+            .of(&node.id)
+            .filter(|_| node.status().state() == State::Down)
+        {
+            Some(pair) => findings.extend(half_down(facts, pair, node)),
+            None => state(facts, node, findings),
+        }
         certificate(facts, node, findings);
         findings.extend(renewal(facts, node));
     }
@@ -99,7 +107,10 @@ fn state(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
         State::Down => {
             let is_replaced = facts.nodes.iter().any(|other| {
                 let is_ready = other.status().state() == State::Ready;
-                is_ready && !name.is_empty() && node::name(other) == name
+                is_ready
+                    && !name.is_empty()
+                    && node::name(other) == name
+                    && is_engine(other) == is_engine(node)
             });
             findings.push(match is_replaced {
                 true => Finding {
@@ -111,20 +122,55 @@ fn state(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
                     consequence: "The name is ambiguous, so commands need the ID.".to_owned(),
                     remedy: format!("swarmctl node rm {id}"),
                 },
-                false => Finding {
-                    severity: Severity::Warning,
-                    check: "nodes",
-                    problem: format!("{name} is down"),
-                    consequence: match facts.volumes.iter().find(|it| it.node_id == node.id && !it.services.is_empty()) {
-                        Some(volume) => format!("It has data that no other node has, such as the volume {}. Tasks that are bound to it wait.", volume.name),
-                        None => "Its tasks run on other nodes if there is room.".to_owned(),
-                    },
-                    remedy: format!("start it ({}). If it is lost: {}", advice::start(node), advice::remove(&[node])),
-                },
+                false => down(facts, &[node]),
             });
         }
         _ => {}
     }
+}
+
+/// Reports a machine whose nodes are all down.
+fn down(facts: &Facts, nodes: &[&Node]) -> Finding {
+    let name = nodes.first().map_or("", |it| node::name(it));
+    let mut volumes = facts.volumes.iter().filter(|it| !it.services.is_empty());
+    let start = Vec::from_iter(nodes.iter().map(|it| advice::start(it))).join("; ");
+    Finding {
+        severity: Severity::Warning,
+        check: "nodes",
+        problem: format!("{name} is down"),
+        consequence: match volumes.find(|it| nodes.iter().any(|node| it.node_id == node.id)) {
+            Some(volume) => format!(
+                "It has data that no other node has, such as the volume {}. Tasks that are bound to it wait.",
+                volume.name
+            ),
+            None => "Its tasks run on other nodes if there is room.".to_owned(),
+        },
+        remedy: format!(
+            "start it ({start}). If it is lost: {}",
+            advice::remove(nodes)
+        ),
+    }
+}
+
+/// Reports a node that is down on a machine with two.
+fn half_down(facts: &Facts, pair: &Pair, node: &Node) -> Option<Finding> {
+    let (name, both) = (node::name(node), [&pair.engine, &pair.swarmd]);
+    if both.iter().all(|it| it.status().state() == State::Down) {
+        return (node.id == pair.engine.id).then(|| down(facts, &both));
+    }
+    Some(match node.id == pair.engine.id {
+        // The removal of its node would lock the engine out.
+        true => Finding {
+            problem: format!("the Docker engine of {name} is down"),
+            remedy: format!("start Docker ({})", advice::start(node)),
+            ..down(facts, &[node])
+        },
+        false => Finding {
+            problem: format!("swarmd on {name} is down"),
+            consequence: "The containers of its Docker engine run on.".to_owned(),
+            ..down(facts, &[node])
+        },
+    })
 }
 
 fn certificate(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
