@@ -41,6 +41,7 @@ pub mod events;
 mod joining;
 mod logs;
 pub mod lookup;
+pub mod machines;
 mod mirror;
 mod network_usage;
 pub mod pem;

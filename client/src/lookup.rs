@@ -6,6 +6,7 @@
 //! All functions fail with [`Error::NotFound`] if no object matches, and with [`Error::Ambiguous`] if
 //! several objects have the name or the prefix.
 
+use skep_model::machine::Pairs;
 use skep_proto::v1::{
     Cluster, Config, GetClusterRequest, GetConfigRequest, GetNetworkRequest, GetNodeRequest,
     GetSecretRequest, GetServiceRequest, GetTaskRequest, GetVolumeRequest, ListClustersRequest,
@@ -17,12 +18,13 @@ use skep_proto::v1::{
 };
 use tonic::{Code, Response, Status};
 
-use crate::{Client, Error};
+use crate::{Client, Error, machines::Machine};
 
 macro_rules! lookup {
     ($(#[$doc:meta])* $visibility:vis $function:ident -> $object:ident, $kind:literal,
      $get:ident($get_request:ident { $id:ident $(, $rest:ident: $value:expr)* } -> $one:ident),
-     $list:ident($list_request:ident $({ $more:ident: $absent:expr })?, $filters:ident -> $many:ident)) => {
+     $list:ident($list_request:ident $({ $more:ident: $absent:expr })?, $filters:ident -> $many:ident)
+     $(, $narrow:ident)?) => {
         $(#[$doc])*
         $visibility async fn $function(client: &Client, wanted: &str) -> Result<$object, Error> {
             // The Get calls accept full IDs only. List calls have filters for names and prefixes.
@@ -37,6 +39,7 @@ macro_rules! lookup {
             ] {
                 let request = $list_request { filters: Some(filters) $(, $more: $absent)? };
                 let mut found = control.$list(request).await?.into_inner().$many;
+                $($narrow(&mut found);)?
                 match (found.pop(), found.len()) {
                     (Some(only), 0) => return Ok(only),
                     (None, _) => {}
@@ -63,7 +66,8 @@ lookup!(
 lookup!(
     named_node -> Node, "node",
     get_node(GetNodeRequest { node_id } -> node),
-    list_nodes(ListNodesRequest, list_nodes_request -> nodes)
+    list_nodes(ListNodesRequest, list_nodes_request -> nodes),
+    one_per_machine
 );
 lookup!(
     listed_task -> Task, "task",
@@ -102,6 +106,12 @@ lookup!(
     get_volume(GetVolumeRequest { volume_id } -> volume),
     list_volumes(ListVolumesRequest, list_volumes_request -> volumes)
 );
+
+/// Keeps only the engine if both nodes of a machine were found.
+fn one_per_machine(nodes: &mut Vec<Node>) {
+    let pairs = Pairs::among(&*nodes);
+    nodes.retain(|node| pairs.of(&node.id).is_none_or(|it| it.engine.id == node.id));
+}
 
 /// The name by which [`node`] finds the manager that answers. Docker has the same word.
 pub const SELF: &str = "self";
@@ -153,12 +163,15 @@ pub async fn task(client: &Client, wanted: &str) -> Result<Task, Error> {
     };
     let mut tasks = control.list_tasks(request).await?.into_inner().tasks;
     // Tasks of a global service have a node instead of a slot.
-    let node_id = match tasks.iter().any(|task| task.slot == 0) {
-        true => named_node(client, place).await.map(|node| node.id).ok(),
-        false => None,
+    let node_ids = match tasks.iter().any(|task| task.slot == 0) {
+        true => Machine::find(client, place)
+            .await
+            .map(|it| it.ids())
+            .unwrap_or_default(),
+        false => Vec::new(),
     };
     tasks.retain(|task| match task.slot {
-        0 => Some(&task.node_id) == node_id.as_ref(),
+        0 => node_ids.contains(&task.node_id),
         slot => Ok(slot) == place.parse(),
     });
     newest(tasks).ok_or(not_found)

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use skep_model::machine::Pairs;
 use skep_proto::v1::{
-    ListNodesRequest, ListServicesRequest, ListTasksRequest, Node, Service, Task, WatchMessage,
+    ListNodesRequest, ListServicesRequest, ListTasksRequest, Node, Service, Task, WatchActionKind,
+    WatchMessage, object::Object,
 };
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -45,6 +47,16 @@ impl Objects {
             tasks: tasks.into_inner().tasks,
         })
     }
+
+    /// Replaces the nodes with their [machines](crate::machines), also in the tasks. Returns the pairs among them.
+    pub fn merge_machines(&mut self) -> Pairs {
+        let pairs = Pairs::among(&self.nodes);
+        self.nodes = pairs.merge(std::mem::take(&mut self.nodes));
+        self.tasks
+            .iter_mut()
+            .for_each(|it| pairs.rename(&mut it.node_id));
+        pairs
+    }
 }
 
 /// One step of a [`Mirror`].
@@ -62,6 +74,7 @@ pub struct Mirror {
     client: Client,
     changes: Option<Changes>,
     has_failed: bool,
+    pairs: Pairs,
 }
 
 impl Mirror {
@@ -71,6 +84,7 @@ impl Mirror {
             client: client.clone(),
             changes: None,
             has_failed: false,
+            pairs: Pairs::default(),
         }
     }
 
@@ -97,5 +111,37 @@ impl Mirror {
         };
         (self.changes, self.has_failed) = (Some(changes), false);
         Ok(next)
+    }
+
+    /// Like [`Self::next`], with one node for each [machine](crate::machines). If a pair forms or ends, all objects
+    /// come again.
+    pub async fn next_of_machines(&mut self) -> Result<Mirrored, Error> {
+        loop {
+            let mut step = self.next().await?;
+            match &mut step {
+                Mirrored::All(objects) => self.pairs = objects.merge_machines(),
+                Mirrored::Changes(message) => self.merge(message),
+            }
+            if self.changes.is_some() {
+                return Ok(step);
+            }
+        }
+    }
+
+    fn merge(&mut self, message: &mut WatchMessage) {
+        for event in &mut message.events {
+            let is_removed = event.action() == WatchActionKind::WatchActionRemove;
+            match event.object.as_mut().and_then(|it| it.object.as_mut()) {
+                Some(Object::Task(task)) => self.pairs.rename(&mut task.node_id),
+                Some(Object::Node(node)) => {
+                    if !self.pairs.update(node, is_removed) {
+                        self.changes = None;
+                    } else if let Some(pair) = self.pairs.of(&node.id) {
+                        *node = pair.merged();
+                    }
+                }
+                _ => {}
+            }
+        }
     }
 }

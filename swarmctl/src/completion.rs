@@ -206,9 +206,7 @@ async fn names(kind: Kind, manager: &Manager) -> Result<Vec<String>, Error> {
         }
         Kind::Node => {
             let reply = control.list_nodes(ListNodesRequest::default()).await?;
-            reply
-                .into_inner()
-                .nodes
+            skep_model::machine::merge(reply.into_inner().nodes)
                 .iter()
                 .map(output::node_name)
                 .collect()

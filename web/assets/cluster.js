@@ -62,7 +62,8 @@ export const tasksOf = (service) => [...(byService.get(service) ?? [])].map((id)
 /** Returns a text that changes when a task of the service ends. */
 export const endings = (service) => `${lastEnded.get(service)} ${cluster.lately.findLast((event) => event.about === service)?.at}`;
 
-export const nodeName = (id) => cluster.nodes.get(id)?.name ?? id.slice(0, 8);
+export const nodeName = (id) =>
+  (cluster.nodes.get(id) ?? [...cluster.nodes.values()].find((node) => node.swarmd === id))?.name ?? id.slice(0, 8);
 
 export function taskName(task) {
   const service = cluster.services.get(task.service)?.name ?? task.service.slice(0, 8);

@@ -127,7 +127,7 @@ impl Mirror {
         // A stream keeps the ticks below from cancelling a step of the mirror.
         let mut steps = pin!(stream::unfold(
             skep_client::Mirror::new(client),
-            async |mut mirror| { Some((mirror.next().await, mirror)) }
+            async |mut mirror| { Some((mirror.next_of_machines().await, mirror)) }
         ));
         // Nothing is sent before the copy is complete.
         if let Some(Mirrored::All(objects)) = steps.next().await.transpose()? {
@@ -139,8 +139,9 @@ impl Mirror {
         let mut tick = 0_u32;
         loop {
             tokio::select! {
-                Some(step) = steps.next() => if let Mirrored::Changes(changes) = step? {
-                    self.state().apply(changes);
+                Some(step) = steps.next() => match step? {
+                    Mirrored::Changes(changes) => self.state().apply(changes),
+                    Mirrored::All(objects) => self.load(client, objects).await?,
                 },
                 Some(Ok(answer)) = questions.join_next() => self.state().set(answer),
                 _ = ticks.tick() => {

@@ -114,6 +114,21 @@ impl Contents {
         joined.chain(created).chain(updated).chain(failed).collect()
     }
 
+    /// Returns the managers with the IDs of their machines.
+    fn by_machine(&self, mut managers: Managers) -> Managers {
+        let ids = managers.members.iter_mut().map(|it| &mut it.node);
+        for id in ids.chain([&mut managers.leader]) {
+            if let Some(machine) = self
+                .nodes
+                .values()
+                .find(|it| it.swarmd.as_ref() == Some(id))
+            {
+                id.clone_from(&machine.id);
+            }
+        }
+        managers
+    }
+
     fn node_name(&self, id: &str) -> &str {
         self.nodes.get(id).map_or("", |node| &node.name)
     }
@@ -137,9 +152,9 @@ impl State {
                 &service.id
             }),
             tasks: by_id(tasks.iter().filter_map(TaskView::new), |task| &task.id),
-            managers,
             ..Contents::default()
         };
+        copy.managers = copy.by_machine(managers);
         copy.lately.begin(copy.past(tasks));
         let pending = Pending {
             all: true,
@@ -236,7 +251,10 @@ impl State {
     }
 
     /// Applies an answer of the managers.
-    pub fn set(&mut self, answer: Answer) {
+    pub fn set(&mut self, mut answer: Answer) {
+        if let Answer::Managers(managers) = &mut answer {
+            *managers = managers.take().map(|it| self.copy.by_machine(it));
+        }
         match answer {
             Answer::Managers(Some(managers)) if managers != self.copy.managers => {
                 let name = self.copy.node_name(&managers.leader).to_owned();

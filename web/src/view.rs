@@ -26,6 +26,9 @@ pub struct NodeView {
     pub id: String,
     pub name: String,
     pub manager: bool,
+    /// The ID of the `swarmd` on the machine of an engine.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub swarmd: Option<String>,
     pub state: &'static str,
     pub availability: &'static str,
     /// The reason why the node is in this state.
@@ -97,6 +100,7 @@ impl From<&Node> for NodeView {
         Self {
             id: node.id.clone(),
             name: if name.is_empty() { &node.id } else { name }.to_owned(),
+            swarmd: skep_model::machine::swarmd_id(node).map(str::to_owned),
             manager: node.role() == NodeRole::Manager,
             state: match node.status().state() {
                 State::Ready => "ready",

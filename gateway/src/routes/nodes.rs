@@ -7,10 +7,9 @@ use axum::{
     response::Response,
 };
 use http::StatusCode;
-use skep_client::lookup;
-use skep_proto::v1::{
-    ListNodesRequest, RemoveNodeRequest, UpdateNodeRequest, Version, list_nodes_request,
-};
+use skep_client::machines::{self, Machine};
+use skep_model::machine;
+use skep_proto::v1::{ListNodesRequest, NodeRole, UpdateNodeRequest, Version, list_nodes_request};
 
 use crate::{
     api, convert,
@@ -27,7 +26,7 @@ pub async fn list(State(shared): State<Arc<Shared>>, query: Query) -> Result<Res
     let mut roles = Vec::new();
     for role in filters.values("role") {
         let unknown = || Error::untyped(format!("Invalid role filter: '{role}'"));
-        roles.push(convert::node::role(role).ok_or_else(unknown)?.into());
+        roles.push(convert::node::role(role).ok_or_else(unknown)?);
     }
     let mut memberships = Vec::new();
     for membership in filters.values("membership") {
@@ -40,14 +39,19 @@ pub async fn list(State(shared): State<Arc<Shared>>, query: Query) -> Result<Res
         name_prefixes: filters.take("name"),
         labels: filters.take_labels("label"),
         node_labels: filters.take_labels("node.label"),
-        roles,
         memberships,
         ..Default::default()
     };
     let filters = Some(filters);
-    let mut control = shared.client().await?.control();
-    let found = control.list_nodes(ListNodesRequest { filters }).await?;
-    let nodes = found.into_inner().nodes;
+    let client = shared.client().await?;
+    let found = client
+        .control()
+        .list_nodes(ListNodesRequest { filters })
+        .await?;
+    let mut nodes = machines::pairs(client)
+        .await?
+        .merge(found.into_inner().nodes);
+    nodes.retain(|it| roles.is_empty() || roles.contains(&it.role()));
     let nodes: Vec<_> = nodes.iter().map(convert::node::to_json).collect();
     Ok(json(StatusCode::OK, &nodes))
 }
@@ -57,7 +61,7 @@ pub async fn inspect(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
 ) -> Result<Response, Error> {
-    let node = lookup::node(shared.client().await?, &id).await?;
+    let node = Machine::find(shared.client().await?, &id).await?.merged;
     Ok(json(StatusCode::OK, &convert::node::to_json(&node)))
 }
 
@@ -71,13 +75,30 @@ pub async fn update(
     let version = query.version();
     let version = version.map_err(|why| Error::invalid(format!("invalid node version {why}")))?;
     let client = shared.client().await?;
-    let node = lookup::node(client, &id).await?;
+    let mut found = Machine::find(client, &id).await?;
+    let mut spec = convert::node::spec_from_json(spec, found.node.spec())?;
+    let (role, own, shown) = (spec.desired_role(), found.node.spec(), found.merged.spec());
+    let is_new_role = found.swarmd.is_some() && role != shown.desired_role();
+    let of_engine = own.desired_role() == NodeRole::Manager;
+    if found.swarmd.is_some() {
+        // The client has read the machine. Only its changes apply to the engine.
+        spec.desired_role = own.desired_role;
+        let labels = &mut spec.annotations_mut().labels;
+        labels.retain(|name, value| {
+            !name.starts_with(machine::PREFIX)
+                || shown.annotations().labels.get(name) != Some(value)
+        });
+    }
     let request = UpdateNodeRequest {
         node_version: Some(Version { index: version }),
-        spec: Some(convert::node::spec_from_json(spec, node.spec())?),
-        node_id: node.id,
+        spec: Some(spec),
+        node_id: found.node.id.clone(),
     };
-    client.control().update_node(request).await?;
+    let updated = client.control().update_node(request).await?;
+    found.node = updated.into_inner().node.unwrap_or_default();
+    if is_new_role {
+        found.set_role(client, role, of_engine).await?;
+    }
     Ok(empty(StatusCode::OK))
 }
 
@@ -88,10 +109,7 @@ pub async fn remove(
     query: Query,
 ) -> Result<Response, Error> {
     let client = shared.client().await?;
-    let request = RemoveNodeRequest {
-        node_id: lookup::node(client, &id).await?.id,
-        force: query.flag("force"),
-    };
-    client.control().remove_node(request).await?;
+    let machine = Machine::find(client, &id).await?;
+    machine.remove(client, query.flag("force")).await?;
     Ok(empty(StatusCode::OK))
 }

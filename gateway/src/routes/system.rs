@@ -5,6 +5,7 @@ use std::{env::consts, sync::Arc, time::Duration};
 use axum::{extract::State, response::Response};
 use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
+use skep_model::machine::Pairs;
 use skep_proto::v1::{Cluster, ListClustersRequest, ListNodesRequest, Node};
 
 use super::containers::Phase;
@@ -163,7 +164,7 @@ fn without_engine(shared: &Shared, node: Option<&Node>) -> Value {
 
 /// Returns the part `Swarm` of `info`, and the object of the local node if it is a manager.
 async fn swarm(shared: &Shared) -> (Value, Option<Node>) {
-    let (state, mut error, local) = match shared.started(START_TIMEOUT).await {
+    let (state, mut error, mut local) = match shared.started(START_TIMEOUT).await {
         local::State::Idle => ("inactive", String::new(), Member::default()),
         local::State::Starting => ("pending", String::new(), Member::default()),
         local::State::Locked => ("locked", LOCKED.to_owned(), Member::default()),
@@ -171,7 +172,11 @@ async fn swarm(shared: &Shared) -> (Value, Option<Node>) {
     };
     if local.is_manager {
         match objects(shared).await {
-            Ok((cluster, nodes)) => return manager(&local, &cluster, &nodes),
+            Ok((cluster, nodes)) => {
+                let pairs = Pairs::among(&nodes);
+                pairs.rename(&mut local.id);
+                return manager(&local, &cluster, &pairs.merge(nodes));
+            }
             Err(failure) => error = failure.to_string(),
         }
     }

@@ -7,7 +7,7 @@ use axum::{
     response::Response,
 };
 use http::StatusCode;
-use skep_client::lookup;
+use skep_client::{lookup, machines};
 use skep_proto::v1::{ListTasksRequest, list_tasks_request};
 
 use crate::{convert, error::Error, local, request::Query, response::json, shared::Shared};
@@ -36,6 +36,7 @@ pub async fn list(State(shared): State<Arc<Shared>>, query: Query) -> Result<Res
     for service in filters.values("service") {
         service_ids.push(lookup::service(client, service).await?.id);
     }
+    let pairs = machines::pairs(client).await?;
     let mut node_ids = Vec::new();
     for node in filters.values("node") {
         // `self` means the local node.
@@ -43,7 +44,10 @@ pub async fn list(State(shared): State<Arc<Shared>>, query: Query) -> Result<Res
             ("self", local::State::Member(local)) => local.id,
             _ => lookup::node(client, node).await?.id,
         };
-        node_ids.push(id);
+        match pairs.of(&id) {
+            Some(pair) => node_ids.extend([pair.engine.id.clone(), pair.swarmd.id.clone()]),
+            None => node_ids.push(id),
+        }
     }
     let mut runtimes = filters.take("runtime");
     if runtimes.is_empty() {
@@ -69,7 +73,11 @@ pub async fn list(State(shared): State<Arc<Shared>>, query: Query) -> Result<Res
         .list_tasks(ListTasksRequest { filters })
         .await?;
     let tasks = found.into_inner().tasks.into_iter();
-    let tasks = tasks.map(|task| convert::task::to_json(&task));
+    // Clients skip the tasks whose node is not listed.
+    let tasks = tasks.map(move |mut task| {
+        pairs.rename(&mut task.node_id);
+        convert::task::to_json(&task)
+    });
     Ok(crate::response::list(tasks))
 }
 
@@ -78,6 +86,8 @@ pub async fn inspect(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
 ) -> Result<Response, Error> {
-    let task = lookup::task(shared.client().await?, &id).await?;
+    let client = shared.client().await?;
+    let mut task = lookup::task(client, &id).await?;
+    machines::pairs(client).await?.rename(&mut task.node_id);
     Ok(json(StatusCode::OK, &convert::task::to_json(&task)))
 }

@@ -1,20 +1,18 @@
 //! `swarmctl node`.
 
 mod availability;
-mod demote;
 mod drain;
 mod drain_volumes;
 mod inspect;
 mod ls;
-mod promote;
 mod ps;
 mod rm;
+mod role;
 mod update;
 mod usage;
-mod write;
 
 use clap::Subcommand;
-use skep_proto::v1::node_spec::Availability;
+use skep_proto::v1::{NodeRole, node_spec::Availability};
 
 use super::Session;
 use crate::Error;
@@ -27,7 +25,7 @@ pub(crate) enum NodeCommand {
     /// Let nodes get tasks again
     Activate(availability::Nodes),
     /// Demote managers to workers
-    Demote(demote::Demote),
+    Demote(role::Nodes),
     /// Move all tasks from nodes to others, and give them no new ones
     Drain(drain::Drain),
     /// Show nodes
@@ -38,7 +36,7 @@ pub(crate) enum NodeCommand {
     /// Give nodes no new tasks. They keep the ones that they have
     Pause(availability::Nodes),
     /// Promote workers to managers
-    Promote(promote::Promote),
+    Promote(role::Nodes),
     /// List the tasks on nodes
     Ps(ps::Ps),
     /// Remove nodes that are down
@@ -55,12 +53,12 @@ impl NodeCommand {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         match self {
             Self::Activate(nodes) => nodes.set(session, Availability::Active).await,
-            Self::Demote(command) => command.run(session).await,
+            Self::Demote(nodes) => nodes.set(session, NodeRole::Worker).await,
             Self::Drain(command) => command.run(session).await,
             Self::Inspect(command) => command.run(session).await,
             Self::Ls(command) => command.run(session).await,
             Self::Pause(nodes) => nodes.set(session, Availability::Pause).await,
-            Self::Promote(command) => command.run(session).await,
+            Self::Promote(nodes) => nodes.set(session, NodeRole::Manager).await,
             Self::Ps(command) => command.run(session).await,
             Self::Rm(command) => command.run(session).await,
             Self::Update(command) => command.run(session).await,

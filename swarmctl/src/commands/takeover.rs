@@ -1,6 +1,8 @@
 //! `swarmctl takeover`.
 
 use clap::Args;
+use skep_client::machines;
+use skep_model::machine::Pairs;
 use skep_proto::skep::{
     CheckTakeoverRequest, CheckTakeoverResponse, TakeoverFinding, TakeoverManager,
     takeover_client::TakeoverClient, takeover_finding::Severity,
@@ -46,7 +48,9 @@ impl Takeover {
             Format::Table if self.check => print_findings(session, &answer, problems)?,
             Format::Table => {
                 session.print_table(&managers(&answer.managers))?;
-                writeln!(session.io.out, "\n{}", next_step(&answer.managers))?;
+                // Only a leader answers this, and without one no step can be taken.
+                let pairs = machines::pairs(&client).await.unwrap_or_default();
+                writeln!(session.io.out, "\n{}", next_step(&answer.managers, &pairs))?;
             }
         }
         match problems {
@@ -135,7 +139,7 @@ fn name(manager: &TakeoverManager) -> &str {
 }
 
 /// Returns what the user should do next.
-fn next_step(managers: &[TakeoverManager]) -> String {
+fn next_step(managers: &[TakeoverManager], pairs: &Pairs) -> String {
     let (engines, ours): (Vec<_>, Vec<_>) = managers.iter().partition(|manager| manager.engine);
     if engines.is_empty() {
         return "All managers are of Skep. The takeover is complete.".to_owned();
@@ -153,7 +157,18 @@ fn next_step(managers: &[TakeoverManager]) -> String {
     }
     // Demote the leader last, so that it transfers leadership to a Skep manager.
     let next = engines.iter().find(|manager| !manager.leader);
-    let next = next.or(engines.first()).map_or("", |manager| name(manager));
+    let next = match next.unwrap_or(&engines[0]) {
+        engine if pairs.of(&engine.node_id).is_some() => format!("--engine {}", name(engine)),
+        engine if ours.iter().any(|it| it.hostname == engine.hostname) => {
+            return format!(
+                "Next: wait until swarmd on {} has found its engine, which takes a few seconds. It needs the engine's socket at \
+                 --docker-host. If these are two machines, demote the engine by its ID {}.",
+                name(engine),
+                engine.node_id
+            );
+        }
+        engine => name(engine).to_owned(),
+    };
     format!(
         "Next: make an engine a worker. Its containers keep running: swarmctl node demote {next}\n\
          Before the first one: swarmctl takeover --check"
@@ -181,7 +196,7 @@ mod tests {
                 .iter()
                 .map(|(name, it)| manager(name, it))
                 .collect();
-            let step = next_step(&managers);
+            let step = next_step(&managers, &Pairs::default());
             assert!(step.contains(expected), "{managers:?}: {step}");
         };
         let engines = [("engine-1", ""), ("engine-2", "leader"), ("engine-3", "")];

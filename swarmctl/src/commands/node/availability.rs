@@ -1,10 +1,9 @@
 //! `swarmctl node activate` and `pause`, and the last step of `drain`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_client::lookup;
+use skep_client::machines::{Machine, write};
 use skep_proto::v1::node_spec::Availability;
 
-use super::write::write;
 use crate::{
     Error,
     commands::{Session, many::Many},
@@ -34,12 +33,22 @@ impl Nodes {
         let mut many = Many::default();
         for name in &self.nodes {
             let changed = async {
-                let node = lookup::node(&client, name).await?;
-                write(&client, node, |spec| spec.set_availability(availability)).await
+                let machine = Machine::find(&client, name).await?;
+                // The leader passes only a change on to the `swarmd`, and the engine may be drained already.
+                if let Some(swarmd) = machine
+                    .swarmd
+                    .filter(|_| availability == Availability::Drain)
+                {
+                    write(&client, swarmd, |spec| spec.set_availability(availability)).await?;
+                }
+                write(&client, machine.node, |spec| {
+                    spec.set_availability(availability)
+                })
+                .await
             };
             match changed.await {
                 Ok(_) => many.done(session, name)?,
-                Err(error) => many.failed(error),
+                Err(error) => many.failed(error.into()),
             }
         }
         many.finish(session)?;

@@ -1,13 +1,16 @@
 //! `swarmctl node drain`, including the live migration of tasks.
 
 use clap::Args;
-use skep_client::{Client, lookup};
+use skep_client::{
+    Client,
+    machines::{Machine, write},
+};
 use skep_model::task::short_name;
 use skep_proto::v1::{
     ListTasksRequest, Node, TaskState, list_tasks_request::Filters, node_spec::Availability,
 };
 
-use super::{availability::Nodes, drain_volumes, write::write};
+use super::{availability::Nodes, drain_volumes};
 use crate::{
     Error,
     commands::{
@@ -39,16 +42,22 @@ pub(crate) struct Drain {
 impl Drain {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
+        let mut nodes = Vec::new();
         for name in self.nodes.names() {
-            let node = match lookup::node(&client, name).await {
+            let machine = match Machine::find(&client, name).await {
                 // The last step reports it, and drains the other nodes.
                 Err(_) if !(self.dry_run || self.move_volumes || self.live) => continue,
-                node => node?,
+                machine => machine?,
             };
-            if self.dry_run {
-                drain_volumes::forecast(session, &client, node, self.move_volumes).await?;
-                continue;
+            match self.dry_run {
+                true => {
+                    drain_volumes::forecast(session, &client, machine.node, self.move_volumes)
+                        .await?
+                }
+                false => nodes.extend(machine.nodes().cloned()),
             }
+        }
+        for node in nodes {
             match self.move_volumes {
                 true => drain_volumes::move_all(session, &client, &node).await?,
                 false => drain_volumes::warn(session, &client, &node).await?,

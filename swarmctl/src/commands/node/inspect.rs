@@ -1,7 +1,7 @@
 //! `swarmctl node inspect`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_client::{Client, lookup};
+use skep_client::{Client, lookup, machines::Machine};
 use skep_proto::{
     skep::GetRaftStatusResponse,
     v1::{
@@ -46,7 +46,7 @@ impl Inspect {
 }
 
 async fn show(session: &mut Session<'_>, client: &Client, name: &str) -> Result<(), Error> {
-    let node = lookup::node(client, name).await?;
+    let node = Machine::find(client, name).await?.merged;
     let raft = match node.manager_status {
         Some(_) => client.raft_status().await?,
         None => None,

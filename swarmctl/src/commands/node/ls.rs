@@ -2,7 +2,7 @@
 
 use clap::Args;
 use skep_client::doctor::mixed_versions;
-use skep_model::node::hostname;
+use skep_model::{machine, node::hostname};
 use skep_proto::{
     skep::GetRaftStatusResponse,
     v1::{
@@ -48,7 +48,7 @@ impl Ls {
         let client = session.connect().await?;
         let request = ListNodesRequest::default();
         let all = client.control().list_nodes(request).await?.into_inner();
-        let mut nodes = all.nodes.clone();
+        let mut nodes = machine::merge(all.nodes.clone());
         self.list.retain(&mut nodes, properties);
         nodes.sort_by(|a, b| natural(hostname(a), hostname(b)).then_with(|| a.id.cmp(&b.id)));
         if self.list.print_plain(session, &nodes)? {

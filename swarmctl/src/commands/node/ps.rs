@@ -1,7 +1,7 @@
 //! `swarmctl node ps`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_client::lookup;
+use skep_client::{lookup, machines::Machine};
 use skep_proto::v1::{ListTasksRequest, list_tasks_request::Filters};
 
 use crate::{
@@ -26,7 +26,7 @@ impl Ps {
         let client = session.connect().await?;
         let mut node_ids = Vec::new();
         for name in &self.nodes {
-            node_ids.push(lookup::node(&client, name).await?.id);
+            node_ids.extend(Machine::find(&client, name).await?.ids());
         }
         let mut waiting = Vec::new();
         if !self.list.quiet && session.is_for_people() {

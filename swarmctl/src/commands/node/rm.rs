@@ -1,8 +1,7 @@
 //! `swarmctl node rm`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_client::{Client, lookup};
-use skep_proto::v1::RemoveNodeRequest;
+use skep_client::{Client, machines::Machine};
 
 use super::drain_volumes::binding;
 use crate::{
@@ -41,13 +40,12 @@ async fn remove(
     name: &str,
     force: bool,
 ) -> Result<(), Error> {
-    let node = lookup::node(client, name).await?;
-    let node_id = node.id.clone();
-    client
-        .control()
-        .remove_node(RemoveNodeRequest { node_id, force })
-        .await?;
-    let warnings: Vec<String> = binding(client, &node).await.iter().map(|volume| {
+    let machine = Machine::find(client, name).await?;
+    let mut volumes = Vec::new();
+    for node in machine.remove(client, force).await? {
+        volumes.extend(binding(client, node).await);
+    }
+    let warnings: Vec<String> = volumes.iter().map(|volume| {
         format!(
             "{name} has the volume {volume}, so keep its disk. If the machine joins again: swarmctl volume use {volume} --node NODE. \
              To restore a backup: swarmctl volume import {volume} FILE --node NODE"

@@ -1,10 +1,10 @@
 //! `swarmctl node update`.
 
 use clap::{ArgGroup, Args, ValueEnum, builder::NonEmptyStringValueParser};
-use skep_client::lookup;
+use skep_client::machines::{Machine, write};
 use skep_proto::v1::{NodeRole, NodeSpec, node_spec};
 
-use super::{drain::move_all, write::write};
+use super::{drain::move_all, role};
 use crate::{Error, commands::Session, spec::values};
 
 /// Changes a node. All other settings stay as they are.
@@ -59,16 +59,26 @@ impl Update {
             return Err(Error::Usage(text));
         }
         let client = session.connect().await?;
-        let mut found = lookup::node(&client, &self.node).await?;
+        let machine = Machine::find(&client, &self.node).await?;
         if self.live {
-            move_all(session, &client, found).await?;
-            found = lookup::node(&client, &self.node).await?;
+            for node in machine.nodes() {
+                move_all(session, &client, node.clone()).await?;
+            }
         }
-        let node = write(&client, found, |spec| self.edit(spec)).await?;
+        let mut role = self.role.map(|role| match role {
+            Role::Worker => NodeRole::Worker,
+            Role::Manager => NodeRole::Manager,
+        });
+        // The role can belong to the other node, and a manager that demotes itself takes no further call.
+        let later = role.take_if(|_| machine.swarmd.is_some());
+        let mut node = write(&client, machine.node, |spec| self.edit(spec, role)).await?;
+        if let Some(role) = later {
+            node = role::set(session, &client, &self.node, role, false).await?;
+        }
         session.print_result(&node, &self.node)
     }
 
-    fn edit(&self, spec: &mut NodeSpec) {
+    fn edit(&self, spec: &mut NodeSpec, role: Option<NodeRole>) {
         if let Some(availability) = self.availability {
             spec.availability = match availability {
                 Availability::Active => node_spec::Availability::Active,
@@ -77,12 +87,8 @@ impl Update {
             }
             .into();
         }
-        if let Some(role) = self.role {
-            spec.desired_role = match role {
-                Role::Worker => NodeRole::Worker,
-                Role::Manager => NodeRole::Manager,
-            }
-            .into();
+        if let Some(role) = role {
+            spec.set_desired_role(role);
         }
         if !self.label_add.is_empty() || !self.label_rm.is_empty() {
             let labels = &mut spec.annotations_mut().labels;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use skep_client::usage::{Meter, Reading};
-use skep_model::units::bytes;
+use skep_model::{machine::Pairs, units::bytes};
 use skep_proto::v1::{ListNodesRequest, ListTasksRequest, Node, Resources, Task, TaskState};
 
 use super::ls::{FILTERS, properties, status};
@@ -38,10 +38,15 @@ impl Usage {
         let client = session.connect().await?;
         let mut control = client.control();
         let nodes = control.list_nodes(ListNodesRequest::default()).await?;
-        let mut nodes = nodes.into_inner().nodes;
+        let pairs = Pairs::among(&nodes.get_ref().nodes);
+        let mut nodes = pairs.merge(nodes.into_inner().nodes);
         self.list.retain(&mut nodes, properties);
         let tasks = control.list_tasks(ListTasksRequest::default()).await?;
-        let rooms = rooms(&nodes, &tasks.into_inner().tasks);
+        let mut tasks = tasks.into_inner().tasks;
+        tasks
+            .iter_mut()
+            .for_each(|it| pairs.rename(&mut it.node_id));
+        let rooms = rooms(&nodes, &tasks);
         nodes.sort_by(|a, b| {
             let (first, second) = (rooms[&a.id].share(), rooms[&b.id].share());
             let order = first.total_cmp(&second);
@@ -52,7 +57,12 @@ impl Usage {
         }
         let reading = Meter::default().read(&client).await;
         let warnings = match &reading {
-            Ok(reading) => silences(reading, &nodes),
+            Ok(reading) => silences(
+                reading,
+                nodes
+                    .iter()
+                    .filter(|it| !reading.nodes.contains_key(&it.id)),
+            ),
             Err(error) => vec![error.to_string()],
         };
         let mut table = table(&nodes, &rooms, &reading.unwrap_or_default());

@@ -1,7 +1,7 @@
 //! `swarmctl task ls`.
 
 use clap::{Args, ValueEnum, builder::NonEmptyStringValueParser};
-use skep_client::{Client, lookup};
+use skep_client::{Client, lookup, machines::Machine};
 use skep_proto::{
     skep::TaskWait,
     v1::{ListTasksRequest, Task, TaskState, list_tasks_request::Filters},
@@ -53,7 +53,9 @@ impl Ls {
                 .push(lookup::service(&client, name).await?.id);
         }
         for name in &self.node {
-            filters.node_ids.push(lookup::node(&client, name).await?.id);
+            filters
+                .node_ids
+                .extend(Machine::find(&client, name).await?.ids());
         }
         let state = |desired: &Desired| match desired {
             Desired::Ready => TaskState::Ready,

@@ -36,14 +36,16 @@ pub(super) enum Update {
 
 /// Reads all objects.
 pub(super) async fn load(client: &Client) -> Result<Update, Error> {
-    Ok(Update::Objects(Objects::read(client).await?))
+    let mut objects = Objects::read(client).await?;
+    objects.merge_machines();
+    Ok(Update::Objects(objects))
 }
 
 /// Sends all objects, and then their changes, until the receiver is dropped.
 pub(super) async fn follow(client: Client, updates: mpsc::Sender<Update>) {
     let mut mirror = Mirror::new(&client);
     loop {
-        let update = match mirror.next().await {
+        let update = match mirror.next_of_machines().await {
             Ok(Mirrored::All(objects)) => Update::Objects(objects),
             Ok(Mirrored::Changes(changes)) => Update::Changes(changes),
             Err(error) => Update::Problem(error.to_string()),

@@ -92,7 +92,15 @@ impl Model {
 
     /// Returns the name of a node, or its ID if it was removed.
     pub(super) fn node_name(&self, id: &str) -> String {
-        self.nodes.get(id).map_or_else(|| id.to_owned(), node_name)
+        let beside = || {
+            self.nodes
+                .values()
+                .find(|it| skep_model::machine::swarmd_id(it) == Some(id))
+        };
+        self.nodes
+            .get(id)
+            .or_else(beside)
+            .map_or_else(|| id.to_owned(), node_name)
     }
 
     /// Returns one line about the whole cluster.
