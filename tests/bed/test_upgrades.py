@@ -7,6 +7,8 @@ from cluster import PROBE_IMAGE, Cluster, Node, lines_with
 from registry import HERE
 from servers import REGISTRY, Bed
 from stacks import create_probe, probe, wait_served
+from test_machines import has_cluster
+from test_task_socket import MOUNT
 from waiting import wait
 
 pytestmark = pytest.mark.releases
@@ -184,3 +186,26 @@ def test_an_upgraded_service_stays_with_its_data_and_can_move(bed: Bed) -> None:
     cluster.manager.run(move)
     [task] = cluster.tasks("db")
     assert task.node is other and task.run("cat /data/order") == "honey"
+
+
+def test_an_engine_beside_its_manager_keeps_its_tasks_and_they_get_no_rights(bed: Bed) -> None:
+    cluster = Cluster(bed, "docker", size=1)
+    node = cluster.manager
+    install(node, SECOND)
+    node.settings["SWARM_JOIN_ENGINE"] = "true"
+    node.start_engine()
+    node.start_swarmd()
+    wait("two nodes", lambda: [it["Status"]["State"] for it in cluster.api("nodes")] == ["ready"] * 2)
+    create_probe(cluster, "tool", f"{MOUNT} --constraint node.role==worker")
+    create_probe(cluster, "db", "--mount src=orders,dst=/data --constraint node.role==worker")
+    create_probe(cluster, "waiting", "--constraint node.role==manager")
+    before = cluster.tasks("tool"), cluster.tasks("db")
+    upgrade(node)
+    cluster.wait_ready()
+    cluster.tasks("waiting")
+    assert (cluster.tasks("tool"), cluster.tasks("db")) == before
+    for service in "tool", "db":
+        cluster.update(service)
+        assert not has_cluster(cluster.tasks("tool")[0])
+    cluster.docker("service update --container-label-add skep.docker-socket=full tool")
+    assert has_cluster(cluster.tasks("tool")[0])
