@@ -59,11 +59,12 @@ impl Update {
             return Err(Error::Usage(text));
         }
         let client = session.connect().await?;
-        let machine = Machine::find(&client, &self.node).await?;
+        let mut machine = Machine::find(&client, &self.node).await?;
         if self.live {
             for node in machine.nodes() {
                 move_all(session, &client, node.clone()).await?;
             }
+            machine = Machine::find(&client, &self.node).await?;
         }
         let mut role = self.role.map(|role| match role {
             Role::Worker => NodeRole::Worker,
