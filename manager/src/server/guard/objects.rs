@@ -237,7 +237,6 @@ impl Guard {
                 desired_role: spec.desired_role,
                 membership: spec.membership,
                 availability: spec.availability,
-                ..Default::default()
             }),
             description: Some(NodeDescription {
                 hostname: description.hostname,
