@@ -35,6 +35,7 @@ mod error;
 mod gateway;
 pub mod json;
 mod local;
+mod peer;
 mod raw_targets;
 mod request;
 mod response;

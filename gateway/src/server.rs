@@ -13,7 +13,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use skep_listener::serve_until;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::{TcpListener, TcpStream, UnixListener},
+    net::{TcpListener, TcpStream, UnixListener, UnixStream},
     sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
     time::timeout,
@@ -22,7 +22,7 @@ use tokio_rustls::{TlsAcceptor, rustls::ServerConfig};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
-use crate::{Gateway, raw_targets::RawTargets};
+use crate::{Gateway, peer::Peer, raw_targets::RawTargets};
 
 /// The maximum number of concurrent connections. Others wait in the kernel's backlog. Clients that follow logs or
 /// events keep their connections open.
@@ -91,11 +91,15 @@ impl Server {
         let (slots, stop) = (self.slots.clone(), self.stop.cancelled());
         match listener {
             Listener::Unix(listener) => {
-                let connection = |stream, _, slot| self.clone().connection(stream, slot);
+                let connection = |stream: UnixStream, _, slot| {
+                    let peer = stream.peer_cred().ok().and_then(|it| it.pid());
+                    self.clone().connection(stream, Peer(peer), slot)
+                };
                 serve_until(NAME, listener, slots, stop, connection).await;
             }
             Listener::Tcp(listener) => {
-                let connection = |stream, _, slot| self.clone().connection(prompt(stream), slot);
+                let connection =
+                    |stream, _, slot| self.clone().connection(prompt(stream), Peer(None), slot);
                 serve_until(NAME, listener, slots, stop, connection).await;
             }
             // A TLS client takes a connection slot only after its handshake.
@@ -132,17 +136,19 @@ impl Server {
         };
         drop(handshake);
         if let Ok(slot) = self.slots.clone().acquire_owned().await {
-            self.connection(stream, slot).await;
+            self.connection(stream, Peer(None), slot).await;
         }
     }
 
     async fn connection(
         self,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        peer: Peer,
         _slot: OwnedSemaphorePermit,
     ) {
         let gateway = self.gateway;
-        let service = service_fn(move |request: Request<Incoming>| {
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(peer);
             let gateway = gateway.clone();
             async move { Ok::<_, Infallible>(gateway.answer(request.map(Body::new)).await) }
         });

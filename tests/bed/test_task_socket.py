@@ -13,6 +13,11 @@ from stacks import create_probe
 from waiting import DEADLINE, wait
 
 MOUNT = "--mode global --mount type=bind,src=/var/run/docker.sock,dst=/api.sock,readonly"
+INSPECT = """import socket, sys
+api = socket.socket(socket.AF_UNIX)
+api.connect("/api.sock")
+api.send(f"GET /containers/{sys.argv[1]}/json HTTP/1.0".encode() + bytes([13, 10, 13, 10]))
+print(api.makefile().read())"""
 
 
 def call(task: Task, path: str, body: str | None = None) -> Any:
@@ -46,9 +51,11 @@ def test_a_task_gets_the_cluster_on_a_manager_and_only_its_node_on_a_worker(clus
         assert not has_host_socket or "Skep" not in node.api("version", ENGINE)["Platform"]["Name"]
 
 
-def test_a_task_finds_its_container_by_its_host_name(cluster: Cluster) -> None:
-    task = cluster.tasks("full")[1]
-    assert call(task, f"/containers/{task.run('cat /etc/hostname')}/json")["Name"] == f"/{task.name}"
+def test_a_task_finds_its_container_by_its_host_name_and_others_find_the_task_by_its_id(cluster: Cluster) -> None:
+    task, other = cluster.tasks("full")[0], cluster.tasks("reader")[0]
+    assert f'"/{task.name}"' in task.run(f"python3 -c '{INSPECT}' $(cat /etc/hostname)")
+    # `docker inspect` asks for a task only if there is no such container.
+    assert "No such container" in task.run(f"python3 -c '{INSPECT}' {other.id}")
 
 
 def test_a_read_only_socket_shows_the_cluster_and_the_containers_and_changes_nothing(cluster: Cluster) -> None:

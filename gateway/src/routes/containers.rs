@@ -18,7 +18,7 @@ use skep_model::{node_container::NodeContainer, task};
 pub(super) use self::describe::{Container, Phase};
 pub(crate) use self::exec::Execs;
 use crate::{
-    convert::task::container_id, error::Error, local::NodeContainers, request::Query,
+    convert::task::container_id, error::Error, local::NodeContainers, peer::Peer, request::Query,
     response::json, shared::Shared,
 };
 
@@ -60,11 +60,12 @@ impl Images {
 /// Finds a container by its name, or by the beginning of its ID.
 ///
 /// Programs such as the agent of Portainer find their own container by their host name, which is the ID of the task.
-async fn find(node: &dyn NodeContainers, wanted: &str) -> Result<Container, Error> {
+/// For other clients, that ID must name no container, or `docker inspect` would never ask for the task.
+async fn find(node: &dyn NodeContainers, wanted: &str, peer: Peer) -> Result<Container, Error> {
     let mut all = node.list().await;
     all.retain(|it| {
         task::name(&it.task) == wanted.trim_start_matches('/')
-            || it.task.id == wanted
+            || (it.task.id == wanted && it.process.is_some_and(|(pid, _)| peer.is_beside(pid)))
             || (!wanted.is_empty() && container_id(&it.task.id).starts_with(wanted))
     });
     match (all.pop(), all.is_empty()) {
@@ -90,21 +91,25 @@ pub async fn answer(
         .decode_utf8_lossy()
         .into_owned();
     let parts: Vec<_> = path.split('/').skip(1).collect();
+    let peer: Peer = request.extensions().get().copied().unwrap_or_default();
     match (request.method().clone(), &parts[..]) {
         (Method::GET, ["containers", "json"]) => list::list(&*node, &query).await,
         (Method::GET, ["containers", id @ .., "json"]) => Ok(json(
             StatusCode::OK,
-            &find(&*node, &id.join("/")).await?.details(),
+            &find(&*node, &id.join("/"), peer).await?.details(),
         )),
         (Method::GET, ["containers", id, "logs"]) => {
-            super::logs::of_container(&*node, &find(&*node, id).await?, &query).await
+            super::logs::of_container(&*node, &find(&*node, id, peer).await?, &query).await
         }
         (Method::GET, ["containers", id, "stats"]) => {
-            let container = find(&*node, id).await?;
+            let container = find(&*node, id, peer).await?;
             Ok(stats::stream(node, container, &query))
         }
         (Method::POST, ["containers", id, "exec"]) => {
-            shared.execs.create(&find(&*node, id).await?, request).await
+            shared
+                .execs
+                .create(&find(&*node, id, peer).await?, request)
+                .await
         }
         (Method::POST, ["exec", id, "start"]) => shared.execs.start(&*node, id, request).await,
         (Method::POST, ["exec", id, "resize"]) => shared.execs.resize(id, &query).await,
