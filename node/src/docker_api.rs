@@ -22,12 +22,21 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use self::{limited::Limited, listeners::Tcp, tls::Tls};
-use crate::args::Run;
+use crate::{
+    args::Run,
+    pairing::{self, Sockets},
+    state_dir,
+};
 
 pub(crate) use local_node::LocalNode;
 
 /// The name of the socket beside the control socket. The name `docker.sock` would collide with an engine's socket.
 pub(crate) const SOCKET: &str = task_sockets::OWN;
+
+/// The name of the socket in the state directory for the tasks of a member engine, and its name until it accepts
+/// connections. Unlike a file in memory, it is there after a reboot, when the engine starts tasks before this daemon runs.
+const LASTING: &str = "tasks.sock";
+const LASTING_NEW: &str = "tasks.new";
 
 /// The value that turns the API off.
 const OFF: &str = "none";
@@ -45,6 +54,8 @@ pub(crate) struct DockerApi {
     stop: CancellationToken,
     /// The directory with the sockets for tasks.
     for_tasks: Option<PathBuf>,
+    /// The state directory, if it has the socket [`LASTING`].
+    for_engine: Option<PathBuf>,
 }
 
 fn config(args: &Run, node: &Arc<LocalNode>) -> Config {
@@ -71,6 +82,7 @@ impl DockerApi {
             serving: JoinSet::new(),
             stop: CancellationToken::new(),
             for_tasks: None,
+            for_engine: None,
         };
         let origin = args.docker_api.api_cors_header.as_ref();
         let origin = origin.filter(|origin| !origin.is_empty());
@@ -100,6 +112,7 @@ impl DockerApi {
         &mut self,
         args: &Run,
         node: &Arc<LocalNode>,
+        serves_engine: bool,
     ) -> anyhow::Result<()> {
         let dir = task_sockets::directory(&args.state_dir)?;
         let of_engine = config(args, node)
@@ -113,33 +126,38 @@ impl DockerApi {
         let group = of_engine
             .map(|it| it.gid())
             .or_else(|| listeners::group_id(named.unwrap_or("docker")).ok());
-        for (name, gateway) in [
-            (task_sockets::FULL, Gateway::new(config(args, node))),
-            (
-                task_sockets::READ_ONLY,
-                Gateway::for_monitoring(config(args, node)),
-            ),
-        ] {
-            let path = dir.join(name);
-            let listener = self.unix(&path, None)?;
-            self.serve(gateway, vec![listener]);
+        let mut open = |path: &Path| {
+            let listener = self.unix(path, None)?;
             // The directory keeps the users of the host out.
-            chown(&path, None, group)?;
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o660))?;
-        }
+            chown(path, None, group)?;
+            fs::set_permissions(path, fs::Permissions::from_mode(0o660))?;
+            anyhow::Ok(listener)
+        };
+        let mut full = vec![open(&dir.join(task_sockets::FULL))?];
+        let read_only = vec![open(&dir.join(task_sockets::READ_ONLY))?];
+        let mut open_lasting = || {
+            let dir = state_dir::create(&args.state_dir)?;
+            full.push(open(&dir.join(LASTING_NEW))?);
+            // The engine must find a file at every moment.
+            fs::rename(dir.join(LASTING_NEW), dir.join(LASTING))?;
+            anyhow::Ok(dir)
+        };
+        let for_engine = serves_engine.then(&mut open_lasting).transpose();
+        self.serve(Gateway::new(config(args, node)), full);
+        self.serve(Gateway::for_monitoring(config(args, node)), read_only);
         self.for_tasks = Some(dir);
+        self.for_engine = for_engine?;
         Ok(())
     }
 
-    /// Returns the path of the socket with all rights for containers.
-    pub(crate) fn task_socket(&self) -> Option<String> {
-        Some(
-            self.for_tasks
-                .as_ref()?
-                .join(task_sockets::FULL)
-                .to_str()?
-                .to_owned(),
-        )
+    /// Returns the sockets with all rights for containers.
+    pub(crate) fn task_sockets(&self) -> Option<Sockets> {
+        let path =
+            |dir: &Option<PathBuf>, name| Some(dir.as_ref()?.join(name).to_str()?.to_owned());
+        Some(Sockets {
+            in_memory: path(&self.for_tasks, task_sockets::FULL)?,
+            lasting: path(&self.for_engine, LASTING)?,
+        })
     }
 
     fn serve(&mut self, gateway: Gateway, listeners: Vec<Listener>) {
@@ -217,5 +235,12 @@ impl Drop for DockerApi {
             let _ = fs::remove_file(socket);
         }
         let _ = self.for_tasks.as_ref().map(fs::remove_dir);
+        if let Some(dir) = self
+            .for_engine
+            .as_ref()
+            .filter(|it| pairing::stored(it).is_empty())
+        {
+            let _ = fs::remove_file(dir.join(LASTING));
+        }
     }
 }

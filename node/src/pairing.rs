@@ -2,7 +2,8 @@
 //! engine's tasks the Docker API of the cluster. `skep_model::machine` has the rules.
 
 use std::{
-    fs,
+    fs, io,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -24,6 +25,7 @@ use skep_model::{
 use skep_proto::v1::{Node, NodeRole, Task};
 use skep_store::{By, Object as _, Snapshot};
 use tokio::{
+    net::UnixStream,
     sync::watch,
     time::{Instant, sleep, timeout},
 };
@@ -46,14 +48,38 @@ pub(crate) fn stored(state_dir: &Path) -> Labels {
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
+/// The paths of the two sockets that this daemon serves for the tasks of its engine.
+#[derive(Clone, Debug)]
+pub(crate) struct Sockets {
+    /// The socket whose file stays while the daemon does not run. The engine rejects a task whose mount is missing.
+    pub(crate) lasting: String,
+    /// The socket that an engine finds even if this daemon runs in a container.
+    pub(crate) in_memory: String,
+}
+
+impl Sockets {
+    /// Returns the better one of those that an engine finds at the same path.
+    async fn for_engine(&self, engine: &str) -> io::Result<&str> {
+        let pid = UnixStream::connect(engine).await?.peer_cred()?.pid();
+        let file = |root: &str| {
+            let found = fs::metadata(format!("{root}{}", self.lasting)).ok()?;
+            Some((found.dev(), found.ino()))
+        };
+        let seen = pid.and_then(|pid| file(&format!("/proc/{pid}/root")));
+        Ok(match seen.is_some() && seen == file("") {
+            true => &self.lasting,
+            false => &self.in_memory,
+        })
+    }
+}
+
 /// The connection between this node and the engine of its machine.
 #[derive(Clone, Debug)]
 pub(crate) struct Pairing {
     /// The path of the engine's socket.
     pub(crate) engine: String,
     pub(crate) state_dir: PathBuf,
-    /// The path of the socket that this daemon serves for tasks.
-    pub(crate) socket: Option<String>,
+    pub(crate) sockets: Option<Sockets>,
     /// Whether this daemon has made the engine a member.
     pub(crate) has_invited: Arc<AtomicBool>,
 }
@@ -111,7 +137,11 @@ impl Pairing {
                     .as_ref()
                     .is_some_and(|it| it.get::<Node>(engine).is_some())
         };
-        let new = self.claim(&old, membership.as_ref(), is_member);
+        let mut new = self.claim(&old, membership.as_ref(), is_member);
+        if let Some(sockets) = self.sockets.as_ref().filter(|_| !new.is_empty()) {
+            let socket = sockets.for_engine(&self.engine).await?;
+            new.insert(ENGINE_SOCKET.to_owned(), socket.to_owned());
+        }
         if new != old {
             let file = tempfile::NamedTempFile::new_in(&self.state_dir)?;
             serde_json::to_writer(&file, &new)?;
@@ -168,11 +198,7 @@ impl Pairing {
             true => old.get(ENGINE_WAS).map(String::as_str),
             false => (!self.has_invited.load(Ordering::Relaxed)).then_some(WORKER),
         };
-        let values = [
-            (ENGINE, Some(&*engine.node_id)),
-            (ENGINE_WAS, was),
-            (ENGINE_SOCKET, self.socket.as_deref()),
-        ];
+        let values = [(ENGINE, Some(&*engine.node_id)), (ENGINE_WAS, was)];
         values
             .into_iter()
             .filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned())))
@@ -186,14 +212,16 @@ impl Pairing {
         engine_id: &str,
         is_served: impl Fn(&str) -> Option<bool>,
     ) -> anyhow::Result<()> {
-        let Some(socket) = &self.socket else {
+        let Some(Sockets { lasting, in_memory }) = &self.sockets else {
             return Ok(());
         };
         let choose = |task_id: &str, source: &Path| {
-            let is_ours = source == Path::new(socket);
+            let is_ours = [lasting, in_memory]
+                .iter()
+                .any(|it| source == Path::new(it));
             let original = source.to_str().map(str::to_owned);
             match is_ours || docker_socket::is_path(source) {
-                true if is_served(task_id)? => Some(socket.clone()),
+                true if is_served(task_id)? => Some(lasting.clone()),
                 true if is_ours => Some(self.engine.clone()),
                 true => original,
                 false => original.filter(|_| source.ends_with(task_sockets::OWN)),
@@ -250,7 +278,7 @@ mod tests {
         let pairing = Pairing {
             engine: String::new(),
             state_dir: PathBuf::new(),
-            socket: None,
+            sockets: None,
             has_invited: Arc::default(),
         };
         let engine = Membership {

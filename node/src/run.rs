@@ -86,7 +86,7 @@ pub async fn run(mut args: Run) -> anyhow::Result<()> {
             || !pairing::stored(&args.state_dir).is_empty());
     // Exactly the executors for containers have volumes.
     if (serves_engine || chosen.executor.volumes(&args.state_dir).is_some())
-        && let Err(error) = docker_api.open_for_tasks(&args, &local_node)
+        && let Err(error) = docker_api.open_for_tasks(&args, &local_node, serves_engine)
     {
         tracing::warn!(%error, "tasks cannot mount /var/run/docker.sock");
     }
@@ -94,7 +94,7 @@ pub async fn run(mut args: Run) -> anyhow::Result<()> {
     let pairing = Pairing {
         engine,
         state_dir: args.state_dir.clone(),
-        socket: docker_api.task_socket().filter(|_| is_root),
+        sockets: docker_api.task_sockets(),
         has_invited: Arc::default(),
     };
     let local_engine = LocalEngine::new(&args, pairing.has_invited.clone());

@@ -111,12 +111,7 @@ impl StateDir {
             path: path.to_owned(),
             source,
         };
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(path)
-            .map_err(unusable)?;
-        let path = path.canonicalize().map_err(unusable)?;
+        let path = create(path).map_err(unusable)?;
         let mut lock = OpenOptions::new()
             .read(true)
             .write(true)
@@ -224,6 +219,15 @@ impl StateDir {
     pub fn removed_mark(&self) -> PathBuf {
         self.path.join("removed")
     }
+}
+
+/// Creates a state directory unless it exists. Returns its absolute path, without links.
+pub(crate) fn create(path: &Path) -> io::Result<PathBuf> {
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)?;
+    path.canonicalize()
 }
 
 /// Fails if a newer program has written the state directory at `path`. Changes nothing.
