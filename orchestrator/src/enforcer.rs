@@ -70,7 +70,7 @@ fn violating<'a>(snapshot: &'a Snapshot, node: &'a Node) -> Vec<&'a Arc<Task>> {
 ///
 /// If only the service's constraints fail, the task is outdated, and an update replaces it. Rejecting it here would
 /// stop all such tasks at once, so a mistyped constraint would take the service down.
-fn meets_constraints(snapshot: &Snapshot, node: &Node, task: &Task) -> bool {
+pub(super) fn meets_constraints(snapshot: &Snapshot, node: &Node, task: &Task) -> bool {
     let service = snapshot.get::<Service>(&task.service_id);
     let current = service.map(|service| service.spec().task());
     current.into_iter().chain([task.spec()]).any(|spec| {

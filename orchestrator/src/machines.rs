@@ -7,10 +7,10 @@ use skep_model::{
     machine::{self, Pairs},
     node::label,
 };
-use skep_proto::v1::Node;
-use skep_store::Snapshot;
+use skep_proto::v1::{Node, Task};
+use skep_store::{By, Snapshot};
 
-use crate::features::managers_without;
+use crate::{enforcer::meets_constraints, facts::is_live, features::managers_without};
 
 /// Returns the engine beside a `swarmd`.
 pub fn engine_of<'a>(snapshot: &'a Snapshot, swarmd: &Node) -> Option<&'a Arc<Node>> {
@@ -31,23 +31,52 @@ pub fn pairs(snapshot: &Snapshot) -> Pairs {
     Pairs::among(claims.flatten().map(AsRef::as_ref))
 }
 
-/// Returns the nodes whose record of their pair is outdated, with the right labels.
+/// Returns the nodes whose record of their pair is outdated, with the right labels. The nodes of a new pair also get each
+/// other's labels.
 pub fn relabelled(snapshot: &Snapshot) -> Vec<Node> {
     let pairs = pairs(snapshot);
     // An older leader would evict the tasks for managers from the engine.
     let may_pair = || managers_without(snapshot.all(), MACHINES).is_none();
-    let changed = snapshot.all::<Node>().filter_map(|node| {
+    let mut changed = Vec::new();
+    for node in snapshot.all::<Node>() {
+        let recorded = machine::swarmd_id(node);
         let swarmd = pairs
             .swarmd(&node.id)
-            .filter(|_| machine::swarmd_id(node).is_some() || may_pair());
+            .filter(|_| recorded.is_some() || may_pair());
         let old = &node.spec().annotations().labels;
         let is_concerned = swarmd.is_some() || old.keys().any(|it| it.starts_with(machine::PREFIX));
-        let labels = is_concerned
-            .then(|| machine::labels(node, swarmd))
-            .filter(|it| it != old)?;
+        let labels = is_concerned.then(|| machine::labels(node, swarmd));
+        let Some(labels) = labels.filter(|it| it != old) else {
+            continue;
+        };
         let mut node = Node::clone(node);
         node.spec_mut().annotations_mut().labels = labels;
-        Some(node)
-    });
-    changed.collect()
+        if let Some(swarmd) = swarmd.filter(|it| recorded != Some(&it.id)) {
+            changed.extend(with_labels_of(snapshot, swarmd, &node));
+            node = with_labels_of(snapshot, &node, swarmd).unwrap_or(node);
+        }
+        changed.push(node);
+    }
+    changed
+}
+
+/// Returns a node with the labels that only the other node of its machine has, except those that would evict a task.
+/// `None` if there are none.
+fn with_labels_of(snapshot: &Snapshot, node: &Node, other: &Node) -> Option<Node> {
+    let mut result = None;
+    for (name, value) in &other.spec().annotations().labels {
+        let mut tried = Node::clone(result.as_ref().unwrap_or(node));
+        let labels = &mut tried.spec_mut().annotations_mut().labels;
+        if name.starts_with(machine::PREFIX) || labels.insert(name.clone(), value.clone()).is_some()
+        {
+            continue;
+        }
+        let mut tasks = snapshot
+            .find::<Task>(By::node(&node.id))
+            .filter(|it| is_live(it));
+        if tasks.all(|it| meets_constraints(snapshot, &tried, it)) {
+            result = Some(tried);
+        }
+    }
+    result
 }

@@ -46,6 +46,13 @@ fn constrain(service: &mut Service, constraint: &str) {
     placement.constraints = vec![constraint.to_owned()];
 }
 
+fn set_labels(world: &mut World, id: &str, labels: &[(&str, &str)]) {
+    world.change(id, |node: &mut Node| {
+        let labels = labels.iter().map(|&(a, b)| (a.to_owned(), b.to_owned()));
+        node.spec_mut().annotations_mut().labels.extend(labels);
+    });
+}
+
 fn global() -> Service {
     service_of(Mode::Global(GlobalService {}))
 }
@@ -82,9 +89,11 @@ fn a_new_pair_evicts_no_task() {
         "node.role!=manager",
         "node.hostname!=n1",
         "node.id!=x",
+        "node.labels.zone!=a",
     ] {
         for mut service in [service(4), global()] {
             let mut world = unpaired();
+            set_labels(&mut world, "n1", &[("zone", "a")]);
             constrain(&mut service, constraint);
             world.create(service);
             assert!(nodes(&mut world).contains("n0"));
@@ -93,6 +102,28 @@ fn a_new_pair_evicts_no_task() {
             assert_eq!(world.running(), before, "{constraint}");
         }
     }
+}
+
+#[test]
+fn the_nodes_of_a_new_pair_get_the_labels_that_only_the_other_has() {
+    let mut world = unpaired();
+    set_labels(&mut world, "n0", &[("disk", "ssd"), ("zone", "a")]);
+    set_labels(&mut world, "n1", &[("gpu", "yes"), ("zone", "b")]);
+    pair(&mut world, machine::WORKER);
+    let snapshot = world.snapshot();
+    for (id, zone) in [("n0", "a"), ("n1", "b")] {
+        let labels = &snapshot
+            .get::<Node>(id)
+            .unwrap()
+            .spec()
+            .annotations()
+            .labels;
+        let values = ["disk", "gpu", "zone"].map(|it| labels.get(it).map(String::as_str));
+        assert_eq!(values, ["ssd", "yes", zone].map(Some), "{id}");
+    }
+    // Otherwise a label that an operator removes from one of them would return.
+    set_labels(&mut world, "n1", &[("later", "x")]);
+    assert!(relabelled(&world.snapshot()).is_empty());
 }
 
 #[test]
