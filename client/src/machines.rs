@@ -9,7 +9,8 @@ use skep_proto::{
     skep::{MoveLeadershipRequest, leadership_client::LeadershipClient},
     v1::{
         GetNodeRequest, ListNodesRequest, Node, NodeRole, NodeSpec, RemoveNodeRequest,
-        UpdateNodeRequest, list_nodes_request::Filters, node_status::State,
+        UpdateNodeRequest, list_nodes_request::Filters, node_spec::Availability,
+        node_status::State,
     },
 };
 use tonic::Code;
@@ -97,6 +98,22 @@ impl Machine {
         self.nodes().map(|it| it.id.clone()).collect()
     }
 
+    /// Sets the availability of the `swarmd` beside the engine. The leader passes on only a change of the engine, so
+    /// without this a `swarmd` that has joined drained would stay so.
+    pub async fn set_swarmd_availability(
+        &self,
+        client: &Client,
+        availability: Availability,
+    ) -> Result<(), Error> {
+        if let Some(swarmd) = self.swarmd.clone() {
+            Box::pin(write(client, swarmd, |it| {
+                it.set_availability(availability)
+            }))
+            .await?;
+        }
+        Ok(())
+    }
+
     /// Changes the role of the engine, or else of the `swarmd`. Returns the changed node.
     pub async fn set_role(
         &self,
@@ -132,11 +149,10 @@ impl Machine {
     pub async fn remove(&self, client: &Client, force: bool) -> Result<Vec<&Node>, Error> {
         let is_ready = |node: &Node| node.status().state() == State::Ready;
         let mut nodes = match self.is_named {
-            // An engine with another name is only meant if it is gone too.
-            true => Vec::from_iter(
-                self.nodes()
-                    .filter(|it| own_hostname(it) == own_hostname(&self.merged) || !is_ready(it)),
-            ),
+            // Without force, a working engine with another name stays and does not cause a refusal.
+            true => Vec::from_iter(self.nodes().filter(|it| {
+                force || own_hostname(it) == own_hostname(&self.merged) || !is_ready(it)
+            })),
             false => vec![&self.node],
         };
         // A node that the leader would refuse comes first, so that a refusal removes nothing.

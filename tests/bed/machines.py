@@ -50,6 +50,7 @@ def has_role(node: Node, is_manager: bool) -> bool:
 def hand_back(cluster: Cluster, nodes: list[Node]) -> None:
     """Goes the way back of the manual."""
     ids = [cluster.api(f"nodes/{it.name}")["Spec"]["Labels"]["skep.machine.swarmd"] for it in nodes]
+    cluster.manager.run(f"swarmctl node drain {' '.join(ids)}")
     for node in nodes:
         cluster.manager.run(f"swarmctl node promote --engine {node.name}")
         use(node, ENGINE)

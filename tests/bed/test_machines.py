@@ -114,6 +114,46 @@ def test_a_change_by_name_applies_to_the_whole_machine(cluster: Cluster) -> None
     assert "only the managers" in run("swarmctl node update --label-add skep.machine.role=manager node2")
 
 
+@pytest.mark.parametrize("command", ["activate", "update --availability active"])
+def test_a_machine_is_activated_also_if_only_its_swarmd_is_drained(cluster: Cluster, command: str) -> None:
+    swarmd = cluster.api("nodes/node1")["Spec"]["Labels"]["skep.machine.swarmd"]
+    cluster.manager.run(f"swarmctl node drain {swarmd}; swarmctl node {command} node1")
+    assert cluster.api(f"nodes/{swarmd}")["Spec"]["Availability"] == "active"
+
+
+@pytest.mark.slow
+def test_a_task_with_the_socket_starts_before_the_swarmd_of_its_machine(bed: Bed) -> None:
+    cluster = joined(bed, "docker+docker+docker", 3)
+    node = cluster.nodes[2]
+    # The managers must not notice the reboot.
+    cluster.docker("swarm update --dispatcher-heartbeat 30s")
+    create_probe(cluster, "tool", f"{MOUNT} --constraint node.hostname==node3 --restart-delay 1s --stop-signal KILL")
+
+    def is_replaced(old: Task) -> bool:
+        return cluster.tasks("tool", 1)[0].id != old.id
+
+    for signal in "TERM", "KILL":
+        [old] = cluster.tasks("tool", 1)
+        node.kill("swarmd", signal)
+        for step in node.cut_power, node.boot, node.start_engine:
+            step()
+        wait("a new task", partial(is_replaced, old))
+        assert "Rejected" not in cluster.docker("service ps tool")
+        node.start_swarmd()
+        wait("the cluster", partial(has_cluster, cluster.tasks("tool", 1)[0]))
+
+
+@pytest.mark.slow
+def test_a_machine_is_removed_by_force_also_if_its_engine_has_another_name(bed: Bed) -> None:
+    cluster = Cluster(bed, "oci+docker")
+    cluster.nodes[1].settings |= {"SWARM_JOIN_ENGINE": "true", "SWARM_HOSTNAME": "given"}
+    cluster.start(2)
+    wait("the pair", lambda: "skep.machine.role" in cluster.api("nodes/given")["Spec"]["Labels"])
+    wait("the demotion", partial(cluster.docker, "node demote given"))
+    wait("the removal", partial(cluster.docker, "node rm --force given"))
+    assert cluster.docker("node ls --format '{{.Hostname}}'") == "node1"
+
+
 @pytest.mark.slow
 def test_a_machine_is_demoted_promoted_and_removed_by_its_name(bed: Bed) -> None:
     cluster = joined(bed, "docker+docker", 2)
@@ -139,6 +179,7 @@ def test_a_machine_is_demoted_promoted_and_removed_by_its_name(bed: Bed) -> None
 def test_a_takeover_and_the_way_back_keep_tasks_and_their_rights(bed: Bed) -> None:
     cluster = Cluster(bed, "stock", 4).start(managers=3)
     cluster.docker("swarm update --dispatcher-heartbeat 30s")
+    wait("the label", partial(cluster.docker, "node update --label-add zone=a node2"))
     create_probe(cluster, "tool", f"{MOUNT} {ON_MANAGERS}")
     create_probe(cluster, "worker", f"{MOUNT} --constraint node.role==worker")
     tools, workers, managers = cluster.tasks("tool", 3), cluster.tasks("worker", 1), cluster.nodes[:3]
@@ -157,6 +198,10 @@ def test_a_takeover_and_the_way_back_keep_tasks_and_their_rights(bed: Bed) -> No
     assert "--engine" in cluster.manager.run("swarmctl node demote node2", check=False)
     take_over(cluster)
     check()
+    cluster.manager.run("swarmctl node activate node1 node2 node3")
+    cluster.docker("service create --detach --name host --constraint node.labels.zone==a process sleep 999")
+    assert cluster.tasks("host")[0].node is managers[1]
+    cluster.docker("service rm host")
     cluster.docker("service update --force --update-parallelism 0 --update-monitor 1s tool")
     tools = cluster.tasks("tool", 3)
     check()

@@ -34,13 +34,9 @@ impl Nodes {
         for name in &self.nodes {
             let changed = async {
                 let machine = Machine::find(&client, name).await?;
-                // The leader passes only a change on to the `swarmd`, and the engine may be drained already.
-                if let Some(swarmd) = machine
-                    .swarmd
-                    .filter(|_| availability == Availability::Drain)
-                {
-                    write(&client, swarmd, |spec| spec.set_availability(availability)).await?;
-                }
+                machine
+                    .set_swarmd_availability(&client, availability)
+                    .await?;
                 write(&client, machine.node, |spec| {
                     spec.set_availability(availability)
                 })

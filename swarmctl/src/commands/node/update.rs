@@ -72,6 +72,11 @@ impl Update {
         });
         // The role can belong to the other node, and a manager that demotes itself takes no further call.
         let later = role.take_if(|_| machine.swarmd.is_some());
+        if let Some(availability) = self.availability() {
+            machine
+                .set_swarmd_availability(&client, availability)
+                .await?;
+        }
         let mut node = write(&client, machine.node, |spec| self.edit(spec, role)).await?;
         if let Some(role) = later {
             node = role::set(session, &client, &self.node, role, false).await?;
@@ -79,14 +84,17 @@ impl Update {
         session.print_result(&node, &self.node)
     }
 
+    fn availability(&self) -> Option<node_spec::Availability> {
+        self.availability.map(|it| match it {
+            Availability::Active => node_spec::Availability::Active,
+            Availability::Pause => node_spec::Availability::Pause,
+            Availability::Drain => node_spec::Availability::Drain,
+        })
+    }
+
     fn edit(&self, spec: &mut NodeSpec, role: Option<NodeRole>) {
-        if let Some(availability) = self.availability {
-            spec.availability = match availability {
-                Availability::Active => node_spec::Availability::Active,
-                Availability::Pause => node_spec::Availability::Pause,
-                Availability::Drain => node_spec::Availability::Drain,
-            }
-            .into();
+        if let Some(availability) = self.availability() {
+            spec.set_availability(availability);
         }
         if let Some(role) = role {
             spec.set_desired_role(role);
