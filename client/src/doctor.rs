@@ -15,6 +15,7 @@ mod placement;
 mod process;
 mod restarts;
 mod services;
+mod sockets;
 #[cfg(test)]
 mod tests;
 mod volumes;
@@ -61,6 +62,7 @@ fn findings(facts: &Facts) -> Vec<Finding> {
     network::check(facts, &mut findings);
     overlays::check(facts, &mut findings);
     services::check(facts, &mut findings);
+    sockets::check(facts, &mut findings);
     volumes::check(facts, &mut findings);
     machine::check(facts, &mut findings);
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));

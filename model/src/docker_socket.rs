@@ -86,6 +86,11 @@ pub fn beside_engine<'a>(task: &TaskSpec, engine: &Node, swarmd: &'a Node) -> Op
     })
 }
 
+/// Whether a task has the socket of its host only because an earlier version or a Docker manager has stored it.
+pub fn is_undecided(task: &TaskSpec) -> bool {
+    Socket::of(task) != Socket::choose(task, true)
+}
+
 /// Lets the mounts of Docker's socket lead to another one.
 pub fn redirect(task: &mut TaskSpec, socket: &str) {
     if let Some(Runtime::Container(spec)) = &mut task.runtime {

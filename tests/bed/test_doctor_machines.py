@@ -1,9 +1,12 @@
 """The faults of a machine with a Skep manager and a Docker engine in the swarm."""
 
 import pytest
+from cluster import Cluster
 from doctor import Doctor, administer
 from servers import Bed
-from test_machines import joined
+from stacks import create_probe
+from test_machines import has_cluster, joined
+from test_task_socket import MOUNT
 from waiting import wait
 
 pytestmark = pytest.mark.slow
@@ -22,3 +25,18 @@ def test_the_daemon_that_is_down_is_started_and_not_removed(bed: Bed) -> None:
         doctor.cure(finding, f"systemctl start {unit}")
     node.cut_power()
     doctor.cure(doctor.find("^node2 is down"), "swarmctl node rm")
+
+
+def test_a_service_of_docker_gets_the_cluster_on_a_manager_that_has_no_engine_of_that_swarm(bed: Bed) -> None:
+    cluster = Cluster(bed, "stock+docker").start(managers=2)
+    for name in "proxy", "cleaner":
+        create_probe(cluster, name, f"{MOUNT} --stop-signal KILL --update-monitor 1s")
+    cluster.manager = cluster.nodes[1]
+    cluster.api, doctor = cluster.manager.api, Doctor(cluster)
+    wait("the demotion", lambda: doctor.ctl("node demote node1"))
+    for name, command in ("proxy", "=full"), ("cleaner", "=host"):
+        finding = doctor.find(f"{name} has the Docker socket of the host on the manager node2")
+        assert not has_cluster(cluster.tasks(name)[1])
+        doctor.follow(finding, f"swarmctl service update --container-label-add skep.docker-socket{command}")
+    doctor.wait_silent()
+    assert [has_cluster(cluster.tasks(name)[1]) for name in ["proxy", "cleaner"]] == [True, False]
