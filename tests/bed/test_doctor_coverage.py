@@ -16,8 +16,7 @@ SOURCES = {
 EXCEPTIONS = {
     "the nodes run different versions": "test_upgrades.py has it, with earlier releases",
     "these services are not bound to their volumes": "test_upgrades.py has it, with earlier releases",
-    "cannot encrypt networks": "test_encryption.py causes it, but its end needs a kernel with WireGuard",
-    "the root certificate has expired": "it is the last stage of a root certificate near its end",
+    "cannot encrypt networks": "test_encryption.py has it, on a kernel with WireGuard",
 }
 
 

@@ -219,12 +219,17 @@ def return_to_the_present(node: Node) -> None:
     node.start_swarmd()
 
 
-def test_a_root_certificate_near_its_end(bed: Bed) -> None:
+@pytest.mark.parametrize(
+    ("days", "problem"), [(-30, r"the root certificate expires in \d\d days"), (30, "the root certificate has expired")]
+)
+def test_a_root_certificate_near_its_end(bed: Bed, days: int, problem: str) -> None:
     # A root certificate lasts 20 years.
-    doctor = start_in_the_past(bed, 20 * 365 - 30)
-    doctor.ctl(f"cluster ca --rotate --cert-expiry {20 * 365 * 24}h")
-    return_to_the_present(doctor.cluster.manager)
-    doctor.cure(doctor.find(r"the root certificate expires in \d\d days"), "swarmctl cluster ca")
+    doctor = start_in_the_past(bed, 20 * 365 + days, size=2)
+    doctor.ctl(f"cluster ca --rotate --cert-expiry {21 * 365 * 24}h")
+    for node in doctor.cluster.nodes:
+        return_to_the_present(node)
+    doctor.cure(doctor.find(problem), "swarmctl cluster ca")
+    assert len(doctor.cluster.api("nodes")) == 2
 
 
 def test_a_node_whose_clock_delays_its_renewal(bed: Bed) -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from cluster import Cluster, Node, Task
+from doctor import Doctor
 from host import exchange
 from servers import Bed
 from stacks import ECHO, create_probe, probe, wait_served
@@ -106,7 +107,7 @@ def test_one_setting_encrypts_all_networks_also_after_a_power_cut(cluster: Clust
     check()
 
 
-def test_a_node_without_wireguard_says_so(bed: Bed) -> None:
+def without_encryption(bed: Bed) -> Cluster:
     cluster = Cluster(bed, "oci", size=1)
     node = cluster.manager
     create_probe(cluster.start(), "open", "-p 8000:7000")
@@ -116,6 +117,24 @@ def test_a_node_without_wireguard_says_so(bed: Bed) -> None:
     node.run("cd /run/skep/skep-*; rm -f tunnel.key; mkdir tunnel.key")
     node.start_swarmd()
     wait("the label", lambda: "skep.no-encryption" in cluster.api("nodes")[0]["Description"]["Engine"]["Labels"])
+    return cluster
+
+
+@pytest.mark.emulated
+def test_the_advice_of_the_doctor_lets_a_node_encrypt_again(bed: Bed) -> None:
+    cluster = without_encryption(bed)
+    cluster.docker("network create --driver overlay --opt encrypted secret")
+    create_probe(cluster, "secret", "--network secret")
+    doctor = Doctor(cluster)
+    finding = doctor.find("node1 cannot encrypt networks")
+    cluster.manager.run("rmdir /run/skep/skep-*/tunnel.key")
+    doctor.cure(finding, "systemctl restart")
+    cluster.tasks("secret")
+
+
+def test_a_node_without_wireguard_says_so(bed: Bed) -> None:
+    cluster = without_encryption(bed)
+    node = cluster.manager
     assert "node1" in node.run("swarmctl cluster update --encrypt-networks", check=False)
     cluster.docker("network create --driver overlay --opt encrypted secret")
     create_probe(cluster, "secret", "--network secret")
