@@ -98,20 +98,32 @@ impl Machine {
         self.nodes().map(|it| it.id.clone()).collect()
     }
 
-    /// Sets the availability of the `swarmd` beside the engine. The leader passes on only a change of the engine, so
-    /// without this a `swarmd` that has joined drained would stay so.
-    pub async fn set_swarmd_availability(
+    /// Changes the spec of its only node or its engine, and sets the availability of both daemons. Returns that node.
+    pub async fn update(
         &self,
         client: &Client,
-        availability: Availability,
-    ) -> Result<(), Error> {
-        if let Some(swarmd) = self.swarmd.clone() {
-            Box::pin(write(client, swarmd, |it| {
-                it.set_availability(availability)
-            }))
-            .await?;
+        availability: Option<Availability>,
+        edit: impl Fn(&mut NodeSpec),
+    ) -> Result<Node, Error> {
+        let set = |spec: &mut NodeSpec| {
+            availability
+                .into_iter()
+                .for_each(|it| spec.set_availability(it))
+        };
+        // The engine comes first. Beside a drained engine, an active `swarmd` would start its tasks with empty volumes.
+        let node = Box::pin(write(client, self.node.clone(), |spec| {
+            set(spec);
+            edit(spec);
+        }))
+        .await?;
+        // The leader passes on only a change, so a `swarmd` that has joined drained would stay so. It must stay so while
+        // the engine is a manager, because a leader of Docker gives both daemons a task of each global service.
+        let is_due = availability
+            .is_some_and(|it| it == Availability::Drain || node.role() == NodeRole::Worker);
+        if let Some(swarmd) = self.swarmd.clone().filter(|_| is_due) {
+            Box::pin(write(client, swarmd, set)).await?;
         }
-        Ok(())
+        Ok(node)
     }
 
     /// Changes the role of the engine, or else of the `swarmd`. Returns the changed node.

@@ -1,7 +1,7 @@
 //! `swarmctl node activate` and `pause`, and the last step of `drain`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_client::machines::{Machine, write};
+use skep_client::machines::Machine;
 use skep_proto::v1::node_spec::Availability;
 
 use crate::{
@@ -34,13 +34,7 @@ impl Nodes {
         for name in &self.nodes {
             let changed = async {
                 let machine = Machine::find(&client, name).await?;
-                machine
-                    .set_swarmd_availability(&client, availability)
-                    .await?;
-                write(&client, machine.node, |spec| {
-                    spec.set_availability(availability)
-                })
-                .await
+                machine.update(&client, Some(availability), |_| {}).await
             };
             match changed.await {
                 Ok(_) => many.done(session, name)?,

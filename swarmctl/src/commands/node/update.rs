@@ -1,7 +1,7 @@
 //! `swarmctl node update`.
 
 use clap::{ArgGroup, Args, ValueEnum, builder::NonEmptyStringValueParser};
-use skep_client::machines::{Machine, write};
+use skep_client::machines::Machine;
 use skep_proto::v1::{NodeRole, NodeSpec, node_spec};
 
 use super::{drain::move_all, role};
@@ -72,12 +72,8 @@ impl Update {
         });
         // The role can belong to the other node, and a manager that demotes itself takes no further call.
         let later = role.take_if(|_| machine.swarmd.is_some());
-        if let Some(availability) = self.availability() {
-            machine
-                .set_swarmd_availability(&client, availability)
-                .await?;
-        }
-        let mut node = write(&client, machine.node, |spec| self.edit(spec, role)).await?;
+        let edit = |spec: &mut NodeSpec| self.edit(spec, role);
+        let mut node = machine.update(&client, self.availability(), edit).await?;
         if let Some(role) = later {
             node = role::set(session, &client, &self.node, role, false).await?;
         }
@@ -93,9 +89,6 @@ impl Update {
     }
 
     fn edit(&self, spec: &mut NodeSpec, role: Option<NodeRole>) {
-        if let Some(availability) = self.availability() {
-            spec.set_availability(availability);
-        }
         if let Some(role) = role {
             spec.set_desired_role(role);
         }
