@@ -182,6 +182,7 @@ def test_a_takeover_and_the_way_back_keep_tasks_and_their_rights(bed: Bed) -> No
     wait("the label", partial(cluster.docker, "node update --label-add zone=a node2"))
     create_probe(cluster, "tool", f"{MOUNT} {ON_MANAGERS}")
     create_probe(cluster, "worker", f"{MOUNT} --constraint node.role==worker")
+    create_probe(cluster, "db", "--constraint node.labels.zone==a --mount src=orders,dst=/data --stop-signal KILL")
     tools, workers, managers = cluster.tasks("tool", 3), cluster.tasks("worker", 1), cluster.nodes[:3]
 
     def check() -> None:
@@ -196,9 +197,20 @@ def test_a_takeover_and_the_way_back_keep_tasks_and_their_rights(bed: Bed) -> No
         add_manager(cluster, node)
     assert "node" not in cluster.manager.run("swarmctl takeover --check 2>&1")
     assert "--engine" in cluster.manager.run("swarmctl node demote node2", check=False)
+    cluster.manager.run("swarmctl node activate node2")
+    swarmd = cluster.api("nodes/node2")["Spec"]["Labels"]["skep.machine.swarmd"]
+    assert cluster.api(f"nodes/{swarmd}")["Spec"]["Availability"] == "drain", "Docker's leader would double tasks"
     take_over(cluster)
     check()
+    # Here swarmd can run containers too. It must not get those of the engine, because it has other volumes.
+    create_probe(cluster, "each", "--mode global --mount src=own,dst=/data --stop-signal KILL")
+    cluster.tasks("each")[1].run("echo honey >/data/order")
+    warning = cluster.manager.run("swarmctl node drain node2 2>&1")
+    assert lines_with(warning, "not bound", "orders"), warning
+    cluster.tasks("each", 3)
     cluster.manager.run("swarmctl node activate node1 node2 node3")
+    assert cluster.tasks("each")[1].run("cat /data/order") == "honey"
+    cluster.docker("service rm each")
     cluster.docker("service create --detach --name host --constraint node.labels.zone==a process sleep 999")
     assert cluster.tasks("host")[0].node is managers[1]
     cluster.docker("service rm host")

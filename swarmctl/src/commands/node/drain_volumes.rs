@@ -54,24 +54,27 @@ pub(super) async fn move_all(
     Ok(())
 }
 
-/// Returns the volumes that bind tasks to a node. This asks no node, because one that does not answer is often drained.
-pub(super) async fn binding(client: &Client, node: &Node) -> Vec<String> {
+/// Returns the volumes of tasks on a node, and whether each binds its task. That of an earlier version's service does not.
+/// This asks no node, because one that does not answer is often drained.
+pub(super) async fn binding(client: &Client, node: &Node) -> Vec<(String, bool)> {
     let records = resources::list::<VolumeRecord>(client)
         .await
         .unwrap_or_default();
-    let mut names = Vec::new();
+    let mut volumes = Vec::new();
     for (_, record) in records.iter().filter(|(_, it)| it.node_id == node.id) {
         for name in &record.services {
-            if lookup::service(client, name)
-                .await
-                .is_ok_and(|it| !starts_empty(it.spec()))
+            if let Ok(service) = lookup::service(client, name).await
+                && !starts_empty(service.spec())
             {
-                names.push(record.name.clone());
+                volumes.push((
+                    record.name.clone(),
+                    !record.earlier_service_ids.contains(&service.id),
+                ));
                 break;
             }
         }
     }
-    names
+    volumes
 }
 
 /// Names the data that stays.
@@ -80,12 +83,26 @@ pub(super) async fn warn(
     client: &Client,
     node: &Node,
 ) -> Result<(), Error> {
-    let (names, node) = (binding(client, node).await, node_name(node));
-    let text = format!(
-        "these volumes stay on {node}, with the tasks that are bound to them: {}. To move them: swarmctl node drain --move-volumes {node}",
-        names.join(", ")
-    );
-    session.print_warnings(Some(text).filter(|_| !names.is_empty()).as_slice())
+    let (volumes, node) = (binding(client, node).await, node_name(node));
+    let names = |is_bound: bool| {
+        let names = volumes
+            .iter()
+            .filter(|it| it.1 == is_bound)
+            .map(|it| &*it.0);
+        Some(Vec::from_iter(names).join(", ")).filter(|it| !it.is_empty())
+    };
+    let bound = names(true).map(|names| {
+        format!(
+            "these volumes stay on {node}, with the tasks that are bound to them: {names}. To move them: swarmctl node drain --move-volumes {node}"
+        )
+    });
+    let unbound = names(false).map(|names| {
+        format!(
+            "these volumes stay on {node}, but their tasks are not bound to them and start empty on other nodes: {names}. \
+             To bind such tasks: swarmctl volume bind"
+        )
+    });
+    session.print_warnings(&Vec::from_iter(bound.into_iter().chain(unbound)))
 }
 
 /// Prints what a drain would do.

@@ -45,7 +45,7 @@ async fn remove(
     for node in machine.remove(client, force).await? {
         volumes.extend(binding(client, node).await);
     }
-    let warnings: Vec<String> = volumes.iter().map(|volume| {
+    let warnings: Vec<String> = volumes.iter().map(|(volume, _)| {
         format!(
             "{name} has the volume {volume}, so keep its disk. If the machine joins again: swarmctl volume use {volume} --node NODE. \
              To restore a backup: swarmctl volume import {volume} FILE --node NODE"
