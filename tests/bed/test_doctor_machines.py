@@ -40,3 +40,14 @@ def test_a_service_of_docker_gets_the_cluster_on_a_manager_that_has_no_engine_of
         doctor.follow(finding, f"swarmctl service update --container-label-add skep.docker-socket{command}")
     doctor.wait_silent()
     assert [has_cluster(cluster.tasks(name)[1]) for name in ["proxy", "cleaner"]] == [True, False]
+
+
+def test_a_drained_machine_is_activated_as_a_whole(bed: Bed) -> None:
+    cluster = joined(bed, "docker+stock")
+    doctor, engine = Doctor(cluster), cluster.api("nodes/node1")
+    swarmd = engine["Spec"]["Labels"]["skep.machine.swarmd"]
+    doctor.ctl("node drain node1")
+    # Without its engine, a swarmd would start the engine's tasks with other volumes.
+    doctor.ctl(f"service create -d --name each --mode global --constraint node.id=={swarmd} -- sleep 999")
+    doctor.cure(doctor.find("the global service each waits"), "swarmctl node activate")
+    assert [cluster.api(f"nodes/{it}")["Spec"]["Availability"] for it in [swarmd, engine["ID"]]] == ["active"] * 2

@@ -187,7 +187,13 @@ def test_a_docker_manager_beside_a_service_with_a_volume(bed: Bed) -> None:
     cluster = Cluster(bed, "oci+stock").start(managers=2)
     doctor = Doctor(cluster)
     doctor.create("db", "--constraint node.hostname==node1 --mount src=orders,dst=/data")
-    doctor.cure(doctor.find("as a leader, node2 would not know where volumes are"), "swarmctl node demote")
+    findings = [doctor.find(it) for it in ["as a leader, node2 would not know where volumes are", "managers is even"]]
+    # A demotion before its time stops the services for managers.
+    assert not any("demote" in it.remedy for it in findings)
+    steps = {doctor.follow(it, "swarmctl takeover") for it in findings}
+    [command] = re.findall("swarmctl node demote .*", steps.pop())
+    cluster.manager.run(command)
+    doctor.wait_silent()
 
 
 @pytest.mark.parametrize(("offset", "direction"), [("+10m", "ahead of"), ("-10m", "behind")])

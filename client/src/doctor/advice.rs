@@ -1,9 +1,20 @@
 //! The commands for nodes that several checks advise.
 
-use skep_model::node;
+use skep_model::{machine, node};
 use skep_proto::v1::{Node, NodeRole, node_spec::Availability, node_status::State};
 
-use super::facts::is_engine;
+use super::facts::{Facts, is_engine};
+
+/// Returns the advice for a change of managers while Docker engines are among them. A demotion in the wrong order would
+/// stop the services for managers.
+pub(super) fn takeover(facts: &Facts) -> Option<String> {
+    let mut managers = facts
+        .nodes
+        .iter()
+        .filter(|it| it.role() == NodeRole::Manager);
+    let advice = "finish the takeover from Docker (swarmctl takeover), or its way back";
+    managers.any(is_engine).then(|| advice.to_owned())
+}
 
 /// Returns the command that starts a node, with the machine on which it must run.
 pub(super) fn start(node: &Node) -> String {
@@ -26,13 +37,17 @@ pub(super) fn remove(nodes: &[&Node]) -> String {
 }
 
 /// Returns the advice that lets a node get tasks again. `None` if it is active and not down.
-pub(super) fn revive(node: &Node) -> Option<String> {
+pub(super) fn revive(facts: &Facts, node: &Node) -> Option<String> {
     let name = node::name(node);
     if node.status().state() == State::Down {
         return Some(format!("start {name} ({})", start(node)));
     }
+    // The ID of an engine means both daemons. A `swarmd` alone would start the engine's tasks with other volumes.
+    let engine = node::label(node, machine::ENGINE).and_then(|id| facts.node(id));
+    let engine = engine.filter(|it| machine::swarmd_id(it) == Some(&node.id));
+    let id = &engine.unwrap_or(node).id;
     (node.spec().availability() != Availability::Active)
-        .then(|| format!("let {name} get tasks (swarmctl node activate {})", node.id))
+        .then(|| format!("let {name} get tasks (swarmctl node activate {id})"))
 }
 
 /// Returns a text as one word for a shell.

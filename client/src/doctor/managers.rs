@@ -129,11 +129,13 @@ fn quorum(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Findin
                 "It tolerates no more failures than {}, and one more machine can cause one.",
                 voters - 1
             ),
-            remedy: format!(
-                "add a manager (swarmctl cluster join-token manager), or demote {} (swarmctl node demote {})",
-                facts.node_name(&spare.node_id),
-                spare.node_id
-            ),
+            remedy: advice::takeover(facts).unwrap_or_else(|| {
+                format!(
+                    "add a manager (swarmctl cluster join-token manager), or demote {} (swarmctl node demote {})",
+                    facts.node_name(&spare.node_id),
+                    spare.node_id
+                )
+            }),
         });
     }
     for member in dead {

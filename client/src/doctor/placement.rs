@@ -107,7 +107,7 @@ fn volume(facts: &Facts, reason: &str, commands: &str) -> String {
         let start = format!("{VOLUME}{} is on {},", record.name, node::name(node));
         (!record.outdated && reason.starts_with(&start)).then_some(node)
     });
-    match holders.find_map(advice::revive) {
+    match holders.find_map(|it| advice::revive(facts, it)) {
         Some(revive) => format!("{revive}. Or move the volume with {commands}"),
         None => format!("move the volume with {commands}"),
     }
@@ -128,6 +128,6 @@ fn more_nodes(facts: &Facts, service: &Service) -> Option<String> {
     }
     let is_allowed = |node: &&Node| constraints.iter().all(|it| it.matches(node));
     let allowed = facts.nodes.iter().filter(is_allowed);
-    let advice: Option<Vec<_>> = allowed.map(advice::revive).collect();
+    let advice: Option<Vec<_>> = allowed.map(|it| advice::revive(facts, it)).collect();
     advice?.into_iter().min()
 }

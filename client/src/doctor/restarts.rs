@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use skep_model::service::is_global;
-use skep_proto::v1::{Service, Task, TaskState, update_status::UpdateState};
+use skep_model::{constraint, service::is_global};
+use skep_proto::v1::{Node, Service, Task, TaskState, update_status::UpdateState};
 
 use super::{
     advice,
@@ -100,9 +100,14 @@ fn repeated<'a>(facts: &Facts, slot: &[&'a Task]) -> Option<&'a Task> {
 
 /// Whether the newest task of a slot has failed, and the managers have decided against a successor.
 fn is_abandoned(facts: &Facts, service: &Service, task: &Task) -> bool {
-    // The slot of a global service ends when its node is removed, down or drained.
-    let node = facts.node(&task.node_id);
-    (!is_global(service.spec()) || node.is_some_and(|it| advice::revive(it).is_none()))
+    // The slot of a global service ends when its node is removed, down or drained, or no longer meets a constraint.
+    let suits = |node: &Node| {
+        let placement = service.spec().task().placement.iter();
+        let mut constraints =
+            placement.flat_map(|it| constraint::parse(&it.constraints).unwrap_or_default());
+        advice::revive(facts, node).is_none() && constraints.all(|it| it.tolerates(node))
+    };
+    (!is_global(service.spec()) || facts.node(&task.node_id).is_some_and(suits))
         && has_failed(task)
         && task.desired_state() == TaskState::Shutdown
         && task.spec() == service.spec().task()

@@ -554,3 +554,26 @@ fn the_nodes_of_a_version_are_named_in_order() {
         "1 on b and c; 2 on a"
     );
 }
+
+#[test]
+fn a_global_task_that_its_node_no_longer_suits_has_not_failed_for_good() {
+    let rejected = |facts: &mut Facts, constraint: &str| {
+        let spec = facts.services[0].spec_mut();
+        spec.mode = Some(skep_proto::v1::service_spec::Mode::Global(
+            Default::default(),
+        ));
+        spec.task_mut()
+            .placement
+            .get_or_insert_default()
+            .constraints = vec![constraint.to_owned()];
+        let task = &mut facts.tasks[0];
+        *task.spec_mut() = spec.task().clone();
+        task.set_desired_state(TaskState::Shutdown);
+        task.status_mut().set_state(TaskState::Rejected);
+    };
+    let suiting = |facts: &mut Facts| rejected(facts, "node.role==worker");
+    check(suiting, Severity::Warning, "failed for good", "--force");
+    let mut facts = healthy();
+    rejected(&mut facts, "node.role==manager");
+    assert_eq!(findings(&facts), []);
+}

@@ -9,6 +9,7 @@ use skep_model::{
 use skep_proto::v1::NodeRole;
 
 use super::{
+    advice,
     facts::Facts,
     finding::{Finding, Severity},
 };
@@ -40,10 +41,12 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
                 unaware.join(", ")
             ),
             "A task could then start on another node with an empty volume. Volumes cannot move.",
-            &format!(
-                "upgrade swarmd on these managers, or demote them: swarmctl node demote {}",
-                ids.join(" ")
-            ),
+            &advice::takeover(facts).unwrap_or_else(|| {
+                format!(
+                    "upgrade swarmd on these managers, or demote them: swarmctl node demote {}",
+                    ids.join(" ")
+                )
+            }),
         ));
     }
     let owned = facts.volumes.iter().filter(|it| !it.services.is_empty());
