@@ -271,6 +271,16 @@ def test_the_command_for_a_stock_engine_works_there(cluster: Cluster) -> None:
     assert engine.run(f"echo honey | {connect}").endswith("honey")
 
 
+def test_the_name_of_a_service_means_a_task_that_can_be_entered(cluster: Cluster) -> None:
+    quick = f"--stop-signal KILL -e NODE={{{{.Node.Hostname}}}} {PROBE_IMAGE}"
+    cluster.docker(f"service create -d --name both --constraint node.hostname==node5 {quick}")
+    cluster.tasks("both")
+    cluster.docker("service update -d --constraint-rm node.hostname==node5 --replicas 2 both")
+    assert cluster.tasks("both")[1].name.startswith("both.1.")
+    assert cluster.manager.run("swarmctl exec both -- sh -c 'echo $NODE'") != "node5"
+    cluster.docker("service rm both")
+
+
 def test_the_use_of_a_task_is_what_its_processes_cause(place: Place) -> None:
     def used() -> Any:
         return json.loads(place.user.run(f"swarmctl stats --format json {place.name}"))

@@ -5,11 +5,13 @@ pub(crate) mod exec;
 pub(crate) mod port_forward;
 
 use skep_access::Stream;
+use std::collections::BTreeSet;
+
 use skep_client::{Client, lookup};
 use skep_model::{executor, node, task, volume::is_aware};
 use skep_proto::{
     skep::access_request::Purpose,
-    v1::{ListTasksRequest, Node, Task, TaskState, list_tasks_request::Filters},
+    v1::{ListNodesRequest, ListTasksRequest, Node, Task, TaskState, list_tasks_request::Filters},
 };
 use tonic::{Code, Status};
 
@@ -48,9 +50,31 @@ async fn find(client: &Client, wanted: &str) -> Result<(Task, usize), Error> {
     // A task on a node that is down still seems to run.
     let is_unwanted = |it: &Task| it.desired_state() > TaskState::Complete;
     let count = tasks.iter().filter(|it| !is_unwanted(it)).count();
+    let mut engines = BTreeSet::new();
+    if count > 1 {
+        let nodes = client
+            .control()
+            .list_nodes(ListNodesRequest::default())
+            .await?;
+        engines.extend(
+            nodes
+                .into_inner()
+                .nodes
+                .into_iter()
+                .filter(needs_docker)
+                .map(|it| it.id),
+        );
+    }
     let first = tasks.into_iter().min_by_key(|it| {
         let is_starting = it.status().state() != TaskState::Running;
-        (is_unwanted(it), is_starting, it.slot, it.node_id.clone())
+        let is_closed = engines.contains(&it.node_id);
+        (
+            is_unwanted(it),
+            is_closed,
+            is_starting,
+            it.slot,
+            it.node_id.clone(),
+        )
     });
     let none =
         || format!("no task of service {wanted} runs; `swarmctl service ps {wanted}` shows why");
@@ -78,7 +102,9 @@ pub(super) fn needs_docker(node: &Node) -> bool {
     let is_own = [executor::OCI, executor::PROCESS]
         .iter()
         .any(|it| node::has_plugin(node, executor::PLUGIN, it));
-    !is_own && !is_aware(node)
+    // A team does not see the plugins of nodes.
+    let engine = node.description.as_ref().and_then(|it| it.engine.as_ref());
+    engine.is_some_and(|it| !it.plugins.is_empty()) && !is_own && !is_aware(node)
 }
 
 /// Joins words to a command for a shell.
