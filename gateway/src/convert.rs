@@ -19,7 +19,7 @@
 //! interfaces send such an empty spec for containers that have no credentials.
 
 pub mod config;
-mod container;
+pub(crate) mod container;
 pub mod ipam;
 mod mount;
 pub mod network;

@@ -93,6 +93,16 @@ def answers(nodes: list[Node], script: str) -> list[str]:
             "docker events --since 1h --until 0s --filter container=$ended --filter event=create --filter event=start "
             "--filter event=die --format '{{.Action}} {{.Actor.Attributes.name}} {{index .Actor.Attributes \"exitCode\"}}'"
         ),
+        (
+            "docker network ls --filter name=own --format '{{.Name}} {{.Driver}} {{.Scope}} {{.Internal}}'; "
+            "docker network ls -q --filter name=other; docker network inspect other; "
+            "docker network inspect -f '{{.Id}} {{.Ingress}} {{(index .IPAM.Config 0).Subnet}}' own; "
+            "docker network inspect -f '{{range .Containers}}{{println .Name .IPv4Address}}{{end}}' own | grep ^app"
+        ),
+        (
+            "docker inspect -f '{{json .Config.Healthcheck}}' $app; "
+            "docker image inspect -f '{{.RepoDigests}}' $(docker inspect -f '{{.Image}}' $app)"
+        ),
         "docker info --format '{{.ContainersRunning}} {{.ContainersStopped}} {{.Images}} {{.NCPU}} {{.MemTotal}}'",
     ],
     ids=lambda it: "-".join(re.findall(r"docker (\w+)", it)),

@@ -93,7 +93,7 @@ object! {
         always "DynamicIPsAvailable" available: u64,
     }
 
-    /// The containers that are attached to a network on this manager. Always empty.
+    /// The containers of this node in a network. Lists have none, and the route for one network fills them in.
     NoContainers {}
 
     /// The addresses of a network.

@@ -120,7 +120,7 @@ fn ulimit(limit: &container_spec::Ulimit) -> api::Ulimit {
     }
 }
 
-fn health(health: &v1::HealthConfig) -> api::HealthConfig {
+pub(crate) fn health(health: &v1::HealthConfig) -> api::HealthConfig {
     let nanos = |duration: &Option<_>| duration.as_ref().map(values::nanos).unwrap_or_default();
     api::HealthConfig {
         test: health.test.clone(),

@@ -1,5 +1,7 @@
 //! Networks of the cluster. Those of a single machine belong to its engine.
 
+mod attached;
+
 use std::sync::Arc;
 
 use axum::{
@@ -17,6 +19,7 @@ use skep_proto::v1::{
 };
 use tonic::Code;
 
+use self::attached::Attached;
 use crate::{
     api, convert,
     error::Error,
@@ -42,19 +45,21 @@ pub async fn list(
     let filters = query.filters(&known)?;
     check_filters(&filters)?;
     let mut networks = Vec::new();
-    for network in select(shared.client().await, &filters).await? {
+    for network in select(&shared, &filters).await? {
         networks.push(
             serde_json::to_value(network).map_err(|error| Error::untyped(error.to_string()))?,
         );
     }
-    // An engine that is a swarm member also lists the networks of its swarm.
-    if filters.pass("scope", "local") {
+    // An engine that is a swarm member also lists the networks of its swarm. Only a manager has them already.
+    let is_worker = is_worker(&shared);
+    if filters.pass("scope", "local") || is_worker {
         let path = request
             .uri()
             .path_and_query()
             .map_or("/networks", |path| path.as_str());
         if let Some(Value::Array(local)) = shared.engine.get(path).await {
-            networks.extend(local.into_iter().filter(is_local));
+            let is_new = |it: &Value| is_local(it) || (is_worker && it["Scope"] == SWARM);
+            networks.extend(local.into_iter().filter(is_new));
         }
     }
     Ok(json(StatusCode::OK, &networks))
@@ -63,6 +68,10 @@ pub async fn list(
 /// Whether a network of the engine is its own, and does not stand for one of the cluster.
 fn is_local(network: &Value) -> bool {
     network["Scope"] != SWARM && network["Driver"] != skep_model::overlay::DRIVER
+}
+
+fn is_worker(shared: &Shared) -> bool {
+    matches!(shared.state(), crate::local::State::Member(it) if !it.is_manager)
 }
 
 fn check_filters(filters: &Filters) -> Result<(), Error> {
@@ -81,14 +90,11 @@ fn check_filters(filters: &Filters) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the networks of the cluster that pass the filters. A node that is not a manager has none.
-async fn select(
-    client: Result<&Client, Error>,
-    filters: &Filters,
-) -> Result<Vec<api::NetworkResource>, Error> {
-    let (Ok(client), true) = (client, filters.pass("scope", SWARM)) else {
+/// Returns the networks of the cluster that pass the filters. A worker knows only those of its containers.
+async fn select(shared: &Shared, filters: &Filters) -> Result<Vec<api::NetworkResource>, Error> {
+    if !filters.pass("scope", SWARM) {
         return Ok(Vec::new());
-    };
+    }
     let mut wanted = filters.clone();
     let request = list_networks_request::Filters {
         id_prefixes: wanted.take("id"),
@@ -96,8 +102,20 @@ async fn select(
         ..Default::default()
     };
     let names = wanted.take("name");
-    let networks = all(client, request).await?.into_iter();
+    let networks = match shared.client().await {
+        Ok(client) => all(client, request).await?,
+        Err(_) => {
+            let (mut networks, ids) =
+                (Attached::read(shared).await.networks(), request.id_prefixes);
+            networks.retain(|it| {
+                filters.has_labels(&it.spec().annotations().labels)
+                    && (ids.is_empty() || ids.iter().any(|id| it.id.starts_with(id)))
+            });
+            networks
+        }
+    };
     let networks = networks
+        .into_iter()
         .filter(|network| !is_predefined(network))
         .map(|network| convert::network::to_json(&network))
         .filter(|network| {
@@ -239,9 +257,7 @@ async fn locate(shared: &Shared, wanted: &str, path: &str) -> Result<Owner, Erro
         (Ok((_, network)), _) => Ok(Owner::Cluster(Box::new(network))),
         (Err(error), None) if error.status() == StatusCode::BAD_REQUEST => Err(error),
         // `docker inspect` asks a worker for a network, too, and stops at any other error.
-        (Err(_), None) if matches!(shared.state(), crate::local::State::Member(it) if !it.is_manager) => {
-            Ok(Owner::Engine(unknown(wanted)))
-        }
+        (Err(_), None) if is_worker(shared) => Ok(Owner::Engine(unknown(wanted))),
         (Err(error), _) => Ok(Owner::Engine(error)),
     }
 }
@@ -273,39 +289,39 @@ pub async fn inspect(
     query: Query,
     request: Request,
 ) -> Result<Response, Error> {
-    let owner = match query.get("scope") {
-        SWARM => Owner::Cluster(Box::new(find(shared.client().await?, &id).await?.1)),
-        "" => locate(&shared, &id, request.uri().path()).await?,
+    let (attached, scope) = (Attached::read(&shared).await, query.get("scope"));
+    let mut known = attached.networks();
+    known.retain(|it| is_worker(&shared) && ["", SWARM].contains(&scope) && !is_predefined(it));
+    let on_worker = (known.iter().find(|it| it.spec().annotations().name == id))
+        .or_else(|| known.iter().find(|it| it.id.starts_with(&id)));
+    let owner = match (on_worker, scope) {
+        (Some(network), _) => Owner::Cluster(Box::new(network.clone())),
+        (None, SWARM) => Owner::Cluster(Box::new(find(shared.client().await?, &id).await?.1)),
+        (None, "") => locate(&shared, &id, request.uri().path()).await?,
         _ => Owner::Engine(unknown(&id)),
     };
-    match owner {
-        Owner::Cluster(network) => {
-            let mut network = convert::network::to_json(&network);
-            network.containers = Some(api::NoContainers {});
-            if version >= WITH_STATUS {
-                network.status = Some(status(shared.client().await?, &network.id).await?);
-            }
-            // An engine in the swarm knows its own containers, and what the other engines have announced.
-            let path = format!("/networks/{}?verbose={}", network.id, query.flag("verbose"));
-            let Some(local) = shared
-                .engine
-                .get(&path)
-                .await
-                .filter(|it| it["Scope"] == SWARM)
-            else {
-                return Ok(json(StatusCode::OK, &network));
-            };
-            let mut network =
-                serde_json::to_value(network).map_err(|error| Error::untyped(error.to_string()))?;
-            for part in ["Containers", "Peers", "Services"] {
-                if !local[part].is_null() {
-                    network[part] = local[part].clone();
-                }
-            }
-            Ok(json(StatusCode::OK, &network))
-        }
-        Owner::Engine(error) => or_engine(&shared, request, error).await,
+    let mut network = match owner {
+        Owner::Cluster(network) => convert::network::to_json(&network),
+        Owner::Engine(error) => return or_engine(&shared, request, error).await,
+    };
+    if version >= WITH_STATUS && on_worker.is_none() {
+        network.status = Some(status(shared.client().await?, &network.id).await?);
     }
+    let path = format!("/networks/{}?verbose={}", network.id, query.flag("verbose"));
+    let containers = attached.containers(&network.id);
+    let mut network =
+        serde_json::to_value(network).map_err(|error| Error::untyped(error.to_string()))?;
+    network["Containers"] = containers;
+    // An engine in the swarm knows its own containers, and what the other engines have announced.
+    let local = shared.engine.get(&path).await;
+    if let Some(local) = local.filter(|it| it["Scope"] == SWARM) {
+        for part in ["Containers", "Peers", "Services"] {
+            if !local[part].is_null() {
+                network[part] = local[part].clone();
+            }
+        }
+    }
+    Ok(json(StatusCode::OK, &network))
 }
 
 /// Returns how many addresses of each subnet are in use.

@@ -1,5 +1,7 @@
 //! A container as an engine describes it. These functions are pure.
 
+use std::time::Duration;
+
 use jiff::Timestamp;
 use serde_json::{Map as Object, Value, json};
 use skep_model::{node_container::NodeContainer, service, task};
@@ -8,7 +10,10 @@ use skep_proto::v1::{
 };
 
 use super::Image;
-use crate::{api::Map, convert::task::container_id};
+use crate::{
+    api::{HealthConfig, Map},
+    convert::{container, task::container_id},
+};
 
 /// Go's zero time.
 const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -290,6 +295,35 @@ impl Container {
         })
     }
 
+    /// Returns the health check of the service, with the values of the image where it has none.
+    fn health_check(&self) -> Option<HealthConfig> {
+        let own = self.spec.healthcheck.as_ref().map(container::health);
+        let Some(image) = &self.image.1.health_check else {
+            return own;
+        };
+        let own = own.unwrap_or_default();
+        let or = |own: i64, image: Option<Duration>| match (own, image) {
+            (0, Some(it)) => it.as_nanos().try_into().unwrap_or(i64::MAX),
+            _ => own,
+        };
+        Some(HealthConfig {
+            interval: or(own.interval, image.interval),
+            timeout: or(own.timeout, image.timeout),
+            start_period: or(own.start_period, image.start_period),
+            start_interval: or(own.start_interval, image.start_interval),
+            retries: if own.retries == 0 {
+                image.retries.unwrap_or(0).into()
+            } else {
+                own.retries
+            },
+            test: if own.test.is_empty() {
+                image.test.clone()
+            } else {
+                own.test
+            },
+        })
+    }
+
     fn config(&self) -> Value {
         let (spec, image) = (&self.spec, &self.image.1);
         let name = |entry: &String| entry.split('=').next().map(str::to_owned);
@@ -315,6 +349,7 @@ impl Container {
             "Tty": spec.tty, "OpenStdin": spec.open_stdin, "ExposedPorts": Object::from_iter(exposed),
             "Env": Vec::from_iter(spec.env.iter().chain(inherited)), "Cmd": or_null(command), "Entrypoint": or_null(entry),
             "Image": spec.image, "WorkingDir": or(&spec.dir, &image.working_dir), "Labels": self.labels,
+            "Healthcheck": self.health_check(),
             "StopSignal": or(&spec.stop_signal, image.stop_signal.as_deref().unwrap_or_default()),
         })
     }

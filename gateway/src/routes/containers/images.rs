@@ -22,6 +22,14 @@ fn names(image: &Summary) -> (Vec<String>, Vec<String>) {
     });
     let (mut digests, tags): (Vec<_>, Vec<_>) =
         short.map(str::to_owned).partition(|it| it.contains('@'));
+    // A name can have a tag before its digest.
+    for name in &mut digests {
+        if let Some((start, digest)) = name.split_once('@')
+            && let Some((repository, _)) = start.rsplit_once(':').filter(|it| !it.1.contains('/'))
+        {
+            *name = format!("{repository}@{digest}");
+        }
+    }
     let repositories = tags.iter().filter_map(|it| Some(it.rsplit_once(':')?.0));
     digests.extend(
         repositories.flat_map(|name| image.digests.iter().map(move |it| format!("{name}@{it}"))),
