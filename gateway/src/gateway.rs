@@ -22,6 +22,7 @@ use tracing::debug;
 use crate::{
     engine,
     error::Error,
+    relay::Relay,
     request::{MAX_VERSION, split_version},
     response::empty,
     routes,
@@ -35,6 +36,8 @@ pub struct Gateway {
     /// The value of the header `Server`.
     server: HeaderValue,
     allowed_origin: Option<HeaderValue>,
+    /// Answers `swarmctl`, if the clients have limits.
+    pub(crate) relay: Option<Relay>,
 }
 
 impl Gateway {
@@ -51,11 +54,17 @@ impl Gateway {
 
     fn create(config: Config, shows_containers: bool) -> Self {
         let server = format!("Skep/{} ({})", config.version, std::env::consts::OS);
+        let allowed_origin = config.allowed_origin.clone();
+        let shared = Arc::new(Shared::new(config, shows_containers));
         Self {
             server: HeaderValue::from_str(&server)
                 .unwrap_or_else(|_| HeaderValue::from_static("Skep")),
-            allowed_origin: config.allowed_origin.clone(),
-            router: routes::router(Arc::new(Shared::new(config, shows_containers))),
+            allowed_origin,
+            relay: shared
+                .check_full()
+                .is_err()
+                .then(|| Relay::new(shared.clone())),
+            router: routes::router(shared),
         }
     }
 

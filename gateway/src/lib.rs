@@ -37,6 +37,7 @@ pub mod json;
 mod local;
 mod peer;
 mod raw_targets;
+mod relay;
 mod request;
 mod response;
 mod routes;

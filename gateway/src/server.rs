@@ -12,7 +12,7 @@ use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use skep_listener::serve_until;
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader},
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
     sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
@@ -22,7 +22,7 @@ use tokio_rustls::{TlsAcceptor, rustls::ServerConfig};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
-use crate::{Gateway, peer::Peer, raw_targets::RawTargets};
+use crate::{Gateway, peer::Peer, raw_targets::RawTargets, relay};
 
 /// The maximum number of concurrent connections. Others wait in the kernel's backlog. Clients that follow logs or
 /// events keep their connections open.
@@ -91,10 +91,7 @@ impl Server {
         let (slots, stop) = (self.slots.clone(), self.stop.cancelled());
         match listener {
             Listener::Unix(listener) => {
-                let connection = |stream: UnixStream, _, slot| {
-                    let peer = stream.peer_cred().ok().and_then(|it| it.pid());
-                    self.clone().connection(stream, Peer(peer), slot)
-                };
+                let connection = |stream, _, slot| self.clone().local(stream, slot);
                 serve_until(NAME, listener, slots, stop, connection).await;
             }
             Listener::Tcp(listener) => {
@@ -111,6 +108,29 @@ impl Server {
                 };
                 serve_until(NAME, listener, handshakes, stop, handshake).await;
             }
+        }
+    }
+
+    /// Serves a client of a Unix socket. On one with limits, that can also be `swarmctl`.
+    async fn local(self, stream: UnixStream, slot: OwnedSemaphorePermit) {
+        let peer = Peer(stream.peer_cred().ok().and_then(|it| it.pid()));
+        let Some(relay) = self.gateway.relay.clone() else {
+            return self.connection(stream, peer, slot).await;
+        };
+        let mut stream = BufReader::new(stream);
+        let first = self
+            .stop
+            .run_until_cancelled(timeout(HEAD_TIMEOUT, stream.fill_buf()))
+            .await;
+        match first {
+            Some(Ok(Ok(first))) if first.starts_with(relay::PREFACE) => {
+                let served = self.stop.run_until_cancelled(relay.serve(stream));
+                if let Some(Err(error)) = Box::pin(served).await {
+                    debug!(%error, "a connection of swarmctl to the docker API ended");
+                }
+            }
+            Some(Ok(Ok(_))) => self.connection(stream, peer, slot).await,
+            _ => {}
         }
     }
 

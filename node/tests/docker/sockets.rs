@@ -6,6 +6,11 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
 };
+use skep_client::{Caller, Client, Objects, lookup};
+use skep_proto::v1::{
+    ContainerSpec, CreateServiceRequest, ListClustersRequest, ReplicatedService, ServiceSpec,
+    TaskSpec, container_spec::PullOptions, service_spec::Mode, task_spec::Runtime,
+};
 use skep_security::ReservedPort;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -230,5 +235,72 @@ async fn a_team_deploys_its_stack_and_nothing_else() {
     team.prints("stack rm shop", "Removing service shop_web")
         .await;
     operator.prints("service ls", "other").await;
+    daemon.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn swarmctl_on_a_team_socket_cannot_widen_its_rights_and_sees_no_login() {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("team.sock");
+    let option = format!("{},stack=shop", socket.display());
+    let daemon = Daemon::start(&dir.path().join("one"), &["--docker-socket", &option]).await;
+    let operator = Client::connect(&dir.path().join("one/swarmd.sock"))
+        .await
+        .unwrap();
+    for stack in ["shop", "bank"] {
+        let mut spec = ServiceSpec {
+            mode: Some(Mode::Replicated(ReplicatedService { replicas: 1 })),
+            ..Default::default()
+        };
+        spec.annotations_mut().name = stack.to_owned();
+        spec.annotations_mut().labels =
+            [(skep_model::labels::STACK.to_owned(), stack.to_owned())].into();
+        spec.task_mut().runtime = Some(Runtime::Container(ContainerSpec {
+            image: "nginx".to_owned(),
+            pull_options: Some(PullOptions {
+                registry_auth: "hunter2".to_owned(),
+            }),
+            ..Default::default()
+        }));
+        let request = CreateServiceRequest { spec: Some(spec) };
+        operator.control().create_service(request).await.unwrap();
+    }
+    let all = eventually("the tasks", async || {
+        Objects::read(&operator)
+            .await
+            .ok()
+            .filter(|it| it.tasks.len() == 2)
+    })
+    .await;
+    // This client claims all rights.
+    let team = Client::connect_as(&socket, &Caller::default())
+        .await
+        .unwrap();
+    let seen = Objects::read(&team).await.unwrap();
+    assert_eq!((seen.services.len(), seen.tasks.len()), (1, 1));
+    assert!(seen.nodes[0].certificate.is_none() && all.nodes[0].certificate.is_some());
+    let service = lookup::service(&team, &seen.services[0].id).await.unwrap();
+    let task = lookup::task(&team, &seen.tasks[0].id).await.unwrap();
+    let login = |spec: &TaskSpec| {
+        skep_model::service::container(spec)
+            .unwrap()
+            .pull_options
+            .is_some()
+    };
+    assert!(login(all.tasks[0].spec()));
+    for spec in [
+        service.spec().task(),
+        seen.services[0].spec().task(),
+        task.spec(),
+        seen.tasks[0].spec(),
+    ] {
+        assert!(!login(spec));
+    }
+    let refusal = team
+        .control()
+        .list_clusters(ListClustersRequest::default())
+        .await
+        .unwrap_err();
+    assert!(refusal.message().contains("only for exec"), "{refusal}");
     daemon.stop().await;
 }
