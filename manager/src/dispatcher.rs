@@ -211,6 +211,9 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let (node_id, addr) = caller(&request)?;
         let term = self.term()?;
         session::check(&term)?;
+        if let Some(caller) = request.extensions().get() {
+            session::check_forwarding(&term.store.snapshot(), caller)?;
+        }
         let instance = request.metadata().get(INSTANCE);
         let instance = instance.and_then(|it| it.to_str().ok().map(str::to_owned));
         let SessionRequest {

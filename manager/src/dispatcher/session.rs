@@ -12,6 +12,7 @@ use skep_proto::v1::{
     Cluster, Node, NodeDescription, Peer, RaftMember, SessionMessage, WeightedPeer,
     node_status::State,
 };
+use skep_security::{Caller, Identity, Role};
 use skep_store::{Change, Event, Kind, Object, Route, Snapshot, Subscription};
 use tokio::sync::watch;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -21,6 +22,7 @@ use super::{
     status,
     term::{Handle, Term},
 };
+use crate::gossip_relay::is_engine;
 
 /// The weight of every manager. Agents choose a manager by weight. SwarmKit uses the same value.
 const MANAGER_WEIGHT: i64 = 10;
@@ -60,6 +62,24 @@ pub(super) fn check(term: &Term) -> Result<(), Status> {
     known_managers(&term.members.borrow())?;
     known_cluster(&term.store.snapshot())?;
     Ok(())
+}
+
+/// Refuses a session that may belong to another node than the one that the call names.
+///
+/// While the leader changes, two Docker engines can forward a call in turn. The second then names the first as the caller.
+/// The session would overwrite the description of that engine, which evicts its tasks. An engine that really is the caller
+/// tries again, and reaches the leader directly.
+pub(super) fn check_forwarding(snapshot: &Snapshot, caller: &Caller) -> Result<(), Status> {
+    let is_engine = |id: &String| snapshot.get::<Node>(id).is_some_and(|it| is_engine(it));
+    let could_forward = |who: &Identity| who.role == Role::Manager && is_engine(&who.node_id);
+    match caller.forwarded_by.as_ref().is_some_and(is_engine)
+        && caller.identity.as_ref().is_some_and(could_forward)
+    {
+        true => Err(Status::unavailable(
+            "the call has passed two Docker managers; try again",
+        )),
+        false => Ok(()),
+    }
 }
 
 /// Checks the size of a description. Call this before anything changes, so that a node with a too

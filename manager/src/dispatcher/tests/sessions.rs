@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _};
 use skep_proto::v1::{
-    Cluster, HeartbeatRequest, Node, Peer, SessionRequest, dispatcher_server::Dispatcher as _,
-    node_status::State,
+    Cluster, HeartbeatRequest, Node, Peer, PluginDescription, SessionRequest,
+    dispatcher_server::Dispatcher as _, node_status::State,
 };
+use skep_security::{Caller, Role};
 use tonic::{Code, Request};
 
 use crate::dispatcher::testing::{World, description, from, last, member, next, node, peers, told};
@@ -314,4 +315,42 @@ async fn r20_a_node_that_registers_as_it_is_stored_costs_no_write() {
     let _resumed = world.session("n1", &id).await.unwrap();
     let _anew = world.session("n1", "").await.unwrap();
     assert_eq!(world.store.snapshot().index(), index);
+}
+
+#[tokio::test]
+async fn a_session_that_two_engines_have_forwarded_does_not_replace_the_first_of_them() {
+    let world = World::two_nodes().await;
+    let mut engine = description("engine");
+    engine.engine.get_or_insert_default().plugins = vec![PluginDescription {
+        r#type: "Network".to_owned(),
+        name: "overlay".to_owned(),
+    }];
+    for id in ["n1", "n2"] {
+        world
+            .change(id, |it: &mut Node| it.description = Some(engine.clone()))
+            .await;
+    }
+    let open = async |role, forwarder: Option<&str>| {
+        let message = SessionRequest {
+            description: Some(engine.clone()),
+            ..Default::default()
+        };
+        let mut request = from("n1", message);
+        let caller = request.extensions_mut().get_mut::<Caller>().unwrap();
+        caller.identity.as_mut().unwrap().role = role;
+        caller.forwarded_by = forwarder.map(str::to_owned);
+        world
+            .dispatcher
+            .session(request)
+            .await
+            .map(drop)
+            .map_err(|it| it.code())
+    };
+    assert_eq!(
+        open(Role::Manager, Some("n2")).await,
+        Err(Code::Unavailable)
+    );
+    assert_eq!(open(Role::Manager, None).await, Ok(()));
+    assert_eq!(open(Role::Manager, Some("m1")).await, Ok(()));
+    assert_eq!(open(Role::Worker, Some("n2")).await, Ok(()));
 }
