@@ -10,6 +10,8 @@ from cluster import Cluster, lines_with
 from host import PROBE, exchange
 from servers import Bed
 from stacks import create_probe
+from test_access import sleepers
+from waiting import wait
 
 TEAM, READER = (f"swarmctl --socket /run/{it}.sock" for it in ["shop", "view"])
 
@@ -34,6 +36,14 @@ def test_a_team_runs_commands_and_copies_files_in_its_stack(cluster: Cluster) ->
     user.run(f"head -c 3000000 /dev/urandom >/run/a; {TEAM} cp /run/a shop_web:/a; {TEAM} cp shop_web:/a /run/b")
     user.run("cmp /run/a /run/b")
     assert lines_with((user.directory / "swarmd.log").read_text(), "EnterTask", "exec sh", "stack=shop")
+
+
+def test_a_lost_client_of_a_team_leaves_no_process(cluster: Cluster) -> None:
+    user, worker = cluster.nodes
+    user.start("client", f"{TEAM} exec -n shop_web -- sleep 7701")
+    wait("the process", lambda: sleepers(worker) == 1)
+    user.kill("client")
+    wait("its end", lambda: not sleepers(worker))
 
 
 def test_a_team_reaches_a_port_in_its_stack(cluster: Cluster) -> None:
