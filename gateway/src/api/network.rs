@@ -1,5 +1,7 @@
 use std::collections::BTreeMap;
 
+use serde_json::Value;
+
 use super::{Driver, Map, Version};
 use crate::json::object;
 
@@ -71,9 +73,11 @@ object! {
         always "Ingress" ingress: bool,
         always "ConfigFrom" config_from: ConfigFrom,
         always "ConfigOnly" config_only: bool,
-        always "Containers" containers: Option<NoContainers>,
+        always "Containers" containers: Value,
         always "Options" options: Option<Map>,
         always "Labels" labels: Option<Map>,
+        omit "Peers" peers: Value,
+        omit "Services" services: Value,
         omit "Status" status: Option<NetworkStatus>,
     }
 
@@ -92,9 +96,6 @@ object! {
         always "IPsInUse" in_use: u64,
         always "DynamicIPsAvailable" available: u64,
     }
-
-    /// The containers of this node in a network. Lists have none, and the route for one network fills them in.
-    NoContainers {}
 
     /// The addresses of a network.
     Ipam {

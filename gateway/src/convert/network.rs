@@ -54,10 +54,9 @@ pub fn to_json(network: &v1::Network) -> api::NetworkResource {
         ingress: is_ingress(spec),
         config_from: config_from(spec).unwrap_or_default(),
         config_only: false,
-        containers: None,
-        status: None,
         options: driver.and_then(|driver| filled(&driver.options)),
         labels: filled(&spec.annotations().labels),
+        ..Default::default()
     }
 }
 

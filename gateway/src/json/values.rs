@@ -34,6 +34,13 @@ impl Serialize for Hidden {
     }
 }
 
+/// A part of an answer that is passed on as it is. No request has one, so only `null` is read.
+impl Read for serde_json::Value {
+    fn type_name() -> String {
+        "interface {}".to_owned()
+    }
+}
+
 /// Binary data, which is a string in standard base64 in JSON. It can be a secret, so `Debug` shows its length only.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Base64(pub Bytes);

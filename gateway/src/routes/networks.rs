@@ -308,18 +308,14 @@ pub async fn inspect(
         network.status = Some(status(shared.client().await?, &network.id).await?);
     }
     let path = format!("/networks/{}?verbose={}", network.id, query.flag("verbose"));
-    let containers = attached.containers(&network.id);
-    let mut network =
-        serde_json::to_value(network).map_err(|error| Error::untyped(error.to_string()))?;
-    network["Containers"] = containers;
+    network.containers = attached.containers(&network.id);
     // An engine in the swarm knows its own containers, and what the other engines have announced.
     let local = shared.engine.get(&path).await;
-    if let Some(local) = local.filter(|it| it["Scope"] == SWARM) {
-        for part in ["Containers", "Peers", "Services"] {
-            if !local[part].is_null() {
-                network[part] = local[part].clone();
-            }
+    if let Some(mut local) = local.filter(|it| it["Scope"] == SWARM) {
+        if !local["Containers"].is_null() {
+            network.containers = local["Containers"].take();
         }
+        (network.peers, network.services) = (local["Peers"].take(), local["Services"].take());
     }
     Ok(json(StatusCode::OK, &network))
 }
