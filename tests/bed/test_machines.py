@@ -176,6 +176,34 @@ def test_a_machine_is_demoted_promoted_and_removed_by_its_name(bed: Bed) -> None
 
 
 @pytest.mark.slow
+def test_a_service_that_docker_stored_finds_its_data_again_after_a_drain(bed: Bed) -> None:
+    cluster = Cluster(bed, "stock", 2).start()
+    cluster.docker("swarm update --dispatcher-heartbeat 30s")
+    create_probe(cluster, "db", "--constraint node.hostname==node2 --mount src=orders,dst=/data --stop-signal KILL")
+    cluster.tasks("db")[0].run("echo honey >/data/order")
+    cluster.docker("service update -d --constraint-rm node.hostname==node2 db")
+
+    def swarmctl(command: str) -> str:
+        return cluster.manager.run(f"swarmctl {command} 2>&1", check=False)
+
+    add_manager(cluster, cluster.manager)
+    assert "takeover" in swarmctl("volume bind")
+    take_over(cluster)
+    wait("the forecast", lambda: lines_with(swarmctl("node drain --dry-run node2"), "orders", "empty", "volume bind"))
+    swarmctl("node drain node2")
+    wait("another node", lambda: cluster.tasks("db")[0].node is cluster.manager)
+    swarmctl("node activate node2")
+    [warning] = lines_with(swarmctl("volume bind"), "volume use")
+    swarmctl(warning.split("swarmctl ")[1] + " --yes")
+    wait("the data", lambda: cluster.tasks("db")[0].run("cat /data/order") == "honey")
+
+    assert "node2 is a Docker engine" in swarmctl("volume move orders")
+    warning = swarmctl("node drain node2")
+    assert "orders" in warning
+    assert "--move-volumes" not in warning
+
+
+@pytest.mark.slow
 def test_a_takeover_and_the_way_back_keep_tasks_and_their_rights(bed: Bed) -> None:
     cluster = Cluster(bed, "stock", 4).start(managers=3)
     cluster.docker("swarm update --dispatcher-heartbeat 30s")

@@ -100,6 +100,13 @@ pub fn plan_move(
     if from == to {
         return Err(format!("it is on {} already", node_name(snapshot, to)));
     }
+    let source = snapshot.get::<Node>(&from);
+    if source.is_some_and(|it| !is_aware(it) && obstacle(it).is_some()) {
+        return Err(format!(
+            "{} is a Docker engine or has an older swarmd, so its disk cannot be reached",
+            node_name(snapshot, &from)
+        ));
+    }
     let (mut names, mut tasks) = (BTreeSet::from([name.to_owned()]), Vec::<&Arc<Task>>::new());
     let mut waiting = vec![first];
     while let Some(copy) = waiting.pop() {

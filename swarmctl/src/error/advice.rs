@@ -6,7 +6,11 @@ use std::path::PathBuf;
 use skep_client::{Error, convergence::NotConverged};
 
 /// Parts of the managers' messages, and the advice for each.
-const ADVICE: [(&str, &str); 2] = [
+const ADVICE: [(&str, &str); 3] = [
+    (
+        "unknown service skep.",
+        "a Docker engine leads the cluster, and this works only after the takeover: `swarmctl takeover`",
+    ),
     (
         "service needs ingress network",
         "create one with `swarmctl network create --ingress ingress`, or publish the ports of the nodes themselves: \

@@ -83,6 +83,13 @@ pub(super) async fn warn(
     client: &Client,
     node: &Node,
 ) -> Result<(), Error> {
+    let moving = match is_aware(node) {
+        true => format!(
+            ". To move them: swarmctl node drain --move-volumes {}",
+            node_name(node)
+        ),
+        false => String::new(),
+    };
     let (volumes, node) = (binding(client, node).await, node_name(node));
     let names = |is_bound: bool| {
         let names = volumes
@@ -93,7 +100,7 @@ pub(super) async fn warn(
     };
     let bound = names(true).map(|names| {
         format!(
-            "these volumes stay on {node}, with the tasks that are bound to them: {names}. To move them: swarmctl node drain --move-volumes {node}"
+            "these volumes stay on {node}, with the tasks that are bound to them: {names}{moving}"
         )
     });
     let unbound = names(false).map(|names| {
@@ -158,7 +165,20 @@ pub(super) async fn forecast(
     session.print_table(&table)?;
     for copy in &copies.all {
         let users = copy.users.join(", ");
+        let is_earlier = |record: &VolumeRecord| {
+            let mut users = services
+                .iter()
+                .filter(|it| copy.users.contains(&it.spec().annotations().name));
+            users.any(|it| record.earlier_service_ids.contains(&it.id))
+        };
         let fate = match (moves(copy), will_move) {
+            (true, _)
+                if !(will_move && can_send) && copy.record.as_ref().is_some_and(is_earlier) =>
+            {
+                format!(
+                    "stays, and {users} will start empty on another node. To prevent that, first run: swarmctl volume bind"
+                )
+            }
             (true, _) if !can_send => {
                 "cannot move, because its node is a Docker engine or an older swarmd".to_owned()
             }

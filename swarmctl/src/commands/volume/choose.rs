@@ -2,9 +2,9 @@
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
-use skep_proto::skep::{BindLocalVolumesRequest, UseLocalVolumeRequest};
+use skep_proto::skep::{BindLocalVolumesRequest, LocalVolume, UseLocalVolumeRequest};
 
-use super::local::{Consent, Copies};
+use super::local::{Consent, Copies, status};
 use crate::{Error, commands::Session, output::node_name};
 
 /// Makes the copy on a node the one that tasks use, even if it is outdated. The previous copy becomes outdated.
@@ -84,16 +84,29 @@ impl Bind {
         let request = BindLocalVolumesRequest {
             name: self.name.unwrap_or_default(),
         };
-        let bound = session
-            .connect()
-            .await?
-            .local_volumes()
-            .bind_local_volumes(request)
-            .await?;
-        bound
-            .into_inner()
-            .services
-            .iter()
-            .try_for_each(|name| Ok(writeln!(session.io.out, "{name}")?))
+        let client = session.connect().await?;
+        let bound = client.local_volumes().bind_local_volumes(request).await?;
+        let services = bound.into_inner().services;
+        for name in &services {
+            writeln!(session.io.out, "{name}")?;
+        }
+        // A task may have started empty before it was bound.
+        let (copies, mut warnings) = (Copies::read(&client, "", "").await?, Vec::new());
+        let is_bound =
+            |it: &&LocalVolume| it.main && it.users.iter().any(|it| services.contains(it));
+        for used in copies.all.iter().filter(is_bound) {
+            let others = copies.all.iter();
+            for other in others.filter(|it| it.name == used.name && status(it) == "unused") {
+                warnings.push(format!(
+                    "{} now stays with {}. If its data is in {}: swarmctl volume use {} --node {}",
+                    used.users.join(", "),
+                    copies.describe(used),
+                    copies.describe(other),
+                    other.name,
+                    copies.node(&other.node_id),
+                ));
+            }
+        }
+        session.print_warnings(&warnings)
     }
 }
