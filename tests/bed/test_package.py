@@ -1,9 +1,13 @@
 """The package on a server with systemd, control groups of version 2 and AppArmor."""
 
+import json
+
 import pytest
 from cluster import PROBE_IMAGE, Cluster
+from host import PROBE, exchange
 from servers import Bed
 from stacks import create_probe
+from test_task_socket import call
 from waiting import wait
 
 pytestmark = pytest.mark.packaged
@@ -40,6 +44,31 @@ def test_a_service_can_forbid_swap(bed: Bed, runtime: str) -> None:
     options = "--env TASK=web --limit-memory 64m --memory-swap 0 --memory-swappiness 1"
     server.start().manager.run(f"swarmctl service create --detach --name web {options} {PROBE_IMAGE}")
     assert server.tasks("web")[0].run("cat /sys/fs/cgroup/memory.swap.max") == "0"
+
+
+@pytest.mark.parametrize("runtime", ["builtin", "crun"])
+def test_a_task_is_entered_and_measured_and_keeps_its_socket(bed: Bed, runtime: str) -> None:
+    server = Cluster(bed, "package", 1)
+    node = server.manager
+    node.settings["SWARM_RUNTIME"] = runtime
+    create_probe(server.start(), "web", "--limit-memory 64m --mount type=bind,src=/var/run/docker.sock,dst=/api.sock")
+    [web] = server.tasks("web")
+    node.run("systemctl restart swarmd")
+    server.wait_ready()
+    wait("the socket", lambda: isinstance(call(web, "/services"), list))
+
+    facts = "cat /proc/self/attr/current /proc/self/oom_score_adj /sys/fs/cgroup/memory.max /proc/self/cgroup"
+    inherited = wait("a command", lambda: node.run(f"swarmctl exec web -- {facts}"))
+    assert inherited.splitlines() == ["skep-default (enforce)", "0", str(64 << 20), "0::/"]
+    node.run("echo honey >/run/in; swarmctl cp /run/in web:/order; swarmctl cp web:/order /run/out")
+    assert node.run("cat /run/out") == "honey"
+    node.start("forward", f"swarmctl port-forward web 7000:{PROBE}")
+    with wait("the port", lambda: node.connect("127.0.0.1", 7000)) as connection:
+        assert exchange(connection, 1000) == (web.id, "127.0.0.1")
+
+    used = json.loads(node.run("swarmctl stats --format json web"))
+    assert used["memoryLimit"] == 64 << 20
+    assert 1 << 20 < used["memory"] < 64 << 20
 
 
 def test_a_volume_can_be_on_a_server_for_nfs(server: Cluster) -> None:
