@@ -10,6 +10,7 @@ pub mod constraint;
 pub mod docker_socket;
 pub mod executor;
 pub mod features;
+pub mod forms;
 pub mod host_access;
 pub mod image;
 pub mod labels;

@@ -1,9 +1,10 @@
 //! Comparison of a task with the spec of its service.
 
 use skep_model::constraint;
+use skep_model::forms::canonical;
 use skep_proto::v1::{EndpointSpec, Node, Service, Task, TaskSpec, TaskState, task_spec::Runtime};
 
-use crate::{facts::state, forms::canonical};
+use crate::facts::state;
 
 /// Whether the task must be replaced to match the spec of its service. `node` is the task's node.
 pub fn is_dirty(service: &Service, task: &Task, node: Option<&Node>) -> bool {

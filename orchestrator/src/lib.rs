@@ -25,7 +25,6 @@ mod enforcer;
 mod facts;
 pub mod features;
 pub mod forecast;
-pub mod forms;
 pub mod heartbeat;
 pub mod ids;
 pub mod live_move;

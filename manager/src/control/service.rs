@@ -10,13 +10,12 @@ use std::sync::Arc;
 use skep_model::{
     docker_socket,
     features::{DOCKER_SOCKET, HOST_ACCESS, MODES, NULL_OPTIONS, lacks},
-    host_access,
+    forms, host_access,
     service::{is_job, service_networks},
     validate,
 };
 use skep_orchestrator::{
     features::managers_without,
-    forms,
     networks::conflicts::{self, Hosts},
 };
 use skep_proto::{id, v1::*, warnings};

@@ -80,7 +80,7 @@ pub fn as_engines_store(task: &mut TaskSpec, has_old_nodes: impl Fn() -> bool) {
 }
 
 /// Returns the form that all specs with the same meaning have in common.
-pub(crate) fn canonical(task: &TaskSpec) -> TaskSpec {
+pub fn canonical(task: &TaskSpec) -> TaskSpec {
     let mut task = task.clone();
     fill_task(&mut task);
     if let Some(restart) = &mut task.restart {
