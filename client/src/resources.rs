@@ -15,8 +15,34 @@ use crate::{Client, Error};
 /// # Errors
 /// Also fails if one of them has a newer version than this program knows.
 pub async fn list<K: Kind>(client: &Client) -> Result<Vec<(String, K)>, Error> {
+    list_matching(client, Filters::default()).await
+}
+
+/// As [`list`], for the objects that belong to a stack.
+///
+/// # Errors
+/// The same as for [`list`].
+pub async fn list_of_stack<K: Kind>(
+    client: &Client,
+    stack: &str,
+) -> Result<Vec<(String, K)>, Error> {
+    let labels = [(STACK.to_owned(), stack.to_owned())].into();
+    list_matching(
+        client,
+        Filters {
+            labels,
+            ..Default::default()
+        },
+    )
+    .await
+}
+
+async fn list_matching<K: Kind>(
+    client: &Client,
+    filters: Filters,
+) -> Result<Vec<(String, K)>, Error> {
     let (mut all, prefix) = (Vec::new(), resource::name::<K>(""));
-    for found in find::<K>(client, Vec::new()).await? {
+    for found in find::<K>(client, filters).await? {
         let name = &found.annotations().name;
         let name = name.strip_prefix(&prefix).unwrap_or(name).to_owned();
         all.push((name, resource::read(&found).map_err(unusable)?));
@@ -36,11 +62,30 @@ pub async fn change<K: Kind>(
     stack: Option<&str>,
     change: impl FnOnce(&mut K),
 ) -> Result<K, Error> {
+    let always = |value: &mut K| {
+        change(value);
+        true
+    };
+    change_if(client, name, stack, always).await
+}
+
+/// As [`change`], but writes nothing if `change` returns `false`.
+///
+/// # Errors
+/// The same as for [`change`].
+pub async fn change_if<K: Kind>(
+    client: &Client,
+    name: &str,
+    stack: Option<&str>,
+    change: impl FnOnce(&mut K) -> bool,
+) -> Result<K, Error> {
     let (name, mut control) = (resource::name::<K>(name), client.control());
-    let found = find::<K>(client, vec![name.clone()]).await?.pop();
+    let found = find::<K>(client, by_name(name.clone())).await?.pop();
     let value = found.as_ref().map(resource::read_whole).transpose();
     let mut value = value.map_err(unusable)?.unwrap_or_default();
-    change(&mut value);
+    if !change(&mut value) {
+        return Ok(value);
+    }
     let payload = Some(resource::payload(&value));
     if let Some(found) = found {
         let request = UpdateResourceRequest {
@@ -83,7 +128,7 @@ pub async fn change<K: Kind>(
 /// # Errors
 /// [`Error::Disconnected`] and [`Error::Refused`]
 pub async fn remove<K: Kind>(client: &Client, name: &str) -> Result<(), Error> {
-    for found in find::<K>(client, vec![resource::name::<K>(name)]).await? {
+    for found in find::<K>(client, by_name(resource::name::<K>(name))).await? {
         let request = RemoveResourceRequest {
             resource_id: found.id,
         };
@@ -92,11 +137,17 @@ pub async fn remove<K: Kind>(client: &Client, name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-async fn find<K: Kind>(client: &Client, names: Vec<String>) -> Result<Vec<Resource>, Error> {
-    let filters = Some(Filters {
-        names,
-        kind: K::NAME.to_owned(),
+fn by_name(name: String) -> Filters {
+    Filters {
+        names: vec![name],
         ..Default::default()
+    }
+}
+
+async fn find<K: Kind>(client: &Client, filters: Filters) -> Result<Vec<Resource>, Error> {
+    let filters = Some(Filters {
+        kind: K::NAME.to_owned(),
+        ..filters
     });
     let found = client
         .control()

@@ -24,6 +24,7 @@ pub mod resource;
 pub mod rotation;
 pub mod service;
 pub mod signal;
+pub mod stack;
 pub mod task;
 pub mod team;
 pub mod template;

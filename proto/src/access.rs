@@ -7,7 +7,10 @@
 
 use std::sync::LazyLock;
 
-use crate::v1::*;
+use crate::{
+    skep::{StackRevision, StackService, StackSpec},
+    v1::*,
+};
 
 macro_rules! never_absent {
     ($($message:ident { $($field:ident: $ty:ident / $field_mut:ident),* $(,)? },)*) => {$(
@@ -24,6 +27,11 @@ macro_rules! never_absent {
             }
         )*}
     )*};
+}
+
+never_absent! {
+    StackRevision { spec: StackSpec / spec_mut },
+    StackService { spec: ServiceSpec / spec_mut },
 }
 
 never_absent! {

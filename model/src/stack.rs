@@ -1,0 +1,21 @@
+//! The records of stacks.
+
+use skep_proto::skep::{StackLock, StackRevision};
+
+use crate::resource::Kind;
+
+impl Kind for StackRevision {
+    const NAME: &'static str = "skep.revision";
+    const VERSION: u32 = 1;
+}
+
+impl Kind for StackLock {
+    const NAME: &'static str = "skep.stack-lock";
+    const VERSION: u32 = 1;
+}
+
+/// Docker's label of a service with the image as the stack file names it.
+pub const IMAGE: &str = "com.docker.stack.image";
+
+/// The label of the secrets and configs that a deploy has created. A later deploy may remove them.
+pub const DEPLOYED: &str = "skep.deployed";
