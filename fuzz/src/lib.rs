@@ -22,6 +22,7 @@
     reason = "the valid inputs are built from valid data"
 )]
 
+mod compose;
 mod control;
 mod dispatcher;
 mod dns;

@@ -14,8 +14,8 @@ use skep_security::{Credentials, Identity, JoinToken, Role, RootCa, UnlockKey};
 use skep_store::{Entry, Store};
 
 use crate::{
-    Target, control, dispatcher, dns, engine, gateway, gossip, images, logs, replica, requests,
-    seeds, socket,
+    Target, compose, control, dispatcher, dns, engine, gateway, gossip, images, logs, replica,
+    requests, seeds, socket,
 };
 
 /// All targets.
@@ -46,6 +46,7 @@ pub const TARGETS: &[Target] = &[
     ),
     target("web_request", requests::web, requests::web_seeds),
     target("checkpoint", checkpoint, checkpoints),
+    target("compose_file", compose::run, compose::seeds),
     target("dns_query", dns::run, dns::seeds),
     target("gossip", gossip::run, gossip::seeds),
     target("image_layer", images::layer, images::layers),

@@ -1,0 +1,96 @@
+//! Reads files of variables: `.env`, `env_file` and `label_file`.
+
+use std::path::Path;
+
+use crate::{
+    context::Context,
+    problem::{Place, Result},
+    variables::{Variables, expand},
+};
+
+/// A file of variables.
+pub(crate) struct Source<'a> {
+    pub path: &'a Path,
+    pub named_at: &'a Place,
+    /// Whether quotes and dollar signs are part of the values, as for `docker run --env-file`.
+    pub is_raw: bool,
+}
+
+/// Adds the variables of a file to `found`. A value can use those of `outer`, and else earlier ones.
+pub(crate) fn read(
+    source: &Source<'_>,
+    outer: &[&Variables],
+    found: &mut Variables,
+    context: &mut Context<'_>,
+) -> Result<()> {
+    let (text, file) = context.read_text(source.path, source.named_at)?;
+    let (mut rest, mut place) = (text.as_str(), file.at(1));
+    while !rest.is_empty() {
+        let (line, mut next) = rest.split_once('\n').unwrap_or((rest, ""));
+        let statement = line.trim_start();
+        let exported = statement
+            .strip_prefix("export")
+            .filter(|it| it.starts_with([' ', '\t']));
+        let statement = exported.unwrap_or(statement);
+        if !statement.is_empty() && !statement.starts_with('#') {
+            let (name, value) =
+                statement.split_at(statement.find(['=', ':']).unwrap_or(statement.len()));
+            let name = name.trim();
+            if name.is_empty()
+                || !name
+                    .chars()
+                    .all(|it| it.is_alphanumeric() || "_.-[]".contains(it))
+            {
+                // The line is not repeated, because it may be a part of a password.
+                return Err(place
+                    .problem("expected NAME=VALUE; a name has no spaces or special characters"));
+            }
+            let sources = [outer, &[found]].concat();
+            let value = match value.get(1..) {
+                None => outer.iter().find_map(|it| it.get(name)).cloned(),
+                Some(value) if source.is_raw => Some(value.to_owned()),
+                Some(value) if value.trim_start().starts_with(['"', '\'']) => {
+                    let start = &rest[line.len() - value.trim_start().len()..];
+                    let unclosed =
+                        || place.problem(format!("the value of {name} has no closing quote"));
+                    let (value, after) = quoted(start).ok_or_else(unclosed)?;
+                    next = after;
+                    Some(match start.starts_with('"') {
+                        true => expand(&value, &sources, &place, context)?,
+                        false => value,
+                    })
+                }
+                Some(value) => {
+                    let value = value.trim_start();
+                    let value = value.split_once(" #").map_or(value, |it| it.0);
+                    Some(expand(value.trim_end(), &sources, &place, context)?)
+                }
+            };
+            found.extend(value.map(|value| (name.to_owned(), value)));
+        }
+        place.line += rest[..rest.len() - next.len()].matches('\n').count();
+        rest = next;
+    }
+    Ok(())
+}
+
+/// Returns the value in the quotes at the start of `text`, and what follows it.
+fn quoted(text: &str) -> Option<(String, &str)> {
+    let mut chars = text.chars();
+    let (quote, mut value) = (chars.next()?, String::new());
+    loop {
+        match chars.next()? {
+            end if end == quote => return Some((value, chars.as_str())),
+            '\\' => match (quote, chars.next()?) {
+                (_, escaped) if escaped == quote => value.push(quote),
+                ('"', 'n') => value.push('\n'),
+                ('"', 'r') => value.push('\r'),
+                ('"', 't') => value.push('\t'),
+                ('"', '\\') => value.push('\\'),
+                ('"', '$') => value.push_str("$$"),
+                (_, other) => value.extend(['\\', other]),
+            },
+            other => value.push(other),
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Reads Compose files, and converts them to the specs of a stack.
+//!
+//! [`Project::load`] parses each file into a tree with lines, replaces variables, and brings all values into their long
+//! forms. Then it merges the trees. One table, in `schema.rs`, describes every key for checking, merging and writing.
+//! [`Project::stack`] converts the result.
+//!
+//! - This crate does no I/O. The caller provides the [`Files`] and the variables.
+//! - Each error and each warning has a file and a line.
+//! - No key is ignored. The conversion marks the keys that it uses, and reports all others.
+//! - All steps share one limit for memory, so that no small file can expand without bounds.
+
+mod complete;
+mod context;
+mod convert;
+mod dotenv;
+mod files;
+mod json;
+mod load;
+mod merge;
+mod problem;
+mod project;
+mod scalar;
+mod schema;
+mod shape;
+mod short;
+mod tree;
+mod variables;
+mod yaml;
+
+pub use convert::{Payload, Stack};
+pub use files::{Entry, Files};
+pub use problem::{Place, Problem};
+pub use project::{Options, Project};
+pub use variables::Variables;

@@ -1,0 +1,190 @@
+//! A Compose project: its files, its name and its tree.
+
+use std::path::PathBuf;
+
+use skep_model::validate;
+
+use crate::{
+    complete,
+    context::{Context, Scope},
+    files::{self, Files},
+    json, load,
+    problem::{Place, Problem, Result},
+    tree::Node,
+    variables::{Variables, expand},
+};
+
+/// The files that are looked for, in this order. Each can have a file `….override.…` beside it.
+const DEFAULT_FILES: [&str; 4] = [
+    "compose.yaml",
+    "compose.yml",
+    "docker-compose.yml",
+    "docker-compose.yaml",
+];
+
+const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
+
+/// The user's choices. The `COMPOSE_…` variables apply to those that are empty.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// The absolute path of the working directory.
+    pub directory: PathBuf,
+    /// The variables of the shell.
+    pub variables: Variables,
+    /// The Compose files. Later ones change earlier ones.
+    pub files: Vec<PathBuf>,
+    /// The files that replace `.env`.
+    pub env_files: Vec<PathBuf>,
+    /// The name of the stack.
+    pub name: Option<String>,
+    /// The active profiles. `*` stands for all.
+    pub profiles: Vec<String>,
+}
+
+/// The files of an application, merged and checked.
+#[derive(Debug)]
+pub struct Project {
+    /// The name of the stack.
+    pub name: String,
+    /// The names of the Compose files, for people.
+    pub files: Vec<String>,
+    /// The services whose profiles are not active.
+    pub inactive: Vec<String>,
+    /// What the user has probably not meant.
+    pub warnings: Vec<Problem>,
+    pub(crate) tree: Node,
+    pub(crate) variables: Variables,
+    pub(crate) working_directory: PathBuf,
+    /// The directory at which relative paths start.
+    pub(crate) directory: PathBuf,
+}
+
+impl Project {
+    /// Reads a project.
+    ///
+    /// # Errors
+    /// Returns the first mistake.
+    pub fn load(options: &Options, files: &dyn Files) -> Result<Self> {
+        let (context, nowhere) = (
+            &mut Context::new(files, &options.directory),
+            Place::default(),
+        );
+        let absolute = |paths: &[PathBuf]| -> Vec<_> {
+            paths
+                .iter()
+                .map(|it| files::join(&options.directory, it))
+                .collect()
+        };
+        let env_files = absolute(&options.env_files);
+        let mut paths = absolute(&options.files);
+        if paths.is_empty() {
+            let variables = load::variables(
+                &options.variables,
+                &env_files,
+                &options.directory,
+                &nowhere,
+                context,
+            )?;
+            paths = match variables.get("COMPOSE_FILE").filter(|it| !it.is_empty()) {
+                Some(list) => absolute(&list.split(':').map(PathBuf::from).collect::<Vec<_>>()),
+                None => default_files(options, context)?,
+            };
+        }
+        // A pipe has no directory of its own.
+        let first = paths.first().filter(|it| !it.starts_with("/dev"));
+        let directory = first.map_or_else(|| options.directory.clone(), |it| files::join(it, ".."));
+        let mut variables = load::variables(
+            &options.variables,
+            &env_files,
+            &directory,
+            &nowhere,
+            context,
+        )?;
+        if options.files.is_empty() && directory != options.directory {
+            // `.env` of the working directory has named these files, so it applies too.
+            variables.extend(load::variables(
+                &options.variables,
+                &env_files,
+                &options.directory,
+                &nowhere,
+                context,
+            )?);
+        }
+        let documents = load::parse(&paths, &nowhere, context)?;
+        let name = match (
+            &options.name,
+            variables.get(PROJECT_NAME),
+            documents.iter().rev().find_map(|it| it.get("name")),
+        ) {
+            (Some(name), ..) => name.clone(),
+            (_, Some(name), _) if !name.is_empty() => name.clone(),
+            (.., Some(name)) => simplified(&expand(
+                name.as_str().unwrap_or_default(),
+                &[&variables],
+                &name.place,
+                context,
+            )?),
+            _ => simplified(&directory.file_name().unwrap_or_default().to_string_lossy()),
+        };
+        if validate::name::dns(&name).is_err() {
+            let text = format!(
+                "{name:?} cannot be the name of a stack; choose one of letters, digits, `-` and `_` with --name"
+            );
+            return Err(nowhere.problem(text));
+        }
+        variables.insert(PROJECT_NAME.to_owned(), name.clone());
+        let scope = Scope {
+            directory,
+            variables: &variables,
+        };
+        let mut tree = load::combine(documents, &scope, &paths, context)?;
+        let profiles: Vec<_> = match variables.get("COMPOSE_PROFILES") {
+            Some(list) if options.profiles.is_empty() => list.split(',').map(str::trim).collect(),
+            _ => options.profiles.iter().map(String::as_str).collect(),
+        };
+        let inactive = complete::complete(&mut tree, &name, &profiles, &scope, context)?;
+        Ok(Self {
+            name,
+            files: paths.iter().map(|it| context.name(it)).collect(),
+            inactive,
+            warnings: std::mem::take(&mut context.warnings).into_iter().collect(),
+            tree,
+            directory: scope.directory,
+            working_directory: options.directory.clone(),
+            variables,
+        })
+    }
+
+    /// Returns the project as one Compose file, in the form of `docker compose config --format json`.
+    pub fn to_json(&self) -> serde_json::Value {
+        json::project(&self.tree)
+    }
+
+    /// Returns the project as one Compose file.
+    pub fn to_yaml(&self) -> String {
+        json::yaml(&self.to_json())
+    }
+}
+
+fn default_files(options: &Options, context: &Context<'_>) -> Result<Vec<PathBuf>> {
+    let find = |names: &[String]| {
+        names
+            .iter()
+            .map(|it| options.directory.join(it))
+            .find(|it| context.exists(it))
+    };
+    let Some(main) = find(&DEFAULT_FILES.map(String::from)) else {
+        let text =
+            "this directory has no compose.yaml or docker-compose.yml; name the file with -f";
+        return Err(Place::default().problem(text));
+    };
+    let changes = find(&DEFAULT_FILES.map(|it| it.replace('.', ".override.")));
+    Ok([main].into_iter().chain(changes).collect())
+}
+
+/// Returns the characters of `name` that Compose keeps in the name of a project.
+fn simplified(name: &str) -> String {
+    let mut name = name.to_ascii_lowercase();
+    name.retain(|it| it.is_ascii_alphanumeric() || "-_".contains(it));
+    name.trim_matches(['-', '_']).to_owned()
+}

@@ -1,0 +1,3 @@
+services:
+  second:
+    user: changed

@@ -1,0 +1,4 @@
+services:
+  second:
+    image: second:$OWN
+    volumes: [./here:/here]

@@ -1,0 +1,8 @@
+services:
+  root:
+    build: ./source
+    env_file: common.env
+    ports: ["70:70"]
+  web:
+    extends: {service: root}
+    volumes: [../shared:/shared]
