@@ -23,6 +23,7 @@ use crate::{
         node::NodeCommand,
         secret::SecretCommand,
         service::ServiceCommand,
+        stack::{Deploy, StackCommand},
         stats::Stats,
         takeover::Takeover,
         task::TaskCommand,
@@ -38,11 +39,12 @@ const AFTER_HELP: &str = "\
 First steps:
   swarmd                                  # on the first machine: creates a cluster
   swarmctl cluster join-token worker      # shows the command that adds a machine
+  swarmctl deploy                         # runs the compose.yaml of this directory
   swarmctl service create --name web --replicas 2 nginx
   swarmctl service ps web                 # where its tasks run, and what they wait for
   swarmctl service logs web
   swarmctl exec web -- sh
-Stack files: `docker stack deploy`, with DOCKER_HOST=unix:///var/run/swarmd-docker.sock
+The docker command works too, with DOCKER_HOST=unix:///var/run/swarmd-docker.sock
 
 Exit codes:
   0    done
@@ -120,6 +122,11 @@ impl Cli {
 /// The kinds of objects.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Run the application of a Compose file, or update it
+    Deploy(Deploy),
+    /// Manage stacks: the services of one Compose file
+    #[command(subcommand, arg_required_else_help = true)]
+    Stack(StackCommand),
     /// Manage services: programs that the cluster keeps running
     #[command(subcommand, arg_required_else_help = true, alias = "svc")]
     Service(ServiceCommand),
@@ -215,7 +222,7 @@ mod tests {
         for (line, hint) in [
             ("swarmctl ps", "swarmctl task ls"),
             ("swarmctl swarm init", "`swarmd`"),
-            ("swarmctl stack deploy", "DOCKER_HOST"),
+            ("swarmctl compose up", "swarmctl deploy"),
         ] {
             let error = Cli::read(line.split(' ').map(OsString::from)).unwrap_err();
             assert!(error.to_string().contains(hint), "{error}");

@@ -20,6 +20,7 @@ pub(crate) mod secret;
 pub(crate) mod service;
 mod session;
 mod show;
+pub(crate) mod stack;
 pub(crate) mod stats;
 pub(crate) mod takeover;
 pub(crate) mod task;
@@ -44,6 +45,8 @@ pub(crate) async fn run(cli: Cli, io: &mut Io) -> Result<(), Error> {
     let mut session = Session::new(manager, format, io);
     match command {
         Command::Service(command) => Box::pin(command.run(&mut session)).await,
+        Command::Deploy(command) => Box::pin(command.run(&mut session)).await,
+        Command::Stack(command) => Box::pin(command.run(&mut session)).await,
         Command::Node(command) => command.run(&mut session).await,
         Command::Network(command) => command.run(&mut session).await,
         Command::Completion(command) => command.run(&mut session),

@@ -49,6 +49,12 @@ pub enum Error {
         /// The last known progress.
         seen: String,
     },
+    /// The files or the cluster do not allow a change of a stack.
+    #[error("{0}")]
+    Stack(String),
+    /// A service of a stack did not start. The text says why, and what has not been changed.
+    #[error("{0}")]
+    Rollout(String),
     /// Another client changed the root CA during the rotation that this command waits for.
     #[error("the root CA was changed again, or the rotation was aborted, by somebody else")]
     RotationReplaced,
@@ -103,9 +109,10 @@ impl Error {
                     Exit::Failed
                 }
             }
-            Self::NotConverged { .. } | Self::Timeout { .. } | Self::RotationReplaced => {
-                Exit::NotConverged
-            }
+            Self::NotConverged { .. }
+            | Self::Timeout { .. }
+            | Self::Rollout(_)
+            | Self::RotationReplaced => Exit::NotConverged,
             Self::Usage(_) => Exit::Usage,
             Self::Several { exit, .. } => *exit,
             Self::Unhealthy { is_critical: false } => Exit::Warnings,
@@ -115,6 +122,7 @@ impl Error {
             // The reader stopped reading, as in `swarmctl ... | head`.
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Ok,
             Self::Contexts(_)
+            | Self::Stack(_)
             | Self::Json(_)
             | Self::Output(_)
             | Self::Input(_)

@@ -30,10 +30,7 @@ const HINTS: [(&str, &str); 12] = [
         "`swarmctl cluster join-token worker`, on a manager, prints the command",
     ),
     ("leave", "use `swarmd leave`, on the node itself"),
-    (
-        "stack",
-        "use `docker stack`, with DOCKER_HOST=unix:///var/run/swarmd-docker.sock",
-    ),
+    ("compose", "use `swarmctl deploy` and `swarmctl stack`"),
 ];
 
 /// Options that must come before the subcommand, because some subcommands have options with the same names.

@@ -39,6 +39,17 @@ impl Logs {
         read::read(session, &client, selector, &self.options).await
     }
 
+    /// Shows the logs of all services of a stack.
+    pub(crate) async fn of_stack(self, session: &mut Session<'_>) -> Result<(), Error> {
+        let client = session.connect().await?;
+        let services = super::stack::services(&client, &self.name).await?;
+        let selector = LogSelector {
+            service_ids: services.into_iter().map(|it| it.id).collect(),
+            ..Default::default()
+        };
+        read::read(session, &client, selector, &self.options).await
+    }
+
     /// Shows the log of a task.
     pub(crate) async fn of_task(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;

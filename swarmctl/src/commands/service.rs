@@ -15,6 +15,7 @@ use clap::Subcommand;
 
 use super::{Session, logs::Logs};
 use crate::Error;
+pub(crate) use ps::Ps;
 pub(crate) use update::update;
 pub(crate) use wait::WaitFlags;
 

@@ -22,6 +22,10 @@ pub(crate) struct Ps {
 }
 
 impl Ps {
+    pub(crate) fn new(list: ListFlags, services: Vec<String>) -> Self {
+        Self { list, services }
+    }
+
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         self.list.check(&task::FILTERS)?;
         let client = session.connect().await?;

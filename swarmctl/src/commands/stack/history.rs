@@ -1,0 +1,198 @@
+//! The revisions of a stack, and `swarmctl stack history`.
+
+use std::time::SystemTime;
+
+use clap::Args;
+use skep_client::{Client, resources};
+use skep_proto::skep::{StackRevision, StackService, stack_revision::Outcome};
+
+use super::{
+    lock,
+    plan::Plan,
+    state::{self, State},
+};
+use crate::{
+    Error,
+    commands::Session,
+    output::{Described, Format, Table, ago},
+};
+
+/// The number of revisions that a stack keeps.
+const KEPT: usize = 10;
+
+impl Described for StackRevision {
+    const NAME: &'static str = "skep.v1.StackRevision";
+}
+
+/// Lists the last deploys of a stack, the newest first.
+#[derive(Debug, Args)]
+pub(crate) struct History {
+    /// Name of the stack
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    stack: String,
+}
+
+impl History {
+    pub(super) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
+        let client = session.connect().await?;
+        let mut history = state::history(&client, &self.stack).await?;
+        if history.is_empty() {
+            state::services(&client, &self.stack).await?;
+        }
+        history.reverse();
+        if session.format == Format::Json {
+            return session.print_lines(&history);
+        }
+        let mut table = Table::new(["REVISION", "DEPLOYED", "BY", "RESULT", "CHANGES"]);
+        for (index, revision) in history.iter().enumerate() {
+            let [time, outcome] = summary(revision);
+            let changes = changes(revision, history.get(index + 1));
+            table.row([
+                revision.number.to_string(),
+                time,
+                revision.user.clone(),
+                outcome,
+                changes,
+            ]);
+        }
+        session.print_table(&table)
+    }
+}
+
+/// Returns the time and the result for people.
+pub(super) fn summary(revision: &StackRevision) -> [String; 2] {
+    let time = revision
+        .time
+        .as_ref()
+        .and_then(|it| ago(it, jiff::Timestamp::now()));
+    [
+        time.unwrap_or_default(),
+        revision.outcome().as_str_name().to_lowercase(),
+    ]
+}
+
+/// Names the services that differ from those of the revision before.
+fn changes(revision: &StackRevision, before: Option<&StackRevision>) -> String {
+    if revision.rollback_to != 0 {
+        return format!("rollback to {}", revision.rollback_to);
+    }
+    let (new, old) = (
+        &revision.spec().services[..],
+        before.map_or(&[][..], |it| &it.spec().services),
+    );
+    let only_in = |one: &[StackService], other: &[StackService]| -> Vec<String> {
+        let changed = one
+            .iter()
+            .filter(|it| !other.iter().any(|same| same.spec == it.spec));
+        changed
+            .map(|it| it.spec().annotations().name.clone())
+            .collect()
+    };
+    let mut names = [only_in(new, old), only_in(old, new)].concat();
+    names.sort();
+    names.dedup();
+    names.join(", ")
+}
+
+/// Returns the record of a deploy. One that repeats the last deploy takes its place.
+pub(super) fn next(state: &State, plan: &Plan, rollback_to: u64) -> StackRevision {
+    let last = state.history.last();
+    let repeated = last.filter(|it| {
+        *it.spec() == plan.record && (it.outcome() != Outcome::Done || plan.changes_nothing())
+    });
+    StackRevision {
+        number: repeated.map_or_else(
+            || last.map_or(0, |it| it.number).saturating_add(1),
+            |it| it.number,
+        ),
+        time: Some(SystemTime::now().into()),
+        user: lock::user(),
+        outcome: Outcome::Unfinished.into(),
+        rollback_to,
+        spec: Some(plan.record.clone()),
+    }
+}
+
+/// Returns the revision to which a rollback returns.
+pub(super) fn earlier(state: &State, number: Option<u64>) -> Result<&StackRevision, Error> {
+    let (stack, last) = (&state.stack, state.history.last());
+    if last.is_none() && state.own_services().next().is_none() {
+        return Err(state::unknown(stack));
+    }
+    let is_wanted = |it: &&StackRevision| match (number, last) {
+        (Some(number), _) => it.number == number,
+        // A repeated rollback continues an interrupted one.
+        (_, Some(last)) if last.rollback_to != 0 && last.outcome() == Outcome::Unfinished => {
+            it.number == last.rollback_to
+        }
+        (_, Some(last)) if !has_succeeded(last) => has_succeeded(it),
+        _ => has_succeeded(it) && last.is_some_and(|last| last.spec != it.spec),
+    };
+    state.history.iter().rfind(is_wanted).ok_or_else(|| {
+        let wanted = number.map_or("earlier revision that has succeeded".to_owned(), |it| format!("revision {it}"));
+        Error::Stack(format!("{stack} has no {wanted}; `swarmctl stack history {stack}` lists those of `swarmctl deploy`"))
+    })
+}
+
+fn has_succeeded(revision: &StackRevision) -> bool {
+    matches!(revision.outcome(), Outcome::Done | Outcome::Detached)
+}
+
+/// Takes the revisions that are too old out of `history`. The last one that is known to work always stays.
+pub(super) fn take_old(history: &mut Vec<StackRevision>) -> Vec<StackRevision> {
+    let good = history
+        .iter()
+        .rfind(|it| it.outcome() == Outcome::Done)
+        .map(|it| it.number);
+    let old = ..history.len().saturating_sub(KEPT);
+    history
+        .extract_if(old, |it| Some(it.number) != good)
+        .collect()
+}
+
+pub(super) async fn write(
+    client: &Client,
+    stack: &str,
+    revision: &StackRevision,
+) -> Result<(), Error> {
+    let name = format!("{stack}/{}", revision.number);
+    resources::change(client, &name, Some(stack), |it| revision.clone_into(it)).await?;
+    Ok(())
+}
+
+pub(super) async fn remove(
+    client: &Client,
+    stack: &str,
+    revision: &StackRevision,
+) -> Result<(), Error> {
+    Ok(resources::remove::<StackRevision>(client, &format!("{stack}/{}", revision.number)).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_failed_deploys_do_not_push_out_the_last_good_one() {
+        let revision = |number| {
+            let outcome = if number <= 2 {
+                Outcome::Done
+            } else {
+                Outcome::Failed
+            };
+            StackRevision {
+                number,
+                outcome: outcome.into(),
+                ..Default::default()
+            }
+        };
+        let mut history: Vec<_> = (1..=14).map(revision).collect();
+        let old: Vec<_> = take_old(&mut history).iter().map(|it| it.number).collect();
+        assert_eq!(old, [1, 3, 4]);
+        let state = State {
+            history,
+            ..Default::default()
+        };
+        assert_eq!(earlier(&state, None).unwrap().number, 2);
+    }
+}

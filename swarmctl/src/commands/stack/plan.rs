@@ -1,0 +1,340 @@
+//! Decides what a deploy changes. This module does no I/O.
+
+use std::{collections::BTreeMap, mem::discriminant};
+
+use skep_compose::Payload;
+use skep_model::service::{container, is_job};
+use skep_proto::{
+    skep::{StackDependency, StackService, StackSpec},
+    v1::{
+        NetworkSpec, Service, ServiceSpec, Task, TaskState, port_config::PublishMode,
+        task_spec::Runtime, update_status::UpdateState,
+    },
+};
+
+use super::{compare, state::State, versions};
+
+/// The user's choices.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Choices {
+    pub prune: bool,
+    pub force: bool,
+    /// An old migration must not run against the new data, so a rollback leaves jobs alone.
+    pub is_rollback: bool,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Action {
+    Create,
+    /// Has the names of the changed settings.
+    Update(Vec<&'static str>),
+    /// The managers cannot change the mode of a service, so it is removed and created.
+    Recreate,
+    Keep,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Step {
+    pub action: Action,
+    /// It has names instead of IDs.
+    pub spec: ServiceSpec,
+    pub stored: Option<Service>,
+    pub dependencies: Vec<StackDependency>,
+}
+
+impl Step {
+    pub(super) fn name(&self) -> &str {
+        &self.spec.annotations().name
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub networks: Vec<NetworkSpec>,
+    pub payloads: Vec<Payload>,
+    pub steps: Vec<Step>,
+    /// The services that `--prune` removes.
+    pub removed: Vec<Service>,
+    /// What the history records.
+    pub record: StackSpec,
+    pub warnings: Vec<String>,
+}
+
+impl Plan {
+    /// # Errors
+    /// Returns each reason why the cluster would refuse a part of the stack.
+    pub(super) fn new(
+        state: &State,
+        wanted: StackSpec,
+        payloads: Vec<Payload>,
+        choices: Choices,
+    ) -> Result<Self, Vec<String>> {
+        let (mut plan, mut errors) = (
+            Self {
+                payloads,
+                ..Default::default()
+            },
+            Vec::new(),
+        );
+        for network in &wanted.networks {
+            match state.network(&network.annotations().name) {
+                None => plan.networks.push(network.clone()),
+                Some(stored) => errors.extend(plan.keep_network(network, stored.spec())),
+            }
+        }
+        let is_wanted = |name: &String| {
+            wanted.inactive.contains(name)
+                || wanted
+                    .services
+                    .iter()
+                    .any(|it| it.spec().annotations().name == *name)
+        };
+        for service in state
+            .own_services()
+            .filter(|it| !is_wanted(&it.spec().annotations().name))
+        {
+            match choices.prune {
+                true => plan.removed.push(service.clone()),
+                false => {
+                    let name = &service.spec().annotations().name;
+                    plan.warnings.push(format!(
+                        "{name} is not a part of this deploy and stays; --prune removes it"
+                    ));
+                }
+            }
+        }
+        plan.record = wanted;
+        let mut services = std::mem::take(&mut plan.record.services);
+        for service in &mut services {
+            if !(choices.is_rollback && is_job(service.spec())) {
+                let step = plan.step(state, service, choices);
+                errors.extend(plan.conflicts(state, &step));
+                plan.steps.push(step);
+            }
+            for spec in service.spec.iter_mut().chain(&mut service.docker_spec) {
+                forget_login(spec);
+            }
+        }
+        plan.record.services = services;
+        errors.extend(plan.port_conflicts(state));
+        errors.sort();
+        errors.dedup();
+        if errors.is_empty() {
+            Ok(plan)
+        } else {
+            Err(errors)
+        }
+    }
+
+    pub(super) fn changes_nothing(&self) -> bool {
+        let is_kept = self.steps.iter().all(|it| it.action == Action::Keep);
+        is_kept && self.networks.is_empty() && self.payloads.is_empty() && self.removed.is_empty()
+    }
+
+    /// A network cannot change. Returns an error if the stored one protects less than the file asks.
+    fn keep_network(&mut self, wanted: &NetworkSpec, stored: &NetworkSpec) -> Option<String> {
+        let options = |it: &NetworkSpec| it.driver_config.clone().unwrap_or_default().options;
+        let subnets = |it: &NetworkSpec| -> Vec<_> {
+            it.ipam
+                .iter()
+                .flat_map(|it| &it.configs)
+                .map(|it| it.subnet.clone())
+                .collect()
+        };
+        let settings = |it: &NetworkSpec| {
+            (
+                it.internal,
+                it.attachable,
+                it.ipv6_enabled,
+                options(it),
+                subnets(it),
+            )
+        };
+        let is_encrypted = |it: &NetworkSpec| options(it).contains_key("encrypted");
+        let name = &wanted.annotations().name;
+        let text = format!(
+            "the network {name} exists with other settings, and they cannot change; give it another `name` in the file"
+        );
+        if (wanted.internal && !stored.internal) || (is_encrypted(wanted) && !is_encrypted(stored))
+        {
+            return Some(text);
+        }
+        self.warnings
+            .extend((settings(wanted) != settings(stored)).then_some(text));
+        None
+    }
+
+    /// Leaves `docker_spec` in `service` only if the service stays in that form.
+    fn step(&mut self, state: &State, service: &mut StackService, choices: Choices) -> Step {
+        let docker_spec = service.docker_spec.take();
+        let wanted = service.spec().clone();
+        let name = &wanted.annotations().name;
+        let stored = state.service(name);
+        let dependencies = service.dependencies.clone();
+        let step = |action, spec| Step {
+            action,
+            spec,
+            stored: stored.cloned(),
+            dependencies,
+        };
+        let Some(stored) = stored else {
+            return step(Action::Create, wanted);
+        };
+        if wanted.mode.as_ref().map(discriminant) != stored.spec().mode.as_ref().map(discriminant) {
+            return step(Action::Recreate, wanted);
+        }
+        let old = compare::by_name(state, stored.spec());
+        if choices.force {
+            let mut spec = wanted;
+            spec.task_mut().force_update = old.task().force_update.wrapping_add(1);
+            if let Some(Runtime::Container(new)) = &mut spec.task_mut().runtime {
+                new.pull_options = new
+                    .pull_options
+                    .take()
+                    .or_else(|| container(old.task())?.pull_options.clone());
+            }
+            return step(Action::Update(vec!["forced"]), spec);
+        }
+        let (spec, changes) = compare::update(&wanted, &old);
+        if changes.is_empty() {
+            return step(
+                if has_failed(state, stored) {
+                    Action::Update(vec!["another attempt"])
+                } else {
+                    Action::Keep
+                },
+                spec,
+            );
+        }
+        if let Some(docker_spec) = docker_spec
+            .filter(|it| may_be_adopted(state, &wanted) && compare::update(it, &old).1.is_empty())
+        {
+            self.warnings.push(format!(
+                "{name} keeps running without the settings that `docker stack deploy` has ignored ({}); its next change or --force applies them",
+                changes.join(", ")
+            ));
+            service.docker_spec = Some(docker_spec);
+            return step(Action::Keep, old);
+        }
+        step(Action::Update(changes), spec)
+    }
+
+    /// Returns the missing objects that a service needs, and the conflict of its name.
+    fn conflicts(&self, state: &State, step: &Step) -> Vec<String> {
+        let (name, mut errors) = (step.name(), Vec::new());
+        let stored = step.stored.as_ref().map(|it| it.spec().annotations());
+        if let Some(other) = stored.filter(|it| !state.owns(it) || it.name != name) {
+            errors.push(format!("a service named {} exists outside of this stack; remove it, or choose another --name", other.name));
+        }
+        for network in step.spec.task().networks.iter().map(|it| &it.target) {
+            if state.network(network).is_none()
+                && !self
+                    .networks
+                    .iter()
+                    .any(|it| it.annotations().name == *network)
+            {
+                errors.push(format!("the external network {network} does not exist; create it with `swarmctl network create {network}`"));
+            }
+        }
+        let stored = [state.payloads(false), state.payloads(true)];
+        for (is_secret, name) in versions::references(&step.spec) {
+            let is_new = self
+                .payloads
+                .iter()
+                .any(|it| it.is_secret == is_secret && it.spec.annotations().name == name);
+            if !is_new
+                && !stored[usize::from(is_secret)]
+                    .iter()
+                    .any(|it| it.1.name == name)
+            {
+                let kind = if is_secret { "secret" } else { "config" };
+                errors.push(format!("the {kind} {name} does not exist; create it with `swarmctl {kind} create {name} FILE`"));
+            }
+        }
+        errors
+    }
+
+    /// Returns the ports that two services would publish after the deploy.
+    fn port_conflicts(&self, state: &State) -> Vec<String> {
+        let is_replaced = |it: &&Service| {
+            self.removed
+                .iter()
+                .chain(self.steps.iter().flat_map(|it| &it.stored))
+                .any(|old| old.id == it.id)
+        };
+        let others = state
+            .services
+            .iter()
+            .filter(|it| !is_replaced(it))
+            .map(|it| (it.spec(), false));
+        let (mut taken, mut errors) = (BTreeMap::new(), Vec::new());
+        for (spec, is_own) in others.chain(self.steps.iter().map(|it| (&it.spec, true))) {
+            let name = &spec.annotations().name;
+            for port in spec
+                .endpoint
+                .iter()
+                .flat_map(|it| &it.ports)
+                .filter(|it| it.published_port != 0)
+            {
+                let is_host = port.publish_mode() == PublishMode::Host;
+                let (other, was_host) = *taken
+                    .entry((port.published_port, port.protocol))
+                    .or_insert((name, is_host));
+                // Services that use the ports of their nodes can run on different ones.
+                if is_own && other != name && !(is_host && was_host) {
+                    errors.push(format!(
+                        "{name} and {other} both publish the port {}; change one of them",
+                        port.published_port
+                    ));
+                }
+            }
+        }
+        errors
+    }
+}
+
+fn forget_login(spec: &mut ServiceSpec) {
+    if let Some(Runtime::Container(container)) = &mut spec.task_mut().runtime {
+        container.pull_options = None;
+    }
+}
+
+/// Whether the last deploy did not know the service, or has adopted it with the same spec. Otherwise, the user has just
+/// added the settings that Docker ignores.
+fn may_be_adopted(state: &State, wanted: &ServiceSpec) -> bool {
+    let mut wanted = wanted.clone();
+    forget_login(&mut wanted);
+    let mut last = state
+        .history
+        .last()
+        .into_iter()
+        .flat_map(|it| &it.spec().services);
+    let last = last.find(|it| it.spec().annotations().name == wanted.annotations().name);
+    last.is_none_or(|it| it.docker_spec.is_some() && *it.spec() == wanted)
+}
+
+/// Whether the managers have given up on the last change of a service, or on the last run of a job.
+fn has_failed(state: &State, service: &Service) -> bool {
+    if !is_job(service.spec()) {
+        let update = service.update_status.as_ref().map(|it| it.state());
+        return matches!(
+            update,
+            Some(UpdateState::Paused | UpdateState::RollbackPaused)
+        );
+    }
+    let run = service
+        .job_status
+        .as_ref()
+        .map_or(0, |it| it.job_iteration().index);
+    let tasks = state.job_tasks.iter().filter(|it| {
+        it.service_id == service.id && it.job_iteration.unwrap_or_default().index == run
+    });
+    let tasks: Vec<_> = tasks.collect();
+    let place = |it: &Task| (it.slot, (it.slot == 0).then(|| it.node_id.clone()));
+    let is_hopeful = |it: &Task| it.status().state() <= TaskState::Complete;
+    tasks.iter().any(|task| {
+        !tasks
+            .iter()
+            .any(|it| place(it) == place(task) && is_hopeful(it))
+    })
+}
