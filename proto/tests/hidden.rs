@@ -24,7 +24,7 @@ const WORDS: [&str; 7] = [
 ];
 
 /// The exceptions: fields with public data, although their name contains one of the words.
-const OPEN: [&str; 10] = [
+const OPEN: [&str; 11] = [
     "docker.swarmkit.v1.AcceptancePolicy.RoleAdmissionPolicy.Secret.alg",
     "docker.swarmkit.v1.ConfigSpec.data",
     "docker.swarmkit.v1.EncryptionKey.subsystem",
@@ -35,6 +35,7 @@ const OPEN: [&str; 10] = [
     "docker.swarmkit.v1.VolumeSecret.key",
     "docker.swarmkit.v1.VolumeSecret.secret",
     "skep.v1.OverlayNode.public_key",
+    "skep.v1.StackLock.token",
 ];
 
 /// The name of a message that contains others with secrets, and a function that decodes it and returns its
