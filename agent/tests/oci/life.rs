@@ -69,13 +69,19 @@ async fn a_container_is_killed_after_its_grace_period() {
         controller.remove().await.unwrap();
 
         let task = bench.task(|_, spec| {
-            spec.command = ["sleep", "1000"].map(str::to_owned).into();
+            let line = "echo ready; exec sleep 1000";
+            spec.command = ["sh", "-c", line].map(str::to_owned).into();
             spec.stop_grace_period = Some(skep_proto::Duration {
                 seconds: 1,
                 nanos: 0,
             });
         });
         let mut controller = bench.started(&task).await;
+        // Until the command runs, the first process is a part of the runtime, which can end at the signal.
+        until("the command runs", async || {
+            bench.logs(&task).await == "ready\n"
+        })
+        .await;
         let before = Instant::now();
         controller.shutdown().await.unwrap();
         assert!(before.elapsed().as_millis() >= 1000, "killed too early");

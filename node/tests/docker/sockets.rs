@@ -244,9 +244,9 @@ async fn swarmctl_on_a_team_socket_cannot_widen_its_rights_and_sees_no_login() {
     let socket = dir.path().join("team.sock");
     let option = format!("{},stack=shop", socket.display());
     let daemon = Daemon::start(&dir.path().join("one"), &["--docker-socket", &option]).await;
-    let operator = Client::connect(&dir.path().join("one/swarmd.sock"))
-        .await
-        .unwrap();
+    // The Docker socket opens before the control socket.
+    let control = dir.path().join("one/swarmd.sock");
+    let operator = eventually("the manager", async || Client::connect(&control).await.ok()).await;
     for stack in ["shop", "bank"] {
         let mut spec = ServiceSpec {
             mode: Some(Mode::Replicated(ReplicatedService { replicas: 1 })),
