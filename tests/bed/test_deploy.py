@@ -83,7 +83,7 @@ def test_the_shop_of_docker_is_adopted_without_a_restart_and_then_updated_withou
     cluster.manager.run(f"mkdir -p /run/projects; cp -r {Shop.file.parent} {project.directory}")
     shop.call(cluster.manager, "/orders", "honey")
     tasks, versions = project.tasks(), project.versions()
-    assert len(lines_with(project.run("deploy"), "keep")) == 4
+    assert len(lines_with(project.run("deploy"), "keep +service")) == 4
     assert "shop is up to date" in project.run("deploy")
     assert (project.tasks(), project.versions()) == (tasks, versions)
 
@@ -205,7 +205,7 @@ def test_the_log_is_printed_and_the_exit_code_fails_also_after_a_rollback(projec
     assert "  no hive found" in output and "rolled back" in output, output
     assert lines_with(project.run("stack history rollback"), "2", "failed")
     project.compose(file)
-    assert lines_with(project.run("deploy"), "keep")
+    assert lines_with(project.run("deploy"), "keep +service")
 
     project.compose(
         "services: {app: {image: IMAGE, stop_grace_period: 0s}, new: {image: IMAGE-missing, deploy: *quick}}"
