@@ -29,7 +29,7 @@ pub use self::payloads::Payload;
 use self::view::View;
 use crate::{Files, Problem, Project, context::Context, problem::Result};
 
-/// What a project wants of a cluster.
+/// The specs, secrets and configs of a project.
 #[derive(Debug, Default)]
 pub struct Stack {
     /// A reference to a secret or config has its position in `payloads` as its ID. That of an external one has no ID.

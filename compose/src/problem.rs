@@ -31,7 +31,7 @@ impl Place {
 pub struct Problem {
     /// The cause.
     pub place: Place,
-    /// What is wrong, and the remedy. It can contain any character of the file.
+    /// The mistake and its remedy. It can contain any character of the file.
     pub text: String,
 }
 

@@ -50,7 +50,7 @@ pub struct Project {
     pub files: Vec<String>,
     /// The services whose profiles are not active.
     pub inactive: Vec<String>,
-    /// What the user has probably not meant.
+    /// The probable mistakes that do not stop the loading.
     pub warnings: Vec<Problem>,
     pub(crate) tree: Node,
     pub(crate) variables: Variables,

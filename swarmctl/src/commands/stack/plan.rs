@@ -55,7 +55,7 @@ pub(super) struct Plan {
     pub steps: Vec<Step>,
     /// The services that `--prune` removes.
     pub removed: Vec<Service>,
-    /// What the history records.
+    /// The spec that the history records.
     pub record: StackSpec,
     pub warnings: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! What the cluster has of a stack, and of the objects with which it can conflict.
+//! Reads the objects of a stack, and those with which it can conflict.
 
 use skep_client::{Client, resources};
 use skep_model::{labels::STACK, service::is_job};
