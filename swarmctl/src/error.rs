@@ -19,6 +19,9 @@ pub enum Error {
     /// The file with the contexts of the user cannot be used.
     #[error("cannot use the contexts: {0}")]
     Contexts(String),
+    /// Servers have failed the checks of a setup or an upgrade, or one of its steps.
+    #[error("{0}")]
+    Servers(String),
     /// The object cannot be written as JSON.
     #[error("cannot write this object as JSON: {0}")]
     Json(String),
@@ -123,6 +126,7 @@ impl Error {
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Ok,
             Self::Contexts(_)
             | Self::Stack(_)
+            | Self::Servers(_)
             | Self::Json(_)
             | Self::Output(_)
             | Self::Input(_)

@@ -17,6 +17,9 @@ pub(crate) use flags::ManagerFlags;
 const EXPECTED: &str =
     "expected ssh://[USER@]HOST[:PORT][/SOCKET], tcp://HOST:PORT or unix:///SOCKET";
 
+/// The end of an ssh URL whose user needs sudo.
+const SUDO: &str = "?sudo";
+
 /// The address of a manager.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Host {
@@ -38,6 +41,8 @@ pub(crate) struct Ssh {
     port: Option<u16>,
     /// The control socket there, if it is not the default one.
     socket: Option<String>,
+    /// Whether swarmctl runs there with sudo.
+    uses_sudo: bool,
 }
 
 /// The address of a manager and the certificates for connecting to it.
@@ -82,18 +87,62 @@ impl Manager {
     pub(crate) async fn connect(&self) -> Result<Client, Error> {
         Ok(match &self.host {
             Host::Sockets(sockets) => Client::connect_any(sockets).await,
-            Host::Ssh(ssh) => {
-                let program = std::env::var_os("SWARM_SSH").unwrap_or_else(|| "ssh".into());
-                Client::connect_through(&ssh.url, ssh.command(program)).await
-            }
+            Host::Ssh(ssh) => Client::connect_through(&ssh.url, ssh.command(ssh_program())).await,
             Host::Tcp(addr) => Client::connect_tls(addr, &self.files.read()?).await,
         }?)
     }
 }
 
+/// Returns the program that runs commands on other machines.
+pub(crate) fn ssh_program() -> OsString {
+    std::env::var_os("SWARM_SSH").unwrap_or_else(|| "ssh".into())
+}
+
 impl Ssh {
+    /// Reads `[USER@]HOST[:PORT]`, with or without `ssh://`.
+    pub(crate) fn server(text: &str) -> Result<Self, String> {
+        let rest = text.strip_prefix("ssh://").unwrap_or(text);
+        let name = rest.strip_suffix(SUDO).unwrap_or(rest);
+        // The configuration of ssh can put names into shell commands, such as that of a proxy.
+        let is_plain = name.len() <= 300
+            && name
+                .chars()
+                .all(|it| it.is_ascii_alphanumeric() || "._-+@:[]".contains(it));
+        let ssh = Self::new(&format!("ssh://{name}"), name).ok();
+        // Without brackets, the end of an IPv6 address would be taken for a port.
+        ssh.filter(|it| is_plain && (name.contains(']') || !it.destination.contains(':')))
+            .ok_or_else(|| {
+                "expected [USER@]HOST[:PORT], with an IPv6 address in brackets".to_owned()
+            })
+    }
+
+    pub(crate) fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Returns `[USER@]HOST[:PORT]` of a server.
+    pub(crate) fn name(&self) -> &str {
+        self.url.trim_start_matches("ssh://").trim_end_matches(SUDO)
+    }
+
+    pub(crate) fn hostname(&self) -> &str {
+        self.destination.rsplit('@').next().unwrap_or_default()
+    }
+
+    /// Returns the same server, with or without sudo.
+    pub(crate) fn with_sudo(&self, uses_sudo: bool) -> Self {
+        Self {
+            url: format!("ssh://{}{}", self.name(), if uses_sudo { SUDO } else { "" }),
+            uses_sudo,
+            ..self.clone()
+        }
+    }
+
     /// Reads the part of `url` after `ssh://`.
     fn new(url: &str, rest: &str) -> Result<Self, String> {
+        let (rest, uses_sudo) = rest
+            .strip_suffix(SUDO)
+            .map_or((rest, false), |it| (it, true));
         let (authority, socket) = match rest.find('/') {
             Some(at) if at + 1 < rest.len() => (&rest[..at], Some(rest[at..].to_owned())),
             Some(at) => (&rest[..at], None),
@@ -115,19 +164,29 @@ impl Ssh {
             destination: destination.replace(['[', ']'], ""),
             port,
             socket,
+            uses_sudo,
         })
     }
 
-    /// Returns the command that connects to the control socket of the other machine.
-    fn command(&self, program: OsString) -> Vec<OsString> {
-        let mut command = vec![program, "-T".into()];
+    /// Returns the arguments of ssh that come before the remote command.
+    pub(crate) fn arguments(&self) -> Vec<OsString> {
+        let mut command = vec!["-T".into()];
         if let Some(port) = self.port {
             command.extend(["-p".into(), port.to_string().into()]);
         }
         command.push("--".into());
         command.push(self.destination.clone().into());
-        // The remote machine runs this command in a shell.
-        let mut remote = "swarmctl".to_owned();
+        command
+    }
+
+    /// Returns the command that connects to the control socket of the other machine.
+    fn command(&self, program: OsString) -> Vec<OsString> {
+        let mut command = [vec![program], self.arguments()].concat();
+        // The remote machine runs this command in a shell. The PATH of sudo can lack /usr/local/bin.
+        let mut remote = match self.uses_sudo {
+            true => r#"sh -c 'exec sudo -n "$(command -v swarmctl)" "$@"' -"#.to_owned(),
+            false => "swarmctl".to_owned(),
+        };
         if let Some(socket) = &self.socket {
             let quoted = socket.replace('\'', r"'\''");
             remote.push_str(&format!(" --socket '{quoted}'"));
@@ -148,6 +207,38 @@ mod tests {
         let words = ssh.command("ssh".into()).into_iter();
         let words: Vec<_> = words.map(|word| word.into_string().unwrap()).collect();
         words.join(" ")
+    }
+
+    #[test]
+    fn the_name_of_a_server_cannot_become_an_option_or_a_command() {
+        let arguments = |text| Ssh::server(text).map(|it| it.arguments().join(" ".as_ref()));
+        assert_eq!(arguments("me@[::1]:22").unwrap(), "-T -p 22 -- me@::1");
+        assert_eq!(arguments("ssh://me@a?sudo").unwrap(), "-T -- me@a");
+        for wrong in [
+            "",
+            "-F",
+            "a@-b",
+            "a b",
+            "$(a)",
+            "a;b",
+            "`a`@b",
+            "a/b",
+            "2001:db8::1",
+            "tcp://a:1",
+        ] {
+            assert!(arguments(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_url_can_ask_for_sudo() {
+        let url = Ssh::server("me@a:22").unwrap().with_sudo(true).url;
+        assert_eq!(url, "ssh://me@a:22?sudo");
+        let command = command(&url);
+        assert!(
+            command.starts_with("ssh -T -p 22 -- me@a sh -c 'exec sudo -n "),
+            "{command}"
+        );
     }
 
     #[test]

@@ -12,6 +12,7 @@ mod io;
 mod json_file;
 mod output;
 mod progress;
+mod servers;
 mod spec;
 mod whole_file;
 

@@ -7,9 +7,11 @@ mod join_token;
 mod key;
 mod ls;
 mod members;
+mod setup;
 mod unlock;
 mod unlock_key;
 mod update;
+mod upgrade;
 
 use clap::Subcommand;
 use skep_client::{Client, Conflicts};
@@ -24,6 +26,10 @@ pub(crate) enum ClusterCommand {
     /// List clusters. There is only one
     #[command(hide = true, alias = "list")]
     Ls(ls::Ls),
+    /// Install swarmd on servers through ssh, and make them a cluster or add them to one
+    Setup(setup::Setup),
+    /// Replace swarmd on the servers through ssh, one after the other
+    Upgrade(upgrade::Upgrade),
     /// Show the settings of the cluster and its join tokens
     Inspect(inspect::Inspect),
     /// Show the command that adds a worker or a manager
@@ -48,6 +54,8 @@ impl ClusterCommand {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         match self {
             Self::Ls(command) => command.run(session).await,
+            Self::Setup(command) => Box::pin(command.run(session)).await,
+            Self::Upgrade(command) => Box::pin(command.run(session)).await,
             Self::Inspect(command) => command.run(session).await,
             Self::JoinToken(command) => command.run(session).await,
             Self::Update(command) => command.run(session).await,

@@ -138,6 +138,7 @@ impl Create {
             host: self.host,
             description: self.description,
             files,
+            ..Context::default()
         };
         contexts.contexts.insert(self.name.clone(), context);
         contexts.write()?;

@@ -24,12 +24,22 @@ const FILE: &str = "swarmctl/contexts.json";
 const FORMAT: u64 = 1;
 
 /// A named connection to a manager.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Context {
     /// The URL of the manager.
     pub host: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub description: String,
+    /// The cluster that `swarmctl cluster setup` has found there.
+    #[serde(
+        default,
+        rename = "clusterId",
+        skip_serializing_if = "String::is_empty"
+    )]
+    pub cluster_id: String,
+    /// The ssh URLs of the servers that it knows, by the IDs of their nodes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub servers: BTreeMap<String, String>,
     #[serde(flatten)]
     pub files: CertificateFiles,
 }
@@ -161,8 +171,7 @@ mod tests {
         assert_eq!(Contexts::read_from(&path).unwrap(), Contexts::default());
         let context = Context {
             host: "tcp://host:1".to_owned(),
-            description: String::new(),
-            files: CertificateFiles::default(),
+            ..Context::default()
         };
         let contexts = Contexts {
             current: Some("a".to_owned()),

@@ -101,6 +101,22 @@ impl ManagerFlags {
         Some(name.unwrap_or_else(|| DEFAULT_CONTEXT.to_owned()))
     }
 
+    /// Returns the name that the user has given for a context that the command creates.
+    ///
+    /// # Errors
+    /// If a flag or variable names a manager or certificates. Later commands would not use the context.
+    pub(crate) fn new_context(&self) -> Result<Option<&str>, Error> {
+        let has_files = self.files != CertificateFiles::default();
+        match self.decisive {
+            Decisive::Nothing | Decisive::Context if !has_files => Ok(self.context.as_deref()),
+            _ => Err(Error::Usage(
+                "this command finds its manager itself; leave out --host, --socket and certificates, \
+                 and unset SWARM_HOST and SWARM_SOCKET"
+                    .to_owned(),
+            )),
+        }
+    }
+
     /// Returns the selected manager. Certificate flags override the certificates of a context.
     ///
     /// # Errors

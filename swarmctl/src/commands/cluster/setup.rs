@@ -1,0 +1,313 @@
+//! `swarmctl cluster setup`.
+
+mod context;
+mod plan;
+mod ports;
+mod setting;
+
+use std::net::SocketAddr;
+
+use clap::Args;
+use futures_util::{StreamExt as _, stream};
+use ipnet::IpNet;
+use skep_client::{Client, doctor::mixed_versions};
+
+use crate::{
+    Error,
+    commands::Session,
+    host::{Contexts, Host, Manager, Ssh},
+    servers::{
+        self, AT_ONCE, Facts, Findings, Member, Programs, SLOW, Server, ServerFlags, UNIT, View,
+    },
+};
+use plan::Part;
+use setting::Setting;
+
+/// Installs swarmd on servers through ssh, makes them a cluster, and selects a context for it.
+///
+/// It checks all servers before it changes any. If the first server is a member of a cluster, the new servers join
+/// that cluster. Members are never changed, so the command can be repeated. --context names the context.
+#[derive(Debug, Args)]
+pub(crate) struct Setup {
+    /// Servers with systemd, each as [USER@]HOST[:PORT]. The user is root, or may use sudo without a password
+    #[arg(required = true, value_name = "SERVER", value_parser = Ssh::server)]
+    servers: Vec<Ssh>,
+    /// Number of managers of the whole cluster. The first new servers become managers [default: 3 if there are enough
+    /// new servers, otherwise 1]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..))]
+    managers: Option<u8>,
+    /// Network in which the nodes reach each other, such as 10.0.0.0/24 [default: each uses the address at which ssh
+    /// arrives]
+    #[arg(long, value_name = "SUBNET")]
+    subnet: Option<IpNet>,
+    /// Setting of swarmd on the new servers, such as SWARM_EXECUTOR=oci. Can be repeated
+    #[arg(short, long, value_name = "NAME=VALUE")]
+    env: Vec<Setting>,
+    #[command(flatten)]
+    flags: ServerFlags,
+}
+
+/// The decisions after all checks have passed.
+struct Plan {
+    /// The index of the manager that the context leads to.
+    entrance: usize,
+    /// The connection to it, if the cluster exists already.
+    client: Option<Client>,
+    parts: Vec<Part>,
+    context: String,
+}
+
+impl Setup {
+    pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
+        session.manager.new_context()?;
+        let programs = Programs::find(self.flags.from.as_deref())?;
+        let mut findings = Findings::default();
+        let mut servers = servers::open(session, &self.servers, &mut findings).await?;
+        let done = async {
+            let plan = self
+                .check(session, &mut servers, &programs, findings)
+                .await?;
+            if self.flags.dry_run {
+                return print(session, &servers, &plan.parts, "would join");
+            }
+            self.apply(session, &mut servers, plan).await
+        };
+        let done = Box::pin(done).await;
+        servers::close(servers).await;
+        done
+    }
+
+    async fn check(
+        &self,
+        session: &mut Session<'_>,
+        servers: &mut [Server],
+        programs: &Programs,
+        mut findings: Findings,
+    ) -> Result<Plan, Error> {
+        let facts = Vec::from_iter(servers.iter().map(|it| &it.facts));
+        for new in facts.iter().filter(|it| it.member.is_none()) {
+            findings.installable(new, programs.method);
+        }
+        // Without the first server, the cluster is unknown.
+        let has_first = facts
+            .first()
+            .is_some_and(|it| it.host == self.servers[0].name());
+        let entrance = has_first
+            .then(|| plan::entrance(&facts, &mut findings))
+            .flatten();
+        servers::settle(session, &mut findings)?;
+
+        let (mut client, mut view) = (None, View::default());
+        if let Some(entrance) = entrance {
+            view = View::read(client.insert(connect(&servers[entrance]).await?)).await?;
+        }
+        let entrance = entrance.unwrap_or(0);
+        let managers = self.managers.map(usize::from);
+        let parts = plan::parts(&facts, &view, managers, self.subnet, &mut findings);
+        let given = session.manager.new_context()?;
+        let ssh = &servers[entrance].ssh;
+        let context =
+            context::choose(&Contexts::read()?, given, &view.cluster.id, ssh).map_err(|error| {
+                Error::Usage(format!("context {}: {error}", given.unwrap_or_default()))
+            })?;
+        if !self.env.is_empty() && client.is_some() {
+            let text = "members keep their settings; edit /etc/default/swarmd there";
+            findings.warn("--env", text);
+        }
+        servers::settle(session, &mut findings)?;
+
+        if parts.iter().any(|it| it.is_new) {
+            let checked = ports::check(servers, &parts, &view, &mut findings).await;
+            findings.errors.extend(checked.err());
+            servers::settle(session, &mut findings)?;
+            servers::try_programs(session, new(servers), programs, &mut findings).await?;
+            servers::settle(session, &mut findings)?;
+            let known = &new(servers)[0].trial.settings;
+            for Setting { name, .. } in &self.env {
+                if name.starts_with("SWARM_") && !known.contains(name) {
+                    let text = format!("swarmd has no setting {name}; `swarmd --help` lists them");
+                    findings.error("--env", text);
+                }
+            }
+            servers::settle(session, &mut findings)?;
+        }
+        Ok(Plan {
+            entrance,
+            client,
+            parts,
+            context,
+        })
+    }
+
+    async fn apply(
+        &self,
+        session: &mut Session<'_>,
+        servers: &mut [Server],
+        plan: Plan,
+    ) -> Result<(), Error> {
+        let mut installations = Vec::new();
+        for server in new(servers) {
+            session.print_line(&format!("{}: installing", server.facts.host))?;
+            installations.push(async move {
+                let installed = server.shell.run(&["install", UNIT], SLOW).await;
+                installed.map_err(|error| stopped(&server.facts, "installation", &error))
+            });
+        }
+        // No installation is interrupted by the failure of another one.
+        let results: Vec<_> = stream::iter(installations)
+            .buffered(AT_ONCE)
+            .collect()
+            .await;
+        results.into_iter().try_for_each(|it| it.map(drop))?;
+
+        let client = match &plan.client {
+            Some(client) => client.clone(),
+            None => {
+                let first = &mut servers[0];
+                session.print_line(&format!("{}: creating the cluster", first.facts.host))?;
+                let started = self.start(first, &plan.parts[0], None).await;
+                started.map_err(|error| stopped(&first.facts, "start", &error))?;
+                connect(first).await?
+            }
+        };
+        save(servers, &plan)?;
+        for (index, part) in plan.parts.iter().enumerate().filter(|(_, it)| it.is_new) {
+            let joined = self.join(session, &client, &mut servers[index], part).await;
+            save(servers, &plan)?;
+            joined?;
+        }
+
+        let view = View::read(&client).await?;
+        print(session, servers, &plan.parts, "joined")?;
+        let mixed = mixed_versions(&view.nodes);
+        session.print_warnings(&Vec::from_iter(mixed.map(|versions| {
+            format!("the nodes run different versions: {versions}; run `swarmctl cluster upgrade`")
+        })))?;
+        let mut note = format!(
+            "Commands now use this cluster, as the context {}.",
+            plan.context
+        );
+        if view.members.len() < 3 && view.nodes.len() >= 3 {
+            note += "\nIt needs three managers to survive the loss of one. `swarmctl node promote` adds managers.";
+        }
+        session.print_note(Some(note))
+    }
+
+    /// Adds a server to the cluster, unless it has created it. Waits until its node is ready.
+    async fn join(
+        &self,
+        session: &mut Session<'_>,
+        client: &Client,
+        server: &mut Server,
+        part: &Part,
+    ) -> Result<(), Error> {
+        if server.facts.member.is_none() {
+            session.print_line(&format!("{}: joining", server.facts.host))?;
+            let view = View::read(client).await?;
+            let started = self.start(server, part, Some(&view)).await;
+            started.map_err(|error| stopped(&server.facts, "start", &error))?;
+        }
+        let id = server.facts.member.clone().unwrap_or_default().node_id;
+        let is_up = async |view: &View| view.check_up(&id, part.is_manager);
+        if let Err(error) = View::wait(client, self.flags.timeout, is_up).await {
+            let error = server.with_log(error).await;
+            return Err(stopped(&server.facts, "start", &error));
+        }
+        Ok(())
+    }
+
+    /// Starts swarmd for the first time. It joins `cluster`, or else creates one.
+    async fn start(
+        &self,
+        server: &mut Server,
+        part: &Part,
+        cluster: Option<&View>,
+    ) -> Result<(), String> {
+        let address = SocketAddr::new(
+            part.address.ok_or("it has no address")?,
+            ports::CLUSTER_PORT,
+        );
+        let mut settings = self.env.clone();
+        // A worker needs this when it is promoted.
+        settings.push(Setting::new(
+            "SWARM_LISTEN_REMOTE_API",
+            &address.to_string(),
+        ));
+        if let Some(view) = cluster {
+            let leader = view.members.iter().find(|it| it.leader);
+            let tokens = view.cluster.root_ca().join_tokens();
+            let token = if part.is_manager {
+                &tokens.manager
+            } else {
+                &tokens.worker
+            };
+            settings.push(Setting::new(
+                "SWARM_JOIN_ADDR",
+                &leader.ok_or("the cluster has no leader")?.addr,
+            ));
+            settings.push(Setting::new("SWARM_JOIN_TOKEN", token));
+        }
+        let lines = Vec::from_iter(settings.iter().map(Setting::to_string));
+        let lines = Vec::from_iter(lines.iter().map(String::as_str));
+        let certificate = server.wait("start", self.flags.timeout, &lines).await?;
+        server.facts.member = Some(Member::parse(
+            certificate.lines().last().unwrap_or_default(),
+        )?);
+        if cluster.is_none() {
+            server.wait("manage", self.flags.timeout, &[""]).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the servers that are no members.
+fn new(servers: &mut [Server]) -> Vec<&mut Server> {
+    servers
+        .iter_mut()
+        .filter(|it| it.facts.member.is_none())
+        .collect()
+}
+
+/// Connects to a manager as its context will.
+async fn connect(server: &Server) -> Result<Client, Error> {
+    Manager::from(Host::Ssh(server.ssh.clone())).connect().await
+}
+
+/// Saves the context, with the servers that are members by now.
+fn save(servers: &[Server], plan: &Plan) -> Result<(), Error> {
+    let manager = &servers[plan.entrance];
+    let cluster_id = manager.facts.member.clone().unwrap_or_default().cluster_id;
+    let members = servers.iter().filter_map(|it| {
+        let id = it.facts.member.as_ref()?.node_id.clone();
+        Some((id, it.ssh.url().to_owned()))
+    });
+    let mut contexts = Contexts::read()?;
+    context::record(
+        &mut contexts,
+        &plan.context,
+        &cluster_id,
+        &manager.ssh,
+        members,
+    );
+    contexts.write()
+}
+
+fn print(
+    session: &mut Session<'_>,
+    servers: &[Server],
+    parts: &[Part],
+    of_new: &str,
+) -> Result<(), Error> {
+    let rows = servers.iter().zip(parts).map(|(server, part)| {
+        let result = if part.is_new { of_new } else { "unchanged" };
+        (&server.facts, part.is_manager, result)
+    });
+    servers::print(session, &Vec::from_iter(rows))
+}
+
+fn stopped(facts: &Facts, step: &str, error: &str) -> Error {
+    let host = &facts.host;
+    Error::Servers(format!(
+        "{host}: the {step} of swarmd has failed: {error}\nRemove the cause, and repeat the command. It continues there."
+    ))
+}

@@ -1,0 +1,281 @@
+//! Decides which servers join which cluster, in which role and with which address.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use crate::servers::{Facts, Findings, View};
+
+/// The number of managers, unless the user asks for another one. Such a cluster survives the loss of any server.
+const MANAGERS: usize = 3;
+
+/// The part of a server in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Part {
+    pub is_new: bool,
+    pub is_manager: bool,
+    /// The address at which the other nodes reach a new server.
+    pub address: Option<IpAddr>,
+}
+
+/// Checks the memberships. Returns the index of a manager of the cluster, or `None` if there is no cluster yet.
+///
+/// Only the first server decides the cluster. So a mistake in the other names cannot add servers to another cluster.
+pub(super) fn entrance(servers: &[&Facts], findings: &mut Findings) -> Option<usize> {
+    let first = servers.first()?;
+    let ours = first.member.as_ref().map(|it| &it.cluster_id);
+    for facts in servers {
+        let text = match (&facts.member, ours) {
+            (Some(member), None) => format!(
+                "it is a member of cluster {}; leave it out, or name it first to add the others to that cluster",
+                member.cluster_id
+            ),
+            (Some(member), Some(ours)) if member.cluster_id != *ours => format!(
+                "it is a member of another cluster than {}; leave it out, or run `swarmd leave` there",
+                first.host
+            ),
+            (Some(_), _) if !facts.is_running => {
+                "it is a member, but its unit does not run; run `systemctl start swarmd` there".into()
+            }
+            (None, _) if facts.has_engine_in_swarm => {
+                "its Docker engine is a member of a swarm; leave it out, or see `swarmctl takeover --help`".into()
+            }
+            (None, _) if facts.has_process => {
+                "a swarmd runs there that setup does not know; leave it out, or stop that swarmd".into()
+            }
+            _ => continue,
+        };
+        findings.error(&facts.host, text);
+    }
+    let ours = ours?;
+    let mut members = servers.iter().map(|it| it.member.as_ref());
+    let found = members.position(|it| it.is_some_and(|it| it.is_manager && it.cluster_id == *ours));
+    if found.is_none() {
+        findings.error(
+            &first.host,
+            "it is a worker; name a manager of its cluster first",
+        );
+    }
+    found
+}
+
+/// Returns the part of each server. `view` is empty for a new cluster. Members keep their roles.
+pub(super) fn parts(
+    servers: &[&Facts],
+    view: &View,
+    managers: Option<usize>,
+    subnet: Option<IpNet>,
+    findings: &mut Findings,
+) -> Vec<Part> {
+    let new = servers.iter().filter(|it| it.member.is_none()).count();
+    let mut vacant = vacancies(view.members.len(), new, managers, findings);
+    let mut parts = Vec::<Part>::new();
+    for facts in servers {
+        let host = &facts.host;
+        if let Some(member) = &facts.member {
+            if view.node(&member.node_id).is_none() {
+                let text = "the cluster has removed its node; run `swarmd leave --force` there, and repeat this";
+                findings.error(host, text);
+            } else if let Err(problem) = view.check_up(&member.node_id, false) {
+                findings.warn(
+                    host,
+                    format!("{problem}; `swarmctl doctor` looks for the cause"),
+                );
+            }
+            parts.push(Part {
+                is_new: false,
+                is_manager: view.member(&member.node_id).is_some(),
+                address: None,
+            });
+            continue;
+        }
+        let address = address(facts, subnet).map_err(|text| findings.error(host, text));
+        if let Ok(address) = address {
+            let mut others = parts.iter().filter_map(|it| it.address);
+            if others.any(|it| it == address || it.is_ipv4() != address.is_ipv4()) {
+                let text = format!(
+                    "its address {address} is that of another server, or of another IP version; \
+                     name their common network with --subnet"
+                );
+                findings.error(host, text);
+            }
+        }
+        parts.push(Part {
+            is_new: true,
+            is_manager: vacant > 0,
+            address: address.ok(),
+        });
+        vacant = vacant.saturating_sub(1);
+    }
+    parts
+}
+
+/// Returns how many of the new servers become managers.
+fn vacancies(present: usize, new: usize, wanted: Option<usize>, findings: &mut Findings) -> usize {
+    let Some(wanted) = wanted else {
+        // Two managers fail more often than one, because the cluster needs both.
+        return match present + new >= MANAGERS {
+            true => MANAGERS.saturating_sub(present),
+            false => usize::from(present == 0),
+        };
+    };
+    let flag = format!("--managers {wanted}");
+    if wanted < present {
+        let text = format!(
+            "the cluster has {present} already; `swarmctl node demote` makes a manager a worker"
+        );
+        findings.error(&flag, text);
+    } else if wanted > present + new {
+        let text = format!(
+            "the managers and the new servers are only {}; name more servers, or use `swarmctl node promote`",
+            present + new
+        );
+        findings.error(&flag, text);
+    } else if wanted.is_multiple_of(2) {
+        let text = format!(
+            "they survive no more failures than {}; prefer an odd number",
+            wanted - 1
+        );
+        findings.warn(&flag, text);
+    }
+    wanted.saturating_sub(present)
+}
+
+/// Returns the address of a server in `subnet`. The default is the one that ssh has reached, or else its only one.
+fn address(facts: &Facts, subnet: Option<IpNet>) -> Result<IpAddr, String> {
+    let is_wanted = |it: &IpAddr| subnet.is_none_or(|subnet| subnet.contains(it));
+    let found = Vec::from_iter(facts.addresses.iter().copied().filter(is_wanted));
+    match (facts.arrived_at.filter(|it| found.contains(it)), &found[..]) {
+        (Some(address), _) | (None, &[address]) => Ok(address),
+        _ => {
+            let all = Vec::from_iter(facts.addresses.iter().map(IpAddr::to_string));
+            let all = all.join(", ");
+            Err(format!(
+                "give a --subnet that contains exactly one of its addresses: {all}"
+            ))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn enter(servers: &[Facts]) -> (Option<usize>, Findings) {
+        let mut findings = Findings::default();
+        (entrance(&Vec::from_iter(servers), &mut findings), findings)
+    }
+
+    /// Returns the roles of `new` servers that are added to the cluster that `letters` describes.
+    fn roles(letters: &str, new: u8, managers: Option<usize>) -> (String, Findings) {
+        let servers = Vec::from_iter((0..new).map(|it| Facts::bare(it + 10)));
+        let (servers, mut findings) = (Vec::from_iter(&servers), Findings::default());
+        let parts = parts(&servers, &View::of(letters), managers, None, &mut findings);
+        let roles = parts.iter().map(|it| if it.is_manager { 'M' } else { 'W' });
+        (roles.collect(), findings)
+    }
+
+    #[test]
+    fn the_first_server_decides_the_cluster() {
+        let (manager, worker) = (
+            Facts::member(1, "ours", true),
+            Facts::member(2, "ours", false),
+        );
+        let none = Findings::default;
+        assert_eq!(enter(&[Facts::bare(1), Facts::bare(2)]), (None, none()));
+        assert_eq!(enter(&[manager.clone(), Facts::bare(3)]), (Some(0), none()));
+        assert_eq!(enter(&[worker.clone(), manager.clone()]), (Some(1), none()));
+        enter(&[worker, Facts::bare(3)])
+            .1
+            .assert_error("name a manager");
+        enter(&[Facts::bare(3), manager])
+            .1
+            .assert_error("h1: it is a member of cluster ours");
+    }
+
+    #[test]
+    fn a_member_of_another_cluster_is_refused() {
+        let beside = |other| enter(&[Facts::member(1, "ours", true), other]).1;
+        beside(Facts::member(2, "theirs", true)).assert_error("h2: it is a member of another");
+        let (mut engine, mut unknown) = (Facts::bare(2), Facts::bare(2));
+        (engine.has_engine_in_swarm, unknown.has_process) = (true, true);
+        beside(engine).assert_error("Docker engine");
+        beside(unknown).assert_error("does not know");
+    }
+
+    #[test]
+    fn a_stopped_or_removed_member_is_reported() {
+        let mut member = Facts::member(2, "ours", true);
+        let mut findings = Findings::default();
+        parts(&[&member], &View::of("L"), None, None, &mut findings);
+        findings.assert_error("has removed");
+        member.is_running = false;
+        enter(&[member]).1.assert_error("systemctl start");
+    }
+
+    #[test]
+    fn a_cluster_gets_three_managers_or_one_but_never_two() {
+        for (cluster, new, expected) in [
+            ("", 1, "M"),
+            ("", 2, "MW"),
+            ("", 3, "MMM"),
+            ("", 5, "MMMWW"),
+            ("L", 1, "W"),
+            ("LW", 1, "W"),
+            ("LW", 3, "MMW"),
+            ("LM", 2, "MW"),
+            ("LMm", 1, "W"),
+            ("LMMMM", 1, "W"),
+        ] {
+            let expected = (expected.to_owned(), Findings::default());
+            assert_eq!(roles(cluster, new, None), expected, "{cluster} and {new}");
+        }
+    }
+
+    #[test]
+    fn a_number_of_managers_is_honoured_or_refused() {
+        assert_eq!(roles("", 3, Some(1)), ("MWW".into(), Findings::default()));
+        assert_eq!(
+            roles("LMM", 3, Some(5)),
+            ("MMW".into(), Findings::default())
+        );
+        assert!(roles("", 2, Some(2)).1.warnings[0].contains("odd"));
+        roles("LMM", 1, Some(1)).1.assert_error("demote");
+        roles("LWW", 1, Some(3)).1.assert_error("promote");
+    }
+
+    #[test]
+    fn the_address_is_that_of_ssh_unless_a_subnet_names_another() {
+        let mut facts = Facts::bare(1);
+        facts.addresses.push([10, 0, 0, 1].into());
+        let choose = |facts: &Facts, subnet: &str| address(facts, subnet.parse().ok());
+        assert_eq!(choose(&facts, ""), Ok([192, 0, 2, 1].into()));
+        assert_eq!(choose(&facts, "10.0.0.0/8"), Ok([10, 0, 0, 1].into()));
+        assert!(
+            choose(&facts, "172.16.0.0/12")
+                .unwrap_err()
+                .contains("192.0.2.1, 10.0.0.1")
+        );
+        // A tunnel arrives at the loopback address.
+        facts.arrived_at = Some([127, 0, 0, 1].into());
+        assert!(choose(&facts, "").is_err());
+        facts.addresses.remove(0);
+        assert_eq!(choose(&facts, ""), Ok([10, 0, 0, 1].into()));
+    }
+
+    #[test]
+    fn servers_need_different_addresses_of_one_version() {
+        for other in ["192.0.2.1", "2001:db8::2"] {
+            let (mut second, mut findings) = (Facts::bare(2), Findings::default());
+            second.addresses = vec![other.parse().unwrap()];
+            parts(
+                &[&Facts::bare(1), &second],
+                &View::default(),
+                None,
+                None,
+                &mut findings,
+            );
+            findings.assert_error("--subnet");
+        }
+    }
+}

@@ -1,0 +1,261 @@
+# The steps of `swarmctl cluster setup` and `upgrade` on a server. bash runs this file as root, from standard input.
+#
+# A request follows on the same input: the number of its words, then the name of a step and its arguments. Each of these
+# ends with a zero byte. No shell parses the arguments, and they appear on no command line.
+# An answer is a line with the exit code and the size of the output, and then the output.
+# shellcheck shell=bash
+
+export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+shopt -s inherit_errexit
+umask 022
+cd / || exit
+settings=/etc/default/swarmd
+# Many servers forbid programs in /tmp.
+work=/var/lib/skep-setup.$$
+
+fail() {
+    echo "$*"
+    exit 1
+}
+
+has() { command -v "$1" >/dev/null; }
+
+unit() { systemctl show --value --property "$1" swarmd.service 2>/dev/null || true; }
+
+# Prints the value of the setting $1, or else $2.
+setting() {
+    local value
+    value=$(sed -nE "s/^\s*$1=[\"']?([^\"']*).*/\1/p" $settings 2>/dev/null | tail -n 1)
+    echo "${value:-$2}"
+}
+
+program() { unit ExecStart | sed -nE 's/^\{ path=([^ ]*).*/\1/p'; }
+
+certificate() { echo "$(setting SWARM_STATE_DIR /var/lib/swarmd)/certificates/swarm-node.crt"; }
+
+# Prints the packages that containers need and this server lacks.
+missing() {
+    has crun || has runc || echo crun
+    has nft || echo nftables
+    has tini || has tini-static || has catatonit || echo tini
+    [ -s /etc/ssl/certs/ca-certificates.crt ] || [ -s /etc/pki/tls/certs/ca-bundle.crt ] || echo ca-certificates
+    has apparmor_parser || ! grep -qs Y /sys/module/apparmor/parameters/enabled || echo apparmor
+}
+
+# Runs the command until it succeeds. Fails with the log of swarmd after $1 seconds, or if systemd gives up.
+await() {
+    local end=$((SECONDS + $1))
+    until "${@:2}" >/dev/null 2>&1; do
+        if [ $SECONDS -ge $end ] || [ "$(unit ActiveState)" = failed ]; then
+            step_log
+            return 1
+        fi
+        sleep 0.2
+    done
+}
+
+step_log() {
+    echo "The end of 'journalctl -u swarmd' there:"
+    journalctl --unit swarmd.service --lines 15 --no-pager --output cat || true
+}
+
+step_clock() { date +%s.%N; }
+
+step_facts() {
+    local pid engine directory module
+    pid=$(unit MainPID)
+    echo "machine=$(cat /proc/sys/kernel/random/boot_id)"
+    echo "hostname=$(uname -n)"
+    echo "kernel=$(uname -r)"
+    echo "missing=$(missing | tr '\n' ' ')"
+    echo "addresses=$({ ip -oneline address show scope global | sed -E 's/.* inet6? ([^ /]+).*/\1/' || hostname -I; } 2>/dev/null | tr '\n' ' ')"
+    [ ! -d /run/systemd/system ] || echo systemd=1
+    ! has apt-get || echo apt=1
+    ! grep -q ' cgroup2\? ' /proc/mounts || echo cgroups=1
+    for module in overlay vxlan; do
+        [ -d /sys/module/$module ] || grep -qw $module /proc/filesystems || modprobe -qn $module 2>/dev/null || echo "no-$module=1"
+    done
+    [ ! -e "$(certificate)" ] || echo "certificate=$(base64 -w 0 "$(certificate)")"
+    engine=$(sed -nE 's/.*"data-root"\s*:\s*"([^"]*)".*/\1/p' /etc/docker/daemon.json 2>/dev/null || true)
+    for directory in "${engine:-/var/lib/docker}" /var/snap/docker/common/var-lib-docker; do
+        [ ! -e "$directory/swarm/certificates/swarm-node.crt" ] || echo engine-in-swarm=1
+    done
+    ! grep -qsx swarmd /proc/[0-9]*/comm || echo process=1
+    [ "${pid:-0}" = 0 ] || echo running=1
+    echo "program=$(program)"
+    ! unit ExecStart | grep -qE -- '--on-stop[ =]stop' || echo stops-tasks=1
+    [ "$(unit KillMode)" = process ] || [ "$(unit LoadState)" != loaded ] || echo stops-tasks=1
+}
+
+# Stores the next $2 bytes of the input as the file $1.
+step_receive() {
+    mkdir -p $work
+    head -c "$2" >"$work/$1"
+    [ "$(stat -c %s "$work/$1")" = "$2" ]
+    chmod 755 "$work/$1"
+}
+
+# Prints the kind of processor from the header of a program.
+processor() { od -An -j 18 -N 2 -t u2 "$1"; }
+
+# Runs the received programs, and compares them with the installed ones.
+step_try() {
+    local programs=$work name pid installed
+    if [ -e $work/skep.deb ]; then
+        [ "$(dpkg-deb --field $work/skep.deb Package)" = skep ] || fail "this is no package of Skep"
+        dpkg-deb --extract $work/skep.deb $work/package
+        programs=$work/package/usr/bin
+    fi
+    echo "processor=$(uname -m)"
+    for name in swarmd swarmctl; do
+        [ "$(processor $programs/$name)" = "$(processor "$BASH")" ] || { echo other-processor=1 && return; }
+        $programs/$name --version >$work/version 2>&1 || { echo "failure=$(head -n 1 $work/version)" && return; }
+        echo "$name=$(cut -d ' ' -f 2 $work/version)"
+    done
+    echo "settings=$($programs/swarmd --help | grep -oE 'env: SWARM_[A-Z_]+' | cut -d ' ' -f 2 | tr '\n' ' ')"
+    pid=$(unit MainPID)
+    installed=$(program)
+    echo "installed=$("$installed" --version 2>/dev/null | cut -d ' ' -f 2)"
+    if cmp -s $programs/swarmd "/proc/$pid/exe" && cmp -s $programs/swarmctl "${installed%/*}/swarmctl"; then
+        echo current=1
+    fi
+}
+
+# Listens on the address $1 for the ports in the other arguments, such as 4789/udp. Prints those that are in use.
+step_listen() {
+    local port mode log
+    mkdir -p $work
+    for port in "${@:2}"; do
+        [ "${port#*/}" = udp ] && mode=--datagram || mode=--accept
+        log=$work/listener-${port/\//-}
+        : >"$log"
+        SYSTEMD_LOG_TARGET=console timeout 300 systemd-socket-activate $mode --listen "$1:${port%/*}" \
+            "$BASH" -c 'exec cat <&3' >>$work/heard 2>"$log" &
+        echo $! >>$work/listeners
+        until grep -q ^Listening "$log"; do
+            kill -0 $! 2>/dev/null || { echo "$port $(head -n 1 "$log")" && break; }
+            sleep 0.05
+        done
+    done
+}
+
+# Sends messages. Each has four arguments: udp, tcp or connect, the address, the port and the text.
+# `connect` sends nothing, and prints the text if the port is open.
+# shellcheck disable=SC2016
+step_send() {
+    while [ $# -gt 0 ]; do
+        case $1 in
+        udp) echo "$4" >"/dev/udp/$2/$3" || true ;;
+        tcp) timeout 3 bash -c 'echo "$3" >"/dev/tcp/$1/$2"' - "$2" "$3" "$4" & ;;
+        connect) timeout 3 bash -c ': >"/dev/tcp/$1/$2" && echo "$3"' - "$2" "$3" "$4" & ;;
+        esac
+        shift 4
+    done 2>/dev/null
+    wait
+}
+
+# Prints the received messages that begin with $1.
+step_heard() { grep -as "^$1" $work/heard | sort -u; }
+
+step_unlisten() {
+    local pid
+    [ -e $work/listeners ] || return 0
+    while read -r pid; do
+        kill "$pid" 2>/dev/null || true
+        while kill -0 "$pid" 2>/dev/null; do sleep 0.05; done
+    done <$work/listeners
+    rm $work/listeners
+}
+
+# Installs the received package, or the received programs with the unit $1. A package restarts a running swarmd.
+step_install() {
+    local packages name
+    export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+    mapfile -t packages < <(missing)
+    # If one of several sources fails, the others may still have the packages.
+    [ ${#packages[@]} = 0 ] || apt-get update -qq || true
+    [ ! -e $work/skep.deb ] || packages+=(--reinstall "$work/skep.deb")
+    # A new server often installs its own updates just now. So wait for the lock.
+    [ ${#packages[@]} = 0 ] || apt-get install -qq --yes --no-remove --no-install-recommends \
+        -o DPkg::Lock::Timeout=300 -o DPkg::Options::=--force-confold "${packages[@]}"
+    [ ! -e $work/skep.deb ] || return 0
+    for name in swarmctl swarmd; do
+        install -D $work/$name /usr/local/bin/$name.new
+        sync /usr/local/bin/$name.new
+        mv /usr/local/bin/$name.new /usr/local/bin/$name
+    done
+    # /etc/systemd/system is left to the administrator.
+    mkdir -p /usr/local/lib/systemd/system
+    printf %s "$1" >/usr/local/lib/systemd/system/swarmd.service
+    sync /usr/local/lib/systemd/system/swarmd.service
+    systemctl daemon-reload
+}
+
+# Stores the lines of settings that follow $1, starts a new node, and waits up to $1 seconds for its certificate.
+step_start() {
+    local line names='SWARM_JOIN_ADDR|SWARM_JOIN_TOKEN'
+    [ ! -e "$(certificate)" ] || fail "it has become a member of a cluster since the checks"
+    for line in "${@:2}"; do names+="|${line%%=*}"; done
+    mkdir -p /etc/default
+    umask 077
+    { grep -svE "^\s*($names)=" $settings || true; printf '%s\n' "${@:2}"; } >$settings.new
+    sync $settings.new
+    mv $settings.new $settings
+    systemctl reset-failed swarmd.service 2>/dev/null || true
+    systemctl enable --quiet --now swarmd.service
+    if ! await "$1" test -e "$(certificate)"; then
+        # A daemon that keeps trying would fail the checks of the next attempt.
+        systemctl disable --quiet --now swarmd.service
+        return 1
+    fi
+    base64 -w 0 "$(certificate)"
+}
+
+# Installs as above, and makes sure that the new swarmd runs.
+step_replace() {
+    local before
+    before=$(unit InvocationID)
+    systemctl reset-failed swarmd.service 2>/dev/null || true
+    step_install "$1"
+    if [ "$(unit InvocationID)" = "$before" ]; then
+        systemctl restart swarmd.service || { step_log && return 1; }
+    fi
+}
+
+manages() {
+    local control=(timeout 10 swarmctl --socket "$(setting SWARM_LISTEN_CONTROL_API /var/run/swarmd.sock)")
+    [ -z "$1" ] || "${control[@]}" cluster unlock <<<"$1"
+    "${control[@]}" node ls
+}
+
+# Waits up to $1 seconds until this manager answers and has a leader. Unlocks it with the key $2, unless that is empty.
+step_manage() { await "$1" manages "$2"; }
+
+serve() {
+    local count words word output code
+    trap 'step_unlisten; rm -rf $work' EXIT
+    echo "@skep ready"
+    while read -r -d '' count; do
+        words=()
+        while [ ${#words[@]} -lt "$count" ]; do
+            IFS= read -r -d '' word || return
+            words+=("$word")
+        done
+        # A step does not write to the connection. So it runs to its end even if the connection breaks.
+        output=$(
+            set -e
+            [ "${words[0]}" = receive ] || exec </dev/null
+            "step_${words[0]}" "${words[@]:1}" 2>&1
+        )
+        code=$?
+        [ ${#output} -le 60000 ] || output=${output: -60000}
+        printf '%d %d\n%s' $code ${#output} "$output"
+        # The remainder of the file must not be read as requests.
+        [ $code = 0 ] || [ "${words[0]}" != receive ] || return
+    done
+}
+
+{
+    serve
+    exit
+}
