@@ -52,7 +52,7 @@ def answers(user: User, server: Bare) -> set[str]:
 
 def leader(user: User) -> str:
     return next(
-        it["description"]["hostname"] for it in user.rows("node ls") if it.get("managerStatus", {}).get("leader")
+        str(it["description"]["hostname"]) for it in user.rows("node ls") if it.get("managerStatus", {}).get("leader")
     )
 
 

@@ -11,7 +11,8 @@ use tokio::{
 
 use crate::host::{Ssh, ssh_program};
 
-const STEPS: &str = include_str!("steps.bash");
+/// The last line ends bash, so that it never reads a request as a command.
+const STEPS: &str = concat!(include_str!("steps.bash"), "serve; exit\n");
 
 /// The command for the login shell, which can be any shell. It contains no text of the user.
 const LOGIN: &str = r#"sh -c 'echo "@skep $(id -u) $SSH_CONNECTION"; [ "$(id -u)" = 0 ] || exec sudo -n bash -s; exec bash -s'"#;

@@ -254,8 +254,3 @@ serve() {
         [ $code = 0 ] || [ "${words[0]}" != receive ] || return
     done
 }
-
-{
-    serve
-    exit
-}
