@@ -21,7 +21,7 @@ const FILES: [&str; 12] = [
 ];
 
 /// The files of our own package, with messages that SwarmKit does not have.
-const OWN_FILES: [&str; 14] = [
+const OWN_FILES: [&str; 15] = [
     "access",
     "backup",
     "checkpoint",
@@ -32,6 +32,7 @@ const OWN_FILES: [&str; 14] = [
     "node_call",
     "raft_status",
     "raft_stream",
+    "schedule",
     "stack",
     "takeover",
     "usage",

@@ -40,6 +40,9 @@ pub const DOCKER_SOCKET: &str = "docker-socket";
 /// As a leader, the node gives an engine the role of its [machine](crate::machine).
 pub const MACHINES: &str = "machines";
 
+/// As a leader, the node runs jobs on their [schedules](crate::schedule).
+pub const SCHEDULES: &str = "schedules";
+
 /// The features of this version.
 pub const ALL: &[&str] = &[
     MODES,
@@ -50,6 +53,7 @@ pub const ALL: &[&str] = &[
     VOLUMES,
     DOCKER_SOCKET,
     MACHINES,
+    SCHEDULES,
 ];
 
 /// Whether the node runs a version of Skep without this feature. That is false for Docker engines.

@@ -17,6 +17,7 @@ use crate::{
     docker_socket::Socket,
     executor, features, machine, overlay,
     placement::{self, Rule, Strategy, Target},
+    schedule::{self, Concurrency, Missed, Times, Zone},
     service::container,
 };
 
@@ -122,6 +123,14 @@ settings! {
         "The nodes that tasks need or prefer.";
     AFFINITIES: Vec<Rule<Target>> = skep_proto::placement::AFFINITIES, Service,
         "The services beside which tasks run, or do not run.";
+    SCHEDULE: Times = "skep.schedule", Service,
+        "The job runs at these times, instead of after each change.";
+    TIME_ZONE: Zone = "skep.schedule.timezone", Service,
+        "The time zone of the schedule. The default is UTC.";
+    CONCURRENCY: Concurrency = "skep.schedule.concurrency", Service,
+        "If the previous run has not ended, the new one is skipped (the default), waits for it, or stops it.";
+    MISSED: Missed = "skep.schedule.missed", Service,
+        "The times that have passed without a leader get one run together (the default), or none.";
     PRIVILEGED: bool = "skep.privileged", Container,
         "The container has all capabilities and devices of its node, as with `docker run --privileged`.";
     DEVICES: Vec<Device> = "skep.devices", Container,
@@ -235,6 +244,9 @@ pub fn problem(owner: Owner, label: &str, value: &str) -> Option<String> {
             "it belongs to the container; set it with --container-label, or under `labels` beside `image` in a stack file"
                 .to_owned()
         }
+        None if owner == Owner::Service && label.starts_with("skep.schedule.") => {
+            format!("unknown; the labels are {}", schedule::OPTIONS.join(", "))
+        }
         _ if matches!(owner, Owner::Node | Owner::Container) || !label.starts_with(placement::PREFIX) => return None,
         Some(_) => format!("only services can have it; the cluster can have {STRATEGY}"),
         None => format!("unknown; the labels are {STRATEGY}, {CONSTRAINTS} and {AFFINITIES}"),
@@ -272,6 +284,7 @@ pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
         .labels
         .iter()
         .filter_map(warn)
+        .chain(schedule::problem(spec, None))
         .chain(misplaced)
         .chain(unknown.filter_map(|label| mistyped(Owner::Container, label)))
 }

@@ -22,6 +22,7 @@ pub mod overlay;
 pub mod placement;
 pub mod resource;
 pub mod rotation;
+pub mod schedule;
 pub mod service;
 pub mod signal;
 pub mod stack;

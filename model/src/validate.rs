@@ -121,6 +121,9 @@ pub fn labels(spec: &ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), Er
             )));
         }
     }
+    if let Some(problem) = crate::schedule::problem(spec, stored) {
+        return Err(Error::Invalid(problem));
+    }
     fn of_container(spec: &ServiceSpec) -> Option<&Labels> {
         crate::service::container(spec.task()).map(|it| &it.labels)
     }

@@ -84,7 +84,7 @@ impl Rpc {
     pub fn is_change(&self) -> bool {
         let verbs = [
             "Create", "Update", "Remove", "Restore", "Move", "Use", "Bind", "Export", "Import",
-            "Resume", "Enter",
+            "Resume", "Enter", "Run",
         ];
         matches!(self.callers, Callers::Managers | Callers::LocalUsers)
             && verbs.iter().any(|verb| self.method.starts_with(verb))
@@ -242,6 +242,9 @@ static RPCS: &[(&str, &[Rpc])] = {
     ("skep.v1.Explain", &[
         rpc("ExplainService",        Managers, LeaderForSocket, Read),
         rpc("ExplainNode",           Managers, LeaderForSocket, Read),
+    ]),
+    ("skep.v1.Jobs", &[
+        rpc("RunJob",                Managers, LeaderForSocket, Unary),
     ]),
     ("skep.v1.Takeover", &[
         rpc("CheckTakeover",         Managers, Receiver, Unary),
