@@ -13,6 +13,7 @@ mod explain;
 mod extension;
 mod filter;
 mod forecast;
+mod jobs;
 mod network;
 mod node;
 mod resource;

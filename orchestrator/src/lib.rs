@@ -36,6 +36,7 @@ mod reaper;
 pub mod reconciler;
 pub mod restored;
 mod scheduler;
+pub mod schedules;
 mod services;
 mod simulation;
 mod slot_id;
@@ -65,12 +66,13 @@ pub fn all() -> Vec<Box<dyn Reconciler>> {
 }
 
 /// Creates the reconcilers for rare events, such as nodes that are gone for a day. None of them depends
-/// on another one.
+/// on another one. Forecasts leave them out, because a schedule never comes to rest.
 pub fn upkeep() -> Vec<Box<dyn Reconciler>> {
     vec![
         Box::new(network_keys::NetworkKeys::default()),
         Box::new(orphans::Orphans),
         Box::new(abandoned::Abandoned),
         Box::new(unavailable::Unavailable),
+        Box::new(schedules::Schedules::default()),
     ]
 }

@@ -13,6 +13,8 @@ use skep_store::{By, Snapshot};
 use crate::{
     facts::{cluster, is_live},
     reconciler::Plan,
+    schedules,
+    time::Time,
     volumes::{self, Recorded},
 };
 
@@ -133,9 +135,10 @@ pub fn differences(snapshot: &Snapshot, found: &Found) -> Vec<Difference> {
 }
 
 /// Returns the writes that end the wait. They must be committed together.
-pub fn resume(snapshot: &Snapshot, found: &Found) -> Plan {
+pub fn resume(snapshot: &Snapshot, found: &Found, now: Time) -> Plan {
     let mut plan = volumes::follow(snapshot, &newer_volumes(snapshot, found));
     volumes::fence(snapshot, &lost_volumes(snapshot, found), &mut plan);
+    schedules::resume(snapshot, now, &mut plan);
     if let Some(mut cluster) = cluster(snapshot).cloned() {
         cluster.spec_mut().annotations_mut().labels.remove(RESTORED);
         plan.update(cluster);

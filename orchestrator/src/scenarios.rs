@@ -8,6 +8,7 @@ mod modes;
 mod moves;
 mod networks;
 mod placement;
+mod schedules;
 mod scheduling;
 mod sides;
 mod takeover;

@@ -16,6 +16,7 @@ mod new_task;
 mod progress;
 mod replicated;
 mod restart;
+pub(crate) mod runs;
 mod slots;
 mod update;
 mod volumes;
@@ -27,7 +28,7 @@ use std::{
     sync::Arc,
 };
 
-use skep_model::ability::Ability;
+use skep_model::{ability::Ability, schedule::is_scheduled};
 use skep_proto::v1::{Node, Resource, Service, Task, TaskState};
 use skep_store::{By, Kind, Object as _, Snapshot};
 
@@ -44,6 +45,7 @@ use crate::{
     ids::{NodeId, ServiceId},
     networks::{policy::Policy, sides::Sides},
     reconciler::{Plan, Reconciler, Trigger, View},
+    schedules,
     slot_id::{SlotId, has_slot_per_node},
     time::Time,
     volumes::{Recorded, tasks_on},
@@ -181,6 +183,9 @@ impl Services {
         scopes.extend(
             changed::<Service>(view)?.map(|service| (ServiceId::of(service).clone(), None)),
         );
+        let jobs = changed::<Resource>(view)?.filter_map(schedules::service_of);
+        let jobs = jobs.filter_map(|id| view.snapshot.get::<Service>(id));
+        scopes.extend(jobs.map(|service| (ServiceId::of(service).clone(), None)));
         Some(scopes)
     }
 
@@ -315,6 +320,11 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
         return false;
     }
 
+    let is_scheduled = is_scheduled(context.service.spec());
+    if is_scheduled && !runs::prepare(context, &tasks, plan) {
+        return false;
+    }
+
     let slots = slots::group(tasks.into_iter(), has_slot_per_node(context.service));
     let (held, dead): (Vec<&Slot<'_>>, Vec<_>) =
         slots.iter().partition(|slot| !slot.holders().is_empty());
@@ -334,6 +344,18 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
         plan.create(new_task(context, id, desired));
     }
     let has_its_slots = plan.writes.is_empty() && !demand.is_deferred;
+
+    // A run of a scheduled job keeps its tasks when the spec changes.
+    if is_scheduled {
+        for slot in &demand.staying {
+            plan.together(|plan| {
+                volumes::vacate(context, slot, plan)
+                    || restart::plan(context, slot, plan)
+                    || restart::release(context, slot, plan)
+            });
+        }
+        return false;
+    }
 
     let update = Update::of(context, &demand.staying);
     // No task gets the new spec before the start of an update is committed. Otherwise nobody would react to its

@@ -96,13 +96,18 @@ impl Simulation {
     pub fn change_leader(&mut self) {
         self.loops.clear();
         for reconciler in super::all() {
-            let kinds = reconciler.watches().iter();
-            let (_, subscription) = self.store.watch(kinds.map(|&kind| Route::Kind(kind)));
-            self.loops.push(ReconcilerLoop {
-                driver: Driver::new(reconciler),
-                subscription,
-            });
+            self.add_reconciler(reconciler);
         }
+    }
+
+    /// Adds a reconciler until the next change of leader.
+    pub fn add_reconciler(&mut self, reconciler: Box<dyn Reconciler>) {
+        let kinds = reconciler.watches().iter();
+        let (_, subscription) = self.store.watch(kinds.map(|&kind| Route::Kind(kind)));
+        self.loops.push(ReconcilerLoop {
+            driver: Driver::new(reconciler),
+            subscription,
+        });
     }
 
     /// Removes all reconcilers, so that a test can run its own.

@@ -9,14 +9,16 @@ use std::sync::Arc;
 
 use skep_model::{
     docker_socket,
-    features::{DOCKER_SOCKET, HOST_ACCESS, MODES, NULL_OPTIONS, lacks},
+    features::{DOCKER_SOCKET, HOST_ACCESS, MODES, NULL_OPTIONS, SCHEDULES, lacks},
     forms, host_access,
+    schedule::{has_seen_spec, is_scheduled},
     service::{is_job, service_networks},
     validate,
 };
 use skep_orchestrator::{
     features::managers_without,
     networks::conflicts::{self, Hosts},
+    schedules,
 };
 use skep_proto::{id, v1::*, warnings};
 use skep_store::{By, Error, Tx};
@@ -117,6 +119,7 @@ pub(super) fn problems(tx: &Tx, service: &Service) -> Vec<ApiError> {
 pub(super) fn create_in(tx: &mut Tx, mut spec: ServiceSpec) -> Result<Arc<Service>, ApiError> {
     validate::new_values(&spec, None)?;
     check_managers(tx, &spec)?;
+    check_schedule(tx, &spec, None)?;
     admit(tx, &mut spec, None)?;
     as_engines_store(tx, &mut spec);
     networks::resolve(tx, &mut spec)?;
@@ -127,13 +130,15 @@ pub(super) fn create_in(tx: &mut Tx, mut spec: ServiceSpec) -> Result<Arc<Servic
         last_execution: Some(tx.now()),
     });
     let name = spec.annotations().name.clone();
-    let created = tx.create(Service {
+    let service = Service {
         id: id::random(),
         spec: Some(spec),
         spec_version: Some(Version::default()),
         job_status,
         ..Default::default()
-    });
+    };
+    let now = tx.now().into();
+    let created = schedules::store(tx, service, false, now, Tx::create);
     created.map_err(|error| match error {
         // Clients match the first words, which are the text of the store's error.
         Error::NameConflict => ApiError::AlreadyExists(format!(
@@ -158,6 +163,22 @@ fn check_managers(tx: &Tx, spec: &ServiceSpec) -> Result<(), ApiError> {
         None => Ok(()),
         Some(names) => Err(ApiError::FailedPrecondition(format!(
             "the version of swarmd on {names} has no global services and jobs; upgrade all managers first"
+        ))),
+    }
+}
+
+/// Fails if a manager would ignore a new schedule, and run the job at once, when it becomes the leader.
+fn check_schedule(
+    tx: &Tx,
+    spec: &ServiceSpec,
+    stored: Option<&ServiceSpec>,
+) -> Result<(), ApiError> {
+    let is_new = is_scheduled(spec) && !stored.is_some_and(is_scheduled);
+    let old = is_new.then(|| managers_without(tx.find(By::All), SCHEDULES));
+    match old.flatten() {
+        None => Ok(()),
+        Some(names) => Err(ApiError::FailedPrecondition(format!(
+            "the version of swarmd on {names} has no schedules; upgrade all managers first"
         ))),
     }
 }
@@ -226,6 +247,7 @@ pub(super) fn update_in(tx: &mut Tx, update: Update) -> Result<Arc<Service>, Api
     } = update;
     let mut service = stored::<Service>(tx, &update.service_id)?;
     validate::new_values(&spec, Some(service.spec()))?;
+    check_schedule(tx, &spec, Some(service.spec()))?;
     admit(tx, &mut spec, Some(service.spec()))?;
     networks::resolve(tx, &mut spec)?;
     if spec.task != service.spec().task {
@@ -236,7 +258,14 @@ pub(super) fn update_in(tx: &mut Tx, update: Update) -> Result<Arc<Service>, Api
     }
     references::check(tx, &spec)?;
     check_change(service.spec(), &spec)?;
+    let version = match has_seen_spec(&service, version) {
+        true => *service.meta().version(),
+        false => version,
+    };
     service.meta_mut().version = Some(version);
+    // With `--force`, a user of Docker's command line asks for a run of a scheduled job.
+    let is_forced =
+        !update.is_rollback && spec.task().force_update > service.spec().task().force_update;
     if update.is_rollback {
         roll_back(tx, &mut service)?;
     } else {
@@ -244,13 +273,14 @@ pub(super) fn update_in(tx: &mut Tx, update: Update) -> Result<Arc<Service>, Api
         service.previous_spec_version = service.spec_version.replace(version);
         service.update_status = None;
     }
-    if is_job(service.spec()) {
+    if is_job(service.spec()) && !is_scheduled(service.spec()) {
         let job = service.job_status.get_or_insert_default();
         let iteration = job.job_iteration_mut();
         iteration.index = iteration.index.saturating_add(1);
         job.last_execution = Some(tx.now());
     }
-    Ok(tx.update(service)?)
+    let now = tx.now().into();
+    Ok(schedules::store(tx, service, is_forced, now, Tx::update)?)
 }
 
 pub(super) async fn remove(

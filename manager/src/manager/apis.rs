@@ -4,7 +4,7 @@
 use skep_proto::{
     skep::{
         backups_server::BackupsServer, checkpoints_server::CheckpointsServer,
-        explain_server::ExplainServer, forecast_server::ForecastServer,
+        explain_server::ExplainServer, forecast_server::ForecastServer, jobs_server::JobsServer,
         leadership_server::LeadershipServer, local_volumes_server::LocalVolumesServer,
         node_calls_server::NodeCallsServer, node_commands_server::NodeCommandsServer,
         node_server::NodeServer, overlays_server::OverlaysServer,
@@ -106,6 +106,7 @@ impl Apis {
                 raft: raft.clone(),
                 store: store.clone(),
             }))
+            .add_service(JobsServer::new(control.clone()))
             .add_service(TakeoverServer::new(control.clone()))
             .add_service(RaftStatusServer::new(raft_status))
             .add_service(OverlaysServer::new(overlays).max_decoding_message_size(MAX_REPORT_BYTES))

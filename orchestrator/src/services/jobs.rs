@@ -49,7 +49,7 @@ pub(super) fn global<'a, 'b>(context: &Context<'_>, held: Vec<&'b Slot<'a>>) -> 
 }
 
 /// Returns the time at which the current iteration of the job was requested.
-fn started(context: &Context<'_>) -> Time {
+pub(super) fn started(context: &Context<'_>) -> Time {
     let status = context.service.job_status.as_ref();
     status
         .and_then(|status| status.last_execution)

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skep_model::volume::has_local;
+use skep_model::{schedule::is_scheduled, volume::has_local};
 use skep_proto::v1::{Node, Task, TaskState, update_status::UpdateState};
 
 use super::{
@@ -135,6 +135,8 @@ pub(super) fn successor(context: &Context<'_>, slot: &Slot<'_>, task: &Task) -> 
         context.update_state(),
         UpdateState::Completed | UpdateState::RollbackCompleted
     );
+    // A scheduled job has no rolling update. Only a new spec can end a run whose tasks keep failing.
+    let is_updated = is_updated || is_scheduled(context.service.spec());
     let outdated = (!is_updated && context.is_dirty(task)).then_some(task);
     new_task_like(context, &slot.id, TaskState::Ready, outdated)
 }
@@ -213,7 +215,7 @@ pub(super) fn is_long_delayed(context: &Context<'_>, slot: &Slot<'_>, task: &Tas
         && delay(context, older(slot, task), task) > STOP_TIMEOUT
 }
 
-fn may_run(context: &Context<'_>, task: &Task) -> bool {
+pub(super) fn may_run(context: &Context<'_>, task: &Task) -> bool {
     is_on_node(task) && !is_down(node_of(context.snapshot, task))
 }
 

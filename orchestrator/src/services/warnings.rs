@@ -49,6 +49,7 @@ pub fn warnings(snapshot: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
         isolation(snapshot, spec, &restart),
         two_writers(spec),
         second_replica(snapshot, spec),
+        super::runs::warning(snapshot, spec),
         restored::is_waiting(snapshot)
             .then(|| "nothing changes on nodes before `swarmctl cluster resume`".to_owned()),
     ];

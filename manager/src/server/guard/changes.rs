@@ -1,6 +1,6 @@
 //! Changes of services by the clients of a stack.
 
-use skep_model::{labels::STACK, team};
+use skep_model::{labels::STACK, schedule::has_seen_spec, team};
 use skep_proto::v1::{
     CreateServiceRequest, CreateServiceResponse, GetConfigRequest, GetSecretRequest,
     GetServiceRequest, ListServicesRequest, ListVolumesRequest, RemoveServiceRequest,
@@ -36,8 +36,11 @@ impl Guard {
         };
         let current = Guard::get_service(self, id).await?.service;
         let current = current.unwrap_or_default();
-        // The manager refuses the update if the service changes after this check.
-        if current.meta().version != request.service_version {
+        // The manager refuses the update if the spec changes after this check.
+        if !request
+            .service_version
+            .is_some_and(|it| has_seen_spec(&current, it))
+        {
             return Err(Status::unknown("update out of sequence"));
         }
         // Check the current spec too, because a failed update can roll back to it. An operator may have given that spec

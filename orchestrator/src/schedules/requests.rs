@@ -1,0 +1,77 @@
+//! The changes of records that belong to the request of a user.
+
+use std::sync::Arc;
+
+use skep_model::schedule::Schedule;
+use skep_proto::v1::{Extension, Service, Task, update_status::UpdateState};
+use skep_store::{By, Error, Snapshot, Tx};
+
+use super::{
+    record::{self, Stored, open_run},
+    timing,
+};
+use crate::{reconciler::Plan, time::Time};
+
+fn stored(tx: &Tx, service: &Service) -> Stored {
+    Stored::new(tx.find(By::name(&record::name(&service.id))).next())
+}
+
+/// Stores a service with `write`, together with the record of its schedule, if it has one. So the schedule counts from
+/// `now`, even if the leader fails next. With `is_requested`, a run of a scheduled job starts and replaces the open one.
+///
+/// # Errors
+/// Those of the store. The transaction must then be given up.
+pub fn store(
+    tx: &mut Tx,
+    mut service: Service,
+    is_requested: bool,
+    now: Time,
+    write: fn(&mut Tx, Service) -> Result<Arc<Service>, Error>,
+) -> Result<Arc<Service>, Error> {
+    let stored = stored(tx, &service);
+    let change = match Schedule::of(service.spec()) {
+        None => stored.removal(),
+        Some(schedule) => {
+            let mut record = stored.record.clone();
+            let tasks = tx.find::<Task>(By::service(&service.id));
+            record::adopt(&mut record, &service, tasks, now);
+            timing::follow(&mut record, &schedule, now);
+            if is_requested {
+                record::start(&mut record, &mut service, None, now);
+            }
+            // No task is replaced, so a rollback is complete at once.
+            let status = service.update_status.as_mut();
+            if let Some(status) = status.filter(|it| it.state() == UpdateState::RollbackStarted) {
+                status.set_state(UpdateState::RollbackCompleted);
+                status.completed_at = status.started_at;
+            }
+            if tx.find::<Extension>(record::by_kind()).next().is_none() {
+                tx.create(record::extension())?;
+            }
+            stored.change(&service, &record)
+        }
+    };
+    let service = write(tx, service)?;
+    change.map_or(Ok(()), |change| change.apply(tx))?;
+    Ok(service)
+}
+
+/// Whether a scheduled job has a run that has not ended.
+pub fn is_running(tx: &Tx, service: &Service) -> bool {
+    open_run(&mut stored(tx, service).record).is_some()
+}
+
+/// Adds the writes that let the schedules of a restored cluster continue at `now`. The backup does not know which later
+/// times have had their runs, so none of them gets one.
+pub(crate) fn resume(snapshot: &Snapshot, now: Time, plan: &mut Plan) {
+    for service in snapshot.all::<Service>() {
+        if let Some(schedule) = Schedule::of(service.spec()) {
+            let stored = Stored::new(snapshot.find(By::name(&record::name(&service.id))).next());
+            let mut record = stored.record.clone();
+            timing::skip_restored(&mut record, &schedule, now);
+            if record != stored.record {
+                plan.writes.extend(stored.change(service, &record));
+            }
+        }
+    }
+}
