@@ -30,7 +30,7 @@ const MAX_OUTAGE: Duration = Duration::from_secs(30);
 ///
 /// A replicated or global service has converged when all its tasks run with the newest spec and no older task runs.
 /// This state must last for the monitor period of its update configuration. A job has converged when all its tasks have
-/// completed.
+/// completed. A job with a schedule has converged at once, because a change of its spec starts no run.
 ///
 /// There is no time limit. Wrap the calls in [`tokio::time::timeout`] if one is needed.
 pub struct Convergence {
@@ -198,6 +198,9 @@ impl Progress {
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if skep_model::schedule::is_scheduled(self.service.spec()) {
+            return f.write_str("scheduled");
+        }
         let unit = if self.is_job() { "complete" } else { "tasks" };
         write!(f, "{} out of {} {unit}", self.ready, self.wanted)
     }

@@ -51,6 +51,19 @@ async fn list_matching<K: Kind>(
     Ok(all)
 }
 
+/// Returns an object, if it exists and the caller sees it.
+///
+/// # Errors
+/// Also fails if it has a newer version than this program knows.
+pub async fn get<K: Kind>(client: &Client, name: &str) -> Result<Option<K>, Error> {
+    let found = find::<K>(client, by_name(resource::name::<K>(name))).await?;
+    found
+        .first()
+        .map(resource::read)
+        .transpose()
+        .map_err(unusable)
+}
+
 /// Changes an object, or creates it from the default value. A new one belongs to `stack`.
 ///
 /// # Errors

@@ -411,6 +411,15 @@ impl World {
 }
 
 #[test]
+fn a_scheduled_job_has_converged_without_a_run() {
+    let mut world = job(Mode::GlobalJob(GlobalJob {}));
+    world.waits(0);
+    let labels = &mut world.seen.service.spec_mut().annotations_mut().labels;
+    labels.insert("skep.schedule".to_owned(), "@daily".to_owned());
+    world.converges(0);
+}
+
+#[test]
 fn a_replicated_job_converges_when_enough_tasks_completed() {
     let mut world = job(Mode::ReplicatedJob(ReplicatedJob {
         max_concurrent: 1,

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use skep_model::service::is_job;
+use skep_model::{schedule::is_scheduled, service::is_job};
 use skep_proto::v1::{Service, update_status::UpdateState};
 
 use super::{NotConverged, Progress, Stage, count::Count, observe::Observation};
@@ -35,6 +35,14 @@ impl Tracker {
 
     /// Evaluates `seen`, which was observed at `now`.
     pub(super) fn step(&mut self, seen: Observation, now: Instant) -> (Progress, Verdict) {
+        if is_scheduled(seen.service.spec()) {
+            let progress = Progress {
+                service: seen.service,
+                stage: Stage::Converged,
+                ..Progress::default()
+            };
+            return (progress, Some(Ok(())));
+        }
         let count = Count::new(&seen);
         let service = seen.service;
         let status = service.update_status.as_ref();

@@ -21,7 +21,8 @@ pub fn to_json(service: &v1::Service, status: Option<&ServiceStatus>) -> api::Se
         spec: spec_to_json(service.spec()),
         previous_spec: previous.map(|spec| Box::new(spec_to_json(spec))),
         endpoint: service.endpoint.as_ref().map(endpoint).unwrap_or_default(),
-        update_status: service.update_status.as_ref().map(update_status),
+        update_status: scheduled_status(service)
+            .or_else(|| service.update_status.as_ref().map(update_status)),
         service_status: status.map(|status| api::ServiceStatus {
             running_tasks: status.running_tasks,
             desired_tasks: status.desired_tasks,
@@ -32,6 +33,18 @@ pub fn to_json(service: &v1::Service, status: Option<&ServiceStatus>) -> api::Se
             last_execution: values::time(status.last_execution.as_ref()),
         }),
     }
+}
+
+/// Returns a completed update for a scheduled job. Docker's command line then does not wait for its tasks.
+fn scheduled_status(service: &v1::Service) -> Option<api::UpdateStatus> {
+    skep_model::schedule::is_scheduled(service.spec()).then(|| {
+        update_status(&v1::UpdateStatus {
+            state: v1::update_status::UpdateState::Completed.into(),
+            started_at: service.meta().updated_at,
+            completed_at: service.meta().updated_at,
+            message: "the job runs on its schedule".to_owned(),
+        })
+    })
 }
 
 /// Converts the spec of a service to JSON, without the registry credentials.
