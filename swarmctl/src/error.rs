@@ -58,6 +58,9 @@ pub enum Error {
     /// A service of a stack did not start. The text says why, and what has not been changed.
     #[error("{0}")]
     Rollout(String),
+    /// The run of a job that this command waits for has not succeeded.
+    #[error("{0}")]
+    Run(String),
     /// Another client changed the root CA during the rotation that this command waits for.
     #[error("the root CA was changed again, or the rotation was aborted, by somebody else")]
     RotationReplaced,
@@ -115,6 +118,7 @@ impl Error {
             Self::NotConverged { .. }
             | Self::Timeout { .. }
             | Self::Rollout(_)
+            | Self::Run(_)
             | Self::RotationReplaced => Exit::NotConverged,
             Self::Usage(_) => Exit::Usage,
             Self::Several { exit, .. } => *exit,

@@ -7,11 +7,12 @@ use swarmctl::{Exit, Io, run_with};
 use crate::{cluster::Dev, wait::eventually};
 
 /// Runs `swarmctl` with the sockets of three managers. Returns its result and its output, which is also in the file `out`.
+/// Its error output is in the file `err`.
 pub async fn swarmctl(dir: &Path, words: &[&str]) -> (Exit, String) {
     let out = dir.join("out");
     let mut io = Io {
         out: Box::new(fs::File::create(&out).unwrap()),
-        err: Box::new(std::io::sink()),
+        err: Box::new(fs::File::create(dir.join("err")).unwrap()),
         out_is_terminal: false,
         err_is_terminal: false,
         columns: None,

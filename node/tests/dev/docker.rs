@@ -148,8 +148,35 @@ async fn the_stock_docker_client_drives_the_cluster() {
     daemon_and_nodes(&docker).await;
     services(&docker).await;
     stacks(&docker).await;
+    scheduled_jobs(&docker).await;
     refusals(&docker).await;
     dev.interrupt().await;
+}
+
+/// The client does not wait for a run of a scheduled job, and starts one only with `--force`.
+async fn scheduled_jobs(docker: &Docker) {
+    let create = "service create --name nightly --mode replicated-job --label 'skep.schedule=0 0 29 2 *' process true";
+    docker.prints(create, "").await;
+    docker
+        .prints("service update --env-add A=1 nightly", "nightly")
+        .await;
+    docker.prints("service rollback nightly", "nightly").await;
+    let runs = "service inspect --format 'runs: {{.JobStatus.JobIteration.Index}}' nightly";
+    docker.prints(runs, "runs: 0").await;
+    docker
+        .prints("service update --force nightly", "nightly")
+        .await;
+    docker.prints(runs, "runs: 1").await;
+    eventually("the run", async || {
+        docker
+            .run("service ps --format {{.CurrentState}} nightly")
+            .await
+            .1
+            .contains("Complete")
+            .then_some(())
+    })
+    .await;
+    docker.prints("service rm nightly", "nightly").await;
 }
 
 async fn daemon_and_nodes(docker: &Docker) {

@@ -6,6 +6,7 @@ mod cluster;
 mod command_line;
 mod docker;
 mod doctor;
+mod schedules;
 mod wait;
 mod web;
 

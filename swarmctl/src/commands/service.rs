@@ -7,6 +7,8 @@ mod ls;
 mod ps;
 mod rm;
 mod rollback;
+mod run;
+mod runs;
 mod scale;
 mod update;
 mod wait;
@@ -41,6 +43,11 @@ pub(crate) enum ServiceCommand {
     Rm(rm::Rm),
     /// Return a service to its previous spec and wait until it has converged
     Rollback(rollback::Rollback),
+    /// Run a scheduled job now and wait until it has ended
+    #[command(mut_arg("detach", |it| it.help("Do not wait for the end of the run")))]
+    Run(run::Run),
+    /// List the latest runs of a scheduled job
+    Runs(runs::Runs),
     /// Set the number of tasks of services and wait until they have converged
     Scale(scale::Scale),
     /// Change a service and wait until it has converged
@@ -57,6 +64,8 @@ impl ServiceCommand {
             Self::Ps(command) => command.run(session).await,
             Self::Rm(command) => command.run(session).await,
             Self::Rollback(command) => Box::pin(command.run(session)).await,
+            Self::Run(command) => Box::pin(command.run(session)).await,
+            Self::Runs(command) => command.run(session).await,
             Self::Scale(command) => Box::pin(command.run(session)).await,
             Self::Update(command) => Box::pin(command.run(session)).await,
         }

@@ -42,6 +42,14 @@ impl Described for CheckTakeoverResponse {
     const NAME: &'static str = "skep.v1.CheckTakeoverResponse";
 }
 
+impl Described for skep_proto::skep::JobRun {
+    const NAME: &'static str = "skep.v1.JobRun";
+}
+
+impl Described for skep_proto::skep::ScheduleRecord {
+    const NAME: &'static str = "skep.v1.ScheduleRecord";
+}
+
 impl Described for Checkpoint {
     const NAME: &'static str = "skep.v1.Checkpoint";
 }

@@ -35,6 +35,14 @@ impl Table {
         self.rows.push(cells);
     }
 
+    /// Adds a column, with a cell for each row.
+    pub(crate) fn column(&mut self, title: &str, mut cells: impl Iterator<Item = String>) {
+        self.heading.push(title.to_owned());
+        for row in &mut self.rows {
+            row.push(one_line(&cells.next().unwrap_or_default()));
+        }
+    }
+
     /// Moves the columns from `at` on to a second table. It begins with the first column, too.
     pub(crate) fn split_off(&mut self, at: usize) -> Self {
         let rest = |cells: &mut Vec<String>| [vec![cells[0].clone()], cells.split_off(at)].concat();

@@ -58,6 +58,9 @@ pub(super) fn stage(progress: &Progress, countdown: bool) -> Option<String> {
         Stage::Stability { left, .. } if countdown => stability(left),
         Stage::Stability { period, .. } => stability(period),
         Stage::Update => "verify: Waiting for the update to complete...".to_owned(),
+        Stage::Converged if skep_model::schedule::is_scheduled(progress.service.spec()) => {
+            return None;
+        }
         Stage::Converged if progress.is_job() => "job complete".to_owned(),
         Stage::Converged => format!("verify: Service {} converged", progress.service.id),
     })

@@ -20,8 +20,9 @@ pub struct NewService {
     /// Name of the service, unique in the cluster [default: the name of the image or program]
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub name: Option<String>,
-    /// Number of tasks, and whether they run for ever or complete
+    /// Number of tasks, and whether they run for ever or complete. With --schedule, the default is replicated-job
     #[arg(long, value_name = "MODE", default_value = "replicated")]
+    #[arg(default_value_if("schedule", clap::builder::ArgPredicate::IsPresent, "replicated-job"))]
     pub mode: Mode,
     /// Environment variable of the command. A KEY alone gets its value from the environment of swarmctl
     #[arg(short, long, value_name = "KEY[=VALUE]", value_parser = values::variable)]

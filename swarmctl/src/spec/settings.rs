@@ -6,12 +6,14 @@ mod health;
 mod log;
 mod placement;
 mod rollout;
+mod schedule;
 
 pub use container::ContainerFlags;
 pub use health::HealthFlags;
 pub use log::LogFlags;
 pub use placement::{PlacementFlags, STRATEGIES};
 pub use rollout::{RollbackFlags, UpdateFlags};
+pub use schedule::ScheduleFlags;
 
 use std::time::Duration;
 
@@ -34,6 +36,9 @@ pub struct Settings {
     /// Maximum number of tasks of a replicated job that run at the same time [default: all]
     #[arg(long, value_name = "N")]
     pub max_concurrent: Option<u64>,
+    /// The schedule of a job.
+    #[command(flatten)]
+    pub schedule: ScheduleFlags,
     /// The settings of its containers.
     #[command(flatten)]
     pub container: ContainerFlags,
@@ -133,6 +138,7 @@ impl Settings {
             .into();
         }
         self.placement.apply(spec);
+        self.schedule.apply(spec);
         self.apply_restart(spec);
         let reserve = (self.reserve_cpu, self.reserve_memory);
         apply_resources(spec, reserve, |resources| &mut resources.reservations);

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use skep_model::image::without_digest;
+use skep_client::resources;
+use skep_model::{image::without_digest, schedule::is_scheduled};
+use skep_proto::skep::ScheduleRecord;
 use skep_proto::v1::{
     ListServiceStatusesRequest, ListServicesRequest, Service,
     list_service_statuses_response::ServiceStatus, port_config::PublishMode, service_spec::Mode,
     task_spec::Runtime,
 };
 
+use super::runs::{last_run, next_run};
 use crate::{
     Error,
     commands::{
@@ -33,7 +36,8 @@ pub(crate) struct Ls {
 impl Ls {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         self.list.check(&FILTERS)?;
-        let mut control = session.connect().await?.control();
+        let client = session.connect().await?;
+        let mut control = client.control();
         let reply = control
             .list_services(ListServicesRequest::default())
             .await?;
@@ -56,7 +60,17 @@ impl Ls {
                 .into_inner()
                 .statuses;
         }
-        session.print_table(&table(&self.list, &services, &statuses))
+        let mut table = table(&self.list, &services, &statuses);
+        let has_schedules = services.iter().any(|it| is_scheduled(it.spec()));
+        let records = match has_schedules {
+            true => resources::list(&client).await?,
+            false => Vec::new(),
+        };
+        // A template can always name these columns.
+        if has_schedules || !session.is_for_people() {
+            add_runs(&mut table, &services, &records.into_iter().collect());
+        }
+        session.print_table(&table)
     }
 }
 
@@ -97,6 +111,16 @@ fn table(list: &ListFlags, services: &[Service], statuses: &[ServiceStatus]) -> 
         ]);
     }
     table
+}
+
+/// Adds the columns of scheduled jobs. `records` are by the ID of the job.
+fn add_runs(table: &mut Table, services: &[Service], records: &BTreeMap<String, ScheduleRecord>) {
+    let now = jiff::Timestamp::now();
+    let records = || services.iter().map(|service| records.get(&service.id));
+    let last = records().map(|it| it.map(|it| last_run(it, now)));
+    table.column("LAST RUN", last.map(Option::unwrap_or_default));
+    let next = records().map(|it| it.map(next_run));
+    table.column("NEXT RUN", next.map(Option::unwrap_or_default));
 }
 
 /// Returns the ports that lead to the service on every node: `*:8080->80/tcp`.

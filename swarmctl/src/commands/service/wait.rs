@@ -39,6 +39,15 @@ impl WaitFlags {
         if self.detach {
             return Ok(());
         }
+        if skep_model::schedule::is_scheduled(service.spec()) {
+            // The change has succeeded, even if the leader fails now.
+            if !self.quiet
+                && let Ok(record) = super::runs::read(client, service).await
+            {
+                session.print_line(&format!("Next run: {}", super::runs::next_run(&record)))?;
+            }
+            return Ok(());
+        }
         // Print the ID now. The user may need it while the command waits.
         session.io.out.flush()?;
         let mut report: Box<dyn Report + '_> = if self.quiet {
