@@ -48,6 +48,8 @@ pub struct Options {
     pub services: bool,
     /// Whether the services are databases with volumes, which also move.
     pub volumes: bool,
+    /// Whether the services are jobs with schedules, on a night in which the clocks change.
+    pub schedules: bool,
     /// Whether to print every event.
     pub trace: bool,
 }
@@ -55,7 +57,10 @@ pub struct Options {
 impl Options {
     /// Whether the cluster has services. Some mutations are about them.
     fn has_services(&self) -> bool {
-        self.services || self.volumes || self.mutation.is_some_and(Mutation::is_decision)
+        self.services
+            || self.volumes
+            || self.schedules
+            || self.mutation.is_some_and(Mutation::is_decision)
     }
 
     /// Returns the arguments of `skep-sim` for these options.
@@ -69,6 +74,7 @@ impl Options {
             (self.without_end_reports, " --without-end-reports"),
             (self.services, " --services"),
             (self.volumes, " --volumes"),
+            (self.schedules, " --schedules"),
         ] {
             if is_set {
                 arguments += argument;

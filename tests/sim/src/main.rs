@@ -30,6 +30,9 @@ struct Args {
     /// Add nodes and databases with volumes, which change and move while members fail
     #[arg(long)]
     volumes: bool,
+    /// Add nodes and jobs with schedules, which run while members fail and summer time begins or ends
+    #[arg(long, conflicts_with = "volumes")]
+    schedules: bool,
     /// Print every event
     #[arg(long)]
     trace: bool,
@@ -52,6 +55,7 @@ fn main() -> ExitCode {
         without_end_reports: args.without_end_reports,
         services: args.services,
         volumes: args.volumes,
+        schedules: args.schedules,
         trace: args.trace,
     };
     // A panic is reported like any other failure.

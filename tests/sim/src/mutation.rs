@@ -68,6 +68,10 @@ pub enum Mutation {
     CopyEarly,
     /// Databases are updated with the order start-first. This needs `--volumes`.
     OverlapWriters,
+    /// Leaders start no run for the times that have come. This needs `--schedules`.
+    DropRun,
+    /// Schedules keep the offset from UTC when the clocks change. This needs `--schedules`.
+    IgnoreSummerTime,
 }
 
 impl Mutation {

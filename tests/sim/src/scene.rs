@@ -22,6 +22,7 @@ use super::{
     oracle::Oracle,
     plan::{MILLISECOND, Micros, SECOND, Scenario},
     queue::{Event, Flight, Queue, Report},
+    services::Calendar,
     summary::Summary,
     trace::{Note, Trace},
 };
@@ -68,6 +69,8 @@ pub(super) struct Scene {
     pub(super) has_services: bool,
     /// Whether they are databases with volumes.
     pub(super) has_volumes: bool,
+    /// The calendar, if they are jobs with schedules.
+    pub(super) calendar: Option<Calendar>,
 }
 
 impl Scene {
@@ -93,6 +96,7 @@ impl Scene {
             healed: false,
             has_services: options.has_services(),
             has_volumes: options.volumes,
+            calendar: options.schedules.then(|| Calendar::of(seed)),
         }
     }
 

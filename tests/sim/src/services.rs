@@ -6,10 +6,12 @@
 //! - `judge` checks all committed changes, and the tasks that run on the nodes.
 //! - After the last fault, `outcome` compares the cluster with what the operator has requested.
 //!
-//! In a run with volumes, `volumes` adds the rules about data, and replaces `outcome`.
+//! In a run with volumes, `volumes` adds the rules about data, and replaces `outcome`. So does `schedules` in a run
+//! with scheduled jobs.
 //!
 //! For each rule, `sabotage` has a wrong decision that breaks it.
 
+mod calendar;
 mod decisions;
 mod facts;
 mod judge;
@@ -17,6 +19,7 @@ mod machine;
 mod operator;
 mod outcome;
 mod sabotage;
+mod schedules;
 mod specs;
 mod term;
 mod text;
@@ -33,6 +36,7 @@ use std::{
 use skep_orchestrator::{agents::Agents, time::Time};
 use skep_store::Error;
 
+pub(super) use self::calendar::Calendar;
 use self::{judge::Judge, machine::Machine, operator::Operator, term::Term, volumes::Volumes};
 use super::{
     Violation,
@@ -60,6 +64,7 @@ pub(super) struct Services {
     judge: Judge,
     agents: Agents,
     volumes: Volumes,
+    runs: schedules::Runs,
     /// The longest time between two runs of the reconcilers.
     pause: Micros,
 }
@@ -81,6 +86,7 @@ impl Services {
             judge: Judge::default(),
             agents: specs::agents(),
             volumes: Volumes::default(),
+            runs: schedules::Runs::default(),
             pause,
         }
     }
@@ -165,6 +171,9 @@ impl Services {
         for text in changes.iter().filter_map(text::describe) {
             scene.note(0, Note::Stored(text));
         }
+        if let Some(calendar) = scene.calendar {
+            self.runs.observe(&changes, calendar, &mut scene.counts)?;
+        }
         match changes.is_empty() {
             true => Ok(()),
             false => self
@@ -195,6 +204,9 @@ impl Services {
         }
         if scene.has_volumes {
             return volumes::check_end(&term.store.snapshot());
+        }
+        if let Some(calendar) = scene.calendar {
+            return schedules::check_end(&term.store.snapshot(), calendar, term.now(scene));
         }
         outcome::check(&term.store.snapshot(), &self.machines, term.now(scene))
     }

@@ -43,6 +43,8 @@ pub struct Summary {
     pub changes: u64,
     /// Moves of volumes that have reached their last step.
     pub moves: u64,
+    /// Scheduled runs, those of them in the hour after the clocks have changed, and decisions to skip one.
+    pub runs: [u64; 3],
     /// Plans of reconcilers with writes.
     pub plans: u64,
     /// The services whose last update was completed, rolled back, and paused.
@@ -74,6 +76,9 @@ impl Summary {
         self.moves += other.moves;
         self.plans += other.plans;
         for (sum, more) in self.updates.iter_mut().zip(other.updates) {
+            *sum += more;
+        }
+        for (sum, more) in self.runs.iter_mut().zip(other.runs) {
             *sum += more;
         }
         for (sum, more) in self.stops.iter_mut().zip(other.stops) {
@@ -109,11 +114,13 @@ impl fmt::Display for Summary {
         if self.changes == 0 {
             return Ok(());
         }
+        let [runs, after_change, skipped] = self.runs;
         let [completed, rolled_back, paused] = self.updates;
         write!(
             f,
             ", {} changes of services and nodes, {} plans, {completed} updates completed, {rolled_back} rolled back, \
-             {paused} paused, {} volumes moved",
+             {paused} paused, {} volumes moved, {runs} scheduled runs, {after_change} just after a change of the clocks, \
+             {skipped} skipped",
             self.changes, self.plans, self.moves,
         )
     }

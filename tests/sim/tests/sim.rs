@@ -294,3 +294,45 @@ fn wrong_decisions_about_volumes_are_found() {
         assert!(failures.any(|it| it.rule == rule), "{mutation}");
     }
 }
+
+fn with_schedules(mutation: Option<Mutation>) -> Options {
+    Options {
+        schedules: true,
+        mutation,
+        ..Options::default()
+    }
+}
+
+#[test]
+fn no_scheduled_run_is_doubled_or_dropped_when_leaders_and_clocks_change() {
+    let mut total = Summary::default();
+    let run = |seed| skep_sim::run(seed, with_schedules(None)).unwrap_or_else(|it| panic!("{it}"));
+    (1..11).for_each(|seed| total.add(&run(seed)));
+    assert!(
+        total.leaders > 20 && total.runs.iter().all(|it| *it > 10),
+        "{total}"
+    );
+    assert_eq!(run(1).trace, run(1).trace);
+}
+
+#[test]
+fn wrong_decisions_about_schedules_are_found() {
+    for (mutation, rule) in [
+        (
+            Mutation::SplitGroups,
+            "a scheduled time has one run at most",
+        ),
+        (
+            Mutation::DropRun,
+            "a scheduled time has a run unless a rule excuses it",
+        ),
+        (
+            Mutation::IgnoreSummerTime,
+            "a job runs at the times of its schedule",
+        ),
+    ] {
+        let mut failures = (1..MAX_SEEDS)
+            .filter_map(|seed| skep_sim::run(seed, with_schedules(Some(mutation))).err());
+        assert!(failures.any(|it| it.rule == rule), "{mutation}");
+    }
+}

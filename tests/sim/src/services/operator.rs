@@ -1,8 +1,9 @@
 //! The operator: changes services and nodes at random, in the same way as the control API.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use rand::{Rng as _, seq::IteratorRandom as _};
+use skep_orchestrator::schedules::store;
 use skep_proto::v1::{
     IpamConfig, IpamOptions, JobStatus, Network, Node, NodeDescription, Resources, Service,
     ServiceSpec, Task, TaskState, UpdateStatus, Version, node_spec::Availability,
@@ -11,9 +12,10 @@ use skep_proto::v1::{
 use skep_store::{By, Error, Tx};
 
 use super::{
-    Members, Transaction,
+    Calendar, Members, Transaction,
     facts::{is_down, is_drained, is_job, is_over},
     machine::Machine,
+    schedules,
     specs::{self, CPUS, NETWORK},
     term::Term,
     volumes::make_database,
@@ -127,22 +129,33 @@ impl Operator {
                 make_database(spec, mutation);
             }
         };
+        let calendar = scene.calendar;
+        let schedule = calendar.map(|calendar| schedules::draw(calendar, mutation, rng));
         let create = |mut spec| {
             adapt(&mut spec);
-            create(spec, number)
+            if let Some(schedule) = schedule {
+                schedule(&mut spec);
+            }
+            create(spec, number, calendar)
         };
         let update = |id, change: Box<dyn FnOnce(&mut ServiceSpec)>| {
-            update(id, move |spec| {
+            update(id, calendar, move |spec| {
                 change(spec);
                 adapt(spec);
             })
         };
         Some(match rng.random_range(0..100) {
             _ if ids.is_empty() => ("create", create(specs::draw(name, rng))),
+            42..48 if calendar.is_some() => ("run", Box::new(move |tx| run(tx, &id, calendar))),
+            // Jobs must live long enough to see the change of the clocks.
+            63..68 if calendar.is_some() => ("create", create(specs::draw(name, rng))),
             0..14 => ("create", create(specs::draw(name, rng))),
             14..42 => ("update", update(id, Box::new(specs::change(rng)))),
             42..54 => ("scale", update(id, Box::new(specs::scale(rng)))),
-            54..62 => ("roll back", Box::new(move |tx| roll_back(tx, &id))),
+            54..62 => (
+                "roll back",
+                Box::new(move |tx| roll_back(tx, &id, calendar)),
+            ),
             62..68 => (
                 "remove",
                 Box::new(move |tx| tx.remove::<Service>(&id).map(drop)),
@@ -221,7 +234,27 @@ fn found(machines: &[Machine]) -> Change {
     })
 }
 
-fn create(spec: ServiceSpec, number: u64) -> Change {
+/// Stores a service, and the record of its schedule if it has one.
+fn write(
+    tx: &mut Tx,
+    service: Service,
+    calendar: Option<Calendar>,
+    write: fn(&mut Tx, Service) -> Result<Arc<Service>, Error>,
+) -> Result<(), Error> {
+    match calendar.map(|it| it.time(tx.now().into())) {
+        Some(now) => store(tx, service, false, now, write).map(drop),
+        None => write(tx, service).map(drop),
+    }
+}
+
+/// Runs a scheduled job now.
+fn run(tx: &mut Tx, id: &str, calendar: Option<Calendar>) -> Result<(), Error> {
+    let service = Service::clone(tx.get::<Service>(id).ok_or(Error::NotFound)?);
+    let now = calendar.map(|it| it.time(tx.now().into()));
+    store(tx, service, true, now.unwrap_or_default(), Tx::update).map(drop)
+}
+
+fn create(spec: ServiceSpec, number: u64, calendar: Option<Calendar>) -> Change {
     Box::new(move |tx| {
         let mut service = Service {
             id: format!("service{number}"),
@@ -233,11 +266,15 @@ fn create(spec: ServiceSpec, number: u64) -> Change {
             job_iteration: Some(Version::default()),
             last_execution: Some(tx.now()),
         });
-        tx.create(service).map(drop)
+        write(tx, service, calendar, Tx::create)
     })
 }
 
-fn update(id: String, change: impl FnOnce(&mut ServiceSpec) + 'static) -> Change {
+fn update(
+    id: String,
+    calendar: Option<Calendar>,
+    change: impl FnOnce(&mut ServiceSpec) + 'static,
+) -> Change {
     Box::new(move |tx| {
         let mut service = Service::clone(tx.get::<Service>(&id).ok_or(Error::NotFound)?);
         service.previous_spec.clone_from(&service.spec);
@@ -246,11 +283,11 @@ fn update(id: String, change: impl FnOnce(&mut ServiceSpec) + 'static) -> Change
         service.spec_version = service.meta().version;
         service.update_status = None;
         repeat_job(tx, &mut service);
-        tx.update(service).map(drop)
+        write(tx, service, calendar, Tx::update)
     })
 }
 
-fn roll_back(tx: &mut Tx, id: &str) -> Result<(), Error> {
+fn roll_back(tx: &mut Tx, id: &str, calendar: Option<Calendar>) -> Result<(), Error> {
     let mut service = Service::clone(tx.get::<Service>(id).ok_or(Error::NotFound)?);
     let previous = service.previous_spec.take().ok_or(Error::NotFound)?;
     service.previous_spec = service.spec.replace(previous);
@@ -265,12 +302,12 @@ fn roll_back(tx: &mut Tx, id: &str) -> Result<(), Error> {
         completed_at: None,
     });
     repeat_job(tx, &mut service);
-    tx.update(service).map(drop)
+    write(tx, service, calendar, Tx::update)
 }
 
-/// A job runs again after each change of its spec.
+/// A job runs again after each change of its spec, unless it has a schedule.
 fn repeat_job(tx: &Tx, service: &mut Service) {
-    if is_job(service) {
+    if is_job(service) && !skep_model::schedule::is_scheduled(service.spec()) {
         let job = service.job_status.get_or_insert_default();
         job.job_iteration_mut().index += 1;
         job.last_execution = Some(tx.now());

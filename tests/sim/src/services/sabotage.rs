@@ -42,6 +42,7 @@ fn change(mutation: Mutation, writes: &mut Vec<Write>, snapshot: &Snapshot, is_f
         Mutation::KeepSurplus => writes.retain(|write| !stored.ends_surplus(write)),
         Mutation::ForgetCanary if is_first => stored.forget_canary(writes),
         Mutation::RepeatJob if is_first => stored.repeat_job(writes),
+        Mutation::DropRun => super::schedules::drop_runs(writes, snapshot),
         Mutation::NeverComplete => writes.retain(|write| !is_completion(write)),
         Mutation::IgnoreDrain => writes.retain(|write| !stored.is_move(write)),
         Mutation::DrainAtOnce => stored.drain_at_once(writes),

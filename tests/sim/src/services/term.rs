@@ -13,7 +13,7 @@ use skep_orchestrator::{
 use skep_proto::v1::{Node, Task, node_status::State};
 use skep_store::{AnyObject, Error, Route, Store, Subscription, Tx};
 
-use super::{HEARTBEAT, Transaction, decisions, sabotage, time};
+use super::{HEARTBEAT, Transaction, calendar::OnCalendar, decisions, sabotage, schedules, time};
 use crate::{
     Violation,
     member::Member,
@@ -63,7 +63,11 @@ struct Session {
 
 impl Term {
     pub(super) fn new(member: &Member, number: u64, store: Store, scene: &Scene) -> Self {
-        let loops = skep_orchestrator::all().into_iter().map(|reconciler| {
+        let mut reconcilers = skep_orchestrator::all();
+        if let Some(calendar) = scene.calendar {
+            reconcilers.push(Box::new(OnCalendar(Default::default(), calendar)));
+        }
+        let loops = reconcilers.into_iter().map(|reconciler| {
             let kinds = reconciler.watches().iter();
             let (_, subscription) = store.watch(kinds.map(|&kind| Route::Kind(kind)));
             ReconcilerLoop {
@@ -262,6 +266,9 @@ impl ReconcilerLoop {
         }
         let parts: Vec<_> = writes.iter().flat_map(Write::parts).collect();
         decisions::check(&parts, &snapshot, now)?;
+        if let Some(calendar) = scene.calendar {
+            schedules::check(&parts, &snapshot, calendar, now)?;
+        }
         writes.iter_mut().for_each(|write| rename(write, scene));
         self.planned = writes;
         Ok(())
