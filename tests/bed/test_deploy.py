@@ -312,3 +312,22 @@ def test_two_deploys_do_not_interleave_and_a_stopped_one_loses_its_lock(project:
         stopped.send_signal(signal.SIGCONT)
     assert "has taken over" in stopped.communicate(timeout=DEADLINE)[0]
     assert project.objects("services")["lock_second"]["Spec"]["TaskTemplate"]["ContainerSpec"]["Labels"]["by"] == "two"
+
+
+def test_no_deploy_starts_a_scheduled_job_and_a_rollback_restores_its_schedule(project: Project) -> None:
+    def deploy(schedule: str, flags: str = "") -> None:
+        project.compose(f"""
+            services:
+              backup:
+                image: IMAGE
+                command: "true"
+                deploy: {{mode: replicated-job, labels: {{skep.schedule: "{schedule}"}}}}
+        """)
+        project.run(f"deploy {flags}")
+
+    deploy("@every 1000h")
+    deploy("@every 1000h", "--force")
+    deploy("@every 2000h")
+    project.run(f"stack rollback {project.name}")
+    assert project.objects("services")[f"{project.name}_backup"]["Spec"]["Labels"]["skep.schedule"] == "@every 1000h"
+    assert not project.tasks()

@@ -12,7 +12,7 @@ use skep_proto::skep::stack_revision::Outcome;
 use super::{
     apply, history,
     lock::with_lock,
-    plan::{Action, Choices, Plan},
+    plan::{Action, Choices, Plan, runs_in_deploy},
     rollout,
     source::{self, Disk, Source},
     state::State,
@@ -32,7 +32,7 @@ pub(crate) struct Deploy {
     source: Source,
     #[command(flatten)]
     flags: Flags,
-    /// Replace the tasks of unchanged services too, and run all jobs again
+    /// Replace the tasks of unchanged services too, and run all jobs without a schedule again
     #[arg(long)]
     force: bool,
 }
@@ -214,7 +214,7 @@ fn show(session: &mut Session<'_>, goal: &Goal, planned: &Planned) -> Result<(),
         }
         Goal::Revision(_) => {
             session.print_line(&format!("Stack {stack}, from revision {rollback_to}"))?;
-            let jobs = state.own_services().filter(|it| is_job(it.spec()));
+            let jobs = state.own_services().filter(|it| runs_in_deploy(it.spec()));
             let jobs: Vec<_> = jobs
                 .map(|it| it.spec().annotations().name.as_str())
                 .collect();

@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, mem::discriminant};
 
 use skep_compose::Payload;
-use skep_model::service::{container, is_job};
+use skep_model::{
+    schedule::is_scheduled,
+    service::{container, is_job},
+};
 use skep_proto::{
     skep::{StackDependency, StackService, StackSpec},
     v1::{
@@ -106,7 +109,7 @@ impl Plan {
         plan.record = wanted;
         let mut services = std::mem::take(&mut plan.record.services);
         for service in &mut services {
-            if !(choices.is_rollback && is_job(service.spec())) {
+            if !(choices.is_rollback && runs_in_deploy(service.spec())) {
                 let step = plan.step(state, service, choices);
                 errors.extend(plan.conflicts(state, &step));
                 plan.steps.push(step);
@@ -184,7 +187,8 @@ impl Plan {
             return step(Action::Recreate, wanted);
         }
         let old = compare::by_name(state, stored.spec());
-        if choices.force {
+        // Forcing a scheduled job would start a run.
+        if choices.force && !is_scheduled(&wanted) {
             let mut spec = wanted;
             spec.task_mut().force_update = old.task().force_update.wrapping_add(1);
             if let Some(Runtime::Container(new)) = &mut spec.task_mut().runtime {
@@ -293,6 +297,11 @@ impl Plan {
     }
 }
 
+/// Whether each change of the service starts a run of a job.
+pub(super) fn runs_in_deploy(spec: &ServiceSpec) -> bool {
+    is_job(spec) && !is_scheduled(spec)
+}
+
 fn forget_login(spec: &mut ServiceSpec) {
     if let Some(Runtime::Container(container)) = &mut spec.task_mut().runtime {
         container.pull_options = None;
@@ -315,7 +324,7 @@ fn may_be_adopted(state: &State, wanted: &ServiceSpec) -> bool {
 
 /// Whether the managers have given up on the last change of a service, or on the last run of a job.
 fn has_failed(state: &State, service: &Service) -> bool {
-    if !is_job(service.spec()) {
+    if !runs_in_deploy(service.spec()) {
         let update = service.update_status.as_ref().map(|it| it.state());
         return matches!(
             update,
