@@ -21,12 +21,13 @@ const FILES: [&str; 12] = [
 ];
 
 /// The files of our own package, with messages that SwarmKit does not have.
-const OWN_FILES: [&str; 15] = [
+const OWN_FILES: [&str; 16] = [
     "access",
     "backup",
     "checkpoint",
     "explain",
     "forecast",
+    "image",
     "network",
     "node",
     "node_call",

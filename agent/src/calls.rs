@@ -11,7 +11,9 @@ use skep_proto::v1::{Task, TaskState};
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::{Code, Status, transport::Channel};
 
-use crate::{access, error::Error, usage::Meter, volumes::transfers::Transfers, worker};
+use crate::{
+    access, cluster_images, error::Error, usage::Meter, volumes::transfers::Transfers, worker,
+};
 
 const CALL: &str = "calls";
 /// The largest number of open calls. It bounds what a faulty manager can use.
@@ -82,12 +84,19 @@ impl Callee {
             .transfers
             .as_ref()
             .ok_or_else(|| Status::failed_precondition("its executor has no volumes"));
+        let (blobs, data) = (
+            cluster_images::blobs(&self.meter.state_dir),
+            self.data.clone(),
+        );
         match call {
+            Some(Call::FindBlobs(call)) => answer.blobs = cluster_images::find(blobs, call).await?,
+            Some(Call::SendBlob(call)) => cluster_images::send(blobs, data, call).await?,
+            Some(Call::StoreBlob(call)) => cluster_images::store(blobs, data, call).await?,
             Some(Call::ListRunningTasks(_)) => answer.tasks = self.running_tasks().await,
             Some(Call::ReadUsage(request)) => {
                 answer.usage = Some(self.meter.measure(request.service_ids).await)
             }
-            Some(Call::Access(call)) => access::open(&self.worker, self.data.clone(), call).await?,
+            Some(Call::Access(call)) => access::open(&self.worker, data, call).await?,
             Some(Call::ListVolumes(_)) if transfers.is_err() => {}
             Some(Call::ListVolumes(request)) => answer.volumes = transfers?.list(request).await?,
             Some(Call::CreateVolume(request)) => transfers?.create(request).await?,

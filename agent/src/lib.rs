@@ -31,6 +31,7 @@ mod assignments;
 mod backoff;
 mod calls;
 pub mod checkpoint;
+mod cluster_images;
 mod commands;
 mod containers;
 mod database;

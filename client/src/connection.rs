@@ -13,9 +13,9 @@ use skep_model::caller::Caller;
 use skep_proto::{
     skep::{
         GetRaftStatusRequest, GetRaftStatusResponse, ListNetworkReportsRequest, NetworkReport,
-        checkpoints_client::CheckpointsClient, local_volumes_client::LocalVolumesClient,
-        node_client::NodeClient, overlays_client::OverlaysClient,
-        raft_status_client::RaftStatusClient,
+        checkpoints_client::CheckpointsClient, images_client::ImagesClient,
+        local_volumes_client::LocalVolumesClient, node_client::NodeClient,
+        overlays_client::OverlaysClient, raft_status_client::RaftStatusClient,
     },
     v1::{ca_client::CaClient, control_client::ControlClient, logs_client::LogsClient},
 };
@@ -174,6 +174,11 @@ impl Client {
     /// Returns a stub of the service for the volumes on the disks of nodes. Dropping a call cancels its operation.
     pub fn local_volumes(&self) -> LocalVolumesClient<Channel> {
         LocalVolumesClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
+    }
+
+    /// Returns the calls that store images in the cluster. [`resources`](crate::resources) lists them.
+    pub fn images(&self) -> ImagesClient<Channel> {
+        ImagesClient::new(self.channel.clone())
     }
 
     /// Returns a stub of the service of the node itself, which unlocks a locked manager.

@@ -58,6 +58,6 @@ pub use error::Error;
 pub use login::Credentials;
 pub use lookup::{Published, check_login, look_up};
 pub use platform::Platform;
-pub use store::{Image, Limits, Removed, Root, Settings, Store, Summary};
+pub use store::{Archive, Blobs, Image, Limits, Packed, Removed, Root, Settings, Store, Summary};
 pub use tree::copy_tree;
 pub use user::{User, find_user};

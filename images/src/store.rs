@@ -1,9 +1,11 @@
 //! The store of a node.
 
 mod add;
+mod blobs;
 mod changes;
 mod download;
 mod load;
+mod packed;
 mod pull;
 mod reclaim;
 mod roots;
@@ -21,7 +23,9 @@ use std::{
 use rustix::fs::StatVfs;
 use skep_model::image::Reference;
 
+pub use blobs::Blobs;
 pub(crate) use load::read_images;
+pub use packed::{Archive, Packed};
 pub use reclaim::Removed;
 pub use roots::Root;
 
@@ -258,32 +262,35 @@ impl Inner {
         let _ = file.and_then(|file| file.set_modified(SystemTime::now()));
     }
 
-    fn disk(&self) -> Result<StatVfs, Error> {
-        let path = self.directory.path();
-        let disk = rustix::fs::statvfs(path);
-        disk.map_err(|error| {
-            Error::io(
-                format!("cannot read the free space of {}", path.display()),
-                error,
-            )
-        })
-    }
-
-    /// Fails unless the disk has room for `bytes` plus a reserve for other programs.
     fn check_space(&self, bytes: u64) -> Result<(), Error> {
-        let disk = self.disk()?;
-        let reserve = (disk.f_blocks * disk.f_frsize / 100).min(1 << 30);
-        let free = disk.f_bavail * disk.f_frsize;
-        if free < bytes.saturating_add(reserve) {
-            let path = self.directory.path().display();
-            return Err(Error::DiskFull(format!(
-                "the disk of {path} has only {} MiB free, and {} MiB are needed",
-                free >> 20,
-                bytes.saturating_add(reserve) >> 20
-            )));
-        }
-        Ok(())
+        check_space(self.directory.path(), bytes)
     }
+}
+
+fn disk(path: &Path) -> Result<StatVfs, Error> {
+    let disk = rustix::fs::statvfs(path);
+    disk.map_err(|error| {
+        Error::io(
+            format!("cannot read the free space of {}", path.display()),
+            error,
+        )
+    })
+}
+
+/// Fails unless the disk has room for `bytes` plus a reserve for other programs.
+fn check_space(path: &Path, bytes: u64) -> Result<(), Error> {
+    let disk = disk(path)?;
+    let reserve = (disk.f_blocks * disk.f_frsize / 100).min(1 << 30);
+    let free = disk.f_bavail * disk.f_frsize;
+    if free < bytes.saturating_add(reserve) {
+        let path = path.display();
+        return Err(Error::DiskFull(format!(
+            "the disk of {path} has only {} MiB free, and {} MiB are needed",
+            free >> 20,
+            bytes.saturating_add(reserve) >> 20
+        )));
+    }
+    Ok(())
 }
 
 fn summary(

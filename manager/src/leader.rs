@@ -27,7 +27,7 @@ use crate::{
     dispatcher::Dispatcher,
     logbroker::LogBroker,
     networks,
-    node_commands::{CommandBroker, release_volumes},
+    node_commands::{CommandBroker, keep_images, release_volumes},
     reconcile::drive,
     roles::{self, Group},
     task_group::TaskGroup,
@@ -143,6 +143,11 @@ impl Leader {
         tasks.spawn("role changes", roles);
         let external = external::run(store.clone(), self.tls.clone(), cluster_id.clone());
         tasks.spawn("external CA", external);
+        let (broker, restored) = (self.command_broker.clone(), store.clone());
+        tasks.spawn("images", async move {
+            backup::resumed(&restored).await;
+            keep_images(broker).await;
+        });
         let of_the_ca: [Box<dyn Reconciler>; 2] = [
             Box::new(Signer::new(cluster_id.clone())),
             Box::new(Rotation::new(cluster_id.clone())),

@@ -1,4 +1,4 @@
-//! The channel from the leader to the nodes, and the calls about tasks and volumes that use it.
+//! The channel from the leader to the nodes, and the calls about tasks, volumes and images that use it.
 //!
 //! Each node listens on one stream for commands. An `operation` is a command with the reports of its node. A command can
 //! name `pipes`, which carry bytes from its node or to it. The modules `commands` and `requests` do no I/O.
@@ -19,6 +19,7 @@ mod backups;
 mod calls;
 mod checkpoints;
 mod commands;
+mod images;
 mod moving;
 mod operation;
 mod pipes;
@@ -44,6 +45,7 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 
 pub(crate) use self::{
     access::{MAX_FRAME, first_frame},
+    images::keep_images,
     volumes::release_all as release_volumes,
 };
 use self::{commands::Commands, pipes::Pipes};
@@ -52,7 +54,7 @@ use crate::{
     dispatcher::caller,
 };
 
-/// The services `Checkpoints`, `LocalVolumes`, `Backups`, `TaskAccess`, `Usage`, `NodeCommands` and `NodeCalls`.
+/// The services `Checkpoints`, `LocalVolumes`, `Images`, `Backups`, `TaskAccess`, `Usage`, `NodeCommands` and `NodeCalls`.
 pub(crate) type CommandBroker = broker::Broker<Channel>;
 
 type Term = broker::Term<Channel>;
@@ -63,6 +65,7 @@ pub(crate) struct Channel {
     commands: Commands,
     pipes: Pipes,
     streams: access::Streams,
+    images: images::Transfers,
     callees: broker::Listeners<calls::Callee>,
 }
 

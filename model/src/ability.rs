@@ -35,11 +35,13 @@ pub enum Ability {
     Windows,
     /// A socket of the Docker API that allows no change.
     ReadOnlySocket,
+    /// An image that the [cluster stores](crate::cluster_image).
+    ClusterImages,
 }
 
 impl Ability {
     /// All abilities.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::HostAccess,
         Self::Terminal,
         Self::VolumeOptions,
@@ -50,6 +52,7 @@ impl Ability {
         Self::SyslogTls,
         Self::Windows,
         Self::ReadOnlySocket,
+        Self::ClusterImages,
     ];
 
     /// Returns the word in the label, the name for users, and the nodes that have the ability.
@@ -76,6 +79,11 @@ impl Ability {
                 "a read-only Docker socket",
                 "a current swarmd, because engines in a swarm cannot enforce it",
             ),
+            Self::ClusterImages => (
+                "cluster-images",
+                "an image that was pushed to the cluster",
+                "a current swarmd, because engines in a swarm cannot get it",
+            ),
         }
     }
 
@@ -99,6 +107,7 @@ impl Ability {
         match self {
             Self::HostAccess => !HostAccess::asked(spec).is_empty(),
             Self::ReadOnlySocket => crate::docker_socket::is_read_only(spec),
+            Self::ClusterImages => crate::cluster_image::parse(&spec.image).is_some(),
             Self::Terminal => spec.tty || spec.open_stdin,
             Self::VolumeOptions => spec.mounts.iter().any(has_volume_options),
             Self::LogOptions => log.is_some_and(|log| {
@@ -131,7 +140,11 @@ impl Ability {
             None => {
                 let has_engine =
                     !has_plugin(node, PLUGIN, OCI) && !has_plugin(node, PLUGIN, PROCESS);
-                has_engine && !matches!(self, Self::HostAccess | Self::ReadOnlySocket)
+                has_engine
+                    && !matches!(
+                        self,
+                        Self::HostAccess | Self::ReadOnlySocket | Self::ClusterImages
+                    )
             }
         }
     }

@@ -6,6 +6,7 @@
 
 pub mod ability;
 pub mod caller;
+pub mod cluster_image;
 pub mod constraint;
 pub mod docker_socket;
 pub mod executor;

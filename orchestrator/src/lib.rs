@@ -27,6 +27,7 @@ pub mod features;
 pub mod forecast;
 pub mod heartbeat;
 pub mod ids;
+pub mod images;
 pub mod live_move;
 pub mod machines;
 pub mod network_keys;

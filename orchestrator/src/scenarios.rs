@@ -2,6 +2,7 @@
 
 mod conflicts;
 mod endings;
+mod images;
 mod live_moves;
 mod machines;
 mod modes;

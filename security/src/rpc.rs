@@ -286,6 +286,13 @@ static RPCS: &[(&str, &[Rpc])] = {
         rpc("ExportLocalVolume",     Managers, LeaderForSocket, ServerStream).with_data(),
         rpc("ImportLocalVolume",     Managers, LeaderForSocket, ClientStream).with_data(),
     ]),
+    ("skep.v1.Images", &[
+        rpc("PlanImage",             Managers, LeaderForSocket, Unary),
+        rpc("ImportBlob",            Managers, LeaderForSocket, ClientStream).with_data(),
+        rpc("CreateImage",           Managers, LeaderForSocket, Unary),
+        rpc("RemoveImage",           Managers, LeaderForSocket, Unary),
+        rpc("FetchImage",            Nodes,    Leader,          ServerStream),
+    ]),
     ("skep.v1.Backups", &[
         rpc("CreateBackup",          Managers, LeaderForSocket, ServerStream).with_data(),
         rpc("CompareWithNodes",      Managers, LeaderForSocket, Unary),

@@ -36,7 +36,7 @@ use tonic::transport::Channel;
 use self::{controller::DockerController, leftovers::Leftovers, monitor::Monitor};
 pub use self::{engine::Engine, membership::Membership, plugin::Plugin};
 use super::{Controller, Executor, Failure, LogLine, TaskContext};
-use crate::{overlays, volumes::VolumeDriver};
+use crate::{cluster_images::Fetcher, overlays, volumes::VolumeDriver};
 
 /// The default address of a Docker engine.
 pub const DEFAULT_HOST: &str = "unix:///var/run/docker.sock";
@@ -46,6 +46,7 @@ pub struct DockerExecutor {
     engine: Engine,
     monitor: Monitor,
     leftovers: Leftovers,
+    fetcher: Fetcher,
     /// The driver of overlay networks, or the reason why this node has none.
     plugin: Result<Arc<Plugin>, String>,
     _mirroring: Option<AbortOnDropHandle<()>>,
@@ -61,6 +62,7 @@ impl DockerExecutor {
             monitor: Monitor::start(&engine).await?,
             engine,
             leftovers: Leftovers::default(),
+            fetcher: Fetcher::default(),
             plugin: Err(overlays::NOT_ENABLED.to_owned()),
             _mirroring: None,
         })
@@ -95,6 +97,7 @@ impl Executor for DockerExecutor {
     }
 
     fn connected(&self, channel: &Channel) {
+        self.fetcher.connected(channel);
         if let Ok(plugin) = &self.plugin {
             plugin.channel.send_replace(Some(channel.clone()));
         }
@@ -128,6 +131,7 @@ impl Executor for DockerExecutor {
         Ok(Box::new(DockerController::new(
             self.engine.clone(),
             self.plugin.clone(),
+            self.fetcher.clone(),
             context,
         )))
     }

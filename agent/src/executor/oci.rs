@@ -133,6 +133,7 @@ impl OciExecutor {
 
         let host = Host {
             images,
+            fetcher: Default::default(),
             plugins: Plugins::new(settings.plugin_dirs),
             path,
             checkpoints,
@@ -196,6 +197,10 @@ pub(crate) fn bridge_address(state_dir: &Path, task_id: &str) -> Option<std::net
 impl Executor for OciExecutor {
     fn images(&self) -> Option<Store> {
         Some(self.host.images.clone())
+    }
+
+    fn connected(&self, channel: &tonic::transport::Channel) {
+        self.host.fetcher.connected(channel);
     }
 
     fn describe(&self, description: &mut v1::NodeDescription) {

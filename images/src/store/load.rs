@@ -46,12 +46,12 @@ impl Store {
 }
 
 /// An image in an archive.
-struct Found {
-    config: Vec<u8>,
+pub(super) struct Found {
+    pub(super) config: Vec<u8>,
     /// The names of the files with the layers.
-    layers: Vec<String>,
-    names: Vec<String>,
-    digests: BTreeSet<Digest>,
+    pub(super) layers: Vec<String>,
+    pub(super) names: Vec<String>,
+    pub(super) digests: BTreeSet<Digest>,
 }
 
 impl Inner {
@@ -63,17 +63,18 @@ impl Inner {
         let mut ids = Vec::new();
         for found in source.images(&Platform::host())? {
             let id = Digest::of(&found.config);
-            let added = self.add_found(&source, found, is_cancelled);
+            let added = self.add_found(&source, found, false, is_cancelled);
             added.map_err(|error| error.of(format!("image {id}")))?;
             ids.push(id);
         }
         Ok(ids)
     }
 
-    fn add_found(
+    pub(super) fn add_found(
         &self,
         source: &Source,
         found: Found,
+        is_pulled: bool,
         is_cancelled: &AtomicBool,
     ) -> Result<(), Error> {
         let layers = check_config(&found.config, found.layers.len(), &self.settings.limits)?;
@@ -93,7 +94,7 @@ impl Inner {
                 added.map_err(|error| error.of(format!("layer {file}")))?;
             }
         }
-        self.commit(&add, &found.names, found.digests, false)?;
+        self.commit(&add, &found.names, found.digests, is_pulled)?;
         Ok(())
     }
 
@@ -154,14 +155,14 @@ pub(crate) fn read_images(file: File, limits: &Limits) -> Result<usize, Error> {
 }
 
 /// An archive or a directory that contains images.
-enum Source {
+pub(super) enum Source {
     Directory(PathBuf),
     /// An archive, with the byte range of each file.
     Archive(File, HashMap<String, Range<u64>>),
 }
 
 impl Source {
-    fn index(file: File) -> Result<Self, Error> {
+    pub(super) fn index(file: File) -> Result<Self, Error> {
         let skip = |file: &mut File, count: u64| {
             let count = i64::try_from(count).map_err(io::Error::other)?;
             file.seek(SeekFrom::Current(count)).map(drop)
@@ -200,7 +201,7 @@ impl Source {
     }
 
     /// Opens a file. Its name comes from the archive, so it must not lead out of a directory.
-    fn open(&self, name: &str) -> Result<Box<dyn Read + Send + '_>, Error> {
+    pub(super) fn open(&self, name: &str) -> Result<Box<dyn Read + Send + '_>, Error> {
         let missing = || invalid!("there is no file {name:?}");
         let name = plain(name).ok_or_else(missing)?;
         match self {
@@ -227,7 +228,7 @@ impl Source {
         }
     }
 
-    fn document(&self, name: &str) -> Result<Vec<u8>, Error> {
+    pub(super) fn document(&self, name: &str) -> Result<Vec<u8>, Error> {
         let mut content = Vec::new();
         let read = self
             .open(name)?
@@ -252,7 +253,7 @@ impl Source {
         }
     }
 
-    fn images(&self, platform: &Platform) -> Result<Vec<Found>, Error> {
+    pub(super) fn images(&self, platform: &Platform) -> Result<Vec<Found>, Error> {
         let docker = match self.has("manifest.json") {
             true => self.docker_images()?,
             false => Vec::new(),

@@ -89,7 +89,7 @@ impl Inner {
     }
 
     fn is_short(&self) -> Result<bool, Error> {
-        let disk = self.disk()?;
+        let disk = super::disk(self.directory.path())?;
         let wanted = disk.f_blocks / 100 * u64::from(self.settings.min_free_percent);
         Ok(disk.f_bavail < wanted)
     }

@@ -8,15 +8,16 @@ mod status;
 use std::sync::Arc;
 
 use skep_model::{
-    docker_socket,
+    cluster_image, docker_socket,
     features::{DOCKER_SOCKET, HOST_ACCESS, MODES, NULL_OPTIONS, SCHEDULES, lacks},
     forms, host_access,
     schedule::{has_seen_spec, is_scheduled},
-    service::{is_job, service_networks},
+    service::{container, is_job, service_networks},
     validate,
 };
 use skep_orchestrator::{
     features::managers_without,
+    images,
     networks::conflicts::{self, Hosts},
     schedules,
 };
@@ -120,6 +121,7 @@ pub(super) fn create_in(tx: &mut Tx, mut spec: ServiceSpec) -> Result<Arc<Servic
     validate::new_values(&spec, None)?;
     check_managers(tx, &spec)?;
     check_schedule(tx, &spec, None)?;
+    pin_image(tx, &mut spec, None)?;
     admit(tx, &mut spec, None)?;
     as_engines_store(tx, &mut spec);
     networks::resolve(tx, &mut spec)?;
@@ -183,13 +185,27 @@ fn check_schedule(
     }
 }
 
+/// Replaces the name of an image that was pushed to the cluster by its whole reference. An unchanged name stays, so that
+/// no other change of a service replaces its image.
+fn pin_image(
+    tx: &Tx,
+    spec: &mut ServiceSpec,
+    stored: Option<&ServiceSpec>,
+) -> Result<(), ApiError> {
+    let image = |it: &ServiceSpec| Some(container(it.task())?.image.clone());
+    if image(spec) == stored.and_then(image) {
+        return Ok(());
+    }
+    let pushed = images::among(tx.find::<Resource>(images::records()));
+    cluster_image::pin(spec.task_mut(), &pushed).map_err(ApiError::invalid)
+}
+
 /// Accepts the labels that give rights on the host. An older manager may have forwarded them for a team.
 fn admit(tx: &Tx, spec: &mut ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), ApiError> {
     let is_new = host_access::admit(spec.task_mut(), stored.map(ServiceSpec::task));
     docker_socket::admit(spec.task_mut(), stored.map(ServiceSpec::task));
-    let is_narrowed = |it: &ServiceSpec| {
-        skep_model::service::container(it.task()).is_some_and(docker_socket::is_read_only)
-    };
+    let is_narrowed =
+        |it: &ServiceSpec| container(it.task()).is_some_and(docker_socket::is_read_only);
     if is_narrowed(spec)
         && !stored.is_some_and(is_narrowed)
         && let Some(names) = managers_without(tx.find(By::All), DOCKER_SOCKET)
@@ -248,6 +264,7 @@ pub(super) fn update_in(tx: &mut Tx, update: Update) -> Result<Arc<Service>, Api
     let mut service = stored::<Service>(tx, &update.service_id)?;
     validate::new_values(&spec, Some(service.spec()))?;
     check_schedule(tx, &spec, Some(service.spec()))?;
+    pin_image(tx, &mut spec, Some(service.spec()))?;
     admit(tx, &mut spec, Some(service.spec()))?;
     networks::resolve(tx, &mut spec)?;
     if spec.task != service.spec().task {

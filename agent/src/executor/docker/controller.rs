@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     checkpoint::{CheckpointError, Checkpoints, Description, Draft, Held, Saved},
+    cluster_images::{self, Fetcher},
     dependencies::Dependencies,
     executor::{
         Adopted, Controller, Entrance, Exit, Failure, TaskContext, Withdrawal,
@@ -39,6 +40,8 @@ const UNKNOWN_GRACE: i32 = 10;
 pub(super) struct DockerController {
     engine: Engine,
     plugin: Result<Arc<Plugin>, String>,
+    fetcher: Fetcher,
+    blobs: skep_images::Blobs,
     task_id: String,
     withdrawal: Withdrawal,
     dir: PathBuf,
@@ -67,9 +70,12 @@ impl DockerController {
     pub(super) fn new(
         engine: Engine,
         plugin: Result<Arc<Plugin>, String>,
+        fetcher: Fetcher,
         context: TaskContext,
     ) -> Self {
         Self {
+            fetcher,
+            blobs: cluster_images::blobs(&context.state_dir),
             engine,
             task_id: context.task.id.clone(),
             request: ContainerRequest::new(&context.task),
@@ -145,7 +151,7 @@ impl DockerController {
                     .await?,
             );
         }
-        image::ensure(&self.engine, &request).await?;
+        image::ensure(&self.engine, &request, &self.fetcher, &self.blobs).await?;
         if let Some(id) = self.find().await? {
             // An earlier daemon created this container just before it stopped. It may be
             // incomplete.

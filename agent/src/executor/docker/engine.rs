@@ -1,6 +1,6 @@
 //! Calls to the Docker engine's API, and the meaning of its errors for a task.
 
-use std::{collections::HashMap, path::Path, time::Duration};
+use std::{collections::HashMap, io::Read, path::Path, time::Duration};
 
 use bollard::{
     API_DEFAULT_VERSION, ClientVersion, Docker,
@@ -11,7 +11,8 @@ use bollard::{
     },
     query_parameters::{
         CreateContainerOptionsBuilder, CreateImageOptionsBuilder, EventsOptionsBuilder,
-        ListContainersOptionsBuilder, RemoveContainerOptionsBuilder, StopContainerOptionsBuilder,
+        ImportImageOptions, ListContainersOptionsBuilder, RemoveContainerOptionsBuilder,
+        StopContainerOptionsBuilder,
     },
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
@@ -259,6 +260,23 @@ impl Engine {
 
     pub(super) async fn has_image(&self, reference: &str) -> Result<bool, Failure> {
         found(self.docker.inspect_image(reference).await, "image").map(|it| it.is_some())
+    }
+
+    /// Loads an archive of images. Reading it may block.
+    pub(super) async fn load(&self, archive: Box<dyn Read + Send>) -> Result<(), Failure> {
+        let mut docker = self.docker.clone();
+        docker.set_timeout(Duration::from_secs(PULL_TIMEOUT));
+        let chunks = futures_util::stream::try_unfold(archive, async |mut archive| {
+            let read = tokio::task::spawn_blocking(move || {
+                let mut data = Vec::with_capacity(256 << 10);
+                let count = archive.by_ref().take(256 << 10).read_to_end(&mut data)?;
+                std::io::Result::Ok((count > 0).then(|| (data.into(), archive)))
+            });
+            read.await?
+        });
+        let progress = docker.import_image_stream(ImportImageOptions::default(), chunks, None);
+        let loaded = progress.try_for_each(|_| std::future::ready(Ok(()))).await;
+        loaded.map_err(failure("cannot load the image"))
     }
 
     /// Pulls an image. `auth` contains the credentials for the registry, as JSON in URL-safe base64. It can be empty.

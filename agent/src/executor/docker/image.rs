@@ -1,16 +1,42 @@
 //! Pulling the image of a container.
 
-use skep_model::image::Reference;
+use skep_images::Blobs;
+use skep_model::{cluster_image, image::Reference};
 
 use super::{engine::Engine, request::ContainerRequest};
-use crate::executor::Failure;
+use crate::{cluster_images::Fetcher, executor::Failure};
+
+/// Returns the name of an image in the engine. One from the cluster has its ID as its tag, because an engine with the
+/// store of containerd gives it another ID.
+pub(super) fn local_name(reference: &str) -> String {
+    let own = cluster_image::parse(reference);
+    let own = own.and_then(|it| Some(format!("{}:{}", it.name, it.digest?.split_once(':')?.1)));
+    own.unwrap_or_else(|| reference.to_owned())
+}
 
 /// Makes sure that the image of a task exists on this engine.
 ///
 /// An image with a tag is pulled each time, because the tag may have moved. If that fails, an
 /// existing image is used.
-pub(super) async fn ensure(engine: &Engine, request: &ContainerRequest) -> Result<(), Failure> {
+pub(super) async fn ensure(
+    engine: &Engine,
+    request: &ContainerRequest,
+    fetcher: &Fetcher,
+    blobs: &Blobs,
+) -> Result<(), Failure> {
     let text = &request.image;
+    if let Some(image) = cluster_image::parse(text) {
+        let name = &local_name(text);
+        let add = |digests: Vec<String>| async move {
+            let archive = blobs.archive(name, &digests);
+            engine
+                .load(archive.map_err(|it| Failure::Fatal(it.to_string()))?)
+                .await
+        };
+        return fetcher
+            .ensure(blobs, image, engine.has_image(name), add)
+            .await;
+    }
     let image = Reference::parse(text)
         .ok_or_else(|| Failure::Fatal(format!("{text:?} is not the reference of an image")))?;
     let local = engine.has_image(text).await?;

@@ -121,7 +121,7 @@ impl ContainerRequest {
         let access = HostAccess::granted(task.spec())?;
         devices::convert(access, cdi::reserved(task), &mut host, &mut requirements);
         let body = ContainerCreateBody {
-            image: Some(spec.image.clone()),
+            image: Some(super::image::local_name(&spec.image)),
             entrypoint: some(spec.command.clone()),
             cmd: some(spec.args.clone()),
             env: some(environment(task, spec)),

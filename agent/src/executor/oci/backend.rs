@@ -78,6 +78,7 @@ pub(super) struct OciBackend {
     dir: PathBuf,
     /// The directory for named volumes.
     volumes: PathBuf,
+    blobs: skep_images::Blobs,
     record: TaskRecord,
     dependencies: Dependencies,
     /// The settings that come from the image. `None` until the container was prepared or found.
@@ -107,6 +108,7 @@ impl OciBackend {
             dependencies: context.dependencies.clone(),
             prepared: Arc::default(),
             busy: Arc::default(),
+            blobs: crate::cluster_images::blobs(&context.state_dir),
             failed_pulls: Arc::default(),
         }
     }

@@ -72,6 +72,7 @@ const CAPABILITIES: [Capability; 41] = [
 /// The images, the runtime and the launcher.
 pub(super) struct Host {
     pub(super) images: Store,
+    pub(super) fetcher: crate::cluster_images::Fetcher,
     pub(super) plugins: Plugins,
     /// Starts a process that calls [`monitor`](super::monitor()).
     pub(super) program: SealedProgram,

@@ -165,6 +165,7 @@ pub(super) fn abilities(is_built_in: bool) -> impl Iterator<Item = Ability> {
             | Ability::Terminal
             | Ability::VolumeOptions
             | Ability::ReadOnlySocket
+            | Ability::ClusterImages
             | Ability::LogOptions => true,
             Ability::SeccompProfiles | Ability::SharedMounts => !is_built_in,
             Ability::Selinux | Ability::SyslogTls | Ability::Windows => false,

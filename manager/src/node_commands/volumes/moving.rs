@@ -249,7 +249,7 @@ async fn copy(
 }
 
 /// Waits for both ends of a transfer. If one only sees it break, the error is that of the other.
-pub(super) async fn both<A, B>(
+pub(in super::super) async fn both<A, B>(
     one: impl Future<Output = Result<A, Status>>,
     other: impl Future<Output = Result<B, Status>>,
 ) -> Result<(), Status> {

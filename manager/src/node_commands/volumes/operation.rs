@@ -70,7 +70,7 @@ pub(in super::super) async fn commit(
         }
     }
     Err(Status::aborted(
-        "the volume changes too often at the moment; try again later",
+        "the record changes too often at the moment; try again later",
     ))
 }
 

@@ -9,6 +9,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use skep_images::{Credentials, Image, Platform};
+use skep_model::{
+    cluster_image,
+    image::{Reference, without_digest},
+};
 use tokio::{runtime::Handle, time::sleep};
 
 use super::{MAX_FILE, OciBackend};
@@ -112,6 +116,9 @@ impl OciBackend {
             sleep(FIRST_PULL_PAUSE * 2_u32.pow(doublings)).await;
         }
         let images = &self.host.images;
+        if let Some(image) = cluster_image::parse(name) {
+            return self.fetch(name, image).await;
+        }
         let pulled = images.ensure(name, login, &Platform::host()).await;
         pulled.map_err(|error| {
             if error.is_temporary() && failed + 1 < PULL_ATTEMPTS {
@@ -121,6 +128,22 @@ impl OciBackend {
                 Failure::Fatal(error.to_string())
             }
         })
+    }
+
+    /// Returns an image that the cluster stores.
+    async fn fetch(&self, name: &str, image: Reference<'_>) -> Result<Image, Failure> {
+        let (images, blobs) = (&self.host.images, &self.blobs);
+        let fatal = |error: skep_images::Error| Failure::Fatal(error.to_string());
+        let has = async { Ok(images.get(name).await.map_err(fatal)?.is_some()) };
+        let add = |digests: Vec<String>| async move {
+            images
+                .add(blobs, without_digest(name), &digests)
+                .await
+                .map_err(fatal)
+        };
+        self.host.fetcher.ensure(blobs, image, has, add).await?;
+        let found = images.get(name).await.map_err(fatal)?;
+        found.ok_or_else(|| Failure::Temporary(format!("the image {name} was removed meanwhile")))
     }
 
     /// Creates everything that the container needs. This must not be cancelled, because its threads would continue.

@@ -1,0 +1,161 @@
+//! This node's part in the images that the cluster stores: it keeps blobs, passes them on, and asks for those of its tasks.
+
+use std::{
+    collections::HashMap,
+    path::Path,
+    sync::{Arc, Weak},
+};
+
+use parking_lot::Mutex;
+use skep_images::{Blobs, Error};
+use skep_model::image::Reference;
+use skep_proto::skep::{
+    Blob, FetchImageRequest, FindBlobsCall, TransferBlobCall, images_client::ImagesClient,
+    node_commands_client::NodeCommandsClient,
+};
+use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
+use tonic::{Code, Status, transport::Channel};
+
+use crate::{commands::pipes, executor::Failure};
+
+/// Returns the blobs of a node.
+pub(crate) fn blobs(state_dir: &Path) -> Blobs {
+    Blobs::new(state_dir.join("worker/blobs"))
+}
+
+fn status(error: Error) -> Status {
+    match error {
+        Error::Invalid(text) => Status::invalid_argument(text),
+        Error::DiskFull(text) => Status::resource_exhausted(text),
+        other => Status::internal(other.to_string()),
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Status> {
+    let done = spawn_blocking(work).await;
+    done.map_err(|it| Status::internal(it.to_string()))?
+        .map_err(status)
+}
+
+/// Returns the blobs of the call that this node lacks.
+pub(crate) async fn find(blobs: Blobs, mut call: FindBlobsCall) -> Result<Vec<Blob>, Status> {
+    blocking(move || {
+        if call.delete_others {
+            blobs.retain(call.blobs.iter().map(|it| &*it.digest))?;
+        }
+        call.blobs.retain(|it| !blobs.has(&it.digest, it.size));
+        Ok(call.blobs)
+    })
+    .await
+}
+
+pub(crate) async fn send(
+    blobs: Blobs,
+    data: Channel,
+    call: TransferBlobCall,
+) -> Result<(), Status> {
+    let blob = call.blob.unwrap_or_default();
+    let write = move |out: &mut pipes::Upload| blobs.get(&blob.digest, out).map_err(status);
+    pipes::upload_with(NodeCommandsClient::new(data), call.transfer_id, write).await
+}
+
+pub(crate) async fn store(
+    blobs: Blobs,
+    data: Channel,
+    call: TransferBlobCall,
+) -> Result<(), Status> {
+    let (blob, cancel) = (call.blob.unwrap_or_default(), CancellationToken::new());
+    let _cancelled = cancel.clone().drop_guard();
+    let client = NodeCommandsClient::new(data);
+    let (_, content) = pipes::download(client, call.transfer_id, cancel, Arc::default()).await?;
+    blocking(move || blobs.put(&blob.digest, blob.size, content)).await
+}
+
+/// Asks the leader for the images of tasks. Clones share the connection.
+#[derive(Clone, Default)]
+pub(crate) struct Fetcher {
+    channel: Arc<Mutex<Option<Channel>>>,
+    /// A lock for each image, so that the replicas of a service fetch it once.
+    turns: Arc<Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>>,
+}
+
+impl Fetcher {
+    pub(crate) fn connected(&self, channel: &Channel) {
+        *self.channel.lock() = Some(channel.clone());
+    }
+
+    /// Makes sure that an executor has an image. Unless it `has` it, `add` receives the digests of its blobs.
+    pub(crate) async fn ensure<H, A>(
+        &self,
+        blobs: &Blobs,
+        image: Reference<'_>,
+        has: H,
+        add: impl FnOnce(Vec<String>) -> A,
+    ) -> Result<(), Failure>
+    where
+        H: Future<Output = Result<bool, Failure>>,
+        A: Future<Output = Result<(), Failure>>,
+    {
+        let id = image.digest.ok_or_else(|| {
+            Failure::Fatal(format!(
+                "{image} has no ID; update the service while a current swarmd leads"
+            ))
+        })?;
+        let turn = {
+            let mut turns = self.turns.lock();
+            turns.retain(|_, it| it.strong_count() > 0);
+            let turn = turns.get(id).and_then(Weak::upgrade).unwrap_or_default();
+            turns.insert(id.to_owned(), Arc::downgrade(&turn));
+            turn
+        };
+        let _turn = turn.lock().await;
+        if has.await? {
+            return Ok(());
+        }
+        let digests = self.fetch(id).await.map_err(|status| {
+            let text = |why: &str| format!("cannot get the image {}: {why}", image.name);
+            match status.code() {
+                Code::Unimplemented => {
+                    Failure::Fatal(text("the leader is a Docker engine or has an older swarmd"))
+                }
+                Code::NotFound | Code::PermissionDenied | Code::ResourceExhausted => {
+                    Failure::Fatal(text(status.message()))
+                }
+                _ => Failure::Temporary(text(status.message())),
+            }
+        })?;
+        let Err(failure) = add(digests.clone()).await else {
+            return Ok(());
+        };
+        // This deletes a damaged blob, so the next attempt fetches it again.
+        let blobs = blobs.clone();
+        let checked = blocking(move || {
+            digests
+                .iter()
+                .try_for_each(|it| blobs.get(it, &mut std::io::sink()))
+        });
+        Err(checked.await.map_or_else(
+            |it| Failure::Temporary(it.message().to_owned()),
+            |()| failure,
+        ))
+    }
+
+    async fn fetch(&self, id: &str) -> Result<Vec<String>, Status> {
+        let channel = self.channel.lock().clone();
+        let channel = channel.ok_or_else(|| Status::unavailable("no manager is connected"))?;
+        let request = FetchImageRequest { id: id.to_owned() };
+        let mut answers = ImagesClient::new(channel)
+            .fetch_image(request)
+            .await?
+            .into_inner();
+        let image = answers
+            .message()
+            .await?
+            .filter(|it| skep_model::cluster_image::id(it) == id);
+        let image = image.ok_or_else(|| Status::aborted("the leader has not sent it"))?;
+        Ok(image.blobs.into_iter().map(|it| it.digest).collect())
+    }
+}

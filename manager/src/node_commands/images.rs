@@ -1,0 +1,188 @@
+//! The service `Images`. The decisions are in [`skep_orchestrator::images`].
+
+mod copies;
+mod upkeep;
+
+use std::{collections::HashMap, future::ready, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, stream};
+use skep_model::cluster_image::{self, id};
+use skep_orchestrator::images::{self, COPIES};
+use skep_proto::skep::{
+    Blob, CheckpointChunk, ClusterImage, CreateImageRequest, FetchImageRequest, ImportBlobRequest,
+    ImportBlobResponse, PlanImageRequest, PlanImageResponse, RemoveImageRequest,
+    RemoveImageResponse, TransferBlobCall, images_server::Images, node_call::Call,
+};
+use tokio::{sync::Semaphore, time::Instant};
+use tonic::{Request, Response, Status, Streaming, async_trait};
+
+pub(crate) use self::upkeep::keep_images;
+use super::{
+    CommandBroker,
+    pipes::{MAX_CHUNK, MAX_PIPES, Pipe},
+    volumes::commit,
+};
+use crate::{broker::Messages, dispatcher::caller};
+
+/// The time for which the blobs of an unfinished push are kept.
+const PUSH_TIME: Duration = Duration::from_secs(24 * 3600);
+/// The number of unfinished pushes that are remembered. The oldest one is forgotten first.
+const MAX_PUSHES: usize = 32;
+
+/// The transfers of images in a term.
+pub(super) struct Transfers {
+    /// The start and the blobs of each unfinished push, by the ID of its image.
+    pushes: HashMap<String, (Instant, Vec<Blob>)>,
+    /// A copy needs two pipes. Half of all pipes stay free for other calls.
+    slots: Arc<Semaphore>,
+}
+
+impl Default for Transfers {
+    fn default() -> Self {
+        Self {
+            pushes: HashMap::new(),
+            slots: Arc::new(Semaphore::new(MAX_PIPES / 4)),
+        }
+    }
+}
+
+fn checked(image: Option<ClusterImage>) -> Result<ClusterImage, Status> {
+    let image = image.unwrap_or_default();
+    cluster_image::check(&image).map_err(Status::invalid_argument)?;
+    Ok(image)
+}
+
+#[async_trait]
+impl Images for CommandBroker {
+    type FetchImageStream = Messages<ClusterImage>;
+
+    async fn plan_image(
+        &self,
+        request: Request<PlanImageRequest>,
+    ) -> Result<Response<PlanImageResponse>, Status> {
+        let (term, image) = (self.term()?, checked(request.into_inner().image)?);
+        {
+            let pushes = &mut term.state.lock().images.pushes;
+            let oldest = pushes.values().map(|it| it.0).min();
+            let oldest = oldest.filter(|_| pushes.len() >= MAX_PUSHES);
+            pushes.retain(|_, it| Some(it.0) != oldest);
+            pushes.insert(id(&image).to_owned(), (Instant::now(), image.blobs.clone()));
+        }
+        let mut error = Status::failed_precondition(
+            "no ready node can store images; that needs a current swarmd with the executor oci or docker",
+        );
+        for node_id in images::candidates(&term.store.snapshot(), &image) {
+            match copies::missing(&term, &node_id, image.blobs.clone(), false).await {
+                Ok(missing) => return Ok(Response::new(PlanImageResponse { node_id, missing })),
+                Err(status) => error = status,
+            }
+        }
+        Err(error)
+    }
+
+    async fn import_blob(
+        &self,
+        request: Request<Streaming<ImportBlobRequest>>,
+    ) -> Result<Response<ImportBlobResponse>, Status> {
+        let (term, mut requests) = (self.term()?, request.into_inner());
+        let first = requests.message().await?.unwrap_or_default();
+        let (node_id, blob) = (
+            first.node_id.clone(),
+            first.blob.clone().unwrap_or_default(),
+        );
+        cluster_image::check_blob(&blob).map_err(Status::invalid_argument)?;
+        let chunks = stream::once(ready(Ok(first)))
+            .chain(requests)
+            .map(|it| match it?.data {
+                data if data.len() > MAX_CHUNK => Err(Status::invalid_argument(format!(
+                    "a chunk is larger than {MAX_CHUNK} bytes"
+                ))),
+                data => Ok(CheckpointChunk {
+                    data,
+                    ..Default::default()
+                }),
+            });
+        let _slot = copies::slot(&term).await?;
+        let pipe = Pipe::to_node(&term, &node_id, copies::unless_stalled(chunks.boxed()))?;
+        let call = TransferBlobCall {
+            blob: Some(blob),
+            transfer_id: pipe.id.clone(),
+        };
+        term.call(&node_id, Call::StoreBlob(call)).await?;
+        Ok(Response::new(ImportBlobResponse {}))
+    }
+
+    async fn create_image(
+        &self,
+        request: Request<CreateImageRequest>,
+    ) -> Result<Response<ClusterImage>, Status> {
+        let (term, CreateImageRequest { image, node_id }) = (self.term()?, request.into_inner());
+        let mut image = checked(image)?;
+        if !copies::missing(&term, &node_id, image.blobs.clone(), false)
+            .await?
+            .is_empty()
+        {
+            return Err(Status::failed_precondition(
+                "a part of the image is missing; push it again",
+            ));
+        }
+        image.node_ids = vec![node_id];
+        for _ in 1..COPIES {
+            let copied = copies::spread(&term, &image).await.map_err(|it| {
+                Status::new(
+                    it.code(),
+                    format!("cannot store a second copy of the image: {}", it.message()),
+                )
+            });
+            image.node_ids.extend(copied?);
+        }
+        image.pushed = Some(std::time::SystemTime::now().into());
+        commit(&term.store, || true, |it| images::push(it, &image)).await?;
+        term.state.lock().images.pushes.remove(id(&image));
+        Ok(Response::new(image))
+    }
+
+    async fn remove_image(
+        &self,
+        request: Request<RemoveImageRequest>,
+    ) -> Result<Response<RemoveImageResponse>, Status> {
+        let (term, name, mut kept_for) = (self.term()?, request.into_inner().name, String::new());
+        if !images::all(&term.store.snapshot())
+            .iter()
+            .any(|it| it.names.contains(&name))
+        {
+            return Err(Status::not_found(format!("image {name:.300} not found")));
+        }
+        let removed = commit(
+            &term.store,
+            || true,
+            |snapshot| {
+                let (plan, user) = images::remove(snapshot, &name)?;
+                kept_for = user.unwrap_or_default();
+                Ok(plan)
+            },
+        );
+        removed.await?;
+        Ok(Response::new(RemoveImageResponse { kept_for }))
+    }
+
+    async fn fetch_image(
+        &self,
+        request: Request<FetchImageRequest>,
+    ) -> Result<Response<Self::FetchImageStream>, Status> {
+        let (term, (node_id, _)) = (self.term()?, caller(&request)?);
+        let (snapshot, wanted) = (term.store.snapshot(), request.into_inner().id);
+        if !images::of_tasks(&snapshot, &node_id).contains(&*wanted) {
+            return Err(Status::permission_denied(
+                "this node has no task with the image",
+            ));
+        }
+        let image = images::all(&snapshot)
+            .into_iter()
+            .find(|it| id(it) == wanted);
+        let image = image
+            .ok_or_else(|| Status::not_found("the cluster no longer has it; push it again"))?;
+        let copied = async move { copies::copy(&term, &image, &node_id).await.map(|()| image) };
+        Ok(Response::new(stream::once(copied).boxed()))
+    }
+}

@@ -1,0 +1,111 @@
+//! Copies images between nodes. The leader relays the blobs, and the receiver checks their digests.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, stream};
+use skep_orchestrator::images;
+use skep_proto::skep::{
+    Blob, CheckpointChunk, ClusterImage, FindBlobsCall, TransferBlobCall, node_call::Call,
+};
+use tokio::{sync::OwnedSemaphorePermit, time::timeout};
+use tonic::{Code, Status};
+
+use super::super::{Term, pipes::Pipe, volumes::both};
+use crate::broker::{Messages, stopped};
+
+/// The time in which a node must answer, and in which a sender must send the next chunk.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Returns those of `blobs` that a node lacks, each once.
+pub(super) async fn missing(
+    term: &Arc<Term>,
+    node_id: &str,
+    mut blobs: Vec<Blob>,
+    delete_others: bool,
+) -> Result<Vec<Blob>, Status> {
+    blobs.sort_by(|a, b| (&a.digest, a.size).cmp(&(&b.digest, b.size)));
+    blobs.dedup();
+    let call = Call::FindBlobs(FindBlobsCall {
+        blobs: blobs.clone(),
+        delete_others,
+    });
+    let answer = timeout(PATIENCE, term.call(node_id, call)).await;
+    let answer = answer.map_err(|_| Status::deadline_exceeded("a node does not answer"))??;
+    // A node must not get other blobs by naming them.
+    blobs.retain(|it| answer.blobs.contains(it));
+    Ok(blobs)
+}
+
+/// Waits until another blob may travel.
+pub(super) async fn slot(term: &Term) -> Result<OwnedSemaphorePermit, Status> {
+    let slots = term.state.lock().images.slots.clone();
+    term.run(slots.acquire_owned())
+        .await?
+        .map_err(|_| stopped())
+}
+
+/// Fails if the sender of `chunks` stops, so that it does not keep its slot.
+pub(super) fn unless_stalled(chunks: Messages<CheckpointChunk>) -> Messages<CheckpointChunk> {
+    let chunks = stream::unfold(chunks, async |mut chunks| {
+        let next = timeout(PATIENCE, chunks.next()).await;
+        let stalled = |_| Some(Err(Status::deadline_exceeded("the sender has stalled")));
+        Some((next.unwrap_or_else(stalled)?, chunks))
+    });
+    chunks.boxed()
+}
+
+async fn relay(term: &Arc<Term>, blob: &Blob, from: &str, to: &str) -> Result<(), Status> {
+    let _slot = slot(term).await?;
+    let (source, chunks) = Pipe::from_node(term, from)?;
+    let sink = Pipe::to_node(term, to, unless_stalled(chunks))?;
+    let call = |pipe: &Pipe| TransferBlobCall {
+        blob: Some(blob.clone()),
+        transfer_id: pipe.id.clone(),
+    };
+    let sent = term.call(from, Call::SendBlob(call(&source)));
+    let stored = term.call(to, Call::StoreBlob(call(&sink)));
+    both(sent, stored).await
+}
+
+/// Gives a node the blobs of an image that it lacks. Each comes from the first holder that can send it.
+pub(super) async fn copy(term: &Arc<Term>, image: &ClusterImage, to: &str) -> Result<(), Status> {
+    for blob in missing(term, to, image.blobs.clone(), false).await? {
+        let holders = images::holders(&term.store.snapshot(), image);
+        let mut result = Err(Status::unavailable(
+            "no node that stores it is up; start one of them, or push the image again",
+        ));
+        for from in holders.into_iter().filter(|it| *it != to) {
+            result = relay(term, &blob, from, to).await;
+            if result
+                .as_ref()
+                .err()
+                .is_none_or(|it| it.code() == Code::ResourceExhausted)
+            {
+                break;
+            }
+        }
+        result?;
+    }
+    Ok(())
+}
+
+/// Copies an image to one more node, and returns its ID. `None` if no other node can store images.
+pub(super) async fn spread(
+    term: &Arc<Term>,
+    image: &ClusterImage,
+) -> Result<Option<String>, Status> {
+    let mut result = Ok(None);
+    let candidates = images::candidates(&term.store.snapshot(), image);
+    // If some nodes have failed, the cause is probably at the sender.
+    for node_id in candidates
+        .into_iter()
+        .filter(|it| !image.node_ids.contains(it))
+        .take(5)
+    {
+        match copy(term, image, &node_id).await {
+            Ok(()) => return Ok(Some(node_id)),
+            Err(status) => result = Err(status),
+        }
+    }
+    result
+}

@@ -1,0 +1,150 @@
+//! Replaces lost copies of images, and frees the space of those that nothing needs.
+
+use std::{
+    collections::HashMap,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use futures_util::{StreamExt as _, stream};
+use skep_model::cluster_image::id;
+use skep_orchestrator::images::{self, COPIES};
+use skep_proto::{Timestamp, skep::ClusterImage};
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+use tracing::{info, warn};
+
+use super::{
+    super::{
+        CommandBroker, Term,
+        volumes::{PARALLEL, commit},
+    },
+    PUSH_TIME, copies,
+};
+
+/// The pause between two looks at the records.
+const LOOK: Duration = Duration::from_secs(2);
+/// The time between two questions to a node whose images and session have not changed, and between two failed repairs.
+const REPEAT: Duration = Duration::from_secs(60);
+
+/// The last question to each node: its time, the session of the node, and the IDs of the images.
+type Asked = HashMap<String, (Instant, Option<String>, Vec<String>)>;
+
+/// Runs until the term ends.
+pub(crate) async fn keep_images(broker: CommandBroker) {
+    let Ok(term) = broker.term() else { return };
+    let (mut asked, mut failed) = (Asked::new(), HashMap::<String, Instant>::new());
+    while term.run(sleep(LOOK)).await.is_ok() {
+        if !images::are_known(&term.store.snapshot()) {
+            continue;
+        }
+        check_nodes(&term, &mut asked).await;
+        let now = Timestamp::from(SystemTime::now()).seconds;
+        // A commit costs a round of Raft, even if it is empty.
+        if images::tidy(&term.store.snapshot(), now).is_ok_and(|it| !it.writes.is_empty())
+            && let Err(status) = commit(&term.store, || true, |it| images::tidy(it, now)).await
+        {
+            warn!(error = status.message(), "cannot forget unused images");
+        }
+        failed.retain(|_, it| it.elapsed() < REPEAT);
+        for image in images::all(&term.store.snapshot()) {
+            if !failed.contains_key(id(&image))
+                && let Err(status) = repair(&term, &image).await
+            {
+                warn!(
+                    image = id(&image),
+                    error = status.message(),
+                    "cannot replace a lost copy of an image"
+                );
+                failed.insert(id(&image).to_owned(), Instant::now());
+            }
+        }
+    }
+}
+
+async fn repair(term: &Arc<Term>, image: &ClusterImage) -> Result<(), Status> {
+    // Without a holder, a node that has run the image may still have all of it.
+    if images::holders(&term.store.snapshot(), image).len() < COPIES
+        && let Some(node_id) = copies::spread(term, image).await?
+    {
+        commit(
+            &term.store,
+            || true,
+            |it| images::set_holder(it, image, &node_id, true),
+        )
+        .await?;
+        info!(
+            image = id(image),
+            node_id, "stored another copy of an image"
+        );
+    }
+    Ok(())
+}
+
+/// Tells the nodes which blobs they must keep, and strikes those that have lost some from the records.
+async fn check_nodes(term: &Arc<Term>, asked: &mut Asked) {
+    let snapshot = term.store.snapshot();
+    let all = images::all(&snapshot);
+    let pushed: Vec<_> = {
+        let pushes = &mut term.state.lock().images.pushes;
+        pushes.retain(|_, it| it.0.elapsed() < PUSH_TIME);
+        pushes.values().flat_map(|it| it.1.clone()).collect()
+    };
+    asked.retain(|_, it| it.0.elapsed() < REPEAT);
+    let mut checks = Vec::new();
+    for node_id in images::candidates(&snapshot, &ClusterImage::default()) {
+        let running = images::of_tasks(&snapshot, &node_id);
+        // A node that was struck keeps the rest of an image, until enough others have all of it.
+        let is_kept = |it: &&ClusterImage| {
+            it.node_ids.contains(&node_id) || it.node_ids.len() < COPIES || running.contains(id(it))
+        };
+        let kept: Vec<_> = all.iter().filter(is_kept).collect();
+        let ids: Vec<_> = kept.iter().map(|it| id(it).to_owned()).collect();
+        let session = term.session(&node_id);
+        if session.is_some()
+            && asked
+                .get(&node_id)
+                .is_none_or(|it| it.1 != session || it.2 != ids)
+        {
+            asked.insert(node_id.clone(), (Instant::now(), session, ids));
+            checks.push(check_node(term, node_id, kept, &pushed));
+        }
+    }
+    let mut results = stream::iter(checks).buffer_unordered(PARALLEL);
+    while let Some(result) = results.next().await {
+        if let Err(status) = result {
+            warn!(
+                error = status.message(),
+                "cannot check the images of a node"
+            );
+        }
+    }
+}
+
+async fn check_node(
+    term: &Arc<Term>,
+    node_id: String,
+    kept: Vec<&ClusterImage>,
+    pushed: &[skep_proto::skep::Blob],
+) -> Result<(), Status> {
+    let mut blobs = pushed.to_vec();
+    for image in &kept {
+        blobs.extend_from_slice(&image.blobs);
+    }
+    let missing = copies::missing(term, &node_id, blobs, true).await?;
+    for image in kept {
+        if image.node_ids.contains(&node_id) && image.blobs.iter().any(|it| missing.contains(it)) {
+            warn!(
+                image = id(image),
+                node_id, "a node has lost a part of an image"
+            );
+            commit(
+                &term.store,
+                || true,
+                |it| images::set_holder(it, image, &node_id, false),
+            )
+            .await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,197 @@
+//! Images that the cluster stores itself, and the references by which specs name them.
+//!
+//! A spec names such an image as `skep.internal/NAME:TAG@ID`. So the spec alone tells that its tasks need a node that
+//! can get the image, and a later push of the same name does not change them.
+
+use skep_proto::{
+    skep::{Blob, ClusterImage},
+    v1::{Platform, TaskSpec, task_spec::Runtime},
+};
+
+use crate::{
+    image::{DOCKER_HUB, Reference},
+    resource::Kind,
+    service::container,
+};
+
+/// The registry in references to images of the cluster. No node connects to it.
+pub const DOMAIN: &str = "skep.internal";
+
+/// The largest number of layers of an image. Docker has the same limit.
+const MAX_LAYERS: usize = 128;
+/// The largest number of names of an image.
+const MAX_NAMES: usize = 64;
+/// The largest blob in bytes.
+const MAX_BLOB: u64 = 64 << 30;
+
+impl Kind for ClusterImage {
+    const NAME: &'static str = "skep.image";
+    const VERSION: u32 = 1;
+}
+
+/// Returns the ID of an image, `sha256:…`.
+pub fn id(image: &ClusterImage) -> &str {
+    image.blobs.first().map_or("", |it| &it.digest)
+}
+
+/// Returns the name under which the cluster stores the image of a reference: `app` and `docker.io/library/app:latest`
+/// are both `app:latest`. `None` if the reference is not valid or has a digest.
+pub fn name(reference: &str) -> Option<String> {
+    let parsed = Reference::parse(reference).filter(|it| it.digest.is_none() && !it.is_id())?;
+    let (path, tag) = (parsed.repository(), parsed.version());
+    let name = match parsed.registry() {
+        DOMAIN => format!("{path}:{tag}"),
+        DOCKER_HUB => format!("{}:{tag}", path.strip_prefix("library/").unwrap_or(&path)),
+        // A path has no colon.
+        other => format!("{}/{path}:{tag}", other.to_lowercase().replace(':', "-")),
+    };
+    Reference::parse(&format!("{DOMAIN}/{name}"))?;
+    Some(name)
+}
+
+/// Returns a reference if it names an image of the cluster.
+pub fn parse(reference: &str) -> Option<Reference<'_>> {
+    // The scheduler asks this for each task, and most of them have other images.
+    reference.strip_prefix(DOMAIN)?.strip_prefix('/')?;
+    Reference::parse(reference)
+}
+
+/// Returns the ID of the image of a task, if the cluster stores that image.
+pub fn of_task(task: &TaskSpec) -> Option<&str> {
+    parse(&container(task)?.image)?.digest
+}
+
+/// Makes a task use the first of `images` that has the name of its image, on nodes with the right processor. A name that
+/// none of them has stays that of a registry.
+///
+/// # Errors
+/// If the task asks for an image of the cluster that is not among `images`.
+pub fn pin(task: &mut TaskSpec, images: &[ClusterImage]) -> Result<(), String> {
+    let Some(Runtime::Container(container)) = &mut task.runtime else {
+        return Ok(());
+    };
+    let (text, own) = (&container.image, parse(&container.image));
+    let missing = || format!("the cluster has no image {text}; `swarmctl image push` stores one");
+    if let Some(wanted) = own.and_then(|it| it.digest) {
+        let exists = images.iter().any(|it| id(it) == wanted);
+        return exists.then_some(()).ok_or_else(missing);
+    }
+    let found = name(text).and_then(|name| {
+        let image = images.iter().find(|it| it.names.contains(&name))?;
+        Some((name, image))
+    });
+    let Some((name, image)) = found else {
+        return own.map_or(Ok(()), |_| Err(missing()));
+    };
+    container.image = format!("{DOMAIN}/{name}@{}", id(image));
+    task.placement.get_or_insert_default().platforms = vec![Platform {
+        architecture: image.architecture.clone(),
+        os: "linux".to_owned(),
+    }];
+    Ok(())
+}
+
+/// Checks the description of an image that a client pushes.
+///
+/// # Errors
+/// Returns the first mistake.
+pub fn check(image: &ClusterImage) -> Result<(), String> {
+    if image.blobs.is_empty() || image.blobs.len() > MAX_LAYERS + 1 {
+        return Err(format!(
+            "an image needs a configuration, and can have {MAX_LAYERS} layers"
+        ));
+    }
+    if image.names.is_empty() || image.names.len() > MAX_NAMES {
+        return Err(format!("an image needs 1 to {MAX_NAMES} names"));
+    }
+    let is_name = |it: &String| name(&format!("{DOMAIN}/{it}")).as_ref() == Some(it);
+    if let Some(wrong) = image.names.iter().find(|it| !is_name(it)) {
+        return Err(format!("{wrong:.300?} is not of the form NAME:TAG"));
+    }
+    let is_word = |it: u8| it.is_ascii_alphanumeric() || it == b'_';
+    if image.architecture.len() > 32 || !image.architecture.bytes().all(is_word) {
+        return Err("the architecture of the image is not valid".to_owned());
+    }
+    image.blobs.iter().try_for_each(check_blob)
+}
+
+/// Checks the description of a blob.
+///
+/// # Errors
+/// If its digest is not one of SHA-256, or it is too large.
+pub fn check_blob(blob: &Blob) -> Result<(), String> {
+    if !Reference::parse(&blob.digest).is_some_and(|it| it.is_id()) {
+        return Err("a blob needs a SHA-256 digest".to_owned());
+    }
+    match blob.size > MAX_BLOB {
+        true => Err(format!("a layer can have {} GiB", MAX_BLOB >> 30)),
+        false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::v1::ContainerSpec;
+
+    use super::*;
+
+    fn image(name: &str) -> ClusterImage {
+        ClusterImage {
+            blobs: vec![Blob {
+                digest: format!("sha256:{}", "a".repeat(64)),
+                size: 1,
+            }],
+            names: vec![name.to_owned()],
+            architecture: "arm64".to_owned(),
+            ..Default::default()
+        }
+    }
+
+    fn pinned(reference: &str) -> Result<String, String> {
+        let mut task = TaskSpec {
+            runtime: Some(Runtime::Container(ContainerSpec {
+                image: reference.to_owned(),
+                ..Default::default()
+            })),
+            ..Default::default()
+        };
+        pin(&mut task, &[image("app:latest")])?;
+        Ok(container(&task).unwrap().image.clone())
+    }
+
+    #[test]
+    fn each_spelling_of_a_pushed_name_is_pinned_and_other_images_stay() {
+        let whole = format!("skep.internal/app:latest@{}", id(&image("")));
+        for text in [
+            "app",
+            "docker.io/library/app:latest",
+            "skep.internal/app",
+            &whole,
+        ] {
+            assert_eq!(pinned(text).unwrap(), whole);
+        }
+        let by_digest = format!("app@sha256:{}", "b".repeat(64));
+        for text in [
+            "app:2",
+            "example.com/app",
+            "skep.internal.example.com/app",
+            &by_digest,
+        ] {
+            assert_eq!(pinned(text).unwrap(), text);
+        }
+        for text in ["skep.internal/app:2", &format!("skep.internal/{by_digest}")] {
+            assert!(pinned(text).unwrap_err().contains("has no image"));
+        }
+    }
+
+    #[test]
+    fn a_name_with_a_registry_is_accepted_in_the_form_that_it_gets() {
+        let stored = name("Registry.example.com:5000/a/b").unwrap();
+        assert_eq!(stored, "registry.example.com-5000/a/b:latest");
+        assert_eq!(check(&image(&stored)), Ok(()));
+        assert!(check(&image("app")).is_err());
+        let mut escaping = image("app:1");
+        escaping.blobs[0].digest = "sha256:../x".to_owned();
+        assert!(check(&escaping).is_err());
+    }
+}

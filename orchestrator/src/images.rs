@@ -1,0 +1,267 @@
+//! Decides which nodes store the images of the cluster, and which images are no longer needed.
+//!
+//! A record lists the nodes that have all blobs of its image. A node that is down stays in it, because it may return with
+//! the only copy.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use skep_model::{
+    ability::Ability,
+    cluster_image::{id, of_task},
+    labels::STACK,
+    resource::{self, Kind as _},
+};
+use skep_proto::{
+    skep::{ClusterImage, StackRevision},
+    v1::{Extension, Node, NodeRole, Resource, Service, Task, node_status::State},
+};
+use skep_store::{By, Snapshot};
+
+use crate::reconciler::Plan;
+
+/// The number of nodes that store each image.
+pub const COPIES: usize = 2;
+
+/// The largest number of blobs in all images. Those of a node must fit into one message.
+const MAX_BLOBS: usize = 40_000;
+
+/// The seconds for which an image without a name and a user stays after its push. A deploy may be about to use it.
+const GRACE: i64 = 600;
+
+fn prefix() -> String {
+    resource::name::<ClusterImage>("")
+}
+
+/// Returns the images among some resources.
+pub fn among<'a>(resources: impl Iterator<Item = &'a Arc<Resource>>) -> Vec<ClusterImage> {
+    resources.filter_map(|it| resource::read(it).ok()).collect()
+}
+
+/// Returns the query for the records of images.
+pub fn records() -> By<'static> {
+    By::name_prefix(&prefix())
+}
+
+/// Returns all images.
+pub fn all(snapshot: &Snapshot) -> Vec<ClusterImage> {
+    among(snapshot.find::<Resource>(records()))
+}
+
+/// Whether an image was ever pushed, and this version can read all records. Otherwise no blob may be deleted.
+pub fn are_known(snapshot: &Snapshot) -> bool {
+    let mut records = snapshot.find::<Resource>(records());
+    is_registered(snapshot) && records.all(|it| resource::read::<ClusterImage>(it).is_ok())
+}
+
+fn is_registered(snapshot: &Snapshot) -> bool {
+    let mut found = snapshot.find::<Extension>(By::name(ClusterImage::NAME));
+    found.next().is_some()
+}
+
+/// Returns the nodes that store an image and are not down.
+pub fn holders<'a>(snapshot: &Snapshot, image: &'a ClusterImage) -> Vec<&'a str> {
+    let is_up = |id: &&str| {
+        let node = snapshot.get::<Node>(id);
+        node.is_some_and(|it| it.status().state() != State::Down)
+    };
+    image
+        .node_ids
+        .iter()
+        .map(String::as_str)
+        .filter(is_up)
+        .collect()
+}
+
+/// Returns the nodes that can store an image now. The best is first: the one that has most of it, and else a manager.
+pub fn candidates(snapshot: &Snapshot, image: &ClusterImage) -> Vec<String> {
+    let (images, mut has) = (all(snapshot), HashMap::<&str, BTreeMap<&str, u64>>::new());
+    for other in &images {
+        let shared = other.blobs.iter().filter(|it| image.blobs.contains(it));
+        for node_id in &other.node_ids {
+            let blobs = shared.clone().map(|it| (&*it.digest, it.size));
+            has.entry(node_id).or_default().extend(blobs);
+        }
+    }
+    let nodes = snapshot.all::<Node>();
+    let mut nodes: Vec<_> = nodes
+        .filter(|it| it.status().state() == State::Ready && Ability::ClusterImages.is_on(it))
+        .collect();
+    nodes.sort_by_cached_key(|it| {
+        let bytes = has.get(&*it.id).map_or(0, |it| it.values().sum::<u64>());
+        (
+            Reverse(bytes),
+            it.role() != NodeRole::Manager,
+            it.id.clone(),
+        )
+    });
+    nodes.into_iter().map(|it| it.id.clone()).collect()
+}
+
+/// Returns the IDs of the images that the tasks of a node have.
+pub fn of_tasks<'a>(snapshot: &'a Snapshot, node_id: &'a str) -> BTreeSet<&'a str> {
+    let tasks = snapshot.find::<Task>(By::node(node_id));
+    tasks.filter_map(|it| of_task(it.spec())).collect()
+}
+
+/// Returns the name of a service that has the image in its current spec.
+fn service_with<'a>(snapshot: &'a Snapshot, image_id: &str) -> Option<&'a str> {
+    let mut specs = snapshot.all::<Service>().map(|it| it.spec());
+    let found = specs.find(|it| of_task(it.task()) == Some(image_id))?;
+    Some(&found.annotations().name)
+}
+
+/// Describes something that needs an image.
+pub fn user(snapshot: &Snapshot, image_id: &str) -> Option<String> {
+    let is_it = |task: &_| of_task(task) == Some(image_id);
+    let service = snapshot.all::<Service>().find(|it| {
+        let mut specs = it.spec.iter().chain(&it.previous_spec);
+        specs.any(|it| is_it(it.task()))
+    });
+    if let Some(service) = service {
+        return Some(format!("the service {}", service.spec().annotations().name));
+    }
+    let revisions = By::name_prefix(&resource::name::<StackRevision>(""));
+    for record in snapshot.find::<Resource>(revisions) {
+        let stack = record.annotations().labels.get(STACK);
+        // A revision of a newer version may need any image.
+        let needs = resource::read::<StackRevision>(record).map_or(true, |it| {
+            it.spec().services.iter().any(|it| is_it(it.spec().task()))
+        });
+        if needs {
+            let stack = stack.map_or("", String::as_str);
+            return Some(format!("the history of the stack {stack}"));
+        }
+    }
+    let task = snapshot.all::<Task>().find(|it| is_it(it.spec()))?;
+    Some(format!("the task {}", task.id))
+}
+
+/// Plans the result of `edit` for each record. An image for which it returns false is removed.
+fn change(
+    snapshot: &Snapshot,
+    mut edit: impl FnMut(&mut ClusterImage) -> bool,
+) -> Result<Plan, String> {
+    let mut plan = Plan::default();
+    for record in snapshot.find::<Resource>(records()) {
+        let old: ClusterImage = resource::read_whole(record).map_err(|it| it.to_string())?;
+        let (mut new, mut record) = (old.clone(), Resource::clone(record));
+        if !edit(&mut new) {
+            plan.remove(&Arc::new(record));
+        } else if new != old {
+            record.payload = Some(resource::payload(&new));
+            plan.update(record);
+        }
+    }
+    Ok(plan)
+}
+
+/// Stores an image whose nodes have it, and takes its names from other images.
+///
+/// # Errors
+/// If it would exceed a limit, or a record is too new.
+pub fn push(snapshot: &Snapshot, image: &ClusterImage) -> Result<Plan, String> {
+    let (mut count, mut is_new, mut whole) = (0, true, image.clone());
+    let mut plan = change(snapshot, |it| {
+        count += it.blobs.len();
+        it.names.retain(|name| !image.names.contains(name));
+        if id(it) == id(image) {
+            is_new = false;
+            whole.names.append(&mut it.names);
+            whole.names.sort();
+            it.clone_from(&whole);
+        }
+        true
+    })?;
+    skep_model::cluster_image::check(&whole)?;
+    if !is_new {
+        return Ok(plan);
+    }
+    if count + image.blobs.len() > MAX_BLOBS {
+        return Err(format!(
+            "the images of a cluster can have {MAX_BLOBS} layers; remove some with `swarmctl image rm`"
+        ));
+    }
+    let new_id = skep_proto::id::random;
+    if !is_registered(snapshot) {
+        let mut extension = Extension {
+            id: new_id(),
+            ..Default::default()
+        };
+        ClusterImage::NAME.clone_into(&mut extension.annotations_mut().name);
+        plan.create(extension);
+    }
+    let mut record = Resource {
+        id: new_id(),
+        kind: ClusterImage::NAME.to_owned(),
+        payload: Some(resource::payload(image)),
+        ..Default::default()
+    };
+    record.annotations_mut().name = prefix() + id(image);
+    plan.create(record);
+    Ok(plan)
+}
+
+/// Removes a name, and an image that nothing else needs. Also describes what keeps the image.
+///
+/// # Errors
+/// If it is the last name of the image of a service. The next deploy would look for that name in a registry.
+pub fn remove(snapshot: &Snapshot, name: &str) -> Result<(Plan, Option<String>), String> {
+    let (mut refusal, mut kept_for) = (None, None);
+    let plan = change(snapshot, |it| {
+        if it.names.extract_if(.., |it| it == name).count() == 0 || !it.names.is_empty() {
+            return true;
+        }
+        refusal = service_with(snapshot, id(it)).map(|service| {
+            format!("the service {service} has the image {name}; change or remove it first")
+        });
+        kept_for = user(snapshot, id(it));
+        kept_for.is_some()
+    })?;
+    refusal.map_or(Ok((plan, kept_for)), Err)
+}
+
+/// Records whether a node has all blobs of an image.
+///
+/// # Errors
+/// If a record is too new.
+pub fn set_holder(
+    snapshot: &Snapshot,
+    image: &ClusterImage,
+    node_id: &str,
+    has_it: bool,
+) -> Result<Plan, String> {
+    change(snapshot, |it| {
+        // Another push may have packed the same image differently.
+        if it.blobs == image.blobs {
+            it.node_ids.retain(|it| it != node_id);
+            it.node_ids.extend(has_it.then(|| node_id.to_owned()));
+        }
+        true
+    })
+}
+
+/// Forgets images that nothing needs, removed nodes, and the copies that are left over after a node has returned. `now`
+/// is in seconds since 1970.
+///
+/// # Errors
+/// If a record is too new.
+pub fn tidy(snapshot: &Snapshot, now: i64) -> Result<Plan, String> {
+    change(snapshot, |it| {
+        it.node_ids.retain(|id| snapshot.get::<Node>(id).is_some());
+        // A new leader does not know yet which nodes are down, so only those that are ready count.
+        let is_ready = |id: &&String| {
+            let node = snapshot.get::<Node>(id);
+            node.is_some_and(|it| it.status().state() == State::Ready)
+        };
+        // The newest copies stay, because they were checked last.
+        let ready = it.node_ids.iter().rev().filter(is_ready);
+        let spare: Vec<_> = ready.skip(COPIES).cloned().collect();
+        it.node_ids.retain(|id| !spare.contains(id));
+        let is_recent = now - it.pushed.map_or(0, |it| it.seconds) < GRACE;
+        !it.names.is_empty() || is_recent || user(snapshot, id(it)).is_some()
+    })
+}

@@ -1,0 +1,106 @@
+//! The records of the images that the cluster stores.
+
+use skep_model::{cluster_image::id, resource};
+use skep_proto::{
+    skep::{Blob, ClusterImage, StackRevision, StackService, StackSpec},
+    v1::{Node, Resource, ServiceSpec, node_status::State},
+};
+
+use crate::{
+    images,
+    reconciler::Plan,
+    world::{SERVICE, World, service},
+};
+
+/// A time long after the pushes.
+const LATER: i64 = 86_400;
+
+fn apply(world: &mut World, decide: impl FnOnce(&skep_store::Snapshot) -> Result<Plan, String>) {
+    let mut writes = decide(&world.snapshot()).unwrap().writes.into_iter();
+    world
+        .update(|tx| writes.try_for_each(|it| it.apply(tx)))
+        .unwrap();
+}
+
+fn push(world: &mut World, digit: &str, name: &str) -> ClusterImage {
+    let image = ClusterImage {
+        blobs: vec![Blob {
+            digest: format!("sha256:{}", digit.repeat(64)),
+            size: 1,
+        }],
+        names: vec![name.to_owned()],
+        node_ids: vec!["n0".to_owned(), "n1".to_owned()],
+        ..Default::default()
+    };
+    apply(world, |it| images::push(it, &image));
+    image
+}
+
+fn count_after_tidying(world: &mut World, now: i64) -> usize {
+    apply(world, |it| images::tidy(it, now));
+    images::all(&world.snapshot()).len()
+}
+
+#[test]
+fn a_replaced_image_stays_while_it_is_recent_or_a_service_or_the_history_has_it() {
+    let mut world = World::with_nodes(2);
+    let old = push(&mut world, "a", "app:1");
+    push(&mut world, "b", "app:1");
+    assert_eq!(count_after_tidying(&mut world, 1), 2);
+
+    // Like a scheduled job, the service has no task.
+    world.create(service(0));
+    world.set_image(&format!("skep.internal/app:1@{}", id(&old)));
+    assert_eq!(count_after_tidying(&mut world, LATER), 2);
+
+    let spec: Option<ServiceSpec> = world.service().spec.clone();
+    let services = vec![StackService {
+        spec,
+        ..Default::default()
+    }];
+    let revision = StackRevision {
+        spec: Some(StackSpec {
+            services,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let mut record = Resource {
+        id: "revision".to_owned(),
+        kind: "skep.revision".to_owned(),
+        payload: Some(resource::payload(&revision)),
+        ..Default::default()
+    };
+    record.annotations_mut().name = resource::name::<StackRevision>("shop/1");
+    let mut extension = skep_proto::v1::Extension {
+        id: "revisions".to_owned(),
+        ..Default::default()
+    };
+    extension.annotations_mut().name.clone_from(&record.kind);
+    world.create(extension);
+    world.create(record);
+    world.remove::<skep_proto::v1::Service>(SERVICE);
+    assert_eq!(count_after_tidying(&mut world, LATER), 2);
+
+    world.remove::<Resource>("revision");
+    assert_eq!(count_after_tidying(&mut world, LATER), 1);
+    assert_eq!(images::all(&world.snapshot())[0].names, ["app:1"]);
+}
+
+#[test]
+fn a_copy_on_a_node_that_is_down_is_remembered_until_enough_others_are_ready() {
+    let mut world = World::with_nodes(3);
+    let image = push(&mut world, "a", "app:1");
+    let nodes = |world: &mut World| {
+        count_after_tidying(world, LATER);
+        images::all(&world.snapshot())[0].node_ids.clone()
+    };
+    world.node_state("n0", State::Down);
+    assert_eq!(images::holders(&world.snapshot(), &image), ["n1"]);
+    apply(&mut world, |it| images::set_holder(it, &image, "n2", true));
+    assert_eq!(nodes(&mut world), ["n0", "n1", "n2"]);
+    world.node_state("n0", State::Ready);
+    assert_eq!(nodes(&mut world), ["n1", "n2"]);
+    world.remove::<Node>("n1");
+    assert_eq!(nodes(&mut world), ["n2"]);
+}
