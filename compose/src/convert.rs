@@ -3,6 +3,7 @@
 //! Each service first gets the spec that `docker stack deploy` would give it (`swarm.rs`). Then it gets the settings
 //! that only Compose knows (`extras.rs`). A deploy needs both forms to adopt a stack without a restart.
 
+mod builds;
 mod extras;
 mod mounts;
 mod networks;
@@ -25,8 +26,8 @@ use skep_proto::{
     v1::{Annotations, ContainerSpec, Service, ServiceSpec, task_spec::Runtime},
 };
 
-pub use self::payloads::Payload;
 use self::view::View;
+pub use self::{builds::Build, payloads::Payload};
 use crate::{Files, Problem, Project, context::Context, problem::Result};
 
 /// The specs, secrets and configs of a project.
@@ -36,6 +37,8 @@ pub struct Stack {
     pub spec: StackSpec,
     /// The secrets and configs that are not external.
     pub payloads: Vec<Payload>,
+    /// The images to build, each once.
+    pub builds: Vec<Build>,
     /// The keys that have no effect, or another one than on a single machine.
     pub warnings: Vec<Problem>,
 }
@@ -46,6 +49,7 @@ struct Converter<'a> {
     context: Context<'a>,
     /// The services of the cluster.
     running: &'a [Service],
+    builds: Vec<Build>,
     payloads: Vec<Payload>,
     /// The positions in `payloads`, by their kind and their key or path.
     positions: BTreeMap<(&'static str, String), usize>,
@@ -67,6 +71,7 @@ impl Project {
             root,
             context: Context::new(files, &self.working_directory),
             running,
+            builds: Vec::new(),
             payloads: Vec::new(),
             positions: BTreeMap::new(),
         };
@@ -105,6 +110,7 @@ impl Project {
             .collect();
         Ok(Stack {
             spec,
+            builds: converter.builds,
             payloads: converter.payloads,
             warnings: converter.context.warnings.into_iter().collect(),
         })
@@ -114,6 +120,7 @@ impl Project {
 impl<'a> Converter<'a> {
     /// Returns the jobs of `pre_start`, followed by the service.
     fn service(&mut self, name: &str, service: View<'a>) -> Result<Vec<StackService>> {
+        self.add_build(name, service)?;
         let docker_spec = self.swarm_spec(name, service)?;
         let mut spec = docker_spec.clone();
         self.add_extras(name, service, &mut spec)?;

@@ -162,7 +162,7 @@ fn a_key_without_an_effect_is_reported() {
     for line in [
         "pid: host",
         "cpu_shares: 2",
-        "build: .",
+        "build: {context: ., ssh: [default]}",
         "networks: {default: {ipv4_address: 10.0.0.2}}",
     ] {
         let warnings = stack(&service(line), &[]).unwrap().warnings;
@@ -223,4 +223,53 @@ fn configuration_is_uploaded_and_data_is_refused() {
     ] {
         assert!(mount(text).unwrap_err().contains("named volume"), "{text}");
     }
+}
+
+#[test]
+fn a_build_names_the_image_of_its_service_and_its_steps() {
+    let compose = "
+services:
+  App:
+    build: {context: src, dockerfile: ci/File, target: last, args: [A=b c, UNSET], secrets: [token]}
+    pre_start: [{command: migrate}]
+secrets:
+  token: {file: token}
+";
+    let stack = stack(compose, &[]).unwrap();
+    assert_eq!(stack.warnings, []);
+    let [build] = &stack.builds[..] else {
+        panic!("{:?}", stack.builds)
+    };
+    assert_eq!((&*build.image, &*build.context), ("p-app", "/p/src"));
+    assert_eq!(
+        build.flags,
+        [
+            "--target=last",
+            "--build-arg=A=b c",
+            "--secret=id=token,src=/p/token",
+            "--file=/p/src/ci/File"
+        ]
+    );
+    let images = stack
+        .spec
+        .services
+        .iter()
+        .map(|it| &*container(it.spec().task()).unwrap().image);
+    assert_eq!(images.collect::<Vec<_>>(), ["p-app", "p-app"]);
+    assert!(stack.payloads.is_empty());
+}
+
+#[test]
+fn two_different_builds_of_one_image_are_refused() {
+    let with = |context: &str| {
+        stack(
+            &format!(
+                "{}  other: {{image: app, build: {context}}}",
+                service("build: a")
+            ),
+            &[],
+        )
+    };
+    assert_eq!(with("a").unwrap().builds.len(), 1);
+    assert!(with("b").unwrap_err().contains("differently"));
 }

@@ -18,6 +18,7 @@ use crate::{
         doctor::Doctor,
         documents::{Completion, Man},
         events::Events,
+        image::ImageCommand,
         inside::{cp::Cp, exec::Exec, port_forward::PortForward},
         network::NetworkCommand,
         node::NodeCommand,
@@ -37,7 +38,7 @@ use crate::{
 
 const AFTER_HELP: &str = "\
 First steps:
-  swarmd                                  # on the first machine: creates a cluster
+  swarmctl cluster setup root@a root@b    # makes servers a cluster through ssh; or run swarmd on one
   swarmctl cluster join-token worker      # shows the command that adds a machine
   swarmctl deploy                         # runs the compose.yaml of this directory
   swarmctl service create --name web --replicas 2 nginx
@@ -145,6 +146,9 @@ pub(crate) enum Command {
     /// Manage configs: files for services
     #[command(subcommand, arg_required_else_help = true)]
     Config(ConfigCommand),
+    /// Manage images that the cluster stores without a registry
+    #[command(subcommand, arg_required_else_help = true)]
+    Image(ImageCommand),
     /// Manage volumes: the data of services on the disks of nodes
     #[command(subcommand, arg_required_else_help = true)]
     Volume(VolumeCommand),

@@ -7,6 +7,7 @@ mod dial_stdio;
 pub(crate) mod doctor;
 pub(crate) mod documents;
 pub(crate) mod events;
+pub(crate) mod image;
 pub(crate) mod inside;
 mod inspect;
 pub(crate) mod list;
@@ -47,6 +48,7 @@ pub(crate) async fn run(cli: Cli, io: &mut Io) -> Result<(), Error> {
         Command::Service(command) => Box::pin(command.run(&mut session)).await,
         Command::Deploy(command) => Box::pin(command.run(&mut session)).await,
         Command::Stack(command) => Box::pin(command.run(&mut session)).await,
+        Command::Image(command) => Box::pin(command.run(&mut session)).await,
         Command::Node(command) => command.run(&mut session).await,
         Command::Network(command) => command.run(&mut session).await,
         Command::Completion(command) => command.run(&mut session),

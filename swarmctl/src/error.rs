@@ -55,6 +55,9 @@ pub enum Error {
     /// The files or the cluster do not allow a change of a stack.
     #[error("{0}")]
     Stack(String),
+    /// An image cannot be built, read or stored.
+    #[error("{0}")]
+    Image(String),
     /// A service of a stack did not start. The text says why, and what has not been changed.
     #[error("{0}")]
     Rollout(String),
@@ -130,6 +133,7 @@ impl Error {
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Ok,
             Self::Contexts(_)
             | Self::Stack(_)
+            | Self::Image(_)
             | Self::Servers(_)
             | Self::Json(_)
             | Self::Output(_)

@@ -81,6 +81,7 @@ def store(storage: Path, image: str, layer: bytes, settings: dict[str, object]) 
         "os": "linux",
         "architecture": execute(["dpkg", "--print-architecture"]),
         "config": settings,
+        "history": [{"created": "2020-01-01T00:00:00Z"}],
         "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]},
     }
     media = "distribution.manifest.v2+json"

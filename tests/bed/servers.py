@@ -94,6 +94,11 @@ class Server(Host):
         self.run(f"kill -{signal} {pid}")
         wait(f"the end of {daemon}", lambda: not self.path(f"/proc/{pid}").exists())
 
+    def use_buildah(self) -> None:
+        """Makes buildah the builder of swarmctl, and lets it pull from the registry of the bed."""
+        self.environment |= {"SKEP_BUILDER": "buildah", "BUILDAH_ISOLATION": "chroot"}
+        self.path("/etc/containers/registries.conf").write_text(f'[[registry]]\nlocation="{REGISTRY}"\ninsecure=true\n')
+
     def start_probe(self, port: int = PROBE) -> None:
         """Runs probe.py as a program of the server. It answers as the task `host`."""
         self.start(f"probe-{port}", f"python3 {shlex.quote(str(HERE))}/probe.py {port}")

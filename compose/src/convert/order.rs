@@ -86,7 +86,10 @@ impl<'a> Converter<'a> {
     fn step(&self, mut spec: ServiceSpec, step: View<'_>, number: usize) -> ServiceSpec {
         let name = format!("{}-pre-start-{number}", spec.annotations().name);
         let container = container_of(&mut spec);
-        container.image = step.text("image");
+        if !step.text("image").is_empty() {
+            container.image = step.text("image");
+        }
+        let image = container.image.clone();
         (container.command, container.args) = (Vec::new(), step.texts("command"));
         container.healthcheck = Some(HealthConfig {
             test: vec!["NONE".to_owned()],
@@ -124,7 +127,7 @@ impl<'a> Converter<'a> {
         };
         let mut inherited = mem::take(&mut spec.annotations_mut().labels);
         inherited.retain(|name, _| name == labels::CONSTRAINTS.name);
-        inherited.insert(IMAGE.to_owned(), step.text("image"));
+        inherited.insert(IMAGE.to_owned(), image);
         job.annotations_mut().labels.extend(inherited);
         job
     }

@@ -62,17 +62,11 @@ impl<'a> Converter<'a> {
         };
         spec.annotations_mut()
             .labels
-            .insert(IMAGE.to_owned(), service.text("image"));
+            .insert(IMAGE.to_owned(), self.image(name, service));
         Ok(spec)
     }
 
     fn container(&mut self, name: &str, service: View<'a>) -> Result<ContainerSpec> {
-        if service.peek("image").is_empty() {
-            let text = format!(
-                "a deploy builds no images; push one for `{name}` to a registry, and name it with `image`"
-            );
-            return Err(service.part("build").problem(text));
-        }
         let ulimit = |(name, limit): (&str, View<'_>)| {
             Ok(Ulimit {
                 name: name.to_owned(),
@@ -103,7 +97,7 @@ impl<'a> Converter<'a> {
         dropped.retain(|it| !added.contains(it));
         let limits = service.part("deploy").part("resources").part("limits");
         Ok(ContainerSpec {
-            image: service.text("image"),
+            image: self.image(name, service),
             labels: self.labels(service),
             command: service.texts("entrypoint"),
             args: service.texts("command"),

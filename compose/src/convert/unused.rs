@@ -27,11 +27,7 @@ const REFUSED: [(&str, &str); 5] = [
 ];
 
 /// Why other keys have no effect.
-const REASONS: [(&str, &str); 9] = [
-    (
-        "build",
-        "a deploy builds no images; the nodes pull `image` from its registry",
-    ),
+const REASONS: [(&str, &str); 8] = [
     (
         "develop attach",
         "it is for `docker compose` on one machine",
@@ -93,7 +89,6 @@ fn walk(node: &Node, shape: Shape, path: &str, found: &mut dyn FnMut(&str, &Node
     match (&node.value, shape.bare()) {
         (Value::List(items), _) => items.iter().for_each(|it| walk(it, child(""), path, found)),
         (Value::Map(map), Shape::Map(_)) => {
-            // A declaration that only `build` refers to is reported with that key.
             let used = map.values().filter(|it| it.is_used.get());
             used.for_each(|it| walk(it, child(""), &format!("{path}*."), found));
         }

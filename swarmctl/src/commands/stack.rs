@@ -5,6 +5,7 @@
 //! from what the cluster has, so a repeated deploy continues an interrupted one.
 
 mod apply;
+mod builds;
 mod compare;
 mod deploy;
 mod history;

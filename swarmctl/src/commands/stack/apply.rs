@@ -32,6 +32,7 @@ pub(super) async fn apply(
         state,
         plan,
         rollback_to,
+        ..
     } = planned;
     let stack = &state.stack;
     lock.renew().await?;

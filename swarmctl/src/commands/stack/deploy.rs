@@ -5,12 +5,17 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 use skep_client::Client;
-use skep_compose::{Problem, Project};
-use skep_model::service::{container, is_job};
-use skep_proto::skep::stack_revision::Outcome;
+use skep_compose::{Build, Problem, Project};
+use skep_model::{
+    cluster_image,
+    service::{container, is_job},
+};
+use skep_proto::skep::{ClusterImage, stack_revision::Outcome};
 
 use super::{
-    apply, history,
+    apply,
+    builds::BuildFlags,
+    history,
     lock::with_lock,
     plan::{Action, Choices, Plan, runs_in_deploy},
     rollout,
@@ -35,6 +40,8 @@ pub(crate) struct Deploy {
     /// Replace the tasks of unchanged services too, and run all jobs without a schedule again
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    building: BuildFlags,
 }
 
 /// Returns the services of a stack to an earlier deploy, with its secrets and configs. Jobs do not run again, and no data
@@ -73,7 +80,11 @@ pub(super) struct Flags {
 
 /// The origin of the specs.
 enum Goal {
-    Files { project: Box<Project>, force: bool },
+    Files {
+        project: Box<Project>,
+        force: bool,
+        building: BuildFlags,
+    },
     Revision(Option<u64>),
 }
 
@@ -83,6 +94,8 @@ pub(super) struct Planned {
     pub plan: Plan,
     /// The revision to which a rollback returns, or 0.
     pub rollback_to: u64,
+    /// The images that have not been built yet.
+    pub builds: Vec<Build>,
 }
 
 impl Deploy {
@@ -92,6 +105,7 @@ impl Deploy {
         let goal = Goal::Files {
             project,
             force: self.force,
+            building: self.building,
         };
         Box::pin(deploy(session, &stack, &goal, &self.flags)).await
     }
@@ -116,8 +130,25 @@ async fn deploy(
     flags: &Flags,
 ) -> Result<(), Error> {
     let client = session.connect().await?;
-    let (planned, warnings) = plan(&client, stack, goal, flags).await?;
+    // A mistake in the files must not wait for the builds.
+    let (mut planned, warnings) = plan(&client, stack, goal, &[], flags).await?;
     source::warn(session, &warnings)?;
+    let mut built = Vec::new();
+    if let Goal::Files { building, .. } = goal
+        && !planned.builds.is_empty()
+        && !flags.dry_run
+    {
+        built = building
+            .run(
+                session,
+                &client,
+                &planned.builds,
+                &planned.state.images,
+                flags.quiet,
+            )
+            .await?;
+        (planned, _) = plan(&client, stack, goal, &built, flags).await?;
+    }
     let Planned { state, plan, .. } = &planned;
     let last = state
         .history
@@ -134,18 +165,19 @@ async fn deploy(
     }
     let work = async |session: &mut Session<'_>, lock: &_| {
         // Another deploy may have ended meanwhile.
-        let (planned, _) = self::plan(&client, stack, goal, flags).await?;
+        let (planned, _) = self::plan(&client, stack, goal, &built, flags).await?;
         show(session, goal, &planned)?;
-        apply::apply(session, &client, planned, lock, flags).await
+        Box::pin(apply::apply(session, &client, planned, lock, flags)).await
     };
     with_lock(session, &client, stack, work).await
 }
 
-/// Returns the warnings about the files too.
+/// Returns the warnings about the files too. The names of `built` count even if another push has moved them.
 async fn plan(
     client: &Client,
     stack: &str,
     goal: &Goal,
+    built: &[ClusterImage],
     flags: &Flags,
 ) -> Result<(Planned, Vec<Problem>), Error> {
     let state = State::read(client, stack).await?;
@@ -153,11 +185,31 @@ async fn plan(
         prune: flags.prune,
         ..Default::default()
     };
+    let mut unbuilt = Vec::new();
     let (mut wanted, rollback_to) = match goal {
-        Goal::Files { project, force } => {
+        Goal::Files {
+            project,
+            force,
+            building,
+        } => {
             choices.force = *force;
             let mut wanted = project.stack(&Disk, &state.services).map_err(refusal)?;
             versions::choose(client, &state, &mut wanted).await?;
+            unbuilt = building.choose(&mut wanted.builds, &state.images)?;
+            let images = [built, &state.images].concat();
+            for service in &mut wanted.spec.services {
+                for spec in service.spec.iter_mut().chain(&mut service.docker_spec) {
+                    let image = container(spec.task()).map(|it| it.image.clone());
+                    let is_built = wanted
+                        .builds
+                        .iter()
+                        .any(|it| Some(&it.image) == image.as_ref());
+                    match cluster_image::pin(spec.task_mut(), &images) {
+                        Err(missing) if !is_built => return Err(refusal(vec![missing])),
+                        _ => {}
+                    }
+                }
+            }
             (wanted, 0)
         }
         Goal::Revision(number) => {
@@ -181,12 +233,18 @@ async fn plan(
             .iter_mut()
             .try_for_each(|it| flags.registry.apply(it))?;
     }
-    let plan = Plan::new(&state, wanted.spec, wanted.payloads, choices).map_err(refusal)?;
+    let mut plan = Plan::new(&state, wanted.spec, wanted.payloads, choices).map_err(refusal)?;
+    plan.warnings.append(&mut unbuilt);
     Ok((
         Planned {
             state,
             plan,
             rollback_to,
+            builds: if built.is_empty() {
+                wanted.builds
+            } else {
+                Vec::new()
+            },
         },
         wanted.warnings,
     ))
@@ -205,6 +263,7 @@ fn show(session: &mut Session<'_>, goal: &Goal, planned: &Planned) -> Result<(),
         state,
         plan,
         rollback_to,
+        builds,
     } = planned;
     session.print_warnings(&plan.warnings)?;
     let stack = &state.stack;
@@ -228,7 +287,7 @@ fn show(session: &mut Session<'_>, goal: &Goal, planned: &Planned) -> Result<(),
             )])?;
         }
     }
-    let rows = rows(plan);
+    let rows = rows(plan, builds);
     if session.format == Format::Json {
         let changes = rows.iter().map(|[action, kind, name, details]| json!({ "action": action, "kind": kind, "name": name, "details": details }));
         session.print_values(
@@ -243,9 +302,20 @@ fn show(session: &mut Session<'_>, goal: &Goal, planned: &Planned) -> Result<(),
     Ok(session.io.out.flush()?)
 }
 
-fn rows(plan: &Plan) -> Vec<[String; 4]> {
+fn rows(plan: &Plan, builds: &[Build]) -> Vec<[String; 4]> {
     let mut rows = Vec::new();
     let mut add = |row: [&str; 4]| rows.push(row.map(str::to_owned));
+    for build in builds {
+        add([
+            "build",
+            "image",
+            &build.image,
+            &format!(
+                "from {}; if it changes, its services are updated",
+                build.context
+            ),
+        ]);
+    }
     for service in &plan.removed {
         add(["remove", "service", &service.spec().annotations().name, ""]);
     }
@@ -265,7 +335,7 @@ fn rows(plan: &Plan) -> Vec<[String; 4]> {
             Action::Create => (
                 "create",
                 container(step.spec.task())
-                    .map(|it| it.image.clone())
+                    .map(|it| skep_model::image::without_digest(&it.image).to_owned())
                     .unwrap_or_default(),
             ),
             Action::Update(changes) => ("update", changes.join(", ")),

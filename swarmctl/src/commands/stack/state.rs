@@ -3,7 +3,7 @@
 use skep_client::{Client, resources};
 use skep_model::{labels::STACK, service::is_job};
 use skep_proto::{
-    skep::{StackLock, StackRevision},
+    skep::{ClusterImage, StackLock, StackRevision},
     v1::{
         Annotations, Config, ListConfigsRequest, ListNetworksRequest, ListSecretsRequest,
         ListServicesRequest, ListTasksRequest, Network, Secret, Service, Task,
@@ -21,6 +21,7 @@ pub(super) struct State {
     pub networks: Vec<Network>,
     pub secrets: Vec<Secret>,
     pub configs: Vec<Config>,
+    pub images: Vec<ClusterImage>,
     /// The tasks of the jobs of the stack.
     pub job_tasks: Vec<Task>,
     /// The oldest is first.
@@ -30,7 +31,7 @@ pub(super) struct State {
 
 impl State {
     pub(super) async fn read(client: &Client, stack: &str) -> Result<Self, Error> {
-        let (services, networks, secrets, configs, history, locks) = tokio::try_join!(
+        let (services, networks, secrets, configs, history, locks, images) = tokio::try_join!(
             all_services(client, None),
             async {
                 Ok(client
@@ -52,6 +53,7 @@ impl State {
             },
             history(client, stack),
             async { Ok(resources::list_of_stack::<StackLock>(client, stack).await?) },
+            async { Ok(resources::list::<ClusterImage>(client).await?) },
         )?;
         let mut state = Self {
             stack: stack.to_owned(),
@@ -59,6 +61,7 @@ impl State {
             networks: networks.into_inner().networks,
             secrets: secrets.into_inner().secrets,
             configs: configs.into_inner().configs,
+            images: images.into_iter().map(|it| it.1).collect(),
             job_tasks: Vec::new(),
             history,
             is_locked: !locks.is_empty(),

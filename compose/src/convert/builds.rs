@@ -1,0 +1,166 @@
+//! Converts the key `build` to the flags that docker, podman and buildah have in common.
+
+use std::path::Path;
+
+use super::{Converter, view::View};
+use crate::problem::Result;
+
+/// An image that must be built.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Build {
+    /// The name that the specs have for it.
+    pub image: String,
+    /// Whether the file has chosen this name.
+    pub is_named: bool,
+    /// A directory or a URL.
+    pub context: String,
+    /// The flags of the builder, besides those for the name and the platform.
+    pub flags: Vec<String>,
+    /// The text of the Dockerfile, if the Compose file has it.
+    pub dockerfile: Option<String>,
+    /// Such as `linux/arm64`. `None` leaves the choice to the deploy.
+    pub platform: Option<String>,
+    /// Whether the service runs with this image from a registry, as after `docker stack deploy`.
+    pub is_pulled: bool,
+}
+
+impl<'a> Converter<'a> {
+    /// Returns the image of a service. Compose has the same default.
+    pub(super) fn image(&self, name: &str, service: View<'_>) -> String {
+        match service.text("image") {
+            image if image.is_empty() => format!("{}-{name}", self.project.name).to_lowercase(),
+            image => image,
+        }
+    }
+
+    pub(super) fn add_build(&mut self, name: &str, service: View<'a>) -> Result<()> {
+        let Some(build) = service.present("build") else {
+            return Ok(());
+        };
+        let (image, context) = (self.image(name, service), build.text("context"));
+        if skep_model::cluster_image::name(&image).is_none() {
+            return Err(build.problem(format!(
+                "a built image cannot have the name {image:?}; set `image` to NAME:TAG"
+            )));
+        }
+        let dockerfile = build
+            .present("dockerfile_inline")
+            .map(|it| it.as_str().to_owned());
+        let mut flags = self.flags(build)?;
+        if let Some(file) = build.present("dockerfile").filter(|_| dockerfile.is_none()) {
+            // In a repository, the path is relative.
+            let base = Some(Path::new(&context)).filter(|it| it.is_absolute());
+            flags.push(format!(
+                "--file={}",
+                base.unwrap_or(Path::new("")).join(file.as_str()).display()
+            ));
+        }
+        let platforms = build.texts("platforms");
+        let platform = Some(service.peek("platform").to_owned()).filter(|it| !it.is_empty());
+        let running = self
+            .running(name)
+            .map(|it| skep_model::image::without_digest(&it.image));
+        let same = skep_model::image::Reference::parse(&image).map(|it| it.to_string());
+        let new = Build {
+            is_pulled: running
+                .and_then(skep_model::image::Reference::parse)
+                .map(|it| it.to_string())
+                == same,
+            platform: platform
+                .or_else(|| platforms.first().filter(|_| platforms.len() == 1).cloned()),
+            is_named: !service.peek("image").is_empty(),
+            image,
+            context,
+            flags,
+            dockerfile,
+        };
+        if new.platform.is_none() && platforms.len() > 1 {
+            let text = "a deploy builds for one platform, that of most nodes; `platform` chooses another one";
+            self.context
+                .warnings
+                .insert(build.part("platforms").problem(text));
+        }
+        match self.builds.iter().find(|it| it.image == new.image) {
+            None => self.builds.push(new),
+            Some(it)
+                if (&it.context, &it.flags, &it.dockerfile)
+                    == (&new.context, &new.flags, &new.dockerfile) => {}
+            Some(_) => {
+                return Err(build.problem(format!(
+                    "another service builds {} differently; change one `image`",
+                    new.image
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn flags(&self, build: View<'_>) -> Result<Vec<String>> {
+        let mut flags = Vec::new();
+        for (key, flag) in [("target", "target"), ("network", "network")] {
+            flags.extend(
+                build
+                    .present(key)
+                    .map(|it| format!("--{flag}={}", it.as_str())),
+            );
+        }
+        for (key, flag) in [("no_cache", "--no-cache"), ("pull", "--pull")] {
+            flags.extend(build.flag(key).then(|| flag.to_owned()));
+        }
+        flags.extend(
+            build
+                .number::<u64>("shm_size")?
+                .map(|it| format!("--shm-size={it}")),
+        );
+        for (key, flag) in [
+            ("cache_from", "cache-from"),
+            ("cache_to", "cache-to"),
+            ("tags", "tag"),
+        ] {
+            flags.extend(
+                build
+                    .items(key)
+                    .map(|it| format!("--{flag}={}", it.as_str())),
+            );
+        }
+        flags.extend(
+            build
+                .items("extra_hosts")
+                .map(|it| format!("--add-host={}", it.as_str().replacen('=', ":", 1))),
+        );
+        for (key, flag) in [
+            ("args", "build-arg"),
+            ("labels", "label"),
+            ("additional_contexts", "build-context"),
+        ] {
+            // An argument without a value keeps the default of the Dockerfile.
+            for (name, value) in build.part(key).entries().filter(|it| it.1.node.is_some()) {
+                if flag == "build-context" && value.as_str().starts_with("service:") {
+                    return Err(value.problem("a build cannot use that of another service; use a stage of the same Dockerfile"));
+                }
+                flags.push(format!("--{flag}={name}={}", value.as_str()));
+            }
+        }
+        for secret in build.items("secrets") {
+            let source = secret.text("source");
+            let declared = self.root.part("secrets").part(&source);
+            let origin = match (declared.present("file"), declared.present("environment")) {
+                (Some(file), _) => format!("src={}", file.as_str()),
+                (_, Some(variable)) => format!("env={}", variable.as_str()),
+                _ => {
+                    return Err(secret.problem("a secret of a build needs `file` or `environment`"));
+                }
+            };
+            // Its name matters only in a cluster.
+            declared.part("name");
+            let id = secret.present("target").map_or(&*source, View::as_str);
+            if id.contains(',') || origin.contains(',') {
+                return Err(
+                    secret.problem("builders accept no comma in the name or the path of a secret")
+                );
+            }
+            flags.push(format!("--secret=id={id},{origin}"));
+        }
+        Ok(flags)
+    }
+}

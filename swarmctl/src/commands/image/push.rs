@@ -1,0 +1,260 @@
+//! `swarmctl image push`.
+
+use std::{collections::BTreeMap, io::Read as _, path::Path, sync::Arc};
+
+use clap::Args;
+use futures_util::{StreamExt as _, stream};
+use indicatif::HumanBytes;
+use skep_client::Client;
+use skep_images::{Archive, Packed, Platform};
+use skep_model::{ability::Ability, cluster_image};
+use skep_proto::{
+    skep::{Blob, ClusterImage, CreateImageRequest, ImportBlobRequest, PlanImageRequest},
+    v1::ListNodesRequest,
+};
+use tokio::sync::mpsc;
+
+use super::{builder::BuilderFlag, ls::short_id, not_a_name, refused};
+use crate::{Error, commands::Session};
+
+/// The largest number of bytes in a request.
+const CHUNK: u64 = 256 << 10;
+
+/// Sends the layers of an image that the cluster lacks. Services that are created or deployed with its name then get it
+/// from the cluster.
+#[derive(Debug, Args)]
+pub(crate) struct Push {
+    /// Name of an image on this machine, or the path of an archive or an OCI layout, or - for the standard input
+    #[arg(value_name = "NAME|ARCHIVE")]
+    source: String,
+    /// Name in the cluster [default: the names that the image has]
+    #[arg(long = "as", value_name = "NAME")]
+    name: Option<String>,
+    #[command(flatten)]
+    builder: BuilderFlag,
+}
+
+impl Push {
+    pub(super) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
+        let client = session.connect().await?;
+        let pusher = Pusher::new(&client).await?;
+        let path = Path::new(if self.source == "-" {
+            "/dev/stdin"
+        } else {
+            &self.source
+        });
+        // The directory of a project often has the name of its image.
+        let is_layout = ["index.json", "manifest.json"]
+            .iter()
+            .any(|it| path.join(it).exists());
+        let is_archive = is_layout || (path.exists() && !path.is_dir());
+        let (archive, name) = if is_archive || cluster_image::name(&self.source).is_none() {
+            let unreadable = |error| Error::Image(format!("{}: {error}", self.source));
+            (Archive::open(path).map_err(unreadable)?, self.name)
+        } else {
+            // Without a tag, `docker save` would export all tags.
+            let parsed = skep_model::image::Reference::parse(&self.source);
+            let tagged = parsed
+                .map(|it| format!("{}:{}", it.name, it.version()))
+                .unwrap_or_default();
+            (
+                self.builder.find()?.save(&tagged)?,
+                self.name.or(Some(self.source)),
+            )
+        };
+        pusher
+            .push(session, archive, name.as_deref())
+            .await
+            .map(drop)
+    }
+}
+
+/// Pushes images for the nodes of a cluster.
+pub(crate) struct Pusher<'a> {
+    client: &'a Client,
+    /// The architectures of the nodes that can run pushed images. The most frequent one is first.
+    architectures: Vec<String>,
+}
+
+impl<'a> Pusher<'a> {
+    pub(crate) async fn new(client: &'a Client) -> Result<Self, Error> {
+        let nodes = client
+            .control()
+            .list_nodes(ListNodesRequest::default())
+            .await?
+            .into_inner()
+            .nodes;
+        let mut counts = BTreeMap::<String, usize>::new();
+        for node in nodes.iter().filter(|it| Ability::ClusterImages.is_on(it)) {
+            let platform = node
+                .description
+                .as_ref()
+                .and_then(|it| it.platform.as_ref());
+            let name = platform.map_or("", |it| &it.architecture);
+            *counts.entry(go_name(name).to_owned()).or_default() += 1;
+        }
+        let mut architectures: Vec<_> = counts.keys().cloned().collect();
+        architectures.sort_by_key(|it| std::cmp::Reverse(counts[it]));
+        match architectures.is_empty() {
+            true => Err(Error::Image("no node can store images; that needs a current swarmd with the executor oci or docker".to_owned())),
+            false => Ok(Self { client, architectures }),
+        }
+    }
+
+    /// Returns the platform of most nodes.
+    pub(crate) fn platform(&self) -> Platform {
+        Platform {
+            os: "linux".to_owned(),
+            architecture: self.architectures[0].clone(),
+            variant: String::new(),
+        }
+    }
+
+    /// Pushes all images of an archive. With `name`, it must have one image, which gets only this name.
+    pub(crate) async fn push(
+        &self,
+        session: &mut Session<'_>,
+        archive: Archive,
+        name: Option<&str>,
+    ) -> Result<Vec<ClusterImage>, Error> {
+        let found = archive
+            .images(&self.platform())
+            .map_err(|it| Error::Image(it.to_string()))?;
+        if name.is_some() && found.len() > 1 {
+            return Err(Error::Usage(
+                "the archive has several images, so they cannot have one name".to_owned(),
+            ));
+        }
+        let described = found.iter().map(|it| self.describe(it, name));
+        let described: Vec<_> = described.collect::<Result<_, _>>()?;
+        let (archive, mut pushed) = (Arc::new(archive), Vec::new());
+        for (packed, image) in found.into_iter().map(Arc::new).zip(described) {
+            let request = PlanImageRequest {
+                image: Some(image.clone()),
+            };
+            let plan = self
+                .client
+                .images()
+                .plan_image(request)
+                .await
+                .map_err(refused)?
+                .into_inner();
+            let mut sent = 0;
+            for blob in &plan.missing {
+                let position = image.blobs.iter().position(|it| it == blob);
+                let position = position.ok_or_else(|| Error::answer("a blob of another image"))?;
+                let first = ImportBlobRequest {
+                    node_id: plan.node_id.clone(),
+                    blob: Some(blob.clone()),
+                    ..Default::default()
+                };
+                self.upload(first, archive.clone(), packed.clone(), position)
+                    .await?;
+                sent += blob.size;
+            }
+            let request = CreateImageRequest {
+                image: Some(image),
+                node_id: plan.node_id,
+            };
+            let image = self
+                .client
+                .images()
+                .create_image(request)
+                .await?
+                .into_inner();
+            session.print_line(&format!(
+                "{} ({}): sent {} of {}, stored on {}",
+                image.names.join(", "),
+                short_id(&image),
+                HumanBytes(sent),
+                HumanBytes(image.blobs.iter().map(|it| it.size).sum()),
+                if image.node_ids.len() == 1 {
+                    "one node"
+                } else {
+                    "two nodes"
+                },
+            ))?;
+            pushed.push(image);
+        }
+        Ok(pushed)
+    }
+
+    fn describe(&self, packed: &Packed, name: Option<&str>) -> Result<ClusterImage, Error> {
+        let names: Vec<&str> = name.map_or_else(
+            || packed.names.iter().map(String::as_str).collect(),
+            |it| vec![it],
+        );
+        let Some(first) = names.first() else {
+            return Err(Error::Usage(
+                "the image in the archive has no name; give it one with --as".to_owned(),
+            ));
+        };
+        let architecture = go_name(&packed.platform.architecture).to_owned();
+        if !self.architectures.contains(&architecture) {
+            return Err(Error::Image(format!(
+                "{first} is for the processor {architecture:?}, which no node has; build it with --platform {}",
+                self.platform()
+            )));
+        }
+        let blobs = packed
+            .blobs
+            .iter()
+            .cloned()
+            .map(|(digest, size)| Blob { digest, size });
+        let names = names
+            .iter()
+            .map(|it| cluster_image::name(it).ok_or_else(|| not_a_name(it)));
+        Ok(ClusterImage {
+            blobs: blobs.collect(),
+            names: names.collect::<Result<_, _>>()?,
+            architecture,
+            ..Default::default()
+        })
+    }
+
+    async fn upload(
+        &self,
+        first: ImportBlobRequest,
+        archive: Arc<Archive>,
+        packed: Arc<Packed>,
+        position: usize,
+    ) -> Result<(), Error> {
+        let (sender, mut unread) = mpsc::channel(2);
+        let read = tokio::task::spawn_blocking(move || {
+            let mut content = archive
+                .read(&packed, position)
+                .map_err(std::io::Error::other)?;
+            loop {
+                let mut data = Vec::with_capacity(CHUNK as usize);
+                let count = content.by_ref().take(CHUNK).read_to_end(&mut data)?;
+                let request = ImportBlobRequest {
+                    data: data.into(),
+                    ..Default::default()
+                };
+                if count == 0 || sender.blocking_send(request).is_err() {
+                    return std::io::Result::Ok(());
+                }
+            }
+        });
+        let requests = stream::iter([first]).chain(stream::poll_fn(move |cx| unread.poll_recv(cx)));
+        let Err(status) = self.client.images().import_blob(requests).await else {
+            return Ok(());
+        };
+        // The node has only seen that the blob is too short.
+        if read.is_finished()
+            && let Ok(Err(error)) = read.await
+        {
+            return Err(Error::Image(format!("cannot read the archive: {error}")));
+        }
+        Err(status.into())
+    }
+}
+
+/// Returns the name that images have for the architecture of a node.
+fn go_name(architecture: &str) -> &str {
+    match architecture {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
