@@ -81,6 +81,7 @@ def test_the_shop_of_docker_is_adopted_without_a_restart_and_then_updated_withou
 ) -> None:
     shop, project = Shop(cluster), Project(cluster, "shop")
     cluster.manager.run(f"mkdir -p /run/projects; cp -r {Shop.file.parent} {project.directory}")
+    cluster.manager.run(f"rm {project.directory}/compose.override.yaml")
     shop.call(cluster.manager, "/orders", "honey")
     tasks, versions = project.tasks(), project.versions()
     assert len(lines_with(project.run("deploy"), "keep +service")) == 4

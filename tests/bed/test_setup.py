@@ -6,10 +6,11 @@ from pathlib import Path
 
 import pytest
 from bare import Bare, User
-from cluster import PROBE_IMAGE, lines_with
+from cluster import PROBE_IMAGE, lines_with, request
 from host import PROBE, execute
 from registry import HERE
 from servers import REGISTRY, Bed
+from stacks import Shop
 from waiting import Load, wait
 
 SETUP = f"cluster setup --env SWARM_INSECURE_REGISTRY={REGISTRY}"
@@ -101,6 +102,17 @@ def test_bare_servers_become_a_cluster_that_grows_and_is_upgraded(user: User, ne
         assert "skep-setup" not in server.traces()
     assert answers(user, servers[0]) == tasks
     assert {it["id"] for it in user.rows("task ls")} == tasks
+
+
+def test_two_commands_lead_from_bare_servers_and_source_code_to_the_first_order(user: User) -> None:
+    servers = user.servers(3)
+    user.machine.use_buildah()
+    user.swarmctl(f"{SETUP} root@node1 root@node2 root@node3")
+    deploy = f"cd {Shop.file.parent}; REGISTRY={REGISTRY}/ swarmctl deploy 2>&1"
+    assert lines_with(user.machine.run(deploy), "shop-app:latest", "stored on two nodes")
+    request(user.machine.connect(servers[0].address, 8080), "/orders", "honey")
+    assert "honey" in str(request(user.machine.connect(servers[2].address, 8080), "/orders"))
+    assert "shop is up to date" in user.machine.run(deploy)
 
 
 def test_all_servers_are_checked_before_any_is_changed(user: User, newer: Path) -> None:

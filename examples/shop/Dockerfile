@@ -1,0 +1,3 @@
+ARG REGISTRY=
+FROM ${REGISTRY}python:3-alpine
+COPY app.py /app.py
