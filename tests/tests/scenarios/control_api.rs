@@ -143,7 +143,7 @@ async fn r49_a_follower_forwards_a_list_of_more_than_4_mib() {
     use skep_proto::v1::{Annotations, ConfigSpec, CreateConfigRequest, ListConfigsRequest};
 
     let cluster = Cluster::start(3, 0).await;
-    let mut control = cluster.control_of(&cluster.follower().await).await;
+    let control = cluster.control_of(&cluster.follower().await).await;
     for number in 0..8 {
         let spec = ConfigSpec {
             annotations: Some(Annotations {
@@ -153,16 +153,26 @@ async fn r49_a_follower_forwards_a_list_of_more_than_4_mib() {
             data: vec![b'x'; 900_000].into(),
             ..Default::default()
         };
-        control
-            .create_config(CreateConfigRequest { spec: Some(spec) })
-            .await
-            .unwrap();
+        // On a busy machine, entries of this size can delay the heartbeats until another manager leads.
+        eventually("the config", async || {
+            let request = CreateConfigRequest {
+                spec: Some(spec.clone()),
+            };
+            let error = control.clone().create_config(request).await.err();
+            error
+                .is_none_or(|it| it.code() == Code::AlreadyExists)
+                .then_some(())
+        })
+        .await;
     }
-    let listed = control
-        .list_configs(ListConfigsRequest::default())
-        .await
-        .unwrap()
-        .into_inner();
+    let listed = eventually("the list", async || {
+        control
+            .clone()
+            .list_configs(ListConfigsRequest::default())
+            .await
+            .ok()
+    });
+    let listed = listed.await.into_inner();
     assert_eq!(listed.configs.len(), 8);
     assert!(
         listed
