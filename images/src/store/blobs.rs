@@ -125,7 +125,7 @@ impl Blobs {
     /// Returns an archive for `docker load`. `digests` are the configuration, and then the layers.
     ///
     /// # Errors
-    /// If a blob is missing.
+    /// If a blob is missing, or the configuration is damaged.
     pub fn archive(&self, name: &str, digests: &[String]) -> Result<Box<dyn Read + Send>, Error> {
         let failed = |error| Error::io("cannot pack the image", error);
         let entry = |name: &str, size: u64, content: Box<dyn Read + Send>| {
@@ -142,6 +142,8 @@ impl Blobs {
             )
         };
         let files = file_names(digests)?;
+        // An engine checks the layers, but it would take a damaged configuration for another image.
+        self.get(&digests[0], &mut io::sink())?;
         let manifest =
             serde_json::json!([{ "Config": files[0], "RepoTags": [name], "Layers": files[1..] }]);
         let manifest = manifest.to_string().into_bytes();
@@ -216,6 +218,9 @@ mod tests {
         fs::write(blobs.path(&name).unwrap(), "money").unwrap();
         blobs.get(&name, &mut read).unwrap_err();
         assert!(!blobs.has(&name, 5));
+
+        fs::write(blobs.path(&name).unwrap(), "money").unwrap();
+        assert!(blobs.archive("app:1", &[name]).is_err());
     }
 
     #[test]
