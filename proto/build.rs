@@ -42,7 +42,7 @@ const OWN_FILES: [&str; 16] = [
 
 /// Messages with secrets. `src/hidden.rs` implements their `Debug`. A name without a leading dot does not
 /// include the messages that are declared inside of the message.
-const HIDING: [&str; 22] = [
+const HIDING: [&str; 23] = [
     "docker.swarmkit.v1.AcceptancePolicy.RoleAdmissionPolicy.Secret",
     "docker.swarmkit.v1.CAConfig",
     "docker.swarmkit.v1.ContainerSpec.PullOptions",
@@ -62,6 +62,7 @@ const HIDING: [&str; 22] = [
     "skep.v1.CreateBackupResponse",
     "skep.v1.CreateLocalVolumeRequest",
     "skep.v1.ExecRequest",
+    "skep.v1.ImportBlobRequest",
     "skep.v1.ImportLocalVolumeRequest",
     "skep.v1.RaftMessage",
     "skep.v1.UnlockRequest",

@@ -9,8 +9,8 @@ use std::fmt;
 use crate::{
     skep::{
         AccessContent, CheckpointChunk, CreateBackupRequest, CreateBackupResponse,
-        CreateLocalVolumeRequest, ExecRequest, ImportLocalVolumeRequest, RaftMessage,
-        UnlockRequest,
+        CreateLocalVolumeRequest, ExecRequest, ImportBlobRequest, ImportLocalVolumeRequest,
+        RaftMessage, UnlockRequest,
     },
     v1::{
         CaConfig, EncryptionKey, GetUnlockKeyResponse, IssueNodeCertificateRequest, JoinTokens,
@@ -54,6 +54,7 @@ hide! {
     EncryptionKey { subsystem algorithm lamport_time | key }
     ExecRequest { user dir terminal | command env }
     GetUnlockKeyResponse { version | unlock_key }
+    ImportBlobRequest { node_id blob | data }
     ImportLocalVolumeRequest { name node_id | data }
     IssueNodeCertificateRequest { role csr availability | token }
     JoinTokens { | worker manager }
