@@ -117,13 +117,19 @@ def test_the_space_of_a_removed_image_is_freed(cluster: Cluster) -> None:
     push(cluster, "drone:1")
     config = image(cluster, "drone:1")["id"].removeprefix("sha256:")
     nodes = holders(cluster, "drone:1")
+    assert all(it.path(f"{BLOBS}/{config}").exists() for it in nodes)
     cluster.manager.run("swarmctl image rm drone:1")
-    for node in nodes:
-        # A node keeps what it has used in the last minutes.
-        node.run(f"touch -d '1 hour ago' {BLOBS}/*")
+
+    def is_gone() -> bool:
+        for node in nodes:
+            # A node keeps what it has used in the last minutes.
+            node.run(f"touch --no-create --date '1 hour ago' {BLOBS}/*")
+        return not any(it.path(f"{BLOBS}/{config}").exists() for it in nodes)
+
+    is_gone()
     # Each change of their images makes the nodes clean up.
     push(cluster, "queen:1")
-    wait("the deletion", lambda: not any(it.path(f"{BLOBS}/{config}").exists() for it in nodes))
+    wait("the deletion", is_gone)
     assert "sent 0 B" in push(cluster, "queen:1")
 
 
