@@ -22,7 +22,7 @@ impl resource::Kind for ScheduleRecord {
     const VERSION: u32 = 1;
 }
 
-/// What happens at a scheduled time if the previous run has not ended.
+/// How the leader treats a scheduled time if the previous run has not ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Concurrency {
     /// The time gets no run.
@@ -47,7 +47,7 @@ impl Value for Concurrency {
     }
 }
 
-/// What happens to the scheduled times that have passed without a leader.
+/// How a new leader treats the scheduled times that have passed without a leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Missed {
     /// All of them together get one run.
