@@ -1,13 +1,9 @@
 //! This node's part in the images that the cluster stores: it keeps blobs, passes them on, and asks for those of its tasks.
 
-use std::{
-    collections::HashMap,
-    path::Path,
-    sync::{Arc, Weak},
-};
+use std::{path::Path, sync::Arc};
 
 use parking_lot::Mutex;
-use skep_images::{Blobs, Error};
+use skep_images::{Blobs, Error, Turns};
 use skep_model::image::Reference;
 use skep_proto::skep::{
     Blob, FetchImageRequest, FindBlobsCall, TransferBlobCall, images_client::ImagesClient,
@@ -78,8 +74,7 @@ pub(crate) async fn store(
 #[derive(Clone, Default)]
 pub(crate) struct Fetcher {
     channel: Arc<Mutex<Option<Channel>>>,
-    /// A lock for each image, so that the replicas of a service fetch it once.
-    turns: Arc<Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>>,
+    turns: Arc<Turns>,
 }
 
 impl Fetcher {
@@ -104,13 +99,7 @@ impl Fetcher {
                 "{image} has no ID; update the service while a current swarmd leads"
             ))
         })?;
-        let turn = {
-            let mut turns = self.turns.lock();
-            turns.retain(|_, it| it.strong_count() > 0);
-            let turn = turns.get(id).and_then(Weak::upgrade).unwrap_or_default();
-            turns.insert(id.to_owned(), Arc::downgrade(&turn));
-            turn
-        };
+        let turn = self.turns.of(id.to_owned());
         let _turn = turn.lock().await;
         if has.await? {
             return Ok(());

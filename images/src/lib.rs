@@ -49,6 +49,7 @@ mod store;
 #[doc(hidden)]
 pub mod testing;
 mod tree;
+mod turns;
 mod unpack;
 mod user;
 pub mod volume;
@@ -60,4 +61,5 @@ pub use lookup::{Published, check_login, look_up};
 pub use platform::Platform;
 pub use store::{Archive, Blobs, Image, Limits, Packed, Removed, Root, Settings, Store, Summary};
 pub use tree::copy_tree;
+pub use turns::Turns;
 pub use user::{User, find_user};

@@ -105,7 +105,7 @@ struct Inner {
     directory: Arc<Directory>,
     settings: Settings,
     registries: Registries,
-    turns: pull::Turns,
+    turns: crate::Turns,
     /// Whether overlayfs works here.
     has_overlay: OnceLock<bool>,
 }
@@ -176,7 +176,7 @@ impl Store {
                 directory,
                 settings,
                 registries,
-                turns: pull::Turns::default(),
+                turns: crate::Turns::default(),
                 has_overlay: OnceLock::new(),
             }),
         })

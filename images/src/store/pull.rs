@@ -1,12 +1,7 @@
 //! Pulls images from registries.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use skep_model::image::Reference;
 
 use super::{
@@ -24,20 +19,6 @@ use crate::{
 
 /// The largest number of indexes and manifests that are read for one image.
 const MAX_DOCUMENTS: usize = 8;
-
-/// Lets one task at a time pull a manifest, so that the replicas of a new image request each document once.
-#[derive(Debug, Default)]
-pub(super) struct Turns(Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>);
-
-impl Turns {
-    fn of(&self, key: String) -> Arc<tokio::sync::Mutex<()>> {
-        let mut all = self.0.lock();
-        all.retain(|_, turn| turn.strong_count() > 0);
-        let turn = all.get(&key).and_then(Weak::upgrade).unwrap_or_default();
-        all.insert(key, Arc::downgrade(&turn));
-        turn
-    }
-}
 
 impl Store {
     /// Returns the image that a task names, for a container that starts now.
