@@ -17,11 +17,11 @@ use skep_model::{
 };
 use skep_proto::{
     skep::{ClusterImage, StackRevision},
-    v1::{Extension, Node, NodeRole, Resource, Service, Task, node_status::State},
+    v1::{Node, NodeRole, Resource, Service, Task, node_status::State},
 };
 use skep_store::{By, Snapshot};
 
-use crate::reconciler::Plan;
+use crate::{extensions, reconciler::Plan};
 
 /// The number of nodes that store each image.
 pub const COPIES: usize = 2;
@@ -54,12 +54,8 @@ pub fn all(snapshot: &Snapshot) -> Vec<ClusterImage> {
 /// Whether an image was ever pushed, and this version can read all records. Otherwise no blob may be deleted.
 pub fn are_known(snapshot: &Snapshot) -> bool {
     let mut records = snapshot.find::<Resource>(records());
-    is_registered(snapshot) && records.all(|it| resource::read::<ClusterImage>(it).is_ok())
-}
-
-fn is_registered(snapshot: &Snapshot) -> bool {
-    let mut found = snapshot.find::<Extension>(By::name(ClusterImage::NAME));
-    found.next().is_some()
+    extensions::exists::<ClusterImage>(snapshot)
+        && records.all(|it| resource::read::<ClusterImage>(it).is_ok())
 }
 
 /// Returns the nodes that store an image and are not down.
@@ -105,6 +101,22 @@ pub fn candidates(snapshot: &Snapshot, image: &ClusterImage) -> Vec<String> {
 pub fn of_tasks<'a>(snapshot: &'a Snapshot, node_id: &'a str) -> BTreeSet<&'a str> {
     let tasks = snapshot.find::<Task>(By::node(node_id));
     tasks.filter_map(|it| of_task(it.spec())).collect()
+}
+
+/// Returns those of `images` whose blobs a node must not delete.
+pub fn kept<'a>(
+    snapshot: &Snapshot,
+    images: &'a [ClusterImage],
+    node_id: &str,
+) -> Vec<&'a ClusterImage> {
+    let running = of_tasks(snapshot, node_id);
+    // A node that was struck keeps the rest of an image, until enough others have all of it.
+    let is_kept = |it: &&ClusterImage| {
+        it.node_ids.iter().any(|it| it == node_id)
+            || it.node_ids.len() < COPIES
+            || running.contains(id(it))
+    };
+    images.iter().filter(is_kept).collect()
 }
 
 /// Returns the name of a service that has the image in its current spec.
@@ -185,17 +197,9 @@ pub fn push(snapshot: &Snapshot, image: &ClusterImage) -> Result<Plan, String> {
             "the images of a cluster can have {MAX_BLOBS} layers; remove some with `swarmctl image rm`"
         ));
     }
-    let new_id = skep_proto::id::random;
-    if !is_registered(snapshot) {
-        let mut extension = Extension {
-            id: new_id(),
-            ..Default::default()
-        };
-        ClusterImage::NAME.clone_into(&mut extension.annotations_mut().name);
-        plan.create(extension);
-    }
+    extensions::register::<ClusterImage>(snapshot, &mut plan);
     let mut record = Resource {
-        id: new_id(),
+        id: skep_proto::id::random(),
         kind: ClusterImage::NAME.to_owned(),
         payload: Some(resource::payload(image)),
         ..Default::default()

@@ -22,6 +22,7 @@ mod allocator;
 pub mod dirty;
 pub mod driver;
 mod enforcer;
+mod extensions;
 mod facts;
 pub mod features;
 pub mod forecast;

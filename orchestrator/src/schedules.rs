@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skep_model::schedule::Schedule;
 use skep_proto::{
-    skep::job_run::State,
+    skep::{ScheduleRecord, job_run::State},
     v1::{Extension, Node, Resource, Service, Task},
 };
 use skep_store::{By, Kind, Object as _};
@@ -26,6 +26,7 @@ pub(crate) use self::record::{is_open, service_of};
 pub(crate) use self::requests::resume;
 pub use self::requests::{is_running, store};
 use crate::{
+    extensions,
     facts::changed,
     reconciler::{Plan, Reconciler, Trigger, View, Write},
     services::runs,
@@ -137,15 +138,12 @@ fn plan_job(
     };
     if let Some(write) = stored.change(service, &record) {
         let is_creation = |it: &Write| matches!(it, Write::Create(_));
-        let is_registered = snapshot
-            .find::<Extension>(record::by_kind())
-            .next()
-            .is_some();
+        let is_registered = extensions::exists::<ScheduleRecord>(snapshot);
         // A record must not be stored without its extension, so it waits for the next plan.
         if is_registered {
             plan.writes.push(Write::Group(vec![first, write]));
         } else if !plan.writes.iter().any(is_creation) {
-            plan.create(record::extension());
+            plan.create(extensions::new::<ScheduleRecord>());
         }
     }
     let next = record.next.map(Time::from);

@@ -22,7 +22,7 @@ use skep_model::{
 use skep_proto::{
     id,
     skep::VolumeRecord,
-    v1::{Extension, Resource, Task},
+    v1::{Resource, Task},
 };
 use skep_store::{By, Snapshot};
 
@@ -159,23 +159,6 @@ fn create(plan: &mut Plan, record: &VolumeRecord, stack: Option<&String>) {
         .labels
         .extend(stack.map(|it| (STACK.to_owned(), it.clone())));
     plan.create(resource);
-}
-
-/// Adds the extension that Docker's managers need before the first record. Returns whether it was missing.
-fn register(snapshot: &Snapshot, plan: &mut Plan) -> bool {
-    let is_missing = snapshot
-        .find::<Extension>(By::name(VolumeRecord::NAME))
-        .next()
-        .is_none();
-    if is_missing {
-        let mut extension = Extension {
-            id: id::random(),
-            ..Extension::default()
-        };
-        VolumeRecord::NAME.clone_into(&mut extension.annotations_mut().name);
-        plan.create(extension);
-    }
-    is_missing
 }
 
 /// Adds a text to a list that lacks it.

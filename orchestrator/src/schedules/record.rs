@@ -9,7 +9,7 @@ use skep_model::{
 use skep_proto::{
     Timestamp, id,
     skep::{JobRun, ScheduleRecord, job_run::State},
-    v1::{Extension, Resource, Service, Task},
+    v1::{Resource, Service, Task},
 };
 use skep_store::{By, Object as _, Snapshot};
 
@@ -74,21 +74,6 @@ pub(crate) fn service_of(resource: &Arc<Resource>) -> Option<&str> {
     let name = &resource.annotations().name;
     let id = name.strip_prefix(ScheduleRecord::NAME)?.strip_prefix('/');
     id.filter(|_| resource.kind == ScheduleRecord::NAME)
-}
-
-/// Selects the [`extension`].
-pub(super) fn by_kind() -> By<'static> {
-    By::name(ScheduleRecord::NAME)
-}
-
-/// Returns the extension that Docker's managers need before the first record.
-pub(super) fn extension() -> Extension {
-    let mut extension = Extension {
-        id: id::random(),
-        ..Extension::default()
-    };
-    ScheduleRecord::NAME.clone_into(&mut extension.annotations_mut().name);
-    extension
 }
 
 fn iteration(service: &Service) -> u64 {

@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 
-use skep_model::schedule::Schedule;
-use skep_proto::v1::{Extension, Service, Task, update_status::UpdateState};
+use skep_model::{resource::Kind as _, schedule::Schedule};
+use skep_proto::{
+    skep::ScheduleRecord,
+    v1::{Extension, Service, Task, update_status::UpdateState},
+};
 use skep_store::{By, Error, Snapshot, Tx};
 
 use super::{
     record::{self, Stored, open_run},
     timing,
 };
-use crate::{reconciler::Plan, time::Time};
+use crate::{extensions, reconciler::Plan, time::Time};
 
 fn stored(tx: &Tx, service: &Service) -> Stored {
     Stored::new(tx.find(By::name(&record::name(&service.id))).next())
@@ -45,8 +48,12 @@ pub fn store(
                 status.set_state(UpdateState::RollbackCompleted);
                 status.completed_at = status.started_at;
             }
-            if tx.find::<Extension>(record::by_kind()).next().is_none() {
-                tx.create(record::extension())?;
+            if tx
+                .find::<Extension>(By::name(ScheduleRecord::NAME))
+                .next()
+                .is_none()
+            {
+                tx.create(extensions::new::<ScheduleRecord>())?;
             }
             stored.change(&service, &record)
         }

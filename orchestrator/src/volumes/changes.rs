@@ -15,10 +15,9 @@ use skep_proto::{
 };
 use skep_store::Snapshot;
 
-use super::{
-    Recorded, Users, copies, copy_on, create, include, register, site::node_name, tasks_on,
-};
+use super::{Recorded, Users, copies, copy_on, create, include, site::node_name, tasks_on};
 use crate::{
+    extensions::register,
     facts::{is_down, is_live},
     ids::NodeId,
     networks::native::names,
@@ -203,7 +202,7 @@ pub fn release(snapshot: &Snapshot, name: &str) -> Plan {
 /// Fails if a task can use one of the copies.
 pub fn switch(snapshot: &Snapshot, switches: &[Switch], staging_id: &str) -> Result<Plan, String> {
     let mut plan = Plan::default();
-    register(snapshot, &mut plan);
+    register::<VolumeRecord>(snapshot, &mut plan);
     for switch in switches {
         let all = copies(snapshot, &switch.name);
         let on = |id: &str| all.iter().find(|it| it.node_id == id);
@@ -281,7 +280,7 @@ fn supersede(
 pub(crate) fn follow(snapshot: &Snapshot, newer: &[(&String, &StoredVolume)]) -> Plan {
     let (mut plan, users, mut seen) = (Plan::default(), Users::of(snapshot), BTreeSet::new());
     if !newer.is_empty() {
-        register(snapshot, &mut plan);
+        register::<VolumeRecord>(snapshot, &mut plan);
     }
     for &(node_id, volume) in newer {
         let main = users.main(&volume.name).ok().flatten();
@@ -339,7 +338,7 @@ pub fn adopt(
             "the volume {name} exists already on {there}; move it, or replace it with `swarmctl volume use {name} --node {here}`, with --empty for a new one"
         ));
     }
-    register(snapshot, &mut plan);
+    register::<VolumeRecord>(snapshot, &mut plan);
     let record = VolumeRecord {
         name: name.to_owned(),
         node_id: node_id.to_owned(),

@@ -16,8 +16,9 @@ use skep_proto::{
 };
 use skep_store::{By, Snapshot};
 
-use super::{Recorded, Site, copies, copy_on, create, include, mounted, mounts, register};
+use super::{Recorded, Site, copies, copy_on, create, include, mounted, mounts};
 use crate::{
+    extensions::register,
     facts::{created_at, is_live, is_on_node, is_over, state},
     ids::ServiceId,
     reconciler::Plan,
@@ -68,7 +69,7 @@ impl Ledger {
         if depends || self.is_registering {
             return false;
         }
-        self.is_registering = register(snapshot, plan);
+        self.is_registering = register::<VolumeRecord>(snapshot, plan);
         let name = &spec.annotations().name;
         for mounted in volumes {
             let is_own = mounted.belongs_to_slot(spec);
@@ -202,7 +203,7 @@ pub(crate) fn survey(snapshot: &Snapshot, plan: &mut Plan) -> bool {
             }
         }
     }
-    if missing.is_empty() || register(snapshot, plan) {
+    if missing.is_empty() || register::<VolumeRecord>(snapshot, plan) {
         return missing.is_empty() && !has_moved;
     }
     for (record, stack) in missing.values() {

@@ -93,12 +93,7 @@ async fn check_nodes(term: &Arc<Term>, asked: &mut Asked) {
     asked.retain(|_, it| it.0.elapsed() < REPEAT);
     let mut checks = Vec::new();
     for node_id in images::candidates(&snapshot, &ClusterImage::default()) {
-        let running = images::of_tasks(&snapshot, &node_id);
-        // A node that was struck keeps the rest of an image, until enough others have all of it.
-        let is_kept = |it: &&ClusterImage| {
-            it.node_ids.contains(&node_id) || it.node_ids.len() < COPIES || running.contains(id(it))
-        };
-        let kept: Vec<_> = all.iter().filter(is_kept).collect();
+        let kept = images::kept(&snapshot, &all, &node_id);
         let ids: Vec<_> = kept.iter().map(|it| id(it).to_owned()).collect();
         let session = term.session(&node_id);
         if session.is_some()
