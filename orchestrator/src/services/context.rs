@@ -12,7 +12,7 @@ use skep_store::Snapshot;
 
 use crate::{
     dirty,
-    facts::{is_rollback, node_of},
+    facts::{self, is_rollback, node_of},
     networks::sides::Sides,
     time::{Time, duration_or},
 };
@@ -32,6 +32,18 @@ pub(super) struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
+    /// Returns the context of one service that is looked at by itself.
+    pub fn new(snapshot: &'a Snapshot, service: &'a Service, sides: &'a Sides, now: Time) -> Self {
+        Self {
+            snapshot,
+            cluster: facts::cluster(snapshot),
+            service,
+            settings: Settings::of(service.spec()),
+            sides,
+            now,
+        }
+    }
+
     /// Returns the current iteration of a job. `None` for other services.
     ///
     /// A job runs again after each change of its spec. Each run is an iteration.

@@ -8,7 +8,6 @@ use skep_proto::v1::{Node, Service, Task, service_spec::Mode};
 use skep_store::{By, Snapshot};
 
 pub use super::wait::Wait;
-use skep_model::labels::Settings;
 
 use super::{
     context::Context,
@@ -18,7 +17,7 @@ use super::{
     warnings,
 };
 use crate::{
-    facts::{self, is_live, is_on_node},
+    facts::{is_live, is_on_node},
     slot_id::{SlotId, has_slot_per_node},
     time::Time,
 };
@@ -45,14 +44,8 @@ pub struct Waits {
 
 /// Returns what a service waits for.
 pub fn service(snapshot: &Snapshot, service: &Service, now: Time) -> Waits {
-    let context = Context {
-        snapshot,
-        cluster: facts::cluster(snapshot),
-        service,
-        settings: Settings::of(service.spec()),
-        sides: &Default::default(),
-        now,
-    };
+    let sides = Default::default();
+    let context = Context::new(snapshot, service, &sides, now);
     let iteration = context.job_iteration();
     let tasks = snapshot.find::<Task>(By::service(&service.id));
     let tasks = tasks.filter(|task| task.job_iteration == iteration);

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use skep_model::{
     features::{SCHEDULES, lacks},
-    labels::{SCHEDULE, Settings},
+    labels::SCHEDULE,
     node::has_plugin,
     overlay::OVERLAY,
     schedule::is_scheduled,
@@ -17,7 +17,7 @@ use skep_store::{By, Snapshot};
 
 use super::{context::Context, jobs, modes, remove, restart, slots};
 use crate::{
-    facts::{self, is_live, state, status_at},
+    facts::{is_live, state, status_at},
     networks::native::names,
     reconciler::Plan,
     schedules,
@@ -45,14 +45,8 @@ pub(super) fn prepare(context: &Context<'_>, tasks: &[&Arc<Task>], plan: &mut Pl
 
 /// Returns the state of the open run of a job, and its error.
 pub(crate) fn outcome(snapshot: &Snapshot, service: &Service, now: Time) -> (State, String) {
-    let context = Context {
-        snapshot,
-        cluster: facts::cluster(snapshot),
-        service,
-        settings: Settings::of(service.spec()),
-        sides: &Default::default(),
-        now,
-    };
+    let sides = Default::default();
+    let context = Context::new(snapshot, service, &sides, now);
     let all = || snapshot.find::<Task>(By::service(&service.id));
     let tasks = || all().filter(|task| task.job_iteration == context.job_iteration());
     let failed = tasks().filter(|it| matches!(state(it), TaskState::Failed | TaskState::Rejected));
