@@ -4,13 +4,16 @@
 //! Each pipe is an HTTP/2 stream of its own, and chunks are only read as fast as they are used. So a slow reader slows
 //! down its writer, and nobody else.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use futures_util::stream::{self, Stream, StreamExt as _};
+use futures_util::{
+    future::{Either, select},
+    stream::{self, Stream, StreamExt as _},
+};
 use skep_proto::{id, skep::CheckpointChunk as Chunk};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::Term;
 use crate::broker::{Messages, until};
@@ -20,6 +23,9 @@ pub(super) const MAX_PIPES: usize = 32;
 
 /// The maximum size of the data in a chunk, in bytes.
 pub(super) const MAX_CHUNK: usize = 256 * 1024;
+
+/// The time in which the other end of a broken transfer must name the cause.
+const CAUSE: Duration = Duration::from_secs(3);
 
 /// The number of chunks from a node that wait for their reader.
 const QUEUED: usize = 4;
@@ -180,4 +186,28 @@ fn incomplete() -> Status {
 
 fn cancelled() -> Status {
     Status::cancelled("the transfer was cancelled")
+}
+
+/// Waits for both ends of a transfer. If one only sees it break, the error is that of the other.
+pub(super) async fn both<A, B>(
+    one: impl Future<Output = Result<A, Status>>,
+    other: impl Future<Output = Result<B, Status>>,
+) -> Result<(), Status> {
+    let (one, other) = (
+        Box::pin(async { one.await.map(drop) }),
+        Box::pin(async { other.await.map(drop) }),
+    );
+    let (first, rest) = match select(one, other).await {
+        Either::Left((first, rest)) => (first, Either::Left(rest)),
+        Either::Right((first, rest)) => (first, Either::Right(rest)),
+    };
+    match first {
+        Ok(()) => rest.await,
+        Err(error) if error.code() == Code::Aborted => Err(timeout(CAUSE, rest)
+            .await
+            .ok()
+            .and_then(Result::err)
+            .unwrap_or(error)),
+        Err(error) => Err(error),
+    }
 }

@@ -19,7 +19,6 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 pub(crate) use self::operation::release_all;
 pub(super) use self::{
     inventory::PARALLEL,
-    moving::both,
     operation::{commit, keep_settling, newest},
 };
 use super::CommandBroker;

@@ -10,7 +10,10 @@ use skep_proto::skep::{
 use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 use tonic::{Code, Status};
 
-use super::super::{Term, pipes::Pipe, volumes::both};
+use super::super::{
+    Term,
+    pipes::{Pipe, both},
+};
 use crate::broker::{Messages, stopped};
 
 /// The time in which a node must answer, and in which a sender must send the next chunk.

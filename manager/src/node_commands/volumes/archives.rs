@@ -15,9 +15,9 @@ use tonic::Status;
 use super::{
     super::{
         Term,
-        pipes::{MAX_CHUNK, Pipe},
+        pipes::{MAX_CHUNK, Pipe, both},
     },
-    moving::{STALLED, both},
+    moving::STALLED,
     operation::Operation,
 };
 use crate::broker::Messages;

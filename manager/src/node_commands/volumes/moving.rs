@@ -2,10 +2,7 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use futures_util::{
-    StreamExt as _, TryStreamExt as _,
-    future::{Either, select},
-};
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use skep_model::{node, service::is_global, task::short_name};
 use skep_orchestrator::volumes::{self, Move, Switch};
 use skep_proto::{
@@ -17,11 +14,12 @@ use skep_proto::{
 };
 use skep_store::By;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{
     super::{
         Term,
+        pipes::both,
         progress::{self, Steps},
         relay::Transfer,
     },
@@ -31,8 +29,6 @@ use crate::{broker::Messages, time};
 
 /// The time for which a transfer may make no progress. It includes the time in which a node writes to its disk.
 pub(super) const STALLED: Duration = Duration::from_secs(10 * 60);
-/// The time in which the other end of a broken transfer must name the cause.
-const CAUSE: Duration = Duration::from_secs(3);
 /// The largest number of passes while the tasks run.
 const MAX_PASSES: usize = 5;
 /// The size of a pass in bytes after which another one would hardly shorten the pause.
@@ -245,30 +241,6 @@ async fn copy(
                 return Err(Status::deadline_exceeded(format!("no data has arrived for {} minutes", STALLED.as_secs() / 60)));
             },
         }
-    }
-}
-
-/// Waits for both ends of a transfer. If one only sees it break, the error is that of the other.
-pub(in super::super) async fn both<A, B>(
-    one: impl Future<Output = Result<A, Status>>,
-    other: impl Future<Output = Result<B, Status>>,
-) -> Result<(), Status> {
-    let (one, other) = (
-        Box::pin(async { one.await.map(drop) }),
-        Box::pin(async { other.await.map(drop) }),
-    );
-    let (first, rest) = match select(one, other).await {
-        Either::Left((first, rest)) => (first, Either::Left(rest)),
-        Either::Right((first, rest)) => (first, Either::Right(rest)),
-    };
-    match first {
-        Ok(()) => rest.await,
-        Err(error) if error.code() == Code::Aborted => Err(timeout(CAUSE, rest)
-            .await
-            .ok()
-            .and_then(Result::err)
-            .unwrap_or(error)),
-        Err(error) => Err(error),
     }
 }
 
