@@ -3,6 +3,7 @@
 //! It turns flags into specs, calls the control API through [`skep_client`], and prints the results as
 //! tables or JSON. It stores nothing.
 
+mod chunks;
 mod cli;
 mod commands;
 mod completion;

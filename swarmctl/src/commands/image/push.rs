@@ -1,6 +1,6 @@
 //! `swarmctl image push`.
 
-use std::{collections::BTreeMap, io::Read as _, path::Path, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
@@ -15,10 +15,7 @@ use skep_proto::{
 use tokio::sync::mpsc;
 
 use super::{builder::BuilderFlag, ls::short_id, not_a_name, refused};
-use crate::{Error, commands::Session};
-
-/// The largest number of bytes in a request.
-const CHUNK: u64 = 256 << 10;
+use crate::{Error, chunks, commands::Session};
 
 /// Sends the layers of an image that the cluster lacks. Services that are created or deployed with its name then get it
 /// from the cluster.
@@ -221,20 +218,13 @@ impl<'a> Pusher<'a> {
     ) -> Result<(), Error> {
         let (sender, mut unread) = mpsc::channel(2);
         let read = tokio::task::spawn_blocking(move || {
-            let mut content = archive
+            let content = archive
                 .read(&packed, position)
                 .map_err(std::io::Error::other)?;
-            loop {
-                let mut data = Vec::with_capacity(CHUNK as usize);
-                let count = content.by_ref().take(CHUNK).read_to_end(&mut data)?;
-                let request = ImportBlobRequest {
-                    data: data.into(),
-                    ..Default::default()
-                };
-                if count == 0 || sender.blocking_send(request).is_err() {
-                    return std::io::Result::Ok(());
-                }
-            }
+            chunks::feed(content, &sender, |data| ImportBlobRequest {
+                data: data.into(),
+                ..Default::default()
+            })
         });
         let requests = stream::iter([first]).chain(stream::poll_fn(move |cx| unread.poll_recv(cx)));
         let Err(status) = self.client.images().import_blob(requests).await else {

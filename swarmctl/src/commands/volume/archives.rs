@@ -13,10 +13,7 @@ use skep_proto::skep::{ExportLocalVolumeRequest, ImportLocalVolumeRequest};
 use tokio::sync::{mpsc, oneshot};
 
 use super::local::{Consent, Copies, node_id};
-use crate::{Error, commands::Session, whole_file::WholeFile};
-
-/// The largest number of bytes in a request.
-const CHUNK: u64 = 256 << 10;
+use crate::{Error, chunks, commands::Session, whole_file::WholeFile};
 
 /// Writes the content of a volume as a tar archive. Its tasks are stopped meanwhile.
 #[derive(Debug, Args)]
@@ -132,7 +129,11 @@ impl Import {
         let ((sender, mut unread), (failure, failed)) = (mpsc::channel(2), oneshot::channel());
         // Unlike a blocking task, a thread that waits for input does not delay the end of the program.
         std::thread::spawn(move || {
-            if let Err(error) = feed(archive, &sender) {
+            let request = |data: Vec<u8>| ImportLocalVolumeRequest {
+                data: data.into(),
+                ..Default::default()
+            };
+            if let Err(error) = chunks::feed(archive, &sender, request) {
                 let _ = failure.send(error);
             }
         });
@@ -144,19 +145,5 @@ impl Import {
             imported = volumes.import_local_volume(requests) => imported?,
         };
         Ok(writeln!(session.io.out, "{}", self.name)?)
-    }
-}
-
-fn feed(mut archive: impl Read, sender: &mpsc::Sender<ImportLocalVolumeRequest>) -> io::Result<()> {
-    loop {
-        let mut data = Vec::with_capacity(CHUNK as usize);
-        let count = archive.by_ref().take(CHUNK).read_to_end(&mut data)?;
-        let request = ImportLocalVolumeRequest {
-            data: data.into(),
-            ..Default::default()
-        };
-        if count == 0 || sender.blocking_send(request).is_err() {
-            return Ok(());
-        }
     }
 }
