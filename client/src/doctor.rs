@@ -6,6 +6,7 @@
 mod advice;
 mod facts;
 mod finding;
+mod images;
 mod machine;
 mod managers;
 mod network;
@@ -64,6 +65,7 @@ fn findings(facts: &Facts) -> Vec<Finding> {
     services::check(facts, &mut findings);
     sockets::check(facts, &mut findings);
     volumes::check(facts, &mut findings);
+    images::check(facts, &mut findings);
     machine::check(facts, &mut findings);
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     findings

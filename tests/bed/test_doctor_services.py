@@ -58,6 +58,19 @@ def test_a_task_that_waits_for_the_paused_node_of_its_volume(cluster: Cluster, d
     assert task.node is cluster.manager and task.run("cat /data/order") == "honey"
 
 
+def test_an_image_whose_copies_are_lost(cluster: Cluster, doctor: Doctor) -> None:
+    cluster.manager.use_buildah()
+    cluster.manager.run(f"buildah pull -q {PROBE_IMAGE}; buildah tag {PROBE_IMAGE} comb:1; swarmctl image push comb:1")
+    doctor.ctl("service create -d --name comb --replicas 0 comb:1")
+    for node in cluster.nodes:
+        node.kill("swarmd", "TERM")
+    for node in cluster.nodes:
+        node.run("rm /var/lib/swarmd/worker/blobs/*")
+        node.start_swarmd()
+    finding = doctor.find("no running node stores the image of comb")
+    doctor.cure(finding, "swarmctl image push")
+
+
 @pytest.mark.slow
 def test_a_task_that_waits_for_the_stopped_node_of_its_volume(cluster: Cluster, doctor: Doctor) -> None:
     doctor.create("db", "--constraint node.hostname==node2 --mount src=stock,dst=/data")

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use skep_model::node::{self, has_plugin};
 use skep_proto::{
     skep::{
-        ExplainServiceRequest, GetRaftStatusResponse, NetworkReport, VolumeRecord,
+        ClusterImage, ExplainServiceRequest, GetRaftStatusResponse, NetworkReport, VolumeRecord,
         explain_client::ExplainClient,
     },
     v1::{
@@ -50,6 +50,7 @@ pub(super) struct Facts {
     /// The reports of Skep's nodes about their networks.
     pub reports: Vec<NetworkReport>,
     pub volumes: Vec<VolumeRecord>,
+    pub images: Vec<ClusterImage>,
     /// The ports that do not accept connections.
     pub closed_ports: Vec<ClosedPort>,
     /// The resources of the local manager process, or the reason why they could not be read.
@@ -81,6 +82,7 @@ impl Facts {
             networks: Vec::new(),
             reports: Vec::new(),
             volumes: Vec::new(),
+            images: Vec::new(),
             closed_ports: Vec::new(),
             process: Err("it was not read".to_owned()),
         }
@@ -165,6 +167,8 @@ async fn read_objects(client: &Client, facts: &mut Facts) -> Result<(), Error> {
     // Older managers have no resources.
     let volumes = resources::list(client).await.unwrap_or_default();
     facts.volumes = volumes.into_iter().map(|(_, record)| record).collect();
+    let images = resources::list(client).await.unwrap_or_default();
+    facts.images = images.into_iter().map(|(_, record)| record).collect();
     facts.reports = client.network_reports().await?;
     Ok(())
 }
