@@ -91,6 +91,19 @@ pub fn pin(task: &mut TaskSpec, images: &[ClusterImage]) -> Result<(), String> {
     Ok(())
 }
 
+/// Frees a task with another image from the processor that [`pin`] has chosen for its `old` spec. A client that has looked
+/// up the digest of the new image has chosen the platforms itself.
+pub fn unpin(task: &mut TaskSpec, old: &TaskSpec) {
+    let is_resolved = container(task).is_some_and(|it| it.image.contains('@'));
+    if of_task(old).is_some()
+        && !is_resolved
+        && let (Some(new), Some(old)) = (&mut task.placement, &old.placement)
+        && new.platforms == old.platforms
+    {
+        new.platforms.clear();
+    }
+}
+
 /// Checks the description of an image that a client pushes.
 ///
 /// # Errors

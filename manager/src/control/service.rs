@@ -196,6 +196,9 @@ fn pin_image(
     if image(spec) == stored.and_then(image) {
         return Ok(());
     }
+    if let Some(stored) = stored {
+        cluster_image::unpin(spec.task_mut(), stored.task());
+    }
     let pushed = images::among(tx.find::<Resource>(images::records()));
     cluster_image::pin(spec.task_mut(), &pushed).map_err(ApiError::invalid)
 }
