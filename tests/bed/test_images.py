@@ -58,6 +58,10 @@ def refused(node: Node, command: str) -> str:
     return node.run(f"cd /run/hive; if {command} 2>&1; then exit 1; fi")
 
 
+def placement(cluster: Cluster, service: str) -> Any:
+    return cluster.api(f"services/{service}")["Spec"]["TaskTemplate"]["Placement"]
+
+
 def words(cluster: Cluster, service: str, count: int = 3) -> dict[str, str]:
     return {it.node.name: it.path("/word").read_text().strip() for it in cluster.tasks(service, count)}
 
@@ -75,6 +79,9 @@ def test_a_pushed_image_runs_on_both_executors_and_not_on_a_stock_engine(cluster
     cluster.manager.run("swarmctl service update --detach --image honey:2 --replicas 1 honey")
     wait("the update", lambda: set(words(cluster, "honey", 1).values()) == {"honey:2"})
     assert "stays for the service honey" in cluster.manager.run("swarmctl image rm honey:1 2>&1")
+    assert "Platforms" in placement(cluster, "honey")
+    cluster.manager.run("swarmctl service update --detach --image other:1 honey")
+    assert "Platforms" not in placement(cluster, "honey")
     cluster.docker("service rm honey")
     assert "has no image" in refused(cluster.manager, "swarmctl service create --name none skep.internal/honey:1")
 
@@ -111,6 +118,21 @@ def test_archives_are_pushed_and_bad_ones_change_nothing(cluster: Cluster) -> No
     node.run("swarmctl service create --detach --init --name comb --mode global comb:2")
     assert list(words(cluster, "comb").values()) == ["comb"] * 3
     cluster.docker("service rm comb")
+
+
+def test_a_push_outlasts_the_loss_of_the_leader(cluster: Cluster) -> None:
+    leader, follower = cluster.nodes[:2]
+    follower.run("buildah build -q --layers --build-arg WORD=swarm -t swarm /run/hive; mkfifo /run/pipe")
+    follower.start("push", "swarmctl image push /run/pipe")
+    log = follower.directory / "push.log"
+    # The command has reached the leader when it opens its archive.
+    with follower.path("/run/pipe").open("wb"):
+        leader.kill("swarmd")
+        follower.run("buildah push -q swarm docker-archive:/dev/stdout:swarm:1 >/run/pipe")
+    wait("the interruption", lambda: "trying again" in log.read_text())
+    leader.start_swarmd()
+    wait("the push", lambda: "swarm:1" in log.read_text() and "stored on" in log.read_text())
+    cluster.wait_ready()
 
 
 def test_the_space_of_a_removed_image_is_freed(cluster: Cluster) -> None:

@@ -1,6 +1,6 @@
 //! `swarmctl image push`.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
@@ -12,10 +12,17 @@ use skep_proto::{
     skep::{Blob, ClusterImage, CreateImageRequest, ImportBlobRequest, PlanImageRequest},
     v1::ListNodesRequest,
 };
-use tokio::sync::mpsc;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep},
+};
 
 use super::{builder::BuilderFlag, ls::short_id, not_a_name, refused};
 use crate::{Error, chunks, commands::Session};
+
+/// The time for which a push is repeated while it stores no further blob. The leader notices a dead node sooner.
+const MAX_OUTAGE: Duration = Duration::from_secs(60);
+const RETRY: Duration = Duration::from_secs(1);
 
 /// Sends the layers of an image that the cluster lacks. Services that are created or deployed with its name then get it
 /// from the cluster.
@@ -126,39 +133,24 @@ impl<'a> Pusher<'a> {
         let described: Vec<_> = described.collect::<Result<_, _>>()?;
         let (archive, mut pushed) = (Arc::new(archive), Vec::new());
         for (packed, image) in found.into_iter().map(Arc::new).zip(described) {
-            let request = PlanImageRequest {
-                image: Some(image.clone()),
+            let (mut sent, mut failed) = (0, None::<(u64, Instant)>);
+            let image = loop {
+                match self.send(&archive, &packed, &image, &mut sent).await {
+                    Err(Error::Client(error)) if error.is_transient() => {
+                        if failed.is_none_or(|it| it.0 != sent) {
+                            session.print_line(
+                                "The cluster has interrupted the push; trying again.",
+                            )?;
+                            failed = Some((sent, Instant::now()));
+                        }
+                        if failed.is_some_and(|it| it.1.elapsed() > MAX_OUTAGE) {
+                            return Err(error.into());
+                        }
+                        sleep(RETRY).await;
+                    }
+                    result => break result?,
+                }
             };
-            let plan = self
-                .client
-                .images()
-                .plan_image(request)
-                .await
-                .map_err(refused)?
-                .into_inner();
-            let mut sent = 0;
-            for blob in &plan.missing {
-                let position = image.blobs.iter().position(|it| it == blob);
-                let position = position.ok_or_else(|| Error::answer("a blob of another image"))?;
-                let first = ImportBlobRequest {
-                    node_id: plan.node_id.clone(),
-                    blob: Some(blob.clone()),
-                    ..Default::default()
-                };
-                self.upload(first, archive.clone(), packed.clone(), position)
-                    .await?;
-                sent += blob.size;
-            }
-            let request = CreateImageRequest {
-                image: Some(image),
-                node_id: plan.node_id,
-            };
-            let image = self
-                .client
-                .images()
-                .create_image(request)
-                .await?
-                .into_inner();
             session.print_line(&format!(
                 "{} ({}): sent {} of {}, stored on {}",
                 image.names.join(", "),
@@ -174,6 +166,42 @@ impl<'a> Pusher<'a> {
             pushed.push(image);
         }
         Ok(pushed)
+    }
+
+    /// Sends the blobs that the cluster lacks, adds their sizes to `sent`, and has the image recorded.
+    async fn send(
+        &self,
+        archive: &Arc<Archive>,
+        packed: &Arc<Packed>,
+        image: &ClusterImage,
+        sent: &mut u64,
+    ) -> Result<ClusterImage, Error> {
+        let mut images = self.client.images();
+        let request = PlanImageRequest {
+            image: Some(image.clone()),
+        };
+        let plan = images
+            .plan_image(request)
+            .await
+            .map_err(refused)?
+            .into_inner();
+        for blob in &plan.missing {
+            let position = image.blobs.iter().position(|it| it == blob);
+            let position = position.ok_or_else(|| Error::answer("a blob of another image"))?;
+            let first = ImportBlobRequest {
+                node_id: plan.node_id.clone(),
+                blob: Some(blob.clone()),
+                ..Default::default()
+            };
+            self.upload(first, archive.clone(), packed.clone(), position)
+                .await?;
+            *sent += blob.size;
+        }
+        let request = CreateImageRequest {
+            image: Some(image.clone()),
+            node_id: plan.node_id,
+        };
+        Ok(images.create_image(request).await?.into_inner())
     }
 
     fn describe(&self, packed: &Packed, name: Option<&str>) -> Result<ClusterImage, Error> {

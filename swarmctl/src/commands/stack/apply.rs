@@ -77,7 +77,7 @@ pub(super) async fn apply(
 /// Names the object in an error of the manager.
 pub(super) fn refused(kind: &str, name: &str, status: tonic::Status) -> Error {
     match skep_client::Error::from(status) {
-        error if error.is_connection() => error.into(),
+        error if error.is_transient() => error.into(),
         error => Error::Stack(format!("the {kind} {name}: {}", Error::from(error))),
     }
 }

@@ -72,7 +72,8 @@ pub(super) async fn with_lock<T>(
         _ = interrupt.recv() => Err(Error::Interrupted),
         _ = terminate.recv() => Err(Error::Interrupted),
     };
-    if matches!(result, Err(Error::Interrupted)) {
+    let is_outage = matches!(&result, Err(Error::Client(it)) if it.is_transient());
+    if is_outage || matches!(result, Err(Error::Interrupted)) {
         session
             .print_line("Interrupted. The changes so far stay; repeat the command to continue.")?;
     }

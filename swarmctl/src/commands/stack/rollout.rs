@@ -170,7 +170,7 @@ async fn begin<'a>(
                 ))
                 .await;
                 updated.map_err(|error| match error {
-                    Error::Client(cause) if !cause.is_connection() => Error::Stack(format!(
+                    Error::Client(cause) if !cause.is_transient() => Error::Stack(format!(
                         "the service {}: {}",
                         step.name(),
                         Error::Client(cause)
