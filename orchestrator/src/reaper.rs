@@ -175,7 +175,14 @@ fn prune(service: &Service, mut tasks: Vec<&Arc<Task>>, limit: usize, plan: &mut
     if surplus == 0 {
         return;
     }
-    tasks.sort_by_key(|task| (created_at(task), &task.id));
+    // The success of a job is its last result, even if the clocks of two leaders say otherwise.
+    let run = |task: &Task| {
+        Some((
+            task.job_iteration?.index,
+            state(task) == TaskState::Complete,
+        ))
+    };
+    tasks.sort_by_key(|task| (run(task), created_at(task), &task.id));
     let kept = indexes_to_keep(service, &tasks);
     let never_runs = |task: &Task| state(task) < TaskState::Assigned;
     tasks

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use skep_proto::v1::{
-    GlobalJob, GlobalService, JobStatus, Node, Placement, ReplicatedJob, ReplicatedService,
-    RestartPolicy, Service, TaskState, UpdateConfig, Version, node_spec::Availability, node_status,
-    restart_policy::RestartCondition, service_spec::Mode, update_status::UpdateState,
+    Cluster, GlobalJob, GlobalService, JobStatus, Node, Placement, ReplicatedJob,
+    ReplicatedService, RestartPolicy, Service, TaskState, UpdateConfig, Version,
+    node_spec::Availability, node_status, restart_policy::RestartCondition, service_spec::Mode,
+    update_status::UpdateState,
 };
 
 use super::{SECOND, by_node, images};
@@ -242,6 +243,28 @@ fn a_task_of_a_job_that_completes_during_a_drain_is_not_repeated() {
     world.rest();
     assert_eq!(completed(&world, 0), [0]);
     assert_eq!(world.tasks().len(), 1);
+}
+
+#[test]
+fn a_completed_task_is_not_repeated_if_the_clock_was_set_back_before_its_creation() {
+    for (history, kept) in [(5, 2), (1, 1)] {
+        let mut world = World::with_nodes(2);
+        world.change::<Cluster>("cluster", |it| {
+            it.spec_mut()
+                .orchestration_mut()
+                .task_history_retention_limit = history
+        });
+        world.create(replicated_job(1, 1));
+        world.until(|world| world.running().len() == 1);
+        let task = world.running()[0].clone();
+        world.set_back(SECOND);
+        world.availability(&task.node_id, Availability::Drain);
+        world.decide();
+        world.report(&task.id, TaskState::Shutdown).unwrap();
+        world.rest();
+        assert_eq!(completed(&world, 0), [0]);
+        assert_eq!(world.tasks().len(), kept);
+    }
 }
 
 #[test]

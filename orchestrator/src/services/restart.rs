@@ -120,8 +120,7 @@ pub(super) fn shut_down(context: &Context<'_>, task: &Arc<Task>, plan: &mut Plan
 
 /// Returns a waiting successor that a job no longer needs. This happens if a task completes after it was asked to stop.
 fn needless_successor<'a>(slot: &Slot<'a>) -> Option<&'a Arc<Task>> {
-    let mut tasks = slot.tasks.iter();
-    tasks.find(|task| task.job_iteration.is_some() && state(task) == TaskState::Complete)?;
+    slot.completed()?;
     slot.live()
         .find(|task| task.desired_state() == TaskState::Ready || state(task) < TaskState::Assigned)
 }

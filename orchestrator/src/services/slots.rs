@@ -30,10 +30,17 @@ impl<'a> Slot<'a> {
     /// is not restarted. A slot without any is dead.
     pub fn holders(&self) -> Vec<&'a Arc<Task>> {
         let live: Vec<_> = self.live().collect();
-        match self.tasks.last() {
+        // If the clock of a new leader is behind, a task seems older than its predecessor.
+        match self.completed().or(self.tasks.last().copied()) {
             Some(newest) if live.is_empty() && !self.may_restart(newest) => vec![newest],
             _ => live,
         }
+    }
+
+    /// Returns the task of a job that has succeeded in this slot.
+    pub fn completed(&self) -> Option<&'a Arc<Task>> {
+        let mut tasks = self.tasks.iter().copied();
+        tasks.rfind(|task| task.job_iteration.is_some() && state(task) == TaskState::Complete)
     }
 
     /// Whether the task's restart policy allows a successor.
