@@ -11,9 +11,10 @@ use std::{
 
 use skep_model::{
     ability::Ability,
-    cluster_image::{id, of_task},
+    cluster_image::{DOMAIN, id, of_task},
     labels::STACK,
     resource::{self, Kind as _},
+    service::container,
 };
 use skep_proto::{
     skep::{ClusterImage, StackRevision},
@@ -119,10 +120,12 @@ pub fn kept<'a>(
     images.iter().filter(is_kept).collect()
 }
 
-/// Returns the name of a service that has the image in its current spec.
-fn service_with<'a>(snapshot: &'a Snapshot, image_id: &str) -> Option<&'a str> {
+/// Returns the name of a service whose current spec has an image of this name.
+fn service_with<'a>(snapshot: &'a Snapshot, name: &str) -> Option<&'a str> {
+    let prefix = format!("{DOMAIN}/{name}@");
     let mut specs = snapshot.all::<Service>().map(|it| it.spec());
-    let found = specs.find(|it| of_task(it.task()) == Some(image_id))?;
+    let found =
+        specs.find(|it| container(it.task()).is_some_and(|it| it.image.starts_with(&prefix)))?;
     Some(&found.annotations().name)
 }
 
@@ -212,20 +215,22 @@ pub fn push(snapshot: &Snapshot, image: &ClusterImage) -> Result<Plan, String> {
 /// Removes a name, and an image that nothing else needs. Also describes what keeps the image.
 ///
 /// # Errors
-/// If it is the last name of the image of a service. The next deploy would look for that name in a registry.
+/// If a service has its image by this name. The next deploy would look for it in a registry.
 pub fn remove(snapshot: &Snapshot, name: &str) -> Result<(Plan, Option<String>), String> {
-    let (mut refusal, mut kept_for) = (None, None);
+    if let Some(service) = service_with(snapshot, name) {
+        return Err(format!(
+            "the service {service} has the image {name}; change or remove it first"
+        ));
+    }
+    let mut kept_for = None;
     let plan = change(snapshot, |it| {
         if it.names.extract_if(.., |it| it == name).count() == 0 || !it.names.is_empty() {
             return true;
         }
-        refusal = service_with(snapshot, id(it)).map(|service| {
-            format!("the service {service} has the image {name}; change or remove it first")
-        });
         kept_for = user(snapshot, id(it));
         kept_for.is_some()
     })?;
-    refusal.map_or(Ok((plan, kept_for)), Err)
+    Ok((plan, kept_for))
 }
 
 /// Records whether a node has all blobs of an image.
