@@ -33,10 +33,17 @@ pub(crate) fn complete(
     let too_many = services.problem(format!(
         "there are more than {MAX_SERVICES} services; split them into several stacks"
     ));
+    let place = services.place.clone();
     let mut inactive = Vec::new();
     if let Some(map) = services.as_map_mut() {
         if map.len() > MAX_SERVICES {
             return Err(too_many);
+        }
+        let known = map.values().flat_map(|it| it.items("profiles"));
+        let known: BTreeSet<_> = known.filter_map(Node::as_str).chain(["", "*"]).collect();
+        for profile in profiles.iter().filter(|it| !known.contains(*it)) {
+            let hint = did_you_mean(profile, known.iter().copied());
+            context.warn(place.problem(format!("no service has the profile `{profile}`{hint}")));
         }
         let is_active = |it: &Node| {
             profiles.contains(&"*") || profiles.contains(&it.as_str().unwrap_or_default())

@@ -17,8 +17,9 @@ mod view;
 use std::collections::BTreeMap;
 
 use skep_model::{
-    labels::{Labels, STACK},
-    service::container,
+    labels::{self, Labels, SCHEDULE, STACK},
+    schedule::is_scheduled,
+    service::{container, is_job},
     validate,
 };
 use skep_proto::{
@@ -124,6 +125,12 @@ impl<'a> Converter<'a> {
         let docker_spec = self.swarm_spec(name, service)?;
         let mut spec = docker_spec.clone();
         self.add_extras(name, service, &mut spec)?;
+        if is_job(&spec)
+            && !is_scheduled(&spec)
+            && let Some(mistake) = labels::warnings(&spec).find(|it| it.contains(SCHEDULE.name))
+        {
+            return Err(service.problem(format!("the job `{name}` would run at once: {mistake}")));
+        }
         let whole = StackService {
             docker_spec: Some(docker_spec).filter(|it| *it != spec),
             spec: Some(spec),

@@ -123,6 +123,10 @@ impl Shape {
                     true => Err(item.problem(format!(
                         "`{key}` has an empty item; remove it, or put it in quotes"
                     ))),
+                    false if matches!(inner, Self::Fields(_)) && item.as_str().is_some() => {
+                        Err(item
+                            .problem(format!("each item of `{key}` must be {}", inner.expected())))
+                    }
                     false => inner.apply(item, key, scope, context),
                 });
                 Value::List(crate::merge::unique(items.collect::<Result<_>>()?, self))

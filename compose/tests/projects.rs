@@ -114,6 +114,11 @@ fn a_mistake_is_named_with_its_line() {
         ("network_mode: none", "always has a network"),
         ("ports: [192.0.2.1:80:80]", "all addresses"),
         ("deploy: {replicas: -1}", "cannot be -1"),
+        ("volumes: [./ngnix.conf:/a:ro]", "correct the path"),
+        (
+            "pre_start: [migrate]",
+            "each item of `pre_start` must be a map",
+        ),
     ] {
         let error = stack(&service(line), &[]).unwrap_err();
         assert!(
@@ -171,6 +176,43 @@ fn a_key_without_an_effect_is_reported() {
             "{warnings:?}"
         );
     }
+}
+
+#[test]
+fn an_anonymous_volume_gets_a_warning() {
+    let warnings = stack(&service("volumes: [/data]"), &[]).unwrap().warnings;
+    assert!(
+        matches!(&warnings[..], [it] if it.place.line == 4 && it.text.contains("named volume")),
+        "{warnings:?}"
+    );
+}
+
+#[test]
+fn a_job_with_a_misspelt_or_misplaced_schedule_does_not_run_at_once() {
+    for lines in [
+        "deploy: {mode: replicated-job, labels: {skep.shedule: '@daily'}}",
+        "deploy: {mode: replicated-job}\n    labels: {skep.schedule: '@daily'}",
+    ] {
+        let error = stack(&service(lines), &[]).unwrap_err();
+        assert!(error.contains("would run at once"), "{error}");
+    }
+}
+
+#[test]
+fn a_profile_that_no_service_has_gets_a_warning() {
+    let files = [
+        ("compose.yaml", service("profiles: [debug]")),
+        (".env", "COMPOSE_PROFILES=debgu".to_owned()),
+    ];
+    let tree: Tree = files
+        .into_iter()
+        .map(|(name, text)| (Path::new("/p").join(name), text.into()))
+        .collect();
+    let warnings = load("/p", &tree).unwrap().warnings;
+    assert!(
+        warnings[0].text.contains("did you mean `debug`?"),
+        "{warnings:?}"
+    );
 }
 
 #[test]

@@ -84,6 +84,12 @@ impl<'a> Converter<'a> {
             .zip(std::mem::take(&mut container.mounts))
         {
             add_options(entry, &mut mount)?;
+            if mount.r#type() == Type::Volume && mount.source.is_empty() {
+                self.context.warn(entry.problem(format!(
+                    "each new task gets an empty volume at {}, and the old one is deleted; for data, use a named volume",
+                    mount.target
+                )));
+            }
             let source = entry.part("source").node.map(|it| &it.value);
             // The data of a running service is there, so a copy must not take its place.
             let mut running = self.running(name).into_iter().flat_map(|it| &it.mounts);

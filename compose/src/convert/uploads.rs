@@ -56,6 +56,11 @@ impl<'a> Converter<'a> {
         let (source, target) = (Path::new(&mount.source), Path::new(&mount.target));
         let name = self.context.name(source);
         let refuse = |why: &str| {
+            if mount.readonly {
+                return entry.problem(format!(
+                    "{name} {why}, so it is not uploaded; correct the path, or put the files into the image. For a directory that the nodes have, write its absolute path"
+                ));
+            }
             entry.problem(format!(
                 "{name} {why}, so it is not uploaded. For data, use a named volume such as `data:{}`; `swarmctl volume import` \
                  fills it. For a directory that the nodes have, write its absolute path",
