@@ -88,6 +88,7 @@ def test_bare_servers_become_a_cluster_that_grows_and_is_upgraded(user: User, ne
     assert user.swarmctl("cluster members --format '{{.Status}}'").count("voter") == 3
 
     daemons = [it.daemon() for it in servers[:3]]
+    assert lines_with(user.swarmctl("cluster setup --dry-run node1 node4 2>&1"), "node1", "SWARM_INSECURE_REGISTRY")
     grown = outcome(user, f"{setup} node4")
     assert grown == [*(f"node{it} manager unchanged" for it in (1, 2, 3)), "node4 worker joined"]
     assert [it.daemon() for it in servers[:3]] == daemons

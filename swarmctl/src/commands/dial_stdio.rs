@@ -16,7 +16,10 @@ pub(crate) async fn run(session: &Session<'_>) -> Result<(), Error> {
         }
     }
     let reason = last.unwrap_or_else(|| "no control socket was given".to_owned());
-    Err(Error::Input(reason))
+    Err(Error::Servers(format!(
+        "no manager runs on {} ({reason}); start swarmd there, or choose another one with `swarmctl cluster setup USER@HOST`",
+        rustix::system::uname().nodename().to_string_lossy()
+    )))
 }
 
 /// Copies in both directions until one side ends.

@@ -51,7 +51,7 @@ pub(super) fn with_advice(error: &Error) -> String {
         ),
         Error::Unreachable { .. } => Some(
             "check that swarmd runs and that this node is a manager, or name another socket with --socket or \
-             SWARM_SOCKET",
+             SWARM_SOCKET; `swarmctl cluster setup` creates a cluster, or connects to one through ssh",
         ),
         Error::Refused(_) => {
             let known = ADVICE.iter().find(|(part, _)| text.contains(part));

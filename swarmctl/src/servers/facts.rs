@@ -35,6 +35,8 @@ pub(crate) struct Facts {
     pub program: String,
     /// Whether a stop of the unit ends the tasks.
     pub stops_tasks: bool,
+    /// The names of its settings.
+    pub settings: Vec<String>,
 }
 
 /// The identity in the certificate of a node.
@@ -113,6 +115,7 @@ impl Facts {
             has_process: report.has("process"),
             is_running: report.has("running"),
             program: report.text("program"),
+            settings: report.list("settings"),
             stops_tasks: report.has("stops-tasks"),
             ..Self::default()
         })

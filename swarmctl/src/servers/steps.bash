@@ -83,6 +83,7 @@ step_facts() {
     ! grep -qsx swarmd /proc/[0-9]*/comm || echo process=1
     [ "${pid:-0}" = 0 ] || echo running=1
     echo "program=$(program)"
+    echo "settings=$(sed -nE 's/^\s*([A-Za-z_0-9]+)=.*/\1/p' $settings 2>/dev/null | tr '\n' ' ')"
     ! unit ExecStart | grep -qE -- '--on-stop[ =]stop' || echo stops-tasks=1
     [ "$(unit KillMode)" = process ] || [ "$(unit LoadState)" != loaded ] || echo stops-tasks=1
 }

@@ -23,6 +23,13 @@ use crate::{
 use plan::Part;
 use setting::Setting;
 
+/// The settings that setup writes by itself.
+const OWN_SETTINGS: [&str; 3] = [
+    "SWARM_LISTEN_REMOTE_API",
+    "SWARM_JOIN_ADDR",
+    "SWARM_JOIN_TOKEN",
+];
+
 /// Installs swarmd on servers through ssh, makes them a cluster, and selects a context for it.
 ///
 /// It checks all servers before it changes any. If the first server is a member of a cluster, the new servers join
@@ -68,6 +75,9 @@ impl Setup {
                 .check(session, &mut servers, &programs, findings)
                 .await?;
             if self.flags.dry_run {
+                if plan.client.is_none() {
+                    session.print_line("These servers would become a new cluster. To add them to one, name a member first.")?;
+                }
                 return print(session, &servers, &plan.parts, "would join");
             }
             self.apply(session, &mut servers, plan).await
@@ -110,6 +120,20 @@ impl Setup {
             context::choose(&Contexts::read()?, given, &view.cluster.id, ssh).map_err(|error| {
                 Error::Usage(format!("context {}: {error}", given.unwrap_or_default()))
             })?;
+        let is_missing = |name: &&str| {
+            !OWN_SETTINGS.contains(name) && self.env.iter().all(|it| it.name != *name)
+        };
+        let missing = facts[entrance]
+            .settings
+            .iter()
+            .map(String::as_str)
+            .filter(is_missing);
+        let missing = Vec::from_iter(missing).join(", ");
+        if client.is_some() && !missing.is_empty() && parts.iter().any(|it| it.is_new) {
+            let text =
+                format!("the new servers do not get its settings {missing}; --env gives them one");
+            findings.warn(&facts[entrance].host, text);
+        }
         if !self.env.is_empty() && client.is_some() {
             let text = "members keep their settings; edit /etc/default/swarmd there";
             findings.warn("--env", text);
