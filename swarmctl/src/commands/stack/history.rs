@@ -76,6 +76,9 @@ fn changes(revision: &StackRevision, before: Option<&StackRevision>) -> String {
     if revision.rollback_to != 0 {
         return format!("rollback to {}", revision.rollback_to);
     }
+    if before.map_or(0, |it| it.number) + 1 != revision.number {
+        return "unknown; the revision before is gone".to_owned();
+    }
     let (new, old) = (
         &revision.spec().services[..],
         before.map_or(&[][..], |it| &it.spec().services),
@@ -119,6 +122,13 @@ pub(super) fn earlier(state: &State, number: Option<u64>) -> Result<&StackRevisi
     if last.is_none() && state.own_services().next().is_none() {
         return Err(state::unknown(stack));
     }
+    // A rollback stands for the revision to which it has returned, so the next one goes further back.
+    let mut present = last.map_or(0, |it| it.number);
+    for revision in state.history.iter().rev() {
+        if revision.number == present && revision.rollback_to != 0 {
+            present = revision.rollback_to;
+        }
+    }
     let is_wanted = |it: &&StackRevision| match (number, last) {
         (Some(number), _) => it.number == number,
         // A repeated rollback continues an interrupted one.
@@ -126,7 +136,11 @@ pub(super) fn earlier(state: &State, number: Option<u64>) -> Result<&StackRevisi
             it.number == last.rollback_to
         }
         (_, Some(last)) if !has_succeeded(last) => has_succeeded(it),
-        _ => has_succeeded(it) && last.is_some_and(|last| last.spec != it.spec),
+        _ => {
+            it.number < present
+                && has_succeeded(it)
+                && last.is_some_and(|last| last.spec != it.spec)
+        }
     };
     state.history.iter().rfind(is_wanted).ok_or_else(|| {
         let wanted = number.map_or("earlier revision that has succeeded".to_owned(), |it| format!("revision {it}"));
@@ -134,7 +148,7 @@ pub(super) fn earlier(state: &State, number: Option<u64>) -> Result<&StackRevisi
     })
 }
 
-fn has_succeeded(revision: &StackRevision) -> bool {
+pub(super) fn has_succeeded(revision: &StackRevision) -> bool {
     matches!(revision.outcome(), Outcome::Done | Outcome::Detached)
 }
 
@@ -194,5 +208,33 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(earlier(&state, None).unwrap().number, 2);
+    }
+
+    #[test]
+    fn each_rollback_goes_further_back() {
+        let revision = |number: u64, rollback_to: u64| {
+            let mut revision = StackRevision {
+                number,
+                rollback_to,
+                outcome: Outcome::Done.into(),
+                ..Default::default()
+            };
+            let content = if rollback_to == 0 {
+                number
+            } else {
+                rollback_to
+            };
+            revision.spec.get_or_insert_default().inactive = vec![content.to_string()];
+            revision
+        };
+        let mut state = State {
+            history: (1..=3).map(|it| revision(it, 0)).collect(),
+            ..Default::default()
+        };
+        for (number, expected) in [(4, 2), (5, 1)] {
+            assert_eq!(earlier(&state, None).unwrap().number, expected);
+            state.history.push(revision(number, expected));
+        }
+        assert!(earlier(&state, None).is_err());
     }
 }

@@ -9,7 +9,7 @@ use skep_client::{
 };
 use skep_proto::{
     v1::{
-        CreateServiceRequest, LogSelector, LogSubscriptionOptions, Service, Task,
+        CreateServiceRequest, LogSelector, LogSubscriptionOptions, Service, Task, TaskState,
         update_service_request::Rollback,
     },
     warnings,
@@ -20,6 +20,7 @@ use super::{
     apply::refused,
     compare,
     deploy::Flags,
+    history,
     lock::Lock,
     plan::{Action, Plan, Step},
     rm,
@@ -115,7 +116,12 @@ pub(super) async fn run(
             }
             match result {
                 Err(Error::Rollout(why)) => {
-                    return Err(service.explain(session, client, &why, &waiting).await);
+                    let mut text = service.explain(session, client, &why, &waiting).await;
+                    text += "\nThe other changes stay. Correct the cause and deploy again";
+                    if state.history.iter().any(history::has_succeeded) {
+                        text += ", or use `swarmctl stack rollback`";
+                    }
+                    return Err(Error::Rollout(text + "."));
                 }
                 other => other?,
             }
@@ -283,14 +289,14 @@ impl Followed<'_> {
         }
     }
 
-    /// Prints the end of the log of the failed task. Returns the error of the deploy.
+    /// Prints the end of the log of the failed task. Describes the failure.
     async fn explain(
         &mut self,
         session: &mut Session<'_>,
         client: &Client,
         why: &str,
         waiting: &[&Step],
-    ) -> Error {
+    ) -> String {
         let name = self.step.name();
         let tasks = state::tasks(client, vec![self.id.clone()])
             .await
@@ -300,9 +306,15 @@ impl Followed<'_> {
             .iter()
             .max_by_key(|it| it.meta().created_at.map(|it| (it.seconds, it.nanos)))
             .cloned();
+        let is_finished =
+            |it: &&Task| it.status().state() == TaskState::Complete && why.contains(&it.id);
+        let finished = tasks.iter().find(is_finished).cloned();
         self.failures.add(tasks, Duration::MAX, false);
         let mut text = format!("{name} has not started: {why}");
-        if let Some(task) = self.failures.last.take().or(newest) {
+        if finished.is_some() {
+            text += "\nIts command has exited with 0. If it is meant to end, give it `deploy: {mode: replicated-job}`.";
+        }
+        if let Some(task) = finished.or(self.failures.last.take()).or(newest) {
             let error = &task.status().err;
             if watch::has_failed(&task) && !why.contains(error) {
                 text += &format!("\nThe task {} has failed: {error}", short_id(&task.id));
@@ -313,9 +325,7 @@ impl Followed<'_> {
             let names: Vec<_> = waiting.iter().map(|it| it.name()).collect();
             text += &format!("\nNot changed: {}", names.join(", "));
         }
-        Error::Rollout(
-            text + "\nThe other changes stay. Correct the cause and deploy again, or use `swarmctl stack rollback`.",
-        )
+        text
     }
 }
 
