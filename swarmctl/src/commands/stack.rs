@@ -17,6 +17,7 @@ mod rollout;
 mod source;
 mod state;
 mod versions;
+mod volumes;
 mod watch;
 
 use clap::{Args, Subcommand};

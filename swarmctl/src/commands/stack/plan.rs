@@ -15,7 +15,7 @@ use skep_proto::{
     },
 };
 
-use super::{compare, state::State, versions};
+use super::{compare, state::State, versions, volumes};
 
 /// The user's choices.
 #[derive(Clone, Copy, Debug, Default)]
@@ -92,6 +92,7 @@ impl Plan {
                     .iter()
                     .any(|it| it.spec().annotations().name == *name)
         };
+        let mut left = Vec::new();
         for service in state
             .own_services()
             .filter(|it| !is_wanted(&it.spec().annotations().name))
@@ -99,6 +100,7 @@ impl Plan {
             match choices.prune {
                 true => plan.removed.push(service.clone()),
                 false => {
+                    left.push(service.spec());
                     let name = &service.spec().annotations().name;
                     plan.warnings.push(format!(
                         "{name} is not a part of this deploy and stays; --prune removes it"
@@ -112,6 +114,11 @@ impl Plan {
             if !(choices.is_rollback && runs_in_deploy(service.spec())) {
                 let step = plan.step(state, service, choices);
                 errors.extend(plan.conflicts(state, &step));
+                errors.extend(
+                    left.iter()
+                        .filter_map(|it| volumes::second_writer(&step, it)),
+                );
+                plan.warnings.extend(volumes::left_behind(&step));
                 plan.steps.push(step);
             }
             for spec in service.spec.iter_mut().chain(&mut service.docker_spec) {
@@ -199,8 +206,13 @@ impl Plan {
             }
             return step(Action::Update(vec!["forced"]), spec);
         }
-        let (spec, changes) = compare::update(&wanted, &old);
+        let (mut spec, changes) = compare::update(&wanted, &old);
         if changes.is_empty() {
+            if is_rejected(state, stored) {
+                // The pause before the next restart may have grown to minutes.
+                spec.task_mut().force_update = old.task().force_update.wrapping_add(1);
+                return step(Action::Update(vec!["another attempt"]), spec);
+            }
             return step(
                 if has_failed(state, stored) {
                     Action::Update(vec!["another attempt"])
@@ -322,6 +334,15 @@ fn may_be_adopted(state: &State, wanted: &ServiceSpec) -> bool {
     last.is_none_or(|it| it.docker_spec.is_some() && *it.spec() == wanted)
 }
 
+/// Whether nodes have refused the tasks of a service, for example for a missing image, and none has started.
+fn is_rejected(state: &State, service: &Service) -> bool {
+    let tasks = state.tasks.iter().filter(|it| it.service_id == service.id);
+    let mut states = tasks.map(|it| it.status().state());
+    !is_job(service.spec())
+        && states.clone().any(|it| it == TaskState::Rejected)
+        && !states.any(|it| matches!(it, TaskState::Starting | TaskState::Running))
+}
+
 /// Whether the managers have given up on the last change of a service, or on the last run of a job.
 fn has_failed(state: &State, service: &Service) -> bool {
     if !runs_in_deploy(service.spec()) {
@@ -335,7 +356,7 @@ fn has_failed(state: &State, service: &Service) -> bool {
         .job_status
         .as_ref()
         .map_or(0, |it| it.job_iteration().index);
-    let tasks = state.job_tasks.iter().filter(|it| {
+    let tasks = state.tasks.iter().filter(|it| {
         it.service_id == service.id && it.job_iteration.unwrap_or_default().index == run
     });
     let tasks: Vec<_> = tasks.collect();

@@ -3,7 +3,7 @@
 use skep_client::{Client, resources};
 use skep_model::{labels::STACK, service::is_job};
 use skep_proto::{
-    skep::{ClusterImage, StackLock, StackRevision},
+    skep::{ClusterImage, StackLock, StackRevision, stack_revision::Outcome},
     v1::{
         Annotations, Config, ListConfigsRequest, ListNetworksRequest, ListSecretsRequest,
         ListServicesRequest, ListTasksRequest, Network, Secret, Service, Task,
@@ -22,8 +22,8 @@ pub(super) struct State {
     pub secrets: Vec<Secret>,
     pub configs: Vec<Config>,
     pub images: Vec<ClusterImage>,
-    /// The tasks of the jobs of the stack.
-    pub job_tasks: Vec<Task>,
+    /// The tasks of the jobs of the stack. After a failed deploy, also those of its services.
+    pub tasks: Vec<Task>,
     /// The oldest is first.
     pub history: Vec<StackRevision>,
     pub is_locked: bool,
@@ -62,12 +62,18 @@ impl State {
             secrets: secrets.into_inner().secrets,
             configs: configs.into_inner().configs,
             images: images.into_iter().map(|it| it.1).collect(),
-            job_tasks: Vec::new(),
+            tasks: Vec::new(),
             history,
             is_locked: !locks.is_empty(),
         };
-        let jobs = state.own_services().filter(|it| is_job(it.spec()));
-        state.job_tasks = tasks(client, jobs.map(|it| it.id.clone()).collect()).await?;
+        let has_failed = state
+            .history
+            .last()
+            .is_some_and(|it| it.outcome() == Outcome::Failed);
+        let owners = state
+            .own_services()
+            .filter(|it| has_failed || is_job(it.spec()));
+        state.tasks = tasks(client, owners.map(|it| it.id.clone()).collect()).await?;
         Ok(state)
     }
 
