@@ -264,11 +264,48 @@ def test_a_missing_service_goes_only_with_prune(project: Project) -> None:
     project.cluster.tasks("prune_old")
     project.shell("old", "echo honey >/data/file")
     project.compose(f"services: {{new: {service}, tool: {{image: IMAGE, profiles: [tools]}}}}\nvolumes: {{data: }}")
-    assert "--prune removes it" in project.run("deploy")
-    assert set(project.objects("services")) == {"prune_old", "prune_new", "prune_tool"}
+    # Two databases on one volume would destroy it.
+    assert lines_with(project.run("deploy", 1), "prune_new", "prune_old", "prune_data", "prune")
+    assert set(project.objects("services")) == {"prune_old", "prune_tool"}
     project.run("deploy --prune")
     assert set(project.objects("services")) == {"prune_new", "prune_tool"}
     assert project.shell("new", "cat /data/file") == "honey"
+    assert "both write to the volume" in project.run("stack rollback prune", 1)
+
+    project.compose(f"services: {{reader: {service.replace(':/data', ':/data:ro')}}}\nvolumes: {{data: }}")
+    assert "--prune removes it" in project.run("deploy")
+    assert set(project.objects("services")) == {"prune_new", "prune_reader", "prune_tool"}
+
+
+def test_the_plan_warns_before_a_service_starts_without_its_data(project: Project) -> None:
+    file = """
+        services:
+          db: {image: IMAGE, volumes: [rows:/data], secrets: [key], deploy: {<<: *quick, replicas: 1}}
+        volumes: {rows: }
+        secrets: {key: {file: compose.yaml}}
+    """
+    project.compose(file)
+    project.run("deploy")
+    project.compose(file.replace("rows", "other"))
+    assert lines_with(project.run("deploy --dry-run"), "warning", "data_other", "data_rows")
+    project.compose(file.replace("replicas: 1", "replicas: 3"))
+    assert lines_with(project.run("deploy --dry-run"), "warning", "data_db", "empty volume")
+
+
+def test_a_deploy_after_a_rejection_does_not_wait_for_the_next_restart(project: Project) -> None:
+    project.compose("""
+        services:
+          app:
+            image: IMAGE
+            volumes: [/run/later:/later]
+            deploy:
+              update_config: {monitor: 500ms}
+              restart_policy: {delay: 1h}
+              placement: {constraints: [node.role == manager]}
+    """)
+    assert "stack rollback" not in project.run("deploy --timeout 3s", 4)
+    project.cluster.manager.run("mkdir /run/later")
+    assert lines_with(project.run("deploy --timeout 30s"), "another attempt")
 
 
 def test_nothing_changes_if_the_cluster_has_conflicts(project: Project) -> None:

@@ -75,10 +75,11 @@ def test_a_pushed_image_runs_on_both_executors_and_not_on_a_stock_engine(cluster
 
     cluster.docker("service create --detach --init --name honey --replicas 6 honey:1")
     assert words(cluster, "honey", 6) == dict.fromkeys(["node1", "node2", "node3"], "honey:1")
+    cluster.manager.run("swarmctl image push honey:1 --as honey:stable")
     assert "the service honey has the image" in refused(cluster.manager, "swarmctl image rm honey:1 2>&1")
     cluster.manager.run("swarmctl service update --detach --image honey:2 --replicas 1 honey")
     wait("the update", lambda: set(words(cluster, "honey", 1).values()) == {"honey:2"})
-    assert "stays for the service honey" in cluster.manager.run("swarmctl image rm honey:1 2>&1")
+    assert "stays for the service honey" in cluster.manager.run("swarmctl image rm honey:stable honey:1 2>&1")
     assert "Platforms" in placement(cluster, "honey")
     cluster.manager.run("swarmctl service update --detach --image other:1 honey")
     assert "Platforms" not in placement(cluster, "honey")
@@ -104,6 +105,19 @@ def test_a_deploy_builds_and_a_rollback_returns_to_the_earlier_build(cluster: Cl
     cluster.manager.run(f"swarmctl stack rm {builder}")
 
 
+def test_a_deploy_that_finds_the_stack_locked_moves_no_name(cluster: Cluster) -> None:
+    node, deploy = cluster.manager, "swarmctl deploy --name locked -f /run/hive/compose.yaml"
+    waiting = "services: {app: {deploy: {mode: replicated, placement: {constraints: [node.labels.never == true]}}}}"
+    node.path("/run/waiting.yaml").write_text(waiting)
+    node.start("deploy", f"env WORD=first BUILDAH_ISOLATION=chroot {deploy} --builder buildah -f /run/waiting.yaml")
+    wait("the lock", lambda: "locked_app" in cluster.docker("service ls"))
+    first = image(cluster, "locked-app:latest")["id"]
+    assert "is changing the stack" in refused(node, f"WORD=second {deploy}")
+    assert image(cluster, "locked-app:latest")["id"] == first
+    node.kill("deploy", "TERM")
+    node.run("swarmctl stack rm locked")
+
+
 def test_archives_are_pushed_and_bad_ones_change_nothing(cluster: Cluster) -> None:
     node = cluster.manager
     node.run("cd /run/hive; buildah build -q --layers --build-arg WORD=comb -t comb .")
@@ -111,7 +125,8 @@ def test_archives_are_pushed_and_bad_ones_change_nothing(cluster: Cluster) -> No
     before = images(cluster)
     node.run("cd /run; head -c 1000000 comb.tar >short.tar; echo text >text; sed 's/comb$/bomb/' comb.tar >bad.tar")
     for name in "short.tar", "text", "missing.tar", "bad.tar":
-        assert "Error" in refused(node, f"swarmctl image push /run/{name}")
+        assert f"Error: /run/{name}" in refused(node, f"swarmctl image push /run/{name}")
+    assert "no such file" in refused(node, "swarmctl image push missing.tar").lower()
     assert "--as" in refused(node, "swarmctl image push /run/layout")
     assert images(cluster) == before
     node.run("gzip -1 </run/comb.tar | swarmctl image push -; swarmctl image push /run/layout --as comb:2")

@@ -8,6 +8,7 @@ mod apply;
 mod builds;
 mod compare;
 mod deploy;
+mod forecast;
 mod history;
 mod lock;
 mod ls;

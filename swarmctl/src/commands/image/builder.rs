@@ -72,7 +72,7 @@ impl Builder {
         match status.map_err(|error| Error::Image(format!("cannot start {program}: {error}")))? {
             status if status.success() => Ok(()),
             status => Err(Error::Image(format!(
-                "{program} could not {what} ({status}); --builder chooses another program"
+                "{program} could not {what} ({status}); see its messages above"
             ))),
         }
     }

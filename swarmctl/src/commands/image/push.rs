@@ -51,10 +51,15 @@ impl Push {
         let is_layout = ["index.json", "manifest.json"]
             .iter()
             .any(|it| path.join(it).exists());
-        let is_archive = is_layout || (path.exists() && !path.is_dir());
+        let is_archive = is_layout
+            || (path.exists() && !path.is_dir())
+            || (!self.source.contains(':')
+                && [".tar", ".tar.gz", ".tgz"]
+                    .iter()
+                    .any(|it| self.source.ends_with(it)));
         let (archive, name) = if is_archive || cluster_image::name(&self.source).is_none() {
             let unreadable = |error| Error::Image(format!("{}: {error}", self.source));
-            (Archive::open(path).map_err(unreadable)?, self.name)
+            (Archive::open(path).map_err(unreadable)?, self.name.as_ref())
         } else {
             // Without a tag, `docker save` would export all tags.
             let parsed = skep_model::image::Reference::parse(&self.source);
@@ -63,14 +68,21 @@ impl Push {
                 .unwrap_or_default();
             (
                 self.builder.find()?.save(&tagged)?,
-                self.name.or(Some(self.source)),
+                self.name.as_ref().or(Some(&self.source)),
             )
         };
-        pusher
-            .push(session, archive, name.as_deref())
-            .await
-            .map(drop)
+        for image in pusher.prepare(archive, &self.source, name.map(String::as_str))? {
+            pusher.push(session, &image).await?;
+        }
+        Ok(())
     }
+}
+
+/// An image that has been read and checked.
+pub(crate) struct Prepared {
+    archive: Arc<Archive>,
+    packed: Arc<Packed>,
+    image: ClusterImage,
 }
 
 /// Pushes images for the nodes of a cluster.
@@ -114,68 +126,77 @@ impl<'a> Pusher<'a> {
         }
     }
 
-    /// Pushes all images of an archive. With `name`, it must have one image, which gets only this name.
-    pub(crate) async fn push(
+    /// Reads all images of an archive, which errors call `source`. With `name`, it must have one image, which gets only
+    /// this name. Blocks.
+    pub(crate) fn prepare(
         &self,
-        session: &mut Session<'_>,
         archive: Archive,
+        source: &str,
         name: Option<&str>,
-    ) -> Result<Vec<ClusterImage>, Error> {
+    ) -> Result<Vec<Prepared>, Error> {
         let found = archive
             .images(&self.platform())
-            .map_err(|it| Error::Image(it.to_string()))?;
+            .map_err(|it| Error::Image(format!("{source}: {it}")))?;
         if name.is_some() && found.len() > 1 {
             return Err(Error::Usage(
                 "the archive has several images, so they cannot have one name".to_owned(),
             ));
         }
-        let described = found.iter().map(|it| self.describe(it, name));
-        let described: Vec<_> = described.collect::<Result<_, _>>()?;
-        let (archive, mut pushed) = (Arc::new(archive), Vec::new());
-        for (packed, image) in found.into_iter().map(Arc::new).zip(described) {
-            let (mut sent, mut failed) = (0, None::<(u64, Instant)>);
-            let image = loop {
-                match self.send(&archive, &packed, &image, &mut sent).await {
-                    Err(Error::Client(error)) if error.is_transient() => {
-                        if failed.is_none_or(|it| it.0 != sent) {
-                            session.print_line(
-                                "The cluster has interrupted the push; trying again.",
-                            )?;
-                            failed = Some((sent, Instant::now()));
-                        }
-                        if failed.is_some_and(|it| it.1.elapsed() > MAX_OUTAGE) {
-                            return Err(error.into());
-                        }
-                        sleep(RETRY).await;
+        let archive = Arc::new(archive);
+        let prepare = |packed| {
+            Ok(Prepared {
+                archive: archive.clone(),
+                image: self.describe(&packed, name)?,
+                packed: Arc::new(packed),
+            })
+        };
+        found.into_iter().map(prepare).collect()
+    }
+
+    pub(crate) async fn push(
+        &self,
+        session: &mut Session<'_>,
+        prepared: &Prepared,
+    ) -> Result<ClusterImage, Error> {
+        let (mut sent, mut failed) = (0, None::<(u64, Instant)>);
+        let image = loop {
+            match self.send(prepared, &mut sent).await {
+                Err(Error::Client(error)) if error.is_transient() => {
+                    if failed.is_none_or(|it| it.0 != sent) {
+                        session
+                            .print_line("The cluster has interrupted the push; trying again.")?;
+                        failed = Some((sent, Instant::now()));
                     }
-                    result => break result?,
+                    if failed.is_some_and(|it| it.1.elapsed() > MAX_OUTAGE) {
+                        return Err(error.into());
+                    }
+                    sleep(RETRY).await;
                 }
-            };
-            session.print_line(&format!(
-                "{} ({}): sent {} of {}, stored on {}",
-                image.names.join(", "),
-                short_id(&image),
-                HumanBytes(sent),
-                HumanBytes(image.blobs.iter().map(|it| it.size).sum()),
-                if image.node_ids.len() == 1 {
-                    "one node"
-                } else {
-                    "two nodes"
-                },
-            ))?;
-            pushed.push(image);
-        }
-        Ok(pushed)
+                result => break result?,
+            }
+        };
+        session.print_line(&format!(
+            "{} ({}): sent {} of {}, stored on {}",
+            image.names.join(", "),
+            short_id(&image),
+            HumanBytes(sent),
+            HumanBytes(image.blobs.iter().map(|it| it.size).sum()),
+            if image.node_ids.len() == 1 {
+                "one node"
+            } else {
+                "two nodes"
+            },
+        ))?;
+        Ok(image)
     }
 
     /// Sends the blobs that the cluster lacks, adds their sizes to `sent`, and has the image recorded.
-    async fn send(
-        &self,
-        archive: &Arc<Archive>,
-        packed: &Arc<Packed>,
-        image: &ClusterImage,
-        sent: &mut u64,
-    ) -> Result<ClusterImage, Error> {
+    async fn send(&self, prepared: &Prepared, sent: &mut u64) -> Result<ClusterImage, Error> {
+        let Prepared {
+            archive,
+            packed,
+            image,
+        } = prepared;
         let mut images = self.client.images();
         let request = PlanImageRequest {
             image: Some(image.clone()),

@@ -10,7 +10,10 @@ use crate::{
     Error,
     commands::{
         Session,
-        image::{builder::BuilderFlag, push::Pusher},
+        image::{
+            builder::BuilderFlag,
+            push::{Prepared, Pusher},
+        },
     },
 };
 
@@ -58,7 +61,7 @@ impl BuildFlags {
         Ok(warnings)
     }
 
-    /// Builds all images before it pushes one, so a failed build changes nothing. Returns the pushed images.
+    /// Builds all images, and changes nothing in the cluster.
     pub(super) async fn run(
         &self,
         session: &mut Session<'_>,
@@ -66,29 +69,48 @@ impl BuildFlags {
         builds: &[Build],
         stored: &[ClusterImage],
         quiet: bool,
-    ) -> Result<Vec<ClusterImage>, Error> {
+    ) -> Result<Built, Error> {
         let (builder, pusher) = (self.builder.find()?, Pusher::new(client).await?);
         session.io.out.flush()?;
-        let platform = pusher.platform().to_string();
-        let ids = builds
-            .iter()
-            .map(|it| builder.build(it, it.platform.as_ref().unwrap_or(&platform), quiet));
-        let (ids, mut images) = (ids.collect::<Result<Vec<_>, _>>()?, Vec::new());
-        for (build, id) in builds.iter().zip(ids) {
+        let (platform, mut built) = (pusher.platform().to_string(), Built::default());
+        for build in builds {
+            let id = builder.build(build, build.platform.as_ref().unwrap_or(&platform), quiet)?;
             let name = cluster_image::name(&build.image).unwrap_or_default();
             let is_same = |it: &&ClusterImage| {
                 cluster_image::id(it) == id && it.names.contains(&name) && !it.node_ids.is_empty()
             };
             match stored.iter().find(is_same) {
-                Some(image) => images.push(image.clone()),
+                Some(image) => built.stored.push(image.clone()),
                 // Another build may have moved the name meanwhile.
-                None => images.extend(
-                    pusher
-                        .push(session, builder.save(&id)?, Some(&build.image))
-                        .await?,
-                ),
+                None => built.new.extend(pusher.prepare(
+                    builder.save(&id)?,
+                    &build.image,
+                    Some(&build.image),
+                )?),
             }
         }
-        Ok(images)
+        Ok(built)
+    }
+}
+
+/// The images of a deploy.
+#[derive(Default)]
+pub(super) struct Built {
+    pub stored: Vec<ClusterImage>,
+    pub new: Vec<Prepared>,
+}
+
+impl Built {
+    /// Pushes the new images. That moves their names, so it needs the lock of the stack.
+    pub(super) async fn push(
+        mut self,
+        session: &mut Session<'_>,
+        client: &Client,
+    ) -> Result<Vec<ClusterImage>, Error> {
+        for image in self.new {
+            self.stored
+                .push(Pusher::new(client).await?.push(session, &image).await?);
+        }
+        Ok(self.stored)
     }
 }

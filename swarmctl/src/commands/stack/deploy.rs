@@ -14,8 +14,8 @@ use skep_proto::skep::{ClusterImage, stack_revision::Outcome};
 
 use super::{
     apply,
-    builds::BuildFlags,
-    history,
+    builds::{BuildFlags, Built},
+    forecast, history,
     lock::with_lock,
     plan::{Action, Choices, Plan, runs_in_deploy},
     rollout,
@@ -50,7 +50,7 @@ pub(crate) struct Deploy {
 pub(crate) struct Rollback {
     /// Name of the stack
     stack: String,
-    /// Number from `stack history` [default: the last one that succeeded and differs from the newest]
+    /// Number from `stack history` [default: the good one before the present one]
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
     #[command(flatten)]
@@ -98,6 +98,16 @@ pub(super) struct Planned {
     pub builds: Vec<Build>,
 }
 
+impl Planned {
+    /// Whether the last deploy has succeeded with the same result.
+    fn is_unchanged(&self) -> bool {
+        let last = self.state.history.last();
+        self.plan.changes_nothing()
+            && last
+                .is_some_and(|it| it.outcome() == Outcome::Done && *it.spec() == self.plan.record)
+    }
+}
+
 impl Deploy {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let project = Box::new(self.source.load(session)?);
@@ -133,7 +143,7 @@ async fn deploy(
     // A mistake in the files must not wait for the builds.
     let (mut planned, warnings) = plan(&client, stack, goal, &[], flags).await?;
     source::warn(session, &warnings)?;
-    let mut built = Vec::new();
+    let mut built = Built::default();
     if let Goal::Files { building, .. } = goal
         && !planned.builds.is_empty()
         && !flags.dry_run
@@ -147,29 +157,43 @@ async fn deploy(
                 flags.quiet,
             )
             .await?;
-        (planned, _) = plan(&client, stack, goal, &built, flags).await?;
-    }
-    let Planned { state, plan, .. } = &planned;
-    let last = state
-        .history
-        .last()
-        .filter(|it| it.outcome() == Outcome::Done && *it.spec() == plan.record);
-    let is_unchanged = plan.changes_nothing() && last.is_some() && !state.is_locked;
-    if flags.dry_run || is_unchanged {
-        show(session, goal, &planned)?;
-        if !flags.dry_run {
-            rollout::run(session, &client, state, plan, None, flags).await?;
-            session.print_line(&format!("{stack} is up to date."))?;
+        if built.new.is_empty() {
+            (planned, _) = plan(&client, stack, goal, &built.stored, flags).await?;
         }
-        return Ok(());
+    }
+    if flags.dry_run {
+        let warnings = forecast::warnings(&client, &planned).await;
+        planned.plan.warnings.extend(warnings);
+        return show(session, goal, &planned);
+    }
+    if built.new.is_empty() && planned.is_unchanged() && !planned.state.is_locked {
+        show(session, goal, &planned)?;
+        return confirm(session, &client, &planned, flags).await;
     }
     let work = async |session: &mut Session<'_>, lock: &_| {
+        let images = built.push(session, &client).await?;
         // Another deploy may have ended meanwhile.
-        let (planned, _) = self::plan(&client, stack, goal, &built, flags).await?;
-        show(session, goal, &planned)?;
-        Box::pin(apply::apply(session, &client, planned, lock, flags)).await
+        let (now, _) = plan(&client, stack, goal, &images, flags).await?;
+        show(session, goal, &now)?;
+        // Some builders name the same image differently each time, so only the push has shown that it is unchanged.
+        match now.is_unchanged() && !planned.state.is_locked {
+            true => confirm(session, &client, &now, flags).await,
+            false => Box::pin(apply::apply(session, &client, now, lock, flags)).await,
+        }
     };
     with_lock(session, &client, stack, work).await
+}
+
+/// Waits until the services of an unchanged stack run.
+async fn confirm(
+    session: &mut Session<'_>,
+    client: &Client,
+    planned: &Planned,
+    flags: &Flags,
+) -> Result<(), Error> {
+    let Planned { state, plan, .. } = planned;
+    Box::pin(rollout::run(session, client, state, plan, None, flags)).await?;
+    session.print_line(&format!("{} is up to date.", state.stack))
 }
 
 /// Returns the warnings about the files too. The names of `built` count even if another push has moved them.

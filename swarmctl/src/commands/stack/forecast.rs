@@ -1,0 +1,49 @@
+//! Asks the managers which warnings they would give for the changes of a plan.
+
+use skep_client::Client;
+use skep_proto::{
+    skep::{
+        ForecastServiceRequest, forecast_client::ForecastClient, forecast_service_request::Change,
+    },
+    v1::{CreateServiceRequest, UpdateServiceRequest, task_spec::Runtime},
+    warnings,
+};
+
+use super::{compare, deploy::Planned, plan::Action};
+
+/// Docker's managers give none.
+pub(super) async fn warnings(client: &Client, planned: &Planned) -> Vec<String> {
+    let (state, mut all) = (&planned.state, Vec::new());
+    let mut forecasts = ForecastClient::new(client.channel()).max_decoding_message_size(usize::MAX);
+    for step in &planned.plan.steps {
+        // The networks, secrets and configs that the deploy creates do not exist yet.
+        let mut spec = step.spec.clone();
+        spec.task_mut()
+            .networks
+            .retain(|it| state.network(&it.target).is_some());
+        if let Some(Runtime::Container(container)) = &mut spec.task_mut().runtime {
+            container.secrets.clear();
+            container.configs.clear();
+        }
+        let spec = Some(compare::by_id(state, spec));
+        let change = Some(match (&step.action, &step.stored) {
+            (Action::Create, _) => Change::Create(CreateServiceRequest { spec }),
+            (Action::Update(_), Some(stored)) => Change::Update(UpdateServiceRequest {
+                service_id: stored.id.clone(),
+                service_version: stored.meta().version,
+                spec,
+                ..Default::default()
+            }),
+            _ => continue,
+        });
+        // An error can have a cause that the deploy removes first, such as the port of a pruned service.
+        if let Ok(answer) = forecasts
+            .forecast_service(ForecastServiceRequest { change })
+            .await
+        {
+            let texts = warnings::read(answer.metadata());
+            all.extend(texts.iter().map(|it| format!("{}: {it}", step.name())));
+        }
+    }
+    all
+}
