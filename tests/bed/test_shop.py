@@ -75,4 +75,5 @@ def test_the_shop_returns_after_a_power_cut(cluster: Cluster, shop: Shop) -> Non
     order = shop.call(cluster.manager, "/orders", "candle")
     cluster.power_cycle()
     shop.wait_open()
-    assert order in shop.call(shop.entrances[-1], "/orders")
+    # A replica that starts late on a restarted engine may not know the name of the database yet.
+    assert order in wait("the orders", lambda: shop.call(shop.entrances[-1], "/orders"))
