@@ -76,4 +76,5 @@ def test_the_shop_returns_after_a_power_cut(cluster: Cluster, shop: Shop) -> Non
     cluster.power_cycle()
     shop.wait_open()
     # A replica that starts late on a restarted engine may not know the name of the database yet.
-    assert order in wait("the orders", lambda: shop.call(shop.entrances[-1], "/orders"))
+    wait("the name of the database", lambda: all(it.dig("db") for it in cluster.tasks("shop_app")))
+    assert order in shop.call(shop.entrances[-1], "/orders")
