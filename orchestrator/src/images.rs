@@ -111,7 +111,7 @@ pub fn kept<'a>(
     node_id: &str,
 ) -> Vec<&'a ClusterImage> {
     let running = of_tasks(snapshot, node_id);
-    // A node that was struck keeps the rest of an image, until enough others have all of it.
+    // A node that has lost some blobs of an image keeps the others, until enough nodes have the whole image.
     let is_kept = |it: &&ClusterImage| {
         it.node_ids.iter().any(|it| it == node_id)
             || it.node_ids.len() < COPIES

@@ -175,7 +175,7 @@ fn prune(service: &Service, mut tasks: Vec<&Arc<Task>>, limit: usize, plan: &mut
     if surplus == 0 {
         return;
     }
-    // The success of a job is its last result, even if the clocks of two leaders say otherwise.
+    // A completed task of a job sorts last, even if a wrong clock has dated it earlier. Without it, the slot would run again.
     let run = |task: &Task| {
         Some((
             task.job_iteration?.index,

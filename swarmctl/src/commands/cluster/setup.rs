@@ -130,8 +130,9 @@ impl Setup {
             .filter(is_missing);
         let missing = Vec::from_iter(missing).join(", ");
         if client.is_some() && !missing.is_empty() && parts.iter().any(|it| it.is_new) {
-            let text =
-                format!("the new servers do not get its settings {missing}; --env gives them one");
+            let text = format!(
+                "the new servers do not get its settings {missing}; repeat each with --env"
+            );
             findings.warn(&facts[entrance].host, text);
         }
         if !self.env.is_empty() && client.is_some() {

@@ -175,7 +175,7 @@ async fn deploy(
         // Another deploy may have ended meanwhile.
         let (now, _) = plan(&client, stack, goal, &images, flags).await?;
         show(session, goal, &now)?;
-        // Some builders name the same image differently each time, so only the push has shown that it is unchanged.
+        // With containerd's store, Docker reports another ID than the cluster has. Only the push shows that the image is the same.
         match now.is_unchanged() && !planned.state.is_locked {
             true => confirm(session, &client, &now, flags).await,
             false => Box::pin(apply::apply(session, &client, now, lock, flags)).await,

@@ -11,7 +11,7 @@ use skep_proto::{
 
 use super::{compare, deploy::Planned, plan::Action};
 
-/// Docker's managers give none.
+/// Returns each warning with the name of its service. Docker's managers have no forecasts, so they give none.
 pub(super) async fn warnings(client: &Client, planned: &Planned) -> Vec<String> {
     let (state, mut all) = (&planned.state, Vec::new());
     let mut forecasts = ForecastClient::new(client.channel()).max_decoding_message_size(usize::MAX);
