@@ -1,18 +1,14 @@
 //! Load through the Docker API. This works with Skep and with stock engines, so that they can be compared.
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use bytes::Bytes;
 use clap::Args;
-use http::{Method, Request, header};
-use http_body_util::{BodyExt as _, Full};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
+use http::Method;
 use serde::Serialize;
 use serde_json::{Value, json};
 use skep_proto::{id, v1::ListServicesRequest};
@@ -22,10 +18,14 @@ use tokio::{
     time::{interval, sleep},
 };
 
-use crate::control::{Call, Direct};
+use crate::{
+    control::{Call, Direct},
+    http1::Http1,
+    usage::processor_time,
+};
 
-/// The unit of processor times in `/proc`.
-const TICKS_PER_S: f64 = 100.0;
+/// The usual number of clients that create services.
+const CLIENTS: usize = 16;
 
 /// The options of a measurement.
 #[derive(Debug, Args)]
@@ -40,7 +40,7 @@ pub struct Load {
     #[arg(long, default_value_t = 1000)]
     services: usize,
     /// Concurrent clients that create services
-    #[arg(long, default_value_t = 16)]
+    #[arg(long, default_value_t = CLIENTS)]
     clients: usize,
     /// Clients that list all services each second
     #[arg(long, default_value_t = 0)]
@@ -53,13 +53,28 @@ pub struct Load {
     pub json: bool,
 }
 
+impl Load {
+    /// Returns the options that measure only the creation and the lists.
+    pub(crate) fn of_lists(socket: PathBuf, services: usize, seconds: u64) -> Self {
+        Self {
+            socket,
+            control: None,
+            services,
+            clients: CLIENTS,
+            pollers: 0,
+            seconds,
+            json: false,
+        }
+    }
+}
+
 /// The results. Processor times are those of the whole process behind the socket.
 #[derive(Debug, Default, Serialize)]
 pub struct Measured {
-    creates_per_s: f64,
-    lists_per_s: f64,
+    pub(crate) creates_per_s: f64,
+    pub(crate) lists_per_s: f64,
     list_bytes: usize,
-    list_cpu_ms: f64,
+    pub(crate) list_cpu_ms: f64,
     /// The processor time for listing the same services through the control API.
     #[serde(skip_serializing_if = "Option::is_none")]
     control_list_cpu_ms: Option<f64>,
@@ -73,6 +88,17 @@ pub struct Measured {
 /// # Errors
 /// If a request fails.
 pub async fn measure(load: &Load) -> anyhow::Result<Measured> {
+    let (measured, names) = create_and_list(load).await?;
+    let mut docker = Docker::connect(&load.socket).await?;
+    for name in names {
+        let path = format!("/services/{name}");
+        docker.send(Method::DELETE, &path, None).await?;
+    }
+    Ok(measured)
+}
+
+/// Like [`measure`], but keeps the services and returns their names.
+pub(crate) async fn create_and_list(load: &Load) -> anyhow::Result<(Measured, Vec<String>)> {
     let time = Duration::from_secs(load.seconds);
     let run = id::random();
     let start = Instant::now();
@@ -125,15 +151,11 @@ pub async fn measure(load: &Load) -> anyhow::Result<Measured> {
     if load.pollers > 0 {
         measured.polling_cores = Some(poll(load, process, time).await?);
     }
-    for name in names {
-        let path = format!("/services/{name}");
-        docker.send(Method::DELETE, &path, None).await?;
-    }
-    Ok(measured)
+    Ok((measured, names))
 }
 
 /// Lists all services with each client once a second. Returns the share of a processor that this costs.
-async fn poll(load: &Load, process: i32, time: Duration) -> anyhow::Result<f64> {
+async fn poll(load: &Load, process: u32, time: Duration) -> anyhow::Result<f64> {
     let mut clients = JoinSet::new();
     for _ in 0..load.pollers {
         clients.spawn(list_each_second(Docker::connect(&load.socket).await?));
@@ -167,26 +189,11 @@ fn spec(name: &str) -> Value {
     })
 }
 
-/// Returns the processor time that a process has used, in seconds.
-fn processor_time(process: i32) -> anyhow::Result<f64> {
-    let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
-    // The name of the program is in parentheses and can contain spaces.
-    let (_, fields) = stat.rsplit_once(") ").context("no fields")?;
-    let fields: Vec<_> = fields.split(' ').collect();
-    let ticks = |index: usize| {
-        fields
-            .get(index)
-            .and_then(|field| field.parse::<f64>().ok())
-    };
-    let ticks = ticks(11).zip(ticks(12)).context("no processor time")?;
-    Ok((ticks.0 + ticks.1) / TICKS_PER_S)
-}
-
 /// A connection to the Docker API.
 struct Docker {
-    sender: SendRequest<Full<Bytes>>,
+    http: Http1,
     /// The process behind the socket.
-    process: i32,
+    process: u32,
 }
 
 impl Docker {
@@ -194,9 +201,8 @@ impl Docker {
         let stream = UnixStream::connect(socket).await;
         let stream = stream.with_context(|| format!("connecting to {}", socket.display()))?;
         let process = stream.peer_cred()?.pid().context("no process")?;
-        let (sender, connection) = handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
-        Ok(Self { sender, process })
+        let (http, process) = (Http1::over(stream).await?, process.try_into()?);
+        Ok(Self { http, process })
     }
 
     async fn send(
@@ -206,21 +212,6 @@ impl Docker {
         body: Option<&Value>,
     ) -> anyhow::Result<Bytes> {
         let body = body.map(Value::to_string).unwrap_or_default();
-        let request = Request::builder()
-            .method(method)
-            .uri(format!("/v1.41{path}"))
-            .header(header::HOST, "docker")
-            .header(header::CONTENT_TYPE, "application/json")
-            .body(Full::from(body))?;
-        self.sender.ready().await?;
-        let response = self.sender.send_request(request).await?;
-        let status = response.status();
-        let body = response.into_body().collect().await?.to_bytes();
-        ensure!(
-            status.is_success(),
-            "{path}: {status}: {}",
-            String::from_utf8_lossy(&body)
-        );
-        Ok(body)
+        self.http.send(method, &format!("/v1.41{path}"), body).await
     }
 }

@@ -4,14 +4,19 @@
 
 pub mod chaos;
 pub mod cluster;
+pub mod compare;
 pub mod control;
 pub mod docker_load;
 pub mod engines;
 pub mod floor;
+pub mod generator;
+pub mod http1;
 pub mod latency;
 pub mod links;
 pub mod plugin;
+pub mod service_load;
 pub mod strangers;
+pub mod usage;
 
 /// Creates a temporary directory on a disk, for measurements. `/tmp` is in memory on many systems.
 pub fn dir_on_disk() -> std::io::Result<tempfile::TempDir> {

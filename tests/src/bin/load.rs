@@ -17,8 +17,7 @@ use serde::Serialize;
 use skep_proto::{
     id,
     v1::{
-        Annotations, ConfigSpec, ContainerSpec, CreateConfigRequest, CreateConfigResponse,
-        CreateServiceRequest, GetConfigRequest, ListConfigsRequest, ListServiceStatusesRequest,
+        Annotations, ContainerSpec, CreateConfigResponse, GetConfigRequest, ListConfigsRequest,
         RemoveServiceRequest, ReplicatedService, ServiceSpec, TaskSpec,
         control_client::ControlClient, list_configs_request::Filters, service_spec::Mode,
         task_spec::Runtime,
@@ -26,9 +25,11 @@ use skep_proto::{
 };
 use skep_tests::{
     control::{self, Call, Direct},
-    docker_load, floor, latency,
+    docker_load, floor,
+    generator::{self, Client, Writes, config_request},
+    latency, service_load,
 };
-use tokio::{task::JoinSet, time::timeout};
+use tokio::time::timeout;
 use tonic::transport::Channel;
 
 #[global_allocator]
@@ -123,15 +124,6 @@ struct Target {
     /// Print one JSON object
     #[arg(long)]
     json: bool,
-}
-
-#[derive(Debug, Serialize)]
-struct Writes {
-    writes_per_s: f64,
-    p50_us: u64,
-    p99_us: u64,
-    max_us: u64,
-    errors: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -238,18 +230,6 @@ fn print(json: bool, result: &impl Serialize) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn config_request(name: String) -> CreateConfigRequest {
-    let spec = ConfigSpec {
-        annotations: Some(Annotations {
-            name,
-            ..Default::default()
-        }),
-        data: vec![b'x'; 100].into(),
-        ..Default::default()
-    };
-    CreateConfigRequest { spec: Some(spec) }
-}
-
 async fn config(
     target: &Target,
     clients: usize,
@@ -275,51 +255,12 @@ async fn config(
         }
         None => None,
     };
-    let start = Instant::now();
-    let end = start + time;
-    let mut writers = JoinSet::new();
-    for (number, client) in (0..clients).zip(connected.iter().cycle()) {
-        let (run, read, mut client) = (run.clone(), read.clone(), client.clone());
-        let (create, get) = (create.clone(), get.clone());
-        writers.spawn(async move {
-            let (mut latencies, mut errors) = (Vec::new(), 0_u64);
-            while Instant::now() < end {
-                let name = format!("load-{run}-{number}-{}", latencies.len() as u64 + errors);
-                let before = Instant::now();
-                let done = match &read {
-                    Some(read) => client.call(&get, read).await,
-                    None => client.call(&create, &config_request(name)).await,
-                };
-                match done {
-                    Ok(_) => latencies.push(before.elapsed().as_micros() as u64),
-                    Err(_) => errors += 1,
-                }
-            }
-            (latencies, errors)
-        });
-    }
-    let (mut latencies, mut errors) = (Vec::new(), 0);
-    while let Some(writer) = writers.join_next().await {
-        let (own, failed) = writer?;
-        latencies.extend(own);
-        errors += failed;
-    }
-    let seconds = start.elapsed().as_secs_f64();
-    latencies.sort_unstable();
-    let at = |share: f64| -> u64 {
-        let index = (latencies.len() as f64 * share) as usize;
-        latencies
-            .get(index.min(latencies.len().saturating_sub(1)))
-            .copied()
-            .unwrap_or(0)
-    };
-    Ok(Writes {
-        writes_per_s: latencies.len() as f64 / seconds,
-        p50_us: at(0.5),
-        p99_us: at(0.99),
-        max_us: at(1.0),
-        errors,
-    })
+    let connected = connected.iter().cycle().take(clients).cloned();
+    let clients = connected.map(|client| match &read {
+        Some(read) => Client::Reader(client, get.clone(), read.clone()),
+        None => Client::Configs(client, create.clone()),
+    });
+    generator::run(clients.collect(), time).await
 }
 
 async fn service(
@@ -348,32 +289,8 @@ async fn service(
         ..Default::default()
     };
     let start = Instant::now();
-    let created = client
-        .create_service(CreateServiceRequest { spec: Some(spec) })
-        .await?;
-    let service_id = created
-        .into_inner()
-        .service
-        .context("no service in the answer")?
-        .id;
-    loop {
-        let request = ListServiceStatusesRequest {
-            services: vec![service_id.clone()],
-        };
-        let statuses = client
-            .list_service_statuses(request)
-            .await?
-            .into_inner()
-            .statuses;
-        let running = statuses.first().map_or(0, |status| status.running_tasks);
-        if running >= replicas {
-            break;
-        }
-        if start.elapsed() > limit {
-            bail!("only {running} of {replicas} tasks run after {limit:?}");
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let service_id = service_load::create(&mut client, spec).await?;
+    service_load::running(&mut client, &service_id, replicas, limit).await?;
     let seconds = start.elapsed().as_secs_f64();
     client
         .remove_service(RemoveServiceRequest { service_id })

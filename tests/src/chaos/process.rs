@@ -181,10 +181,7 @@ impl Process {
     pub fn peak_memory(&self) -> anyhow::Result<u64> {
         let running = self.running.as_ref().context("the manager does not run")?;
         let pid = running.child.id().context("the manager has exited")?;
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-        let kib = peak.and_then(|peak| peak.trim().strip_suffix(" kB"));
-        Ok(kib.context("the status has no VmHWM")?.parse::<u64>()? * 1024)
+        crate::usage::peak_memory(pid)
     }
 
     /// Counts the lines in the log that contain `text`.

@@ -31,7 +31,12 @@ impl Call {
     /// # Errors
     /// When `method` is not valid in a URI.
     pub fn new(method: &str) -> anyhow::Result<Self> {
-        let uri = format!("http://localhost/docker.swarmkit.v1.Control/{method}").parse()?;
+        Self::of("docker.swarmkit.v1.Control", method)
+    }
+
+    /// Like [`Self::new`], for any service.
+    pub fn of(service: &str, method: &str) -> anyhow::Result<Self> {
+        let uri = format!("http://localhost/{service}/{method}").parse()?;
         let headers = [
             (header::TE, "trailers"),
             (header::CONTENT_TYPE, "application/grpc"),

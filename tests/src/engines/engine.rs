@@ -102,7 +102,22 @@ impl Engine {
 
     /// Returns the address of the API, as for `docker --host`.
     pub fn host(&self) -> String {
-        format!("unix://{}", self.dir.join("sock").display())
+        format!("unix://{}", self.socket().display())
+    }
+
+    /// Returns the socket of the API.
+    pub fn socket(&self) -> PathBuf {
+        self.dir.join("sock")
+    }
+
+    /// Returns the socket of the control API, which a manager serves with TLS.
+    pub fn control_socket(&self) -> PathBuf {
+        self.dir.join("run/swarm/control.sock")
+    }
+
+    /// Returns the process ID of the daemon, if it was started.
+    pub fn process(&self) -> Option<u32> {
+        self.daemon.as_ref().map(Child::id)
     }
 
     /// Returns the IP address.
