@@ -6,13 +6,13 @@ use std::{sync::Arc, time::UNIX_EPOCH};
 use skep_metrics::Sample;
 use skep_orchestrator::machines::engine_of;
 use skep_proto::v1::{
-    Cluster, Config, Extension, Network, Node, Resource, Secret, Service, Task, TaskState, Volume,
+    Cluster, Config, Extension, Network, Node, Resource, Secret, Service, TaskState, Volume,
     list_service_statuses_response::ServiceStatus, node_status::State as NodeState,
     raft_member_status::Reachability, service_spec::Mode,
 };
 use skep_raft::Status as RaftStatus;
 use skep_security::RootCa;
-use skep_store::{Object, Snapshot, Store};
+use skep_store::{Object, Snapshot, Store, Task};
 use tokio::sync::watch;
 
 use crate::{control::service_status, dispatcher::Dispatcher};

@@ -82,8 +82,8 @@ mod tests {
     use std::time::Duration;
 
     use skep_orchestrator::reconciler::{Plan, View};
-    use skep_proto::v1::{Annotations, Task};
-    use skep_store::{Kind, testing::leading};
+    use skep_proto::v1::Annotations;
+    use skep_store::{Kind, Task, testing::leading};
 
     use super::*;
 

@@ -9,11 +9,11 @@ use skep_proto::{
     id,
     v1::{
         AttachNetworkRequest, AttachNetworkResponse, DetachNetworkRequest, DetachNetworkResponse,
-        Network, NetworkAttachmentConfig, NetworkAttachmentSpec, Task, TaskSpec, TaskState,
-        TaskStatus, resource_allocator_server, task_spec::Runtime,
+        Network, NetworkAttachmentConfig, NetworkAttachmentSpec, TaskSpec, TaskState, TaskStatus,
+        resource_allocator_server, task_spec::Runtime,
     },
 };
-use skep_store::{By, Store, Tx};
+use skep_store::{By, Store, Task, Tx};
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::{

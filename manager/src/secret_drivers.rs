@@ -11,8 +11,9 @@ use std::{path::PathBuf, sync::Arc};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
-use skep_proto::v1::{EndpointSpec, SecretSpec, Task, task_spec::Runtime};
+use skep_proto::v1::{EndpointSpec, SecretSpec, task_spec::Runtime};
 use skep_security::{PLUGIN_DIRS, Plugin};
+use skep_store::Task;
 use tokio::sync::Semaphore;
 
 /// Docker's name for the interface of a secret driver. The plugin reports it when it is activated.
@@ -101,7 +102,7 @@ fn question(secret: &SecretSpec, task: &Task) -> Value {
         "ServiceName": service.name,
         "ServiceLabels": service.labels,
         "TaskID": task.id,
-        "TaskName": skep_model::task::name(task),
+        "TaskName": task.names().full(),
         "TaskImage": container.map_or("", |container| &container.image),
         "NodeID": task.node_id,
         "ServiceEndpointSpec": endpoint.map(endpoint_spec),

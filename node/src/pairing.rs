@@ -22,8 +22,8 @@ use skep_model::{
     labels::Labels,
     machine::{ENGINE, ENGINE_SOCKET, ENGINE_WAS, MANAGER, WORKER},
 };
-use skep_proto::v1::{Node, NodeRole, Task};
-use skep_store::{By, Object as _, Snapshot};
+use skep_proto::v1::{Node, NodeRole};
+use skep_store::{By, Object as _, Snapshot, Task};
 use tokio::{
     net::UnixStream,
     sync::watch,

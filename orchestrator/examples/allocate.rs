@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use skep_orchestrator::{Reconciler, driver::Driver, reconciler::Write};
 use skep_proto::v1::{
-    IpamConfig, IpamOptions, Network, NetworkAttachmentConfig, Node, Service, Task, TaskState,
+    IpamConfig, IpamOptions, Network, NetworkAttachmentConfig, Node, Service, TaskState,
 };
-use skep_store::{Route, Store, Subscription, testing::sample};
+use skep_store::{Route, Store, Subscription, Task, testing::sample};
 
 use bench::{commit, cpu_seconds, create, leading, now, peak_rss_mb, print};
 

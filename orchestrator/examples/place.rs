@@ -14,9 +14,9 @@ use clap::Parser;
 use skep_orchestrator::{Reconciler, driver::Driver, reconciler::Write};
 use skep_proto::{
     Shared,
-    v1::{Node, Placement, Resources, Task, TaskState},
+    v1::{Node, Placement, Resources, TaskState},
 };
-use skep_store::{Event, Kind, Route, Store, Subscription, testing::sample};
+use skep_store::{Event, Kind, Route, Store, Subscription, Task, testing::sample};
 
 use bench::{commit, cpu_seconds, create, leading, now, peak_rss_mb, print};
 

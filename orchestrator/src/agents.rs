@@ -3,7 +3,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use skep_proto::v1::{Task, TaskState, task_spec::Runtime};
+use skep_proto::v1::{TaskState, task_spec::Runtime};
+use skep_store::Task;
 
 use crate::{
     facts::{state, status_at},

@@ -31,8 +31,8 @@ mod model;
 
 use std::sync::Arc;
 
-use skep_proto::v1::{Network, Node, Service, Task, TaskState};
-use skep_store::{AnyObject, Change, Kind, Snapshot};
+use skep_proto::v1::{Network, Node, Service, TaskState};
+use skep_store::{AnyObject, Change, Kind, Snapshot, Task};
 
 use self::{context::Context, holdings::is_using, ledger::Ledger, obstacle::Wait, queue::Queue};
 use super::facts::{self, state};
@@ -273,8 +273,8 @@ pub(super) fn pass_if_free(task: &mut Task, service: &Service, now: Time) {
     if has_networks || published.iter().any(ports::is_ingress) {
         return;
     }
-    if let Some(endpoint) = endpoint {
-        endpoint.ports = published;
+    if let Some(endpoint) = endpoint.filter(|it| it.ports != published) {
+        endpoint.make_mut().ports = published;
     }
     pass(task, now);
 }

@@ -160,8 +160,7 @@ fn converge(replicas: u64, hurried: bool, history: i64, ops: &[Op]) -> Result<()
     let mut slots: Vec<_> = running.iter().map(|task| task.slot).collect();
     slots.dedup();
     prop_assert_eq!(slots.len(), running.len(), "one task per slot");
-    let held =
-        |task: &std::sync::Arc<skep_proto::v1::Task>| task.desired_state() == TaskState::Ready;
+    let held = |task: &std::sync::Arc<skep_store::Task>| task.desired_state() == TaskState::Ready;
     prop_assert!(!world.tasks().iter().any(held), "no task stays in READY");
     match world.update_state() {
         UpdateState::Paused | UpdateState::RollbackPaused => {}
@@ -170,7 +169,7 @@ fn converge(replicas: u64, hurried: bool, history: i64, ops: &[Op]) -> Result<()
         }
         _ => {
             let service = world.service();
-            let wanted = skep_proto::v1::Task {
+            let wanted = skep_store::Task {
                 spec: Some(service.spec().task().clone().into()),
                 ..Default::default()
             };

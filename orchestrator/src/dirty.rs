@@ -2,7 +2,8 @@
 
 use skep_model::constraint;
 use skep_model::forms::canonical;
-use skep_proto::v1::{EndpointSpec, Node, Service, Task, TaskSpec, TaskState, task_spec::Runtime};
+use skep_proto::v1::{EndpointSpec, Node, Service, TaskSpec, TaskState, task_spec::Runtime};
+use skep_store::Task;
 
 use crate::facts::state;
 
@@ -87,7 +88,7 @@ mod tests {
         let task = Task {
             spec: Some(spec.into()),
             spec_version: Some(Version { index: 1 }),
-            endpoint: Some(Endpoint::default()),
+            endpoint: Some(Endpoint::default().into()),
             ..Task::default()
         };
         (service, task)

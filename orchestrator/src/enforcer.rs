@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use skep_model::constraint;
-use skep_proto::v1::{Node, Service, Task, TaskState, node_spec::Availability};
-use skep_store::{By, Kind, Snapshot};
+use skep_proto::v1::{Node, Service, TaskState, node_spec::Availability};
+use skep_store::{By, Kind, Snapshot, Task};
 
 use super::facts::{affected_nodes, created_at, is_live, is_on_node};
 use crate::{

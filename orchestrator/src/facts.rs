@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use skep_proto::v1::{
-    Cluster, Node, Service, Task, TaskState, TaskStatus, node_spec::Availability, node_status,
+    Cluster, Node, Service, TaskState, TaskStatus, node_spec::Availability, node_status,
     restart_policy::RestartCondition, update_status::UpdateState,
 };
-use skep_store::{Change, Object, Snapshot};
+use skep_store::{Change, Object, Snapshot, Task};
 
 use crate::{
     reconciler::{Plan, Trigger, View},

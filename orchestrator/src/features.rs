@@ -86,7 +86,7 @@ mod tests {
         let task = |world: &World| {
             world
                 .snapshot()
-                .all::<skep_proto::v1::Task>()
+                .all::<skep_store::Task>()
                 .next()
                 .cloned()
                 .unwrap()

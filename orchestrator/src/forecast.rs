@@ -5,8 +5,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use skep_proto::v1::{Node, Service, Task, TaskState, update_status::UpdateState};
-use skep_store::{By, Error, Snapshot, Tx};
+use skep_proto::v1::{Node, Service, TaskState, update_status::UpdateState};
+use skep_store::{By, Error, Snapshot, Task, Tx};
 
 use crate::{
     facts::{is_live, is_on_node, state},

@@ -6,8 +6,8 @@
 use std::{fmt, sync::Arc};
 
 use ref_cast::RefCast;
-use skep_proto::v1::{Node, Service, Task};
-use skep_store::Snapshot;
+use skep_proto::v1::{Node, Service};
+use skep_store::{Snapshot, Task};
 
 macro_rules! id_type {
     ($(#[$doc:meta])* $name:ident of $object:ident) => {

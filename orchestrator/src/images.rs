@@ -18,9 +18,9 @@ use skep_model::{
 };
 use skep_proto::{
     skep::{ClusterImage, StackRevision},
-    v1::{Node, NodeRole, Resource, Service, Task, node_status::State},
+    v1::{Node, NodeRole, Resource, Service, node_status::State},
 };
-use skep_store::{By, Snapshot};
+use skep_store::{By, Snapshot, Task};
 
 use crate::{extensions, reconciler::Plan};
 

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use skep_model::executor::Image;
 use skep_proto::v1::{
-    Network, Node, Service, Task, TaskState, mount, service_spec::Mode, task_spec::Runtime,
+    Network, Node, Service, TaskState, mount, service_spec::Mode, task_spec::Runtime,
 };
-use skep_store::{By, Snapshot};
+use skep_store::{By, Snapshot, Task};
 
 use crate::{
     facts::{self, desire, is_live, state},

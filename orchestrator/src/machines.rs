@@ -7,8 +7,8 @@ use skep_model::{
     machine::{self, Pairs},
     node::label,
 };
-use skep_proto::v1::{Node, Task};
-use skep_store::{By, Snapshot};
+use skep_proto::v1::Node;
+use skep_store::{By, Snapshot, Task};
 
 use crate::{enforcer::meets_constraints, facts::is_live, features::managers_without};
 

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use skep_proto::v1::{Node, Task, TaskState};
-use skep_store::{By, Kind};
+use skep_proto::v1::{Node, TaskState};
+use skep_store::{By, Kind, Task};
 
 use super::facts::{affected_nodes, is_down, is_on_node};
 use crate::{

@@ -6,10 +6,8 @@ use std::{
     sync::Arc,
 };
 
-use skep_proto::v1::{
-    Cluster, Node, Service, Task, TaskSpec, TaskState, update_status::UpdateState,
-};
-use skep_store::{By, Index, Kind, Snapshot};
+use skep_proto::v1::{Cluster, Node, Service, TaskSpec, TaskState, update_status::UpdateState};
+use skep_store::{By, Index, Kind, Snapshot, Task};
 
 use super::facts::{
     self, changed, created_at, has_failed, is_live, is_of_update, is_on_node, is_over, state,

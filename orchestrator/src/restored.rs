@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use skep_model::{labels::RESTORED, service::container, task::short_name, volume::starts_empty};
+use skep_model::{labels::RESTORED, service::container, volume::starts_empty};
 use skep_proto::{
     skep::{Difference, RunningTask, StoredVolume},
-    v1::{Service, Task},
+    v1::Service,
 };
-use skep_store::{By, Snapshot};
+use skep_store::{By, Snapshot, Task};
 
 use crate::{
     facts::{cluster, is_live},
@@ -109,10 +109,10 @@ pub fn differences(snapshot: &Snapshot, found: &Found) -> Vec<Difference> {
         let expected = snapshot
             .find::<Task>(By::node(node_id))
             .filter(|it| is_live(it));
-        for task in expected.filter(|it| !running.contains(&*short_name(it))) {
+        for task in expected.filter(|it| !running.contains(&*it.names().short())) {
             add(
                 node_id,
-                format!("task {}", short_name(task)),
+                format!("task {}", task.names().short()),
                 "does not run here, and will be started again",
             );
         }

@@ -23,8 +23,8 @@ mod model;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use skep_proto::v1::{GenericResource, Node, Task, TaskState, task_spec::Runtime};
-use skep_store::{By, Kind, Snapshot};
+use skep_proto::v1::{GenericResource, Node, TaskState, task_spec::Runtime};
+use skep_store::{By, Kind, Snapshot, Task};
 
 use self::{
     candidates::Kinds,

@@ -17,9 +17,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use skep_model::schedule::Schedule;
 use skep_proto::{
     skep::{ScheduleRecord, job_run::State},
-    v1::{Extension, Node, Resource, Service, Task},
+    v1::{Extension, Node, Resource, Service},
 };
-use skep_store::{By, Kind, Object as _};
+use skep_store::{By, Kind, Object as _, Task};
 
 use self::record::{Stored, open_run};
 pub(crate) use self::record::{is_open, service_of};

@@ -29,8 +29,8 @@ use std::{
 };
 
 use skep_model::{ability::Ability, schedule::is_scheduled};
-use skep_proto::v1::{Node, Resource, Service, Task, TaskState};
-use skep_store::{By, Kind, Object as _, Snapshot};
+use skep_proto::v1::{Node, Resource, Service, TaskState};
+use skep_store::{By, Kind, Object as _, Snapshot, Task};
 
 pub use warnings::warnings;
 

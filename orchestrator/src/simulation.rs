@@ -15,9 +15,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use skep_proto::v1::{Task, TaskState, node_status};
+use skep_proto::v1::{TaskState, node_status};
 use skep_store::{
-    Change, Entry, Error, Event, Proposal, Propose, Route, Snapshot, Store, Subscription, Tx,
+    Change, Entry, Error, Event, Proposal, Propose, Route, Snapshot, Store, Subscription, Task, Tx,
 };
 
 use super::facts::{is_on_node, node_of, state};

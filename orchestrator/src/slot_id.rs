@@ -1,7 +1,7 @@
 //! Identification of the slots of services.
 
-use skep_proto::v1::{Service, Task};
-use skep_store::Snapshot;
+use skep_proto::v1::Service;
+use skep_store::{Snapshot, Task};
 
 use crate::ids::NodeId;
 

@@ -19,12 +19,8 @@ use skep_model::{
     resource::{self, Kind as _},
     volume::{self, Mounted, record_name},
 };
-use skep_proto::{
-    id,
-    skep::VolumeRecord,
-    v1::{Resource, Task},
-};
-use skep_store::{By, Snapshot};
+use skep_proto::{id, skep::VolumeRecord, v1::Resource};
+use skep_store::{By, Snapshot, Task};
 
 pub use self::{
     changes::{
@@ -136,7 +132,7 @@ pub(crate) fn closed_copy(snapshot: &Snapshot, task: &Task) -> Option<Recorded> 
 /// Returns the local volumes of a task.
 pub(crate) fn mounted(snapshot: &Snapshot, task: &Task) -> Vec<Mounted> {
     match volume::has_local(task.spec()) {
-        true => volume::of_task(task, node_of(snapshot, task)),
+        true => volume::of_task(&task.to_wire(), node_of(snapshot, task)),
         false => Vec::new(),
     }
 }

@@ -5,10 +5,10 @@ mod objects;
 use std::{sync::Arc, time::Duration};
 
 use skep_proto::v1::{
-    Cluster, Node, ReplicatedService, Service, Task, TaskState, node_spec::Availability,
-    node_status, service_spec::Mode, update_status::UpdateState,
+    Cluster, Node, ReplicatedService, Service, TaskState, node_spec::Availability, node_status,
+    service_spec::Mode, update_status::UpdateState,
 };
-use skep_store::{By, Object, Store};
+use skep_store::{By, Object, Store, Task};
 
 use super::facts::{is_down, is_live, node_of, state};
 use crate::{

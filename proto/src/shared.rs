@@ -1,6 +1,8 @@
 //! A message that several other messages can share in memory. All tasks of a service have the same spec, so
 //! they need only one copy of it. Sharing changes neither the encoded bytes nor the result of a comparison.
 
+mod pool;
+
 use std::{fmt, ops::Deref, sync::Arc};
 
 use bytes::{Buf, BufMut};
@@ -11,12 +13,30 @@ use prost::{
 
 /// A message with copy-on-write. Clones share one copy until one of them is changed.
 #[derive(Default)]
-pub struct Shared<T>(Arc<T>);
+pub struct Shared<T>(Arc<Inner<T>>);
+
+#[derive(Default)]
+struct Inner<T> {
+    message: T,
+    /// Set while the message is in the pool.
+    entry: Option<pool::Entry>,
+}
+
+impl<T: Clone> Clone for Inner<T> {
+    fn clone(&self) -> Self {
+        Self {
+            message: self.message.clone(),
+            entry: None,
+        }
+    }
+}
 
 impl<T: Clone> Shared<T> {
     /// Returns the message for a change. Copies it if it is shared.
     pub fn make_mut(&mut self) -> &mut T {
-        Arc::make_mut(&mut self.0)
+        let inner = Arc::make_mut(&mut self.0);
+        inner.entry = None;
+        &mut inner.message
     }
 }
 
@@ -46,7 +66,10 @@ impl<T> Clone for Shared<T> {
 
 impl<T> From<T> for Shared<T> {
     fn from(message: T) -> Self {
-        Self(Arc::new(message))
+        Self(Arc::new(Inner {
+            message,
+            entry: None,
+        }))
     }
 }
 
@@ -54,25 +77,28 @@ impl<T> Deref for Shared<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        &self.0
+        &self.0.message
     }
 }
 
 impl<T: PartialEq> PartialEq for Shared<T> {
     fn eq(&self, other: &Self) -> bool {
-        self.is_shared_with(other) || *self.0 == *other.0
+        self.is_shared_with(other) || **self == **other
     }
 }
 
 impl<T: fmt::Debug> fmt::Debug for Shared<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        self.0.message.fmt(f)
     }
 }
 
 impl<T: Message + Clone + Default> Message for Shared<T> {
     fn encode_raw(&self, buf: &mut impl BufMut) {
-        self.0.encode_raw(buf);
+        match &self.0.entry {
+            Some(entry) => buf.put_slice(&entry.encoded),
+            None => self.0.message.encode_raw(buf),
+        }
     }
 
     fn merge_field(
@@ -86,7 +112,10 @@ impl<T: Message + Clone + Default> Message for Shared<T> {
     }
 
     fn encoded_len(&self) -> usize {
-        self.0.encoded_len()
+        match &self.0.entry {
+            Some(entry) => entry.encoded.len(),
+            None => self.0.message.encoded_len(),
+        }
     }
 
     fn clear(&mut self) {

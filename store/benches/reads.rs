@@ -4,9 +4,9 @@
 use divan::{Bencher, black_box, counter::ItemsCount};
 use skep_proto::{
     Timestamp,
-    v1::{Node, StoreSnapshot, Task, TaskState},
+    v1::{Node, StoreSnapshot, TaskState},
 };
-use skep_store::{By, Object as _, Snapshot, Store, testing::sample};
+use skep_store::{By, Object as _, Snapshot, Store, Task, testing::sample};
 
 const OBJECTS: u64 = 10_000;
 
@@ -27,7 +27,7 @@ fn snapshot() -> Snapshot {
         1,
         StoreSnapshot {
             nodes: (0..OBJECTS).map(sample::node).collect(),
-            tasks: (0..OBJECTS).map(sample::task).collect(),
+            tasks: (0..OBJECTS).map(sample::task).map(Into::into).collect(),
             ..Default::default()
         },
     );

@@ -18,7 +18,7 @@ fn main() {
 
 fn wire() -> StoreSnapshot {
     StoreSnapshot {
-        tasks: (0..TASKS).map(sample::task).collect(),
+        tasks: (0..TASKS).map(sample::task).map(Into::into).collect(),
         ..Default::default()
     }
 }

@@ -11,10 +11,10 @@ use std::{
 use divan::{Bencher, counter::ItemsCount};
 use skep_proto::{
     Timestamp, id,
-    v1::{Annotations, Config, ConfigSpec, Node, Task, TaskState},
+    v1::{Annotations, Config, ConfigSpec, Node, TaskState},
 };
 use skep_store::{
-    Error, Route, Store, Tx,
+    Error, Route, Store, Task, Tx,
     testing::{ManualLog, sample},
 };
 

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use skep_proto::v1::{
-    Annotations, Cluster, Config, Extension, Network, Node, Resource, Secret, Service, Task, Volume,
+    Annotations, Cluster, Config, Extension, Network, Node, Resource, Secret, Service, Volume,
 };
 
-use crate::{Kind, Object, table::Tables};
+use crate::{Kind, Object, Task, table::Tables};
+
+type Reader = fn(&[u8]) -> Result<AnyObject, prost::DecodeError>;
 
 macro_rules! any_object {
     ($($kind:ident),*) => {
@@ -16,6 +18,14 @@ macro_rules! any_object {
         pub enum AnyObject { $($kind(Arc<$kind>),)* }
 
         impl AnyObject {
+            /// Returns the function that decodes this field of a `StoreAction`, if the field is an object.
+            pub(crate) fn reader(tag: u32) -> Option<Reader> {
+                match tag {
+                    $($kind::ACTION_TAG => Some(|encoded| <$kind as Object>::read(encoded).map(Self::from)),)*
+                    _ => None,
+                }
+            }
+
             /// The kind of the object.
             pub fn kind(&self) -> Kind {
                 match self { $(Self::$kind(_) => Kind::$kind,)* }

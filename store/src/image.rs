@@ -8,14 +8,11 @@ use std::{
     thread,
 };
 
-use prost::{
-    DecodeError,
-    encoding::{self, DecodeContext},
-};
+use prost::{DecodeError, encoding};
 use skep_proto::{unknown_field, v1::StoreSnapshot};
 
 use crate::{
-    Change, Error, Object, Snapshot,
+    Change, Error, Object, Snapshot, fields,
     table::{Part, Table, Tables},
 };
 
@@ -55,30 +52,20 @@ macro_rules! image {
             /// # Errors
             /// [`Error::CorruptSnapshot`], or [`Error::Newer`] if it has fields that this version
             /// of the program does not know.
-            pub fn decode(mut data: &[u8]) -> Result<Self, Error> {
+            pub fn decode(data: &[u8]) -> Result<Self, Error> {
                 #[derive(Default)]
                 struct Fields<'a> { $($table: Vec<&'a [u8]>,)* }
                 let mut fields = Fields::default();
-                let (whole, mut known) = (data, true);
-                while !data.is_empty() {
-                    let (tag, wire_type) = encoding::decode_key(&mut data)?;
-                    let mut field = data;
-                    encoding::skip_field(wire_type, tag, &mut data, DecodeContext::default())?;
-                    match tag {
-                        $($tag => {
-                            encoding::check_wire_type(
-                                encoding::WireType::LengthDelimited,
-                                wire_type,
-                            )?;
-                            let len = encoding::decode_varint(&mut field)?;
-                            // `skip_field` has checked that the data has this length.
-                            fields.$table.push(&field[..len as usize]);
-                        })*
+                let mut known = true;
+                fields::each(data, |field| {
+                    match field.tag {
+                        $($tag => fields.$table.push(field.message()?),)*
                         _ => known = false,
                     }
-                }
+                    Ok(())
+                })?;
                 let tables = Tables { $($table: decode_table(&fields.$table, &mut known)?,)* };
-                if !known && let Some(what) = unknown_field("StoreSnapshot", whole) {
+                if !known && let Some(what) = unknown_field("StoreSnapshot", data) {
                     return Err(Error::Newer { place: "the snapshot".to_owned(), what });
                 }
                 Ok(Self(Arc::new(tables)))
@@ -96,7 +83,7 @@ macro_rules! image {
             pub fn to_wire(&self) -> StoreSnapshot {
                 StoreSnapshot {
                     $($table: self.tables().$table.objects().values()
-                        .map(|object| (**object).clone()).collect(),)*
+                        .map(|object| object.to_wire()).collect(),)*
                 }
             }
 
@@ -147,9 +134,11 @@ image!(
     volumes = 10
 );
 
-fn table_of<T: Object>(objects: Vec<T>) -> Table<T> {
+fn table_of<T: Object>(objects: Vec<T::Wire>) -> Table<T> {
     let mut part = Part::with_capacity(objects.len());
     for object in objects {
+        let mut object: T = object.into();
+        object.share();
         part.push(Arc::new(object));
     }
     Table::of(vec![part])
@@ -184,12 +173,7 @@ fn decode_part<T: Object>(objects: &[&[u8]]) -> Result<(Part<T>, bool), DecodeEr
     let mut part = Part::with_capacity(objects.len());
     let mut known = true;
     for object in objects {
-        // The object is decoded directly into its `Arc`, because moving a task copies two
-        // kilobytes.
-        let mut decoded = Arc::<T>::default();
-        if let Some(decoded) = Arc::get_mut(&mut decoded) {
-            decoded.merge(*object)?;
-        }
+        let decoded = Arc::new(T::read(object)?);
         // An object without unknown fields encodes to the same length again.
         known &= decoded.encoded_len() == object.len();
         part.push(decoded);

@@ -31,6 +31,7 @@ mod batch;
 mod by;
 mod change;
 mod error;
+mod fields;
 mod image;
 mod metrics;
 mod object;
@@ -38,6 +39,7 @@ mod snapshot;
 mod spare;
 mod store;
 mod table;
+mod task;
 #[doc(hidden)]
 pub mod testing;
 mod text;
@@ -53,7 +55,7 @@ pub use image::Image;
 pub use object::{Kind, Object};
 pub use snapshot::Snapshot;
 pub use store::{Entry, Proposal, Propose, Store};
-
+pub use task::{Attachment, Task};
 pub use tx::Tx;
 pub use watch::{Commit, Event, Route, Subscription};
 pub use wire::Action;

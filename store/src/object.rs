@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use prost::Message;
+use prost::{DecodeError, Message};
 use skep_proto::v1::{
     Annotations, Cluster, Config, Extension, Meta, Network, NetworkAttachmentConfig, Node,
-    Resource, Secret, Service, ServiceSpec, Task, TaskSpec, Volume, task_spec::Runtime,
+    Resource, Secret, Service, ServiceSpec, TaskSpec, Volume, task_spec::Runtime,
 };
 
 use crate::{
-    AnyObject, Index,
+    AnyObject, Index, Task,
     by::Value::{self, Exact, NoCase, Slot},
     table::{Table, Tables},
 };
@@ -50,6 +50,8 @@ impl Kind {
 
 /// A message that the store keeps in a table.
 pub trait Object: Message + Clone + Default + PartialEq + Send + Sync + 'static {
+    /// The type of this object in calls. It has the same bytes.
+    type Wire: Message + Into<Self>;
     /// The kind of this type.
     const KIND: Kind;
     /// The field number of this kind in `StoreAction.target`.
@@ -71,6 +73,8 @@ pub trait Object: Message + Clone + Default + PartialEq + Send + Sync + 'static 
     #[doc(hidden)]
     fn index<'a>(&'a self, add: &mut dyn FnMut(Index, Value<'a>));
 
+    /// Copies the object for a call.
+    fn to_wire(&self) -> Self::Wire;
     /// Converts the object into an [`AnyObject`].
     fn wrap(self: Arc<Self>) -> AnyObject;
     /// Returns the object inside an [`AnyObject`] if it is of this type.
@@ -80,17 +84,13 @@ pub trait Object: Message + Clone + Default + PartialEq + Send + Sync + 'static 
     #[doc(hidden)]
     fn table_mut(tables: &mut Tables) -> &mut Table<Self>;
 
-    /// The ID and version of the object from which parts of this one were copied. Objects of the
-    /// same origin usually have equal parts and can share them in memory. `None` for kinds that
-    /// share nothing.
+    /// Shares equal parts with other objects in memory. The store calls it before it keeps an object.
     #[doc(hidden)]
-    fn origin(&self) -> Option<(&str, u64)> {
-        None
-    }
-    /// Shares a part with `other` in memory if it is equal in both objects. Returns whether a part was shared.
+    fn share(&mut self) {}
+    /// Decodes an object and shares its parts.
     #[doc(hidden)]
-    fn share(&mut self, _other: &Self) -> bool {
-        false
+    fn read(encoded: &[u8]) -> Result<Self, DecodeError> {
+        Self::decode(encoded)
     }
 
     /// `meta.version.index`, 0 when absent.
@@ -104,6 +104,7 @@ macro_rules! object {
      name |$n:ident| $name:expr, annotations |$a:ident| $annotations:expr,
      index |$i:ident, $add:ident| $index:block $(, $($more:tt)*)?) => {
         impl Object for $kind {
+            type Wire = skep_proto::v1::$kind;
             const KIND: Kind = Kind::$kind;
             const ACTION_TAG: u32 = $tag;
             const UNIQUE_NAMES: bool = $unique;
@@ -128,6 +129,9 @@ macro_rules! object {
             fn index<'a>(&'a self, $add: &mut dyn FnMut(Index, Value<'a>)) {
                 let $i = self;
                 $index
+            }
+            fn to_wire(&self) -> Self::Wire {
+                self.clone().into()
             }
             fn wrap(self: Arc<Self>) -> AnyObject {
                 AnyObject::$kind(self)
@@ -190,15 +194,11 @@ index |task, add| {
         add(Index::VolumeAttachment, Exact(&attachment.id));
     }
 },
-fn origin(&self) -> Option<(&str, u64)> {
-    let version = self.spec_version.as_ref();
-    Some((&self.service_id, version.map_or(0, |version| version.index)))
+fn share(&mut self) {
+    Task::share(self);
 }
-fn share(&mut self, other: &Self) -> bool {
-    match (&mut self.spec, &other.spec) {
-        (Some(own), Some(other)) => own.share(other),
-        _ => false,
-    }
+fn read(encoded: &[u8]) -> Result<Self, DecodeError> {
+    Task::read(encoded)
 });
 
 object!(Network, networks, tag 5, unique true,

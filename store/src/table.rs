@@ -4,20 +4,14 @@
 //! index that is used often on large tables has keys ([`Index::keeps`]), because every manager must
 //! maintain them. Other queries search all objects.
 
-use std::{
-    borrow::Cow,
-    collections::{HashMap, hash_map::Entry},
-    panic::resume_unwind,
-    sync::Arc,
-    thread,
-};
+use std::{borrow::Cow, panic::resume_unwind, sync::Arc, thread};
 
 use imbl::{OrdMap, OrdSet};
 use skep_proto::v1::{
-    Cluster, Config, Extension, Network, Node, Resource, Secret, Service, Task, Volume,
+    Cluster, Config, Extension, Network, Node, Resource, Secret, Service, Volume,
 };
 
-use crate::{By, Error, Index, Object, by::Value, text::Text};
+use crate::{By, Error, Index, Object, Task, by::Value, text::Text};
 
 /// All tables. A clone shares all data and costs a few pointer copies.
 #[derive(Clone, Debug, Default)]
@@ -57,10 +51,6 @@ impl<T> Default for Table<T> {
         }
     }
 }
-
-/// How many neighbours on each side [`Table::share`] compares. This is more than a slot usually
-/// has: one running task and five old ones.
-const NEIGHBOURS: usize = 8;
 
 type Found<'a, T> = Box<dyn Iterator<Item = &'a Arc<T>> + Send + 'a>;
 
@@ -153,33 +143,6 @@ impl<T: Object> Table<T> {
         }
     }
 
-    /// Makes `object` share equal parts with a stored object, to save memory. The tasks of a
-    /// service then share one spec.
-    ///
-    /// It compares `object` with the version that it replaces, and then with its neighbours in the
-    /// index of slots. There are few neighbours, so a search without result is cheap. During an
-    /// update the new spec spreads from slot to slot, so a neighbour usually has it already.
-    pub(crate) fn share(&self, object: &mut T) {
-        if object.origin().is_none() {
-            return;
-        }
-        if self.get(object.id()).is_some_and(|old| object.share(old)) {
-            return;
-        }
-        let slot = values(object)
-            .into_iter()
-            .find(|(index, _)| *index == Index::Slot);
-        let Some(slot) = slot else { return };
-        let key = key(slot, &Text::from(object.id()));
-        let before = self.keys.range(..key.clone()).rev().take(NEIGHBOURS);
-        let after = self.keys.range(key..).take(NEIGHBOURS);
-        before
-            .chain(after)
-            .filter(|neighbour| neighbour.index == Index::Slot)
-            .filter_map(|neighbour| self.objects.get(&neighbour.id))
-            .any(|neighbour| object.share(neighbour));
-    }
-
     /// Inserts `object` and returns the object with the same ID that it replaces, if any.
     pub(crate) fn put(&mut self, object: Arc<T>) -> Option<Arc<T>> {
         let id = Text::from(object.id());
@@ -244,8 +207,6 @@ impl<T: Object> Table<T> {
 pub(crate) struct Part<T> {
     objects: Vec<(Text, Arc<T>)>,
     keys: Vec<Key>,
-    /// For each origin, one earlier object. The next object of that origin tries to share equal parts with it.
-    origins: HashMap<(Text, u64), Arc<T>>,
 }
 
 impl<T: Object> Part<T> {
@@ -254,34 +215,14 @@ impl<T: Object> Part<T> {
             objects: Vec::with_capacity(objects),
             // A running task has two keys.
             keys: Vec::with_capacity(2 * objects),
-            origins: HashMap::new(),
         }
     }
 
-    pub(crate) fn push(&mut self, mut object: Arc<T>) {
-        self.share(&mut object);
+    pub(crate) fn push(&mut self, object: Arc<T>) {
         let id = Text::from(object.id());
         let keys = values(&*object).into_iter().map(|value| key(value, &id));
         self.keys.extend(keys);
         self.objects.push((id, object));
-    }
-
-    /// Makes the object share equal parts with an earlier object of the same origin.
-    fn share(&mut self, object: &mut Arc<T>) {
-        let Some((id, version)) = object.origin() else {
-            return;
-        };
-        match self.origins.entry((Text::from(id), version)) {
-            Entry::Vacant(entry) => {
-                entry.insert(object.clone());
-            }
-            Entry::Occupied(mut entry) => {
-                let shares = Arc::get_mut(object).is_some_and(|own| own.share(entry.get()));
-                if !shares {
-                    entry.insert(object.clone());
-                }
-            }
-        }
     }
 }
 

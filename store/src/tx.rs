@@ -92,7 +92,7 @@ impl Tx {
         });
         meta.created_at = Some(self.now);
         meta.updated_at = Some(self.now);
-        T::table(&self.tables).share(&mut object);
+        object.share();
         let object = Arc::new(object);
         let any = object.clone().wrap();
         self.check_extension(&any)?;
@@ -125,7 +125,7 @@ impl Tx {
         });
         meta.created_at = old.meta().created_at.or(Some(self.now));
         meta.updated_at = Some(self.now);
-        T::table(&self.tables).share(&mut object);
+        object.share();
         let object = Arc::new(object);
         T::table_mut(&mut self.tables).put(object.clone());
         self.changes.push(Change::Update {

@@ -310,7 +310,8 @@ impl Subscription {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::v1::{Task, Volume, VolumePublishStatus};
+    use crate::Task;
+    use skep_proto::v1::{Volume, VolumePublishStatus};
 
     use super::*;
 

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::{
-    Message as _,
+    DecodeError, Message as _,
     encoding::{self, WireType},
 };
 use skep_proto::{
     unknown_field,
-    v1::{InternalRaftRequest, StoreAction, StoreActionKind, store_action::Target},
+    v1::{InternalRaftRequest, StoreAction, StoreActionKind},
 };
 
-use crate::{AnyObject, Change, Entry, Error, Object, change::with_object, table::Tables};
+use crate::{AnyObject, Change, Entry, Error, Object, change::with_object, fields, table::Tables};
 
 /// Field numbers of `InternalRaftRequest` and `StoreAction`.
 const REQUEST_ID: u32 = 1;
@@ -108,27 +108,46 @@ fn actions(index: u64, data: &[u8]) -> Result<Vec<Action>, Error> {
         place: format!("entry {index} of the log"),
         what,
     };
-    let request = InternalRaftRequest::decode(data).map_err(|err| corrupt(err.to_string()))?;
-    // An entry without unknown fields encodes to the same length again.
-    if request.encoded_len() != data.len()
-        && let Some(field) = unknown_field("InternalRaftRequest", data)
-    {
+    let (mut actions, mut known) = (Vec::new(), true);
+    let mut request = InternalRaftRequest::default();
+    let read = fields::each(data, |field| match field.tag {
+        REQUEST_ACTION => action(field.message()?, &mut known).map(|it| actions.push(it)),
+        tag => {
+            known &= tag == REQUEST_ID;
+            field.merge_into(&mut request)
+        }
+    });
+    read.map_err(|err| corrupt(err.to_string()))?;
+    if !known && let Some(field) = unknown_field("InternalRaftRequest", data) {
         return Err(newer(field));
     }
-    let mut actions = Vec::with_capacity(request.action.len());
-    for action in request.action {
-        let (kind, number) = (action.action(), action.action);
-        let object = target(action).ok_or_else(|| corrupt("action without a target".to_owned()))?;
-        actions.push(match kind {
-            StoreActionKind::StoreActionCreate => Action::Create(object),
-            StoreActionKind::StoreActionUpdate => Action::Update(object),
-            StoreActionKind::StoreActionRemove => Action::Remove(object),
-            StoreActionKind::Unknown => {
-                return Err(newer(format!("an action of kind {number}")));
-            }
-        });
-    }
-    Ok(actions)
+    let actions = actions.into_iter().map(|(kind, object)| {
+        let object = object.ok_or_else(|| corrupt("action without a target".to_owned()))?;
+        match StoreActionKind::try_from(kind) {
+            Ok(StoreActionKind::StoreActionCreate) => Ok(Action::Create(object)),
+            Ok(StoreActionKind::StoreActionUpdate) => Ok(Action::Update(object)),
+            Ok(StoreActionKind::StoreActionRemove) => Ok(Action::Remove(object)),
+            _ => Err(newer(format!("an action of kind {kind}"))),
+        }
+    });
+    actions.collect()
+}
+
+/// Decodes the kind and the target of a `StoreAction`. Sets `known` to false if it may have unknown fields.
+fn action(data: &[u8], known: &mut bool) -> Result<(i32, Option<AnyObject>), DecodeError> {
+    let (mut action, mut target) = (StoreAction::default(), None);
+    fields::each(data, |field| {
+        let Some(read) = AnyObject::reader(field.tag) else {
+            *known &= field.tag == ACTION_KIND;
+            return field.merge_into(&mut action);
+        };
+        let encoded = field.message()?;
+        let object = target.insert(read(encoded)?);
+        // An object without unknown fields encodes to the same length again.
+        *known &= with_object!(object, it => it.encoded_len()) == encoded.len();
+        Ok(())
+    })?;
+    Ok((action.action, target))
 }
 
 impl Entry {
@@ -142,10 +161,7 @@ impl Entry {
     }
 }
 
-fn put<T: Object>(tables: &mut Tables, mut object: Arc<T>) -> Change {
-    if let Some(own) = Arc::get_mut(&mut object) {
-        T::table(tables).share(own);
-    }
+fn put<T: Object>(tables: &mut Tables, object: Arc<T>) -> Change {
     match T::table_mut(tables).put(object.clone()) {
         Some(old) => Change::Update {
             old: old.wrap(),
@@ -159,19 +175,4 @@ fn take<T: Object>(tables: &mut Tables, object: &Arc<T>) -> Option<Change> {
     T::table_mut(tables)
         .remove(object.id())
         .map(|old| Change::Remove(old.wrap()))
-}
-
-fn target(action: StoreAction) -> Option<AnyObject> {
-    Some(match action.target? {
-        Target::Node(object) => object.into(),
-        Target::Service(object) => object.into(),
-        Target::Task(object) => object.into(),
-        Target::Network(object) => object.into(),
-        Target::Cluster(object) => object.into(),
-        Target::Secret(object) => object.into(),
-        Target::Resource(object) => object.into(),
-        Target::Extension(object) => object.into(),
-        Target::Config(object) => object.into(),
-        Target::Volume(object) => object.into(),
-    })
 }

@@ -11,8 +11,8 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use skep_proto::{Timestamp, v1::Task};
-use skep_store::{By, Error, Object as _, Store, Tx, testing::ManualLog};
+use skep_proto::Timestamp;
+use skep_store::{By, Error, Object as _, Store, Task, Tx, testing::ManualLog};
 
 fn leader() -> (Store, ManualLog) {
     let (store, log) = (Store::new(Timestamp::default), ManualLog::default());

@@ -1,4 +1,4 @@
-//! The tasks of a service share one spec in memory, whichever way they came into the store.
+//! Tasks share their equal parts in memory, whichever way they came into the store, and have the bytes of the wire type.
 #![allow(clippy::unwrap_used)] // A test that cannot go on should stop.
 
 use std::{
@@ -10,9 +10,11 @@ use std::{
 use prost::Message as _;
 use skep_proto::{
     Shared, Timestamp,
-    v1::{StoreSnapshot, Task, TaskSpec, Version},
+    v1::{self, StoreSnapshot, TaskSpec, Version},
 };
-use skep_store::{By, Error, Image, Snapshot, Store, Tx, testing::ManualLog, testing::sample};
+use skep_store::{
+    By, Error, Image, Snapshot, Store, Task, Tx, testing::ManualLog, testing::sample,
+};
 
 /// The number of tasks in the first two services of the sample.
 const TASKS: u64 = 200;
@@ -125,11 +127,7 @@ fn a_new_spec_is_shared_while_it_spreads() {
         for number in 0..tasks {
             pair.write(|tx| tx.create(updated(number * step % tasks)).map(drop));
         }
-        // A task needs a copy of its own if no neighbour has the new spec yet. In mixed order that
-        // is at most one task in ten.
-        for copies in pair.copies(&sample::service_of(0)) {
-            assert!(copies <= 1 + tasks as usize / 10, "{copies} copies");
-        }
+        assert_eq!(pair.copies(&sample::service_of(0)), [2, 2]);
     }
 }
 
@@ -137,7 +135,10 @@ fn a_new_spec_is_shared_while_it_spreads() {
 fn what_is_read_from_a_snapshot_is_shared() {
     let tasks = (0..TASKS).map(sample::task);
     let wire = StoreSnapshot {
-        tasks: tasks.chain((0..TASKS).map(updated)).collect(),
+        tasks: tasks
+            .chain((0..TASKS).map(updated))
+            .map(Into::into)
+            .collect(),
         ..Default::default()
     };
     let images = [
@@ -150,8 +151,8 @@ fn what_is_read_from_a_snapshot_is_shared() {
         let snapshot = store.snapshot();
         assert_eq!(
             copies(&snapshot, By::All),
-            4,
-            "two services, two specs each"
+            2,
+            "both services have the same two specs"
         );
         let mut stored = snapshot.to_wire().tasks;
         let mut expected = wire.tasks.clone();
@@ -159,5 +160,61 @@ fn what_is_read_from_a_snapshot_is_shared() {
             tasks.sort_by(|a, b| a.id.cmp(&b.id));
         }
         assert_eq!(stored, expected);
+    }
+}
+
+#[test]
+fn labels_and_networks_are_shared_too() {
+    let pair = Pair::new();
+    pair.write(|tx| (0..2).try_for_each(|n| tx.create(sample::connected_task(n)).map(drop)));
+    for store in [&pair.leader, &pair.follower] {
+        let snapshot = store.snapshot();
+        let [a, b] = [0, 1].map(|n| snapshot.get::<Task>(&sample::id(n)).unwrap());
+        assert!(std::ptr::eq(
+            a.service_annotations(),
+            b.service_annotations()
+        ));
+        assert_eq!(a.networks.len(), 2);
+        for (a, b) in a.networks.iter().zip(&b.networks) {
+            let (network, other) = (a.network.as_ref().unwrap(), b.network.as_ref().unwrap());
+            assert!(network.is_shared_with(other));
+            assert_ne!(a.addresses, b.addresses);
+        }
+    }
+}
+
+#[test]
+fn a_stored_task_has_the_bytes_of_the_wire_type() {
+    let mut full = sample::connected_task(0).to_wire();
+    full.annotations_mut().name = "own".to_owned();
+    full.endpoint
+        .get_or_insert_default()
+        .ports
+        .push(v1::PortConfig::default());
+    full.log_driver.get_or_insert_default().name = "none".to_owned();
+    full.assigned_generic_resources
+        .push(v1::GenericResource::default());
+    full.job_iteration = Some(Version { index: 3 });
+    full.volumes.push(v1::VolumeAttachment::default());
+    full.networks[0]
+        .driver_attachment_opts
+        .insert("key".to_owned(), "value".to_owned());
+    let bare = v1::Task {
+        networks: vec![v1::NetworkAttachment::default()],
+        ..Default::default()
+    };
+    for task in [full, bare] {
+        assert_eq!(
+            Task::from(task.clone()).encode_to_vec(),
+            task.encode_to_vec()
+        );
+        let wire = StoreSnapshot {
+            tasks: vec![task],
+            ..Default::default()
+        };
+        let store = Store::new(Timestamp::default);
+        store.restore(1, Image::decode(&wire.encode_to_vec()).unwrap());
+        assert_eq!(store.snapshot().to_bytes(), wire.encode_to_vec());
+        assert_eq!(store.snapshot().to_wire(), wire);
     }
 }

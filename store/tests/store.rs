@@ -14,11 +14,11 @@ use skep_proto::{
     Timestamp,
     v1::{
         Annotations, Extension, IndexEntry, InternalRaftRequest, Node, Resource, Service,
-        ServiceSpec, StoreSnapshot, Task, TaskState,
+        ServiceSpec, StoreSnapshot, TaskState,
     },
 };
 use skep_store::{
-    Action, By, Change, Entry, Error, Event, Image, Index, MAX_PROPOSAL_BYTES, Route, Store,
+    Action, By, Change, Entry, Error, Event, Image, Index, MAX_PROPOSAL_BYTES, Route, Store, Task,
     testing::ManualLog,
 };
 
@@ -206,7 +206,7 @@ fn what_has_no_keys_of_its_own_is_found_all_the_same() {
     second.slot = 1;
     second.set_desired_state(TaskState::Remove);
     let image = StoreSnapshot {
-        tasks: vec![second, first],
+        tasks: vec![second.into(), first.into()],
         ..Default::default()
     };
     let store = Store::new(Timestamp::default);
@@ -237,7 +237,7 @@ fn of_two_objects_with_one_id_in_a_snapshot_the_last_one_counts() {
     let store = Store::new(Timestamp::default);
     let tasks = vec![task("a", "n1"), task("b", "n1"), task("a", "n2")];
     let twice = StoreSnapshot {
-        tasks,
+        tasks: tasks.into_iter().map(Into::into).collect(),
         ..Default::default()
     };
     store.restore(1, Image::decode(&twice.encode_to_vec()).unwrap());
@@ -249,7 +249,10 @@ fn of_two_objects_with_one_id_in_a_snapshot_the_last_one_counts() {
 
 #[test]
 fn a_snapshot_that_is_cut_or_damaged_is_an_error_or_another_snapshot_but_no_panic() {
-    let tasks = (0..3).map(skep_store::testing::sample::task).collect();
+    let tasks = (0..3)
+        .map(skep_store::testing::sample::task)
+        .map(Into::into)
+        .collect();
     let wire = StoreSnapshot {
         tasks,
         ..Default::default()
@@ -447,7 +450,7 @@ fn r18_a_restored_snapshot_tells_watchers_only_of_what_differs() {
             .iter_mut()
             .filter(|t| t.id == "changed")
             .for_each(|t| t.slot = 9);
-        wire.tasks.push(task("new", "n"));
+        wire.tasks.push(task("new", "n").into());
         store.restore(50, wire);
         let Some(Event::Commits(commits)) = subscription.try_next() else {
             panic!("no commit")

@@ -68,7 +68,8 @@ fn of_task(wait: TaskWait) -> skep::TaskWait {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::v1::{Task, TaskState, UpdateStatus, update_status::UpdateState};
+    use skep_proto::v1::{TaskState, UpdateStatus, update_status::UpdateState};
+    use skep_store::Task;
     use tonic::Code;
 
     use super::*;
@@ -95,7 +96,7 @@ mod tests {
         let mut task = Task {
             id: "t1".to_owned(),
             service_id: "s1".to_owned(),
-            service_annotations: named("web"),
+            service_annotations: named("web").map(Into::into),
             slot: 2,
             node_id: "n1".to_owned(),
             desired_state: TaskState::Shutdown.into(),

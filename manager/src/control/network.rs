@@ -8,7 +8,7 @@ use skep_proto::{
     id,
     v1::{port_config::PublishMode, *},
 };
-use skep_store::{By, Index, Tx};
+use skep_store::{By, Index, Task, Tx};
 
 use super::{ApiError, Control, filter, require};
 use crate::networks::is_predefined;

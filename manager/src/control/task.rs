@@ -1,12 +1,11 @@
 //! Calls for tasks. Clients cannot create or change tasks. Only reconcilers do.
 
-use skep_model::task::name;
 use skep_orchestrator::dirty::is_dirty;
 use skep_proto::v1::{
     GetTaskRequest, GetTaskResponse, ListTasksRequest, ListTasksResponse, Node, RemoveTaskRequest,
-    RemoveTaskResponse, Service, Task, list_tasks_request::Filters,
+    RemoveTaskResponse, Service, list_tasks_request::Filters,
 };
-use skep_store::{By, Snapshot};
+use skep_store::{By, Snapshot, Task};
 
 use super::{ApiError, Control, filter, require, service::runtime};
 
@@ -16,7 +15,7 @@ pub(super) async fn get(
 ) -> Result<GetTaskResponse, ApiError> {
     let task = control.get::<Task>(&request.task_id)?;
     Ok(GetTaskResponse {
-        task: Some(Task::clone(&task)),
+        task: Some(task.to_wire()),
     })
 }
 
@@ -29,7 +28,7 @@ pub(super) async fn list(
     let tasks = filter::select::<Task>(&snapshot, candidates(&filters))
         .into_iter()
         .filter(|task| passes(&snapshot, &filters, task))
-        .map(|task| Task::clone(task))
+        .map(|task| task.to_wire())
         .collect();
     Ok(ListTasksResponse { tasks })
 }
@@ -70,7 +69,7 @@ fn candidates(filters: &Filters) -> Vec<By<'_>> {
 
 fn passes(snapshot: &Snapshot, filters: &Filters, task: &Task) -> bool {
     let labels = &task.service_annotations().labels;
-    filter::Common::from(filters).pass_as(&task.id, &name(task), labels)
+    filter::Common::from(filters).pass_as(&task.id, &task.names().full(), labels)
         && filter::any(&filters.service_ids, |id| *id == task.service_id)
         && filter::any(&filters.node_ids, |id| *id == task.node_id)
         && filter::any(&filters.desired_states, |&state| {

@@ -13,10 +13,10 @@ use std::{
 use skep_model::docker_socket;
 use skep_orchestrator::machines::swarmd_of;
 use skep_proto::v1::{
-    AssignmentChange, AssignmentsMessage, Node, Task, TaskState, Volume, assignment::Item,
+    AssignmentChange, AssignmentsMessage, Node, TaskState, Volume, assignment::Item,
     assignment_change::AssignmentAction, assignments_message::Type, node_status::State,
 };
-use skep_store::{By, Object, Snapshot};
+use skep_store::{By, Object, Snapshot, Task};
 
 use self::volumes::Volumes;
 use super::dependencies::{self, Dependencies, change};
@@ -140,7 +140,7 @@ impl Assignments {
                 id: task_id.to_owned(),
                 ..Default::default()
             };
-            return Some(change(Item::Task(id), AssignmentAction::Remove));
+            return Some(change(Item::Task(id.into()), AssignmentAction::Remove));
         };
         let state = task.status().state();
         let must_send = match self.sent.get(task_id) {
@@ -161,7 +161,7 @@ impl Assignments {
         self.sent.insert(task_id.to_owned(), task.clone());
         must_send.then(|| {
             change(
-                Item::Task(for_node(snapshot, task)),
+                Item::Task(for_node(snapshot, task).into()),
                 AssignmentAction::Update,
             )
         })

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::v1::{
-    Assignment, AssignmentChange, Config, ResourceType, Secret, Task, VolumeAssignment,
-    assignment::Item, assignment_change::AssignmentAction, task_spec::Runtime,
+    Assignment, AssignmentChange, Config, ResourceType, Secret, VolumeAssignment, assignment::Item,
+    assignment_change::AssignmentAction, task_spec::Runtime,
 };
-use skep_store::Snapshot;
+use skep_store::{Snapshot, Task};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Dependency {

@@ -9,8 +9,8 @@ use std::collections::{HashMap, hash_map};
 
 use prost::Message as _;
 use skep_orchestrator::time::Time;
-use skep_proto::v1::{Task, TaskState, TaskStatus, update_task_status_request::TaskStatusUpdate};
-use skep_store::{Error, Snapshot, Store, Tx};
+use skep_proto::v1::{TaskState, TaskStatus, update_task_status_request::TaskStatusUpdate};
+use skep_store::{Error, Snapshot, Store, Task, Tx};
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 

@@ -7,10 +7,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
 use skep_proto::v1::{
-    Assignment, AssignmentChange, Secret, Task, TaskState, assignment::Item,
+    self, Assignment, AssignmentChange, Secret, TaskState, assignment::Item,
     assignment_change::AssignmentAction,
 };
-use skep_store::Snapshot;
+use skep_store::{Snapshot, Task};
 use tokio::{
     task::JoinSet,
     time::{Instant, timeout_at},
@@ -186,7 +186,7 @@ fn user(secret: &Secret) -> &str {
 }
 
 /// Whether the agent will read the secrets of the task.
-fn is_starting(task: &Task) -> bool {
+fn is_starting(task: &v1::Task) -> bool {
     task.status().state() < TaskState::Running && task.desired_state() <= TaskState::Complete
 }
 
@@ -221,7 +221,7 @@ mod tests {
             name: "vault".to_owned(),
             ..Default::default()
         });
-        let task = change(Item::Task(task), AssignmentAction::Update);
+        let task = change(Item::Task(task.into()), AssignmentAction::Update);
         let secret = change(Item::Secret(secret), AssignmentAction::Update);
         let mut values = SecretValues::new(drivers);
         let began = Instant::now();

@@ -4,8 +4,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::stream::{self, BoxStream, StreamExt as _};
-use skep_proto::v1::{Task, TaskState, TasksMessage};
-use skep_store::{By, Route, Snapshot, Subscription};
+use skep_proto::v1::{TaskState, TasksMessage};
+use skep_store::{By, Route, Snapshot, Subscription, Task};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::Status;
 
@@ -55,7 +55,7 @@ impl Tasks {
             let news = self.sent.as_ref().is_none_or(|sent| !is_same(sent, &tasks));
             self.sent = Some(tasks);
             if news && let Some(sent) = &self.sent {
-                let tasks = sent.values().map(|task| Task::clone(task)).collect();
+                let tasks = sent.values().map(|task| task.to_wire()).collect();
                 return Some(Ok(TasksMessage { tasks }));
             }
             tokio::select! {

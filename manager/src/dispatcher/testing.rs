@@ -6,12 +6,12 @@ use futures_util::{StreamExt as _, stream::BoxStream};
 use skep_proto::v1::{
     AssignmentsMessage, AssignmentsRequest, Cluster, ClusterSpec, DispatcherConfig, EncryptionKey,
     HeartbeatRequest, Node, NodeDescription, NodeStatus, Peer, RaftMember, RootCa, SessionMessage,
-    SessionRequest, Task, TaskState, TaskStatus, UpdateTaskStatusRequest,
+    SessionRequest, TaskState, TaskStatus, UpdateTaskStatusRequest,
     dispatcher_server::Dispatcher as _, node_status::State,
     update_task_status_request::TaskStatusUpdate,
 };
 use skep_security::{Caller, Identity, Role};
-use skep_store::{Error, Object, Route, Store, Tx, testing::leading};
+use skep_store::{Error, Object, Route, Store, Task, Tx, testing::leading};
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Status};

@@ -3,7 +3,8 @@
 use std::{collections::HashMap, sync::Arc};
 
 use futures_util::{Stream, StreamExt as _};
-use skep_proto::v1::{LogContext, LogMessage, PublishLogsMessage, SubscriptionMessage, Task};
+use skep_proto::v1::{LogContext, LogMessage, PublishLogsMessage, SubscriptionMessage};
+use skep_store::Task;
 use tonic::Status;
 
 use super::{

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use skep_proto::v1::{LogSelector, Task, TaskState};
-use skep_store::{By, Change, Commit, Route, Snapshot};
+use skep_proto::v1::{LogSelector, TaskState};
+use skep_store::{By, Change, Commit, Route, Snapshot, Task};
 
 /// The locations of the selected logs.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -8,8 +8,9 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use skep_proto::v1::{
     LogMessage, LogSelector, LogSubscriptionOptions, PublishLogsMessage, SubscribeLogsRequest,
-    Task, TaskState,
+    TaskState,
 };
+use skep_store::Task;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 

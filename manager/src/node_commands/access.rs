@@ -3,13 +3,12 @@
 use std::{collections::HashMap, time::Duration};
 
 use futures_util::StreamExt as _;
-use skep_model::task::short_name;
 use skep_proto::{
     id,
     skep::{AccessCall, AccessFrame, node_call::Call, task_access_server::TaskAccess},
-    v1::{Task, TaskState},
+    v1::TaskState,
 };
-use skep_store::Kind;
+use skep_store::{Kind, Task};
 use tokio::{
     sync::oneshot,
     time::{sleep, timeout},
@@ -59,7 +58,7 @@ fn check_state(task: &Task) -> Result<(), Status> {
         TaskState::Starting | TaskState::Running => Ok(()),
         state => Err(Status::failed_precondition(format!(
             "task {} does not run; its state is {}",
-            short_name(task),
+            task.names().short(),
             state.as_str_name().to_lowercase()
         ))),
     }

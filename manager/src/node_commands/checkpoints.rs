@@ -10,9 +10,9 @@ use skep_proto::{
         ListCheckpointsResponse, RemoveCheckpointRequest, RestoreCheckpointRequest,
         node_command::Command,
     },
-    v1::{Node, Task},
+    v1::Node,
 };
-use skep_store::{Kind, Snapshot};
+use skep_store::{Kind, Snapshot, Task};
 use tonic::Status;
 
 use super::{

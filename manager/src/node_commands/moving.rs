@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
-use skep_model::{executor, task::name as task_name};
+use skep_model::executor;
 use skep_orchestrator::{
     ids::{NodeId, TaskId},
     live_move,
@@ -13,9 +13,9 @@ use skep_proto::{
         CheckpointProgress, CheckpointResult, MoveTaskRequest, ReceiveTaskCommand, SendTaskCommand,
         node_command::Command,
     },
-    v1::{Task, TaskState},
+    v1::TaskState,
 };
-use skep_store::{Error, Event, Kind, Route, Snapshot};
+use skep_store::{Error, Event, Kind, Route, Snapshot, Task};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 
@@ -60,7 +60,7 @@ pub(super) fn start(term: Arc<Term>, request: MoveTaskRequest) -> Result<Answers
     let (task, from) = running_task(&snapshot, &request.task_id)?;
     let reservation = term.reserve(task)?;
     let refused = |refusal: &dyn Display| {
-        let name = task_name(task);
+        let name = task.names().full();
         Status::failed_precondition(format!("task {name} cannot move: {refusal}"))
     };
     if !has_moves(from) {
@@ -205,7 +205,7 @@ impl Move {
             let snapshot = self.term.store.snapshot();
             let plan = live_move::hand_over(&snapshot, old, &node, new, time::now());
             let plan = plan.map_err(|refusal| {
-                let name = task_name(&self.task);
+                let name = self.task.names().full();
                 Status::aborted(format!("task {name} cannot move any more: {refusal}"))
             })?;
             let written = self.term.store.update(|tx| {

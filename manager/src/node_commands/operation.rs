@@ -2,11 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skep_model::task::name as task_name;
-use skep_proto::{
-    skep::{Checkpoint, CheckpointProgress, NodeCommandResult, node_command::Command},
-    v1::Task,
-};
+use skep_proto::skep::{Checkpoint, CheckpointProgress, NodeCommandResult, node_command::Command};
+use skep_store::Task;
 use tokio::{
     sync::watch,
     time::{Instant, timeout_at},
@@ -61,7 +58,7 @@ impl Term {
         if !self.state.lock().commands.tasks.insert(id.clone()) {
             return Err(Status::failed_precondition(format!(
                 "task {} has a checkpoint, a restore or a move in progress already",
-                task_name(task)
+                task.names().full()
             )));
         }
         Ok(self.guard(move |state| _ = state.commands.tasks.remove(&id)))

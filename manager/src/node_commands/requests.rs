@@ -2,13 +2,13 @@
 
 use std::fmt;
 
-use skep_model::{executor, task::name as task_name};
+use skep_model::executor;
 use skep_proto::{
     id,
     skep::{Checkpoint, CheckpointOptions, CheckpointProgress, NodeCommandResult},
-    v1::{Node, Task, TaskState, node_status},
+    v1::{Node, TaskState, node_status},
 };
-use skep_store::{Kind, Snapshot};
+use skep_store::{Kind, Snapshot, Task};
 use tonic::Status;
 
 use crate::control::ApiError;
@@ -74,7 +74,7 @@ pub(super) fn running_task<'a>(
     if state != TaskState::Running || task.desired_state() > TaskState::Complete {
         return Err(Status::failed_precondition(format!(
             "task {} is not running: its state is {}, and its desired state is {}",
-            task_name(task),
+            task.names().full(),
             state.as_str_name(),
             task.desired_state().as_str_name()
         )));

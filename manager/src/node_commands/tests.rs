@@ -14,8 +14,9 @@ use skep_proto::{
         CreateCheckpointRequest, RemoveCheckpointRequest, ReportCommandRequest,
         node_command::Command,
     },
-    v1::{Task, TaskState, node_status},
+    v1::{TaskState, node_status},
 };
+use skep_store::Task;
 use tonic::Code;
 
 use self::world::*;

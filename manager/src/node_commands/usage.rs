@@ -3,12 +3,12 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
-use skep_model::task::short_name;
 use skep_orchestrator::machines::engine_of;
 use skep_proto::{
     skep::{NodeUsage, ReadUsageRequest, ReadUsageResponse, node_call::Call, usage_server::Usage},
-    v1::{Node, Task, TaskState, node_status::State},
+    v1::{Node, TaskState, node_status::State},
 };
+use skep_store::Task;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status, async_trait};
 
@@ -35,7 +35,7 @@ async fn ask(
     usage.tasks.retain_mut(|it| {
         let task = snapshot.get::<Task>(&it.task_id);
         task.is_some_and(|task| {
-            (it.name, it.service_id) = (short_name(task), task.service_id.clone());
+            (it.name, it.service_id) = (task.names().short(), task.service_id.clone());
             task.node_id == node_id
                 && (wanted.service_ids.is_empty() || wanted.service_ids.contains(&task.service_id))
         })

@@ -13,9 +13,9 @@ use skep_orchestrator::networks::{
 };
 use skep_proto::{
     skep::{OverlayEndpoint, OverlayNetwork, OverlayNode, OverlayService},
-    v1::{Network, Node, Service, Task},
+    v1::{Network, Node, Service},
 };
-use skep_store::{AnyObject, By, Change, Snapshot};
+use skep_store::{AnyObject, By, Change, Snapshot, Task};
 
 use super::entries::{self, Managers};
 

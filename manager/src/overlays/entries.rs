@@ -7,7 +7,7 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use skep_model::{executor, labels, overlay, task::name as task_name};
+use skep_model::{executor, labels, overlay};
 use skep_orchestrator::networks::{
     is_ingress, load_balancers,
     native::{self, Side},
@@ -17,12 +17,11 @@ use skep_orchestrator::networks::{
 use skep_proto::{
     skep::{OverlayEndpoint, OverlayNetwork, OverlayNode, OverlayService},
     v1::{
-        Cluster, Network, NetworkAttachment, Node, Service, Task, TaskState,
-        endpoint_spec::ResolutionMode, node_status::State, task_spec::Runtime,
-        task_status::RuntimeStatus,
+        Cluster, Network, Node, Service, TaskState, endpoint_spec::ResolutionMode,
+        node_status::State, task_spec::Runtime, task_status::RuntimeStatus,
     },
 };
-use skep_store::Snapshot;
+use skep_store::{Snapshot, Task};
 
 const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 
@@ -152,15 +151,16 @@ pub(super) fn balancers(snapshot: &Snapshot, id: &str) -> Vec<OverlayEndpoint> {
     let Some(node) = snapshot.get::<Node>(id) else {
         return Vec::new();
     };
-    let attachments = load_balancers(node).filter(|it| is_reachable(snapshot, node, it));
-    attachments.filter_map(|it| endpoint(id, id, it)).collect()
+    let attachments = load_balancers(node);
+    let endpoints =
+        attachments.map(|it| endpoint(snapshot, id, node, it.network.as_ref()?, &it.addresses));
+    endpoints.flatten().collect()
 }
 
-/// Whether native nodes can exchange packets with this address on this node.
-fn is_reachable(snapshot: &Snapshot, node: &Node, attachment: &NetworkAttachment) -> bool {
-    let is_shared = |network| Policy::of(snapshot).shares(network);
+/// Whether native nodes can exchange packets with this network on this node.
+fn is_reachable(snapshot: &Snapshot, node: &Node, network: &Network) -> bool {
     native::is_native(node)
-        || Side::of(node) == Side::Engines && attachment.network.as_ref().is_some_and(is_shared)
+        || Side::of(node) == Side::Engines && Policy::of(snapshot).shares(network)
 }
 
 /// Returns the endpoints of a task.
@@ -171,19 +171,16 @@ pub(super) fn task(snapshot: &Snapshot, task: &Arc<Task>) -> Vec<OverlayEndpoint
     let Some(node) = node.filter(|_| is_on_node) else {
         return Vec::new();
     };
-    let attachments = task
-        .networks
-        .iter()
-        .filter(|it| is_reachable(snapshot, node, it));
-    let endpoints = attachments.filter_map(|attachment| {
-        let mut entry = endpoint(&task.id, &node.id, attachment)?;
+    let endpoints = task.networks.iter().filter_map(|attachment| {
+        let network = attachment.network.as_deref()?;
+        let mut entry = endpoint(snapshot, &task.id, node, network, &attachment.addresses)?;
         entry.service_id.clone_from(&task.service_id);
         // The desired state of a job's task is COMPLETE.
         entry.serving = status.state() == TaskState::Running
             && task.desired_state() <= TaskState::Complete
             && status.message != overlay::STOPPING;
-        match is_ingress(attachment.network.as_ref()?) {
-            true => entry.ports = native::mesh_ports(task.endpoint.as_ref()),
+        match is_ingress(network) {
+            true => entry.ports = native::mesh_ports(task.endpoint.as_deref()),
             false => entry.names = names(task, node),
         }
         Some(entry)
@@ -191,12 +188,19 @@ pub(super) fn task(snapshot: &Snapshot, task: &Arc<Task>) -> Vec<OverlayEndpoint
     endpoints.collect()
 }
 
-fn endpoint(id: &str, node_id: &str, attachment: &NetworkAttachment) -> Option<OverlayEndpoint> {
+fn endpoint(
+    snapshot: &Snapshot,
+    id: &str,
+    node: &Node,
+    network: &Network,
+    addresses: &[String],
+) -> Option<OverlayEndpoint> {
+    is_reachable(snapshot, node, network).then_some(())?;
     Some(OverlayEndpoint {
         id: id.to_owned(),
-        network_id: attachment.network.as_ref()?.id.clone(),
-        node_id: node_id.to_owned(),
-        address: attachment.addresses.iter().find_map(|it| ipv4(it))?,
+        network_id: network.id.clone(),
+        node_id: node.id.clone(),
+        address: addresses.iter().find_map(|it| ipv4(it))?,
         ..Default::default()
     })
 }
@@ -222,7 +226,7 @@ fn names(task: &Arc<Task>, node: &Node) -> Vec<String> {
                 name if name.contains("{{") => expanded_hostname(task, node).unwrap_or_default(),
                 name => name.to_owned(),
             };
-            vec![task_name(task), hostname]
+            vec![task.names().full(), hostname]
         }
         // The node reports the name of an attached container in place of its ID.
         _ => vec![container_id.to_owned()],
@@ -241,7 +245,7 @@ fn expanded_hostname(task: &Arc<Task>, node: &Node) -> Option<String> {
         os: platform.os,
         architecture: platform.architecture,
     };
-    match &skep_model::template::expand_task(task, &node)
+    match &skep_model::template::expand_task(&Arc::new(task.to_wire()), &node)
         .ok()?
         .spec()
         .runtime

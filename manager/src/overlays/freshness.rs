@@ -100,7 +100,13 @@ impl Freshness {
         let tasks = control.list_tasks(ListTasksRequest::default()).await?;
         let versions = (nodes.get_ref().nodes.iter().map(Object::version))
             .chain(services.get_ref().services.iter().map(Object::version))
-            .chain(tasks.get_ref().tasks.iter().map(Object::version));
+            .chain(
+                tasks
+                    .get_ref()
+                    .tasks
+                    .iter()
+                    .map(|it| it.meta().version().index),
+            );
         Ok(versions.max().unwrap_or(0))
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of the tables, with a store and without a network.
 
+use skep_store::Task;
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
@@ -157,11 +158,11 @@ fn task(id: &str, node: &str, state: TaskState, networks: &[&str]) -> Task {
         service_id: "web".to_owned(),
         slot: 1,
         node_id: node.to_owned(),
-        networks: attachments(networks),
+        networks: attachments(networks).into_iter().map(Into::into).collect(),
         desired_state: TaskState::Running.into(),
         ..Default::default()
     };
-    task.service_annotations.get_or_insert_default().name = "web".to_owned();
+    task.service_annotations_mut().name = "web".to_owned();
     task.status_mut().set_state(state);
     task.status_mut().applied_at = Some(Default::default());
     task

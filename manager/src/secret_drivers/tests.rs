@@ -82,13 +82,16 @@ fn a_driver_is_told_who_asks_and_nothing_that_is_empty() {
         published_port: 8080,
         ..Default::default()
     };
-    task.endpoint = Some(Endpoint {
-        spec: Some(EndpointSpec {
-            mode: ResolutionMode::Dnsrr.into(),
-            ports: vec![port],
-        }),
-        ..Default::default()
-    });
+    task.endpoint = Some(
+        Endpoint {
+            spec: Some(EndpointSpec {
+                mode: ResolutionMode::Dnsrr.into(),
+                ports: vec![port],
+            }),
+            ..Default::default()
+        }
+        .into(),
+    );
     let whole = json!({
         "SecretName": "token",
         "ServiceHostname": "www",

@@ -1,7 +1,7 @@
 //! The conditions of a watch.
 
-use skep_proto::v1::{Node, Resource, SelectByCustom, SelectBySlot, Task, select_by::By};
-use skep_store::{AnyObject, Kind};
+use skep_proto::v1::{Node, Resource, SelectByCustom, SelectBySlot, select_by::By};
+use skep_store::{AnyObject, Kind, Task};
 
 /// A condition that an object must fulfil.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use skep_proto::v1::{
     Object, Version, WatchActionKind, WatchMessage, WatchRequest, object::Object as Wire,
     watch_message::Event, watch_request::WatchEntry,
 };
-use skep_store::{Action, AnyObject, Change, Entry, Kind, Route};
+use skep_store::{Action, AnyObject, Change, Entry, Kind, Object as _, Route};
 
 use super::condition::Condition;
 
@@ -218,7 +218,7 @@ fn messages(index: u64, events: impl Iterator<Item = Event>) -> Vec<WatchMessage
 fn wire(object: &AnyObject) -> Object {
     macro_rules! copy {
         ($($kind:ident),*) => {
-            match object { $(AnyObject::$kind(object) => Wire::$kind((**object).clone()),)* }
+            match object { $(AnyObject::$kind(object) => Wire::$kind(object.to_wire()),)* }
         };
     }
     let object = copy!(

@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use skep_model::overlay::OVERLAY;
 use skep_proto::v1::{
-    Network, NetworkAttachment, Node, PortConfig, Service, Task, TaskState,
-    port_config::PublishMode,
+    Network, NetworkAttachment, Node, PortConfig, Service, TaskState, port_config::PublishMode,
 };
+use skep_store::Task;
 
 use crate::{
     facts::{is_on_node, is_over},
@@ -27,7 +27,8 @@ pub(crate) fn is_using(task: &Task) -> bool {
 /// Returns the addresses that a task uses, with their networks.
 pub(crate) fn of_task(task: &Task) -> impl Iterator<Item = (&Network, IpAddr)> {
     let attachments = is_using(task).then_some(&task.networks);
-    attachments.into_iter().flatten().flat_map(addresses)
+    let attachments = attachments.into_iter().flatten();
+    attachments.flat_map(|it| addresses(it.network.as_deref(), &it.addresses))
 }
 
 /// Returns the load balancers on a node. Old managers stored the ingress load balancer in a separate field.
@@ -41,7 +42,7 @@ pub fn load_balancers(node: &Node) -> impl Iterator<Item = &NetworkAttachment> {
 
 /// Returns the addresses of the load balancers on a node, with their networks.
 pub(crate) fn of_node(node: &Node) -> impl Iterator<Item = (&Network, IpAddr)> {
-    load_balancers(node).flat_map(addresses)
+    load_balancers(node).flat_map(|it| addresses(it.network.as_ref(), &it.addresses))
 }
 
 /// Returns the ID of the network of an attachment.
@@ -78,9 +79,12 @@ pub(crate) fn number(port: &PortConfig) -> Port {
     (port.protocol, port.published_port)
 }
 
-fn addresses(attachment: &NetworkAttachment) -> impl Iterator<Item = (&Network, IpAddr)> {
-    attachment.network.iter().flat_map(|network| {
-        let addresses = attachment.addresses.iter();
+fn addresses<'a>(
+    network: Option<&'a Network>,
+    addresses: &'a [String],
+) -> impl Iterator<Item = (&'a Network, IpAddr)> {
+    network.into_iter().flat_map(|network| {
+        let addresses = addresses.iter();
         addresses.filter_map(move |address| Some((network, parse(address)?)))
     })
 }

@@ -8,8 +8,8 @@ use std::{
 };
 
 use ipnet::IpNet;
-use skep_proto::v1::{Network, Node, Service, Task, port_config::Protocol};
-use skep_store::Snapshot;
+use skep_proto::v1::{Network, Node, Service, port_config::Protocol};
+use skep_store::{Snapshot, Task};
 
 use super::{
     holdings::{self, Port},
@@ -138,7 +138,7 @@ impl Ledger {
     /// Records when the addresses of a task were given out. A new leader then continues after the newest one.
     pub fn note(&mut self, task: &Task) {
         for attachment in &task.networks {
-            if let Some(entry) = self.networks.get_mut(holdings::id(attachment)) {
+            if let Some(entry) = self.networks.get_mut(attachment.network_id()) {
                 let addresses = attachment.addresses.iter();
                 for address in addresses.filter_map(|address| holdings::parse(address)) {
                     entry.pool.note(address, created_at(task));

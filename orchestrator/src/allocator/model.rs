@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::{prelude::*, test_runner::TestCaseError};
 use skep_proto::v1::{
     Cluster, EndpointSpec, Network, NetworkAttachmentSpec, Node, PortConfig, ReplicatedService,
-    Service, Task, TaskSpec, TaskState, Version, endpoint_spec::ResolutionMode, node_status,
+    Service, TaskSpec, TaskState, Version, endpoint_spec::ResolutionMode, node_status,
     service_spec::Mode, task_spec::Runtime,
 };
-use skep_store::{AnyObject, By, Object as _, Snapshot};
+use skep_store::{AnyObject, By, Object as _, Snapshot, Task};
 
 use super::{
     Allocator,
@@ -317,7 +317,7 @@ fn check_rest(world: &World) -> Result<(), TestCaseError> {
             continue;
         };
         for attachment in &task.networks {
-            let id = holdings::id(attachment);
+            let id = attachment.network_id();
             let mut balancers = node.attachments.iter();
             let has_one = balancers.any(|balancer| holdings::id(balancer) == id);
             // A node that joins after the subnet is full gets no address.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use skep_proto::v1::{NetworkAttachment, Node, Task};
-use skep_store::By;
+use skep_proto::v1::{NetworkAttachment, Node};
+use skep_store::{By, Task};
 
 use super::{
     context::Context,
@@ -30,7 +30,11 @@ pub(super) fn allocate(
         .filter(|task| is_using(task))
         .flat_map(|task| &task.networks)
     {
-        if let Some(network) = attachment.network.as_ref().filter(|it| !is_node_local(it)) {
+        if let Some(network) = attachment
+            .network
+            .as_deref()
+            .filter(|it| !is_node_local(it))
+        {
             needed.insert(&*network.id, network);
         }
     }

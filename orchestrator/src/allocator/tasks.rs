@@ -1,10 +1,12 @@
 //! Allocation of tasks: an address in each network.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 
-use skep_proto::v1::{
-    Endpoint, Network, NetworkAttachment, NetworkAttachmentConfig, PortConfig, Service, Task,
+use skep_proto::{
+    Shared,
+    v1::{Endpoint, Network, NetworkAttachmentConfig, PortConfig, Service},
 };
+use skep_store::{Attachment, Task};
 
 use super::{
     context::Context,
@@ -41,7 +43,7 @@ pub(super) fn allocate(
             return Err(obstacle.map_or(Wait::Soon, Wait::Blocked));
         }
         if let Some(endpoint) = &stored.endpoint {
-            allocated.endpoint = Some(endpoint_of(task, stored, endpoint));
+            allocated.endpoint = Some(Shared::pooled(&*endpoint_of(task, stored, endpoint)));
         }
         service = Some(&**stored);
     }
@@ -63,11 +65,11 @@ pub(super) fn allocate(
 
 /// Returns the endpoint of a task. A task with an older spec keeps the host ports of that spec, like the tasks beside
 /// it. The routing mesh sends it only those ports of the service that it listens on.
-fn endpoint_of(task: &Task, service: &Service, current: &Endpoint) -> Endpoint {
+fn endpoint_of<'a>(task: &Task, service: &Service, current: &'a Endpoint) -> Cow<'a, Endpoint> {
     let own = task.endpoint.as_ref();
     let Some(own) = own.filter(|own| own.spec != current.spec && !has_version(service, task))
     else {
-        return current.clone();
+        return Cow::Borrowed(current);
     };
     let requested = own.spec.iter().flat_map(|spec| &spec.ports);
     let (mesh, host): (Vec<_>, Vec<_>) = requested.partition(|port| ports::is_ingress(port));
@@ -76,11 +78,11 @@ fn endpoint_of(task: &Task, service: &Service, current: &Endpoint) -> Endpoint {
     let published = current.ports.iter();
     let published =
         published.filter(|port| ports::is_ingress(port) && targets.contains(&target(port)));
-    Endpoint {
+    Cow::Owned(Endpoint {
         spec: own.spec.clone(),
         ports: published.chain(host).cloned().collect(),
         virtual_ips: current.virtual_ips.clone(),
-    }
+    })
 }
 
 fn attach(
@@ -89,7 +91,7 @@ fn attach(
     config: &NetworkAttachmentConfig,
     ledger: &mut Ledger,
     context: &Context<'_>,
-) -> Result<NetworkAttachment, Obstacle> {
+) -> Result<Attachment, Obstacle> {
     let addresses = if is_node_local(network) {
         Vec::new()
     } else if config.addresses.iter().all(String::is_empty) {
@@ -103,8 +105,8 @@ fn attach(
         });
         taken.collect::<Result<_, Obstacle>>()?
     };
-    Ok(NetworkAttachment {
-        network: Some(Network::clone(network)),
+    Ok(Attachment {
+        network: Some(Shared::pooled(&**network)),
         addresses,
         aliases: config.aliases.clone(),
         driver_attachment_opts: config.driver_attachment_opts.clone(),

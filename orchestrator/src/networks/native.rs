@@ -6,10 +6,10 @@ use skep_model::{
     overlay::{self, OVERLAY},
 };
 use skep_proto::v1::{
-    Endpoint, Network, Node, PortConfig, Service, Task,
+    Endpoint, Network, Node, PortConfig, Service,
     port_config::{Protocol, PublishMode},
 };
-use skep_store::{By, Object, Snapshot};
+use skep_store::{By, Object, Snapshot, Task};
 
 use super::{ipam, is_ingress, is_node_local, requested, vni};
 use crate::facts::is_drained;
@@ -114,7 +114,7 @@ pub(crate) fn is_in_mesh(port: &PortConfig) -> bool {
 
 /// Returns the overlay networks of an allocated task.
 pub(crate) fn of_task(task: &Task) -> impl Iterator<Item = &Network> {
-    let networks = task.networks.iter().flat_map(|it| &it.network);
+    let networks = task.networks.iter().filter_map(|it| it.network.as_deref());
     networks.filter(|network| !is_node_local(network))
 }
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use skep_model::{executor::Image, features::NETWORKS, labels, node::label, overlay};
 use skep_proto::v1::{
-    ClusterSpec, EndpointSpec, Network, Node, NodeRole, Task, TaskSpec, port_config::Protocol,
+    ClusterSpec, EndpointSpec, Network, Node, NodeRole, TaskSpec, port_config::Protocol,
 };
-use skep_store::Snapshot;
+use skep_store::{Snapshot, Task};
 
 use super::native::{self, Side, is_in_mesh, names};
 use crate::{

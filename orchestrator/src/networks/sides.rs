@@ -9,8 +9,8 @@ use std::{
     collections::{HashMap, HashSet},
 };
 
-use skep_proto::v1::{Network, Node, Service, Task};
-use skep_store::Snapshot;
+use skep_proto::v1::{Network, Node, Service};
+use skep_store::{Snapshot, Task};
 
 use super::{
     is_ingress,

@@ -1,8 +1,8 @@
 //! The number of addresses that are in use.
 
 use ipnet::IpNet;
-use skep_proto::v1::{Network, Node, Service, Task};
-use skep_store::Snapshot;
+use skep_proto::v1::{Network, Node, Service};
+use skep_store::{Snapshot, Task};
 
 use crate::allocator::{holdings, pool::Pool};
 

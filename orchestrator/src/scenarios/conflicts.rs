@@ -1,11 +1,11 @@
 //! Others write between a plan and its commit.
 
 use skep_proto::v1::{
-    EndpointSpec, GlobalJob, GlobalService, PortConfig, Service, Task, TaskState, UpdateConfig,
+    EndpointSpec, GlobalJob, GlobalService, PortConfig, Service, TaskState, UpdateConfig,
     node_spec::Availability, node_status::State, port_config::PublishMode, service_spec::Mode,
     update_config::FailureAction, update_status::UpdateState,
 };
-use skep_store::Error;
+use skep_store::{Error, Task};
 
 use super::{SECOND, images, world};
 use crate::{
@@ -111,7 +111,7 @@ fn a_task_that_restarts_with_the_old_spec_keeps_the_old_ports() {
     world.settle();
     let successor = world.tasks().pop().unwrap();
     assert_eq!(successor.spec_version, old.spec_version);
-    let ports = |task: &skep_proto::v1::Task| task.endpoint.clone().map(|it| (it.spec, it.ports));
+    let ports = |task: &skep_store::Task| task.to_wire().endpoint.map(|it| (it.spec, it.ports));
     assert_eq!(ports(&successor), ports(&old));
 }
 

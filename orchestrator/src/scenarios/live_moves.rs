@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use skep_proto::v1::{
     EngineDescription, GenericResource, Mount, NamedGenericResource, NetworkAttachment, Node,
-    Platform, ReplicatedJob, ResourceRequirements, Resources, Service, Task, TaskState,
+    Platform, ReplicatedJob, ResourceRequirements, Resources, Service, TaskState,
     generic_resource::Resource, mount, node_spec::Availability, service_spec::Mode,
     task_spec::Runtime,
 };
-use skep_store::Error;
+use skep_store::{Error, Task};
 
 use super::{SECOND, by_node, images, world};
 use crate::{
@@ -198,10 +198,13 @@ fn tasks_that_depend_on_their_node_stay() {
         ),
         (
             with(|task| {
-                task.networks = vec![NetworkAttachment {
-                    network: Some(network("net", "")),
-                    ..NetworkAttachment::default()
-                }];
+                task.networks = vec![
+                    NetworkAttachment {
+                        network: Some(network("net", "")),
+                        ..NetworkAttachment::default()
+                    }
+                    .into(),
+                ];
             }),
             "in the network",
         ),

@@ -193,7 +193,7 @@ fn a_replicated_job_runs_a_few_at_a_time_until_all_have_completed() {
     world.create(replicated_job(2, 5));
     let mut most = 0;
     world.settle_with(|world| {
-        let running = |task: &&std::sync::Arc<skep_proto::v1::Task>| {
+        let running = |task: &&std::sync::Arc<skep_store::Task>| {
             (TaskState::Assigned..=TaskState::Running).contains(&state(task))
         };
         most = most.max(world.tasks().iter().filter(running).count());

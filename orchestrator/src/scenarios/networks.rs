@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use skep_proto::v1::{
     Cluster, EndpointSpec, EngineDescription, GlobalService, Network, NetworkAttachmentSpec, Node,
-    PluginDescription, PortConfig, Service, Task, TaskState, endpoint_spec::ResolutionMode,
+    PluginDescription, PortConfig, Service, TaskState, endpoint_spec::ResolutionMode,
     port_config::PublishMode, service_spec::Mode, task_spec::Runtime,
 };
-use skep_store::{AnyObject, By};
+use skep_store::{AnyObject, By, Task};
 
 use super::{SECOND, by_node};
 use crate::{
@@ -135,7 +135,7 @@ fn a_service_and_its_tasks_have_addresses_in_all_of_their_networks() {
             format!("blue 10.0.1.{last}/24"),
         ];
         assert_eq!(addresses(task), expected);
-        assert_eq!(task.endpoint, endpoint);
+        assert_eq!(task.to_wire().endpoint, endpoint);
     }
     // Both nodes have a load balancer in the ingress network from the start, and in the other one with the first task.
     for node in world.snapshot().all::<Node>() {

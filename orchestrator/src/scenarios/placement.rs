@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use skep_proto::v1::{
-    Cluster, Node, Placement, PlacementPreference, Service, SpreadOver, Task, TaskState,
+    Cluster, Node, Placement, PlacementPreference, Service, SpreadOver, TaskState,
     placement_preference::Preference,
 };
-use skep_store::By;
+use skep_store::{By, Task};
 
 use super::by_node;
 use crate::{

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use skep_model::{executor, labels, overlay};
 use skep_proto::v1::{
     Cluster, EndpointSpec, GlobalService, Network, Node, PluginDescription, PortConfig, Service,
-    Task, TaskState, node_spec::Availability, node_status::State, port_config::Protocol,
+    TaskState, node_spec::Availability, node_status::State, port_config::Protocol,
     service_spec::Mode,
 };
-use skep_store::By;
+use skep_store::{By, Task};
 
 use crate::{
     facts::{is_live, is_on_node, state},

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::v1::{EndpointSpec, Network, Node, PortConfig, Service, Task};
+use skep_proto::v1::{EndpointSpec, Network, Node, PortConfig, Service};
+use skep_store::Task;
 
 use super::SECOND;
 use crate::{
@@ -83,9 +84,9 @@ fn allocate_otherwise(world: &mut World) {
             .unwrap()
             .clone();
         world.change(&task.id, |task: &mut Task| {
-            task.endpoint.clone_from(&service.endpoint);
+            task.endpoint = service.endpoint.clone().map(Into::into);
             for attachment in &mut task.networks {
-                move_network(attachment.network.as_mut().unwrap());
+                move_network(attachment.network.as_mut().unwrap().make_mut());
                 attachment.addresses.iter_mut().for_each(moved);
             }
         });

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use skep_proto::v1::{
-    RestartPolicy, Task, TaskState, UpdateConfig,
+    RestartPolicy, TaskState, UpdateConfig,
     restart_policy::RestartCondition,
     update_config::{FailureAction, UpdateOrder},
     update_status::UpdateState,
 };
+use skep_store::Task;
 
 use super::{SECOND, images, world};
 use crate::{

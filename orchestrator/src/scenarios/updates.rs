@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use skep_proto::v1::{
-    Cluster, Node, Placement, RestartPolicy, Service, Task, TaskState, UpdateConfig, UpdateStatus,
+    Cluster, Node, Placement, RestartPolicy, Service, TaskState, UpdateConfig, UpdateStatus,
     node_spec::Availability,
     node_status,
     restart_policy::RestartCondition,
     update_config::{FailureAction, UpdateOrder},
     update_status::UpdateState,
 };
+use skep_store::Task;
 
 use super::{SECOND, by_node, images, world};
 use crate::{

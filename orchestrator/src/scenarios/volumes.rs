@@ -3,9 +3,10 @@
 use skep_model::{features, labels, volume::generation};
 use skep_proto::v1::{
     Cluster, EngineDescription, Extension, Mount, Node, NodeRole, Placement, Resource,
-    RestartPolicy, Service, Task, TaskState, UpdateConfig, mount, node_spec::Availability,
+    RestartPolicy, Service, TaskState, UpdateConfig, mount, node_spec::Availability,
     node_status::State, service_spec::Mode, task_spec::Runtime, update_config::UpdateOrder,
 };
+use skep_store::Task;
 
 use super::{SECOND, by_node};
 use crate::{
@@ -409,7 +410,7 @@ fn volumes_of_one_task_move_together_whatever_its_restart_policy_is() {
         world.settle();
         assert_eq!(nodes(&world), [if is_finished { "n2" } else { "n0" }]);
     }
-    assert_eq!(generation(&world.running()[0], "log"), 1);
+    assert_eq!(generation(&world.running()[0].to_wire(), "log"), 1);
     // The outdated copy keeps other replicas away.
     world.scale(3);
     world.rest();

@@ -6,8 +6,8 @@
 use std::{cmp::Reverse, collections::BTreeSet};
 
 use skep_model::overlay::OVERLAY;
-use skep_proto::v1::{Platform, Task, node_spec::Availability, node_status};
-use skep_store::{By, Snapshot};
+use skep_proto::v1::{Platform, node_spec::Availability, node_status};
+use skep_store::{By, Snapshot, Task};
 
 use super::{
     filters::{Filter, Needs},

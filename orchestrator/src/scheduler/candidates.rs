@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use skep_proto::v1::Task;
+use skep_store::Task;
 
 use super::{
     filters::{Filter, Needs, Refusals},

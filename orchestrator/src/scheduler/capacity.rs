@@ -1,7 +1,7 @@
 //! How many tasks of a service the nodes could run if they ran nothing else.
 
-use skep_proto::v1::{Node, Task};
-use skep_store::Snapshot;
+use skep_proto::v1::Node;
+use skep_store::{Snapshot, Task};
 
 use super::{
     advice,

@@ -8,8 +8,8 @@ use skep_model::{
     executor::{self, Image},
     features::{self, ISOLATION},
 };
-use skep_proto::v1::{Node, Platform, Resources, Task, node_spec::Availability};
-use skep_store::Snapshot;
+use skep_proto::v1::{Node, Platform, Resources, node_spec::Availability};
+use skep_store::{Snapshot, Task};
 
 use super::{
     label_rules::LabelRules,
@@ -415,14 +415,17 @@ mod tests {
             ..Placement::default()
         });
         task.set_desired_state(skep_proto::v1::TaskState::Running);
-        task.endpoint = Some(Endpoint {
-            ports: vec![PortConfig {
-                publish_mode: PublishMode::Host.into(),
-                published_port: 80,
-                ..PortConfig::default()
-            }],
-            ..Endpoint::default()
-        });
+        task.endpoint = Some(
+            Endpoint {
+                ports: vec![PortConfig {
+                    publish_mode: PublishMode::Host.into(),
+                    published_port: 80,
+                    ..PortConfig::default()
+                }],
+                ..Endpoint::default()
+            }
+            .into(),
+        );
         let node = node("a");
         let mut info = NodeInfo::new(node.into());
         assert_eq!(Needs::of(&task).obstacle(&info), None);

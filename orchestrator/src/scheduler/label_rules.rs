@@ -7,8 +7,8 @@ use skep_model::{
     labels::Rules,
     placement::{Rule, Strategy, Target},
 };
-use skep_proto::v1::{Service, Task};
-use skep_store::Snapshot;
+use skep_proto::v1::Service;
+use skep_store::{Snapshot, Task};
 
 use super::node_info::NodeInfo;
 use crate::{facts, ids::ServiceId};

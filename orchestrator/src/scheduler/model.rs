@@ -5,11 +5,11 @@ use std::{collections::BTreeMap, sync::Arc};
 use proptest::prelude::*;
 use skep_proto::v1::{
     DiscreteGenericResource, Endpoint, GenericResource, Node, Placement, PlacementPreference,
-    PortConfig, ResourceRequirements, Resources, Service, SpreadOver, Task, TaskState, Version,
+    PortConfig, ResourceRequirements, Resources, Service, SpreadOver, TaskState, Version,
     generic_resource::Resource, node_spec::Availability, node_status,
     placement_preference::Preference, port_config::PublishMode,
 };
-use skep_store::{By, Error, Route, Snapshot, Subscription};
+use skep_store::{By, Error, Route, Snapshot, Subscription, Task};
 
 use super::{
     RENEWAL, Scheduler, advice,
@@ -178,10 +178,13 @@ fn task(number: usize, service: u8, kind: u8) -> Task {
                 published_port: 80,
                 ..PortConfig::default()
             };
-            task.endpoint = Some(Endpoint {
-                ports: vec![port],
-                ..Endpoint::default()
-            });
+            task.endpoint = Some(
+                Endpoint {
+                    ports: vec![port],
+                    ..Endpoint::default()
+                }
+                .into(),
+            );
         }
         4 | 5 => {
             let gpu = DiscreteGenericResource {

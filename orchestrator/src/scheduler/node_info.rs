@@ -7,10 +7,10 @@ use std::{
 };
 
 use skep_proto::v1::{
-    GenericResource, Node, PortConfig, Task, TaskState, node_spec::Availability, node_status,
+    GenericResource, Node, PortConfig, TaskState, node_spec::Availability, node_status,
     port_config::PublishMode,
 };
-use skep_store::{By, Snapshot};
+use skep_store::{By, Snapshot, Task};
 
 use super::resources::Free;
 use crate::{

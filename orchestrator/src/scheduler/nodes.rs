@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use skep_proto::v1::{GenericResource, Node, Task};
-use skep_store::Snapshot;
+use skep_proto::v1::{GenericResource, Node};
+use skep_store::{Snapshot, Task};
 
 use super::node_info::NodeInfo;
 use crate::{ids::NodeId, time::Time};

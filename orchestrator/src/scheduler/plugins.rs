@@ -2,9 +2,9 @@
 
 use skep_model::{executor, overlay::OVERLAY};
 use skep_proto::v1::{
-    Mount, Node, PluginDescription, PortConfig, Task, mount, port_config::PublishMode,
-    task_spec::Runtime,
+    Mount, Node, PluginDescription, PortConfig, mount, port_config::PublishMode, task_spec::Runtime,
 };
+use skep_store::Task;
 
 use super::node_info::NodeInfo;
 use crate::networks::native::is_native;
@@ -201,13 +201,16 @@ mod tests {
 
     fn with_network(name: &str) -> Task {
         Task {
-            networks: vec![NetworkAttachment {
-                network: Some(Network {
-                    driver_state: driver(name),
+            networks: vec![
+                NetworkAttachment {
+                    network: Some(Network {
+                        driver_state: driver(name),
+                        ..Default::default()
+                    }),
                     ..Default::default()
-                }),
-                ..Default::default()
-            }],
+                }
+                .into(),
+            ],
             ..Default::default()
         }
     }
@@ -253,15 +256,18 @@ mod tests {
     #[test]
     fn a_port_with_another_number_needs_a_bridge() {
         let task = |target_port, published_port| Task {
-            endpoint: Some(Endpoint {
-                ports: vec![PortConfig {
-                    target_port,
-                    published_port,
-                    publish_mode: PublishMode::Host as i32,
+            endpoint: Some(
+                Endpoint {
+                    ports: vec![PortConfig {
+                        target_port,
+                        published_port,
+                        publish_mode: PublishMode::Host as i32,
+                        ..Default::default()
+                    }],
                     ..Default::default()
-                }],
-                ..Default::default()
-            }),
+                }
+                .into(),
+            ),
             ..Default::default()
         };
         let other = task(80, 8080);

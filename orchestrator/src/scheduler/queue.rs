@@ -7,7 +7,8 @@ use std::{
 };
 
 use skep_model::volume;
-use skep_proto::v1::{Task, TaskState};
+use skep_proto::v1::TaskState;
+use skep_store::Task;
 
 use super::{
     filters::Refusals,

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::v1::{
-    DiscreteGenericResource, GenericResource, NamedGenericResource, Resources, Task,
+    DiscreteGenericResource, GenericResource, NamedGenericResource, Resources,
     generic_resource::Resource,
 };
+use skep_store::Task;
 
 /// The free resources of a node. They can be negative, because a node can lose resources.
 #[derive(Debug, Default)]

@@ -5,8 +5,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use skep_model::placement::Strategy;
-use skep_proto::v1::{GenericResource, Node, Task};
-use skep_store::{By, Snapshot};
+use skep_proto::v1::{GenericResource, Node};
+use skep_store::{By, Snapshot, Task};
 
 use super::{
     candidates::Kinds,

@@ -6,7 +6,8 @@
 use std::collections::HashMap;
 
 use skep_model::constraint::Subject;
-use skep_proto::v1::{Node, Task, placement_preference::Preference};
+use skep_proto::v1::{Node, placement_preference::Preference};
+use skep_store::Task;
 
 use super::rank::Turns;
 

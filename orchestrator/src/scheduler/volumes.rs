@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use skep_proto::v1::{Task, TaskState, node_spec::Availability, node_status::State};
-use skep_store::Snapshot;
+use skep_proto::v1::{TaskState, node_spec::Availability, node_status::State};
+use skep_store::{Snapshot, Task};
 
 use super::{
     Scheduler, advice,

@@ -9,9 +9,9 @@ use skep_model::{
 use skep_proto::{
     Timestamp, id,
     skep::{JobRun, ScheduleRecord, job_run::State},
-    v1::{Resource, Service, Task},
+    v1::{Resource, Service},
 };
-use skep_store::{By, Object as _, Snapshot};
+use skep_store::{By, Object as _, Snapshot, Task};
 
 use crate::{facts::is_live, reconciler::Write, time::Time};
 

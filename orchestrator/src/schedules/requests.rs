@@ -5,9 +5,9 @@ use std::sync::Arc;
 use skep_model::{resource::Kind as _, schedule::Schedule};
 use skep_proto::{
     skep::ScheduleRecord,
-    v1::{Extension, Service, Task, update_status::UpdateState},
+    v1::{Extension, Service, update_status::UpdateState},
 };
-use skep_store::{By, Error, Snapshot, Tx};
+use skep_store::{By, Error, Snapshot, Task, Tx};
 
 use super::{
     record::{self, Stored, open_run},

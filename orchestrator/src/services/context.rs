@@ -4,11 +4,11 @@ use std::{sync::LazyLock, time::Duration};
 
 use skep_model::{labels::Settings, service::is_job};
 use skep_proto::v1::{
-    Cluster, Service, Task, TaskState, UpdateConfig, Version,
+    Cluster, Service, TaskState, UpdateConfig, Version,
     update_config::{FailureAction, UpdateOrder},
     update_status::UpdateState,
 };
-use skep_store::Snapshot;
+use skep_store::{Snapshot, Task};
 
 use crate::{
     dirty,

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use skep_proto::v1::{Task, TaskState};
+use skep_proto::v1::TaskState;
+use skep_store::Task;
 
 use super::{
     context::Context,

@@ -4,8 +4,8 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use skep_proto::v1::{Node, Service, Task, service_spec::Mode};
-use skep_store::{By, Snapshot};
+use skep_proto::v1::{Node, Service, service_spec::Mode};
+use skep_store::{By, Snapshot, Task};
 
 pub use super::wait::Wait;
 

@@ -9,7 +9,8 @@ use skep_model::{
     node::label,
     overlay::{OVERLAY, UNAVAILABLE},
 };
-use skep_proto::v1::{Node, Task, TaskState, node_spec::Availability};
+use skep_proto::v1::{Node, TaskState, node_spec::Availability};
+use skep_store::Task;
 
 use super::{context::Context, demand::Demand, slots::Slot, wait::Wait};
 use crate::{

@@ -8,7 +8,8 @@
 use std::{collections::HashMap, sync::Arc};
 
 use skep_model::volume::has_local;
-use skep_proto::v1::{Node, Task, TaskState};
+use skep_proto::v1::{Node, TaskState};
+use skep_store::Task;
 
 use super::{
     context::Context,

@@ -1,9 +1,10 @@
 //! Creation of task objects.
 
 use skep_proto::{
-    id,
-    v1::{Endpoint, Task, TaskState},
+    Shared, id,
+    v1::{Endpoint, TaskState},
 };
+use skep_store::Task;
 
 use super::context::Context;
 use crate::{allocator, facts, slot_id::SlotId};
@@ -21,10 +22,8 @@ pub(super) fn new_task_like(
     model: Option<&Task>,
 ) -> Task {
     let (service, spec) = (context.service, context.service.spec());
-    let default_driver = || {
-        let cluster = context.cluster?;
-        cluster.spec().task_defaults().log_driver.clone()
-    };
+    let default_driver = || context.cluster?.spec().task_defaults().log_driver.as_ref();
+    let log_driver = spec.task().log_driver.as_ref().or_else(default_driver);
     let (slot, node_id) = match slot {
         SlotId::Number(number) => (*number, String::new()),
         SlotId::Node(id) => (0, id.to_string()),
@@ -34,16 +33,16 @@ pub(super) fn new_task_like(
         service_id: service.id.clone(),
         slot,
         node_id,
-        spec: Some(spec.task().clone().into()),
+        spec: Some(Shared::pooled(spec.task())),
         spec_version: service.spec_version,
-        service_annotations: Some(spec.annotations().clone()),
+        service_annotations: Some(Shared::pooled(spec.annotations())),
         status: Some(facts::status(TaskState::New, "created", context.now)),
         desired_state: desired.into(),
-        endpoint: Some(Endpoint {
+        endpoint: Some(Shared::pooled(&Endpoint {
             spec: spec.endpoint.clone(),
             ..Endpoint::default()
-        }),
-        log_driver: spec.task().log_driver.clone().or_else(default_driver),
+        })),
+        log_driver: log_driver.map(Shared::pooled),
         job_iteration: context.job_iteration(),
         ..Task::default()
     };
@@ -52,7 +51,7 @@ pub(super) fn new_task_like(
         task.spec_version = model.spec_version;
         task.log_driver.clone_from(&model.log_driver);
         if let (Some(endpoint), Some(old)) = (&mut task.endpoint, &model.endpoint) {
-            endpoint.spec.clone_from(&old.spec);
+            endpoint.make_mut().spec.clone_from(&old.spec);
         }
     }
     allocator::pass_if_free(&mut task, service, context.now);
@@ -113,11 +112,11 @@ mod tests {
         assert_eq!(task.status().message, "pending task scheduling");
         assert_eq!(task.status().timestamp, Some(now.into()));
         assert_eq!(task.desired_state(), TaskState::Ready);
-        assert_eq!(task.log_driver, driver("syslog"));
+        assert_eq!(task.to_wire().log_driver, driver("syslog"));
 
         service.spec_mut().task_mut().log_driver = driver("local");
         let task = create(Some(&cluster), &service, &slot, now);
-        assert_eq!(task.log_driver, driver("local"));
+        assert_eq!(task.to_wire().log_driver, driver("local"));
     }
 
     #[test]

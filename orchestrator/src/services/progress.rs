@@ -4,7 +4,8 @@
 //! these is the one that the update created. While an update is in progress, the reaper keeps it, the
 //! task before it, and the first one that has failed.
 
-use skep_proto::v1::{Task, TaskState};
+use skep_proto::v1::TaskState;
+use skep_store::Task;
 
 use super::{context::Context, restart, slots::Slot};
 use crate::{

@@ -52,7 +52,8 @@ pub(super) fn split<'a, 'b>(
 mod tests {
     use std::sync::Arc;
 
-    use skep_proto::v1::{Task, TaskState};
+    use skep_proto::v1::TaskState;
+    use skep_store::Task;
 
     use super::*;
     use crate::services::slots;

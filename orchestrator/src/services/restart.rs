@@ -7,7 +7,8 @@
 use std::{sync::Arc, time::Duration};
 
 use skep_model::{schedule::is_scheduled, volume::has_local};
-use skep_proto::v1::{Node, Task, TaskState, update_status::UpdateState};
+use skep_proto::v1::{Node, TaskState, update_status::UpdateState};
+use skep_store::Task;
 
 use super::{
     context::Context,

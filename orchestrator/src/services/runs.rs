@@ -11,9 +11,9 @@ use skep_model::{
 };
 use skep_proto::{
     skep::job_run::State,
-    v1::{Node, NodeRole, Service, ServiceSpec, Task, TaskState, node_status, service_spec::Mode},
+    v1::{Node, NodeRole, Service, ServiceSpec, TaskState, node_status, service_spec::Mode},
 };
-use skep_store::{By, Snapshot};
+use skep_store::{By, Snapshot, Task};
 
 use super::{context::Context, jobs, modes, remove, restart, slots};
 use crate::{

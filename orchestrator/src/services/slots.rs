@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use skep_proto::v1::{RestartPolicy, Task, TaskState, restart_policy::RestartCondition};
-use skep_store::{By, Snapshot};
+use skep_proto::v1::{RestartPolicy, TaskState, restart_policy::RestartCondition};
+use skep_store::{By, Snapshot, Task};
 
 use crate::{
     facts::{created_at, is_live, state, status_at},

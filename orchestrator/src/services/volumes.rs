@@ -1,7 +1,8 @@
 //! The decisions about a slot that depend on its local volumes.
 
 use skep_model::volume::{Scope, has_local};
-use skep_proto::v1::{ReplicatedService, Task, TaskState, service_spec::Mode};
+use skep_proto::v1::{ReplicatedService, TaskState, service_spec::Mode};
+use skep_store::Task;
 
 use super::{context::Context, demand::Demand, restart, slots::Slot, wait::Wait};
 use crate::{

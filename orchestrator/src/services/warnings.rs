@@ -9,13 +9,13 @@ use skep_model::{
     volume,
 };
 use skep_proto::v1::{
-    Endpoint, RestartPolicy, Service, ServiceSpec, Task, UpdateConfig,
+    Endpoint, RestartPolicy, Service, ServiceSpec, UpdateConfig,
     restart_policy::RestartCondition,
     service_spec::Mode,
     task_spec::Runtime,
     update_config::{FailureAction, UpdateOrder},
 };
-use skep_store::{By, Snapshot};
+use skep_store::{By, Snapshot, Task};
 
 use super::restart::DEFAULT_DELAY;
 use crate::{
@@ -61,11 +61,14 @@ pub fn warnings(snapshot: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
 fn task_of(spec: &ServiceSpec) -> Task {
     Task {
         spec: Some(spec.task().clone().into()),
-        service_annotations: spec.annotations.clone(),
-        endpoint: Some(Endpoint {
-            spec: spec.endpoint.clone(),
-            ..Endpoint::default()
-        }),
+        service_annotations: spec.annotations.clone().map(Into::into),
+        endpoint: Some(
+            Endpoint {
+                spec: spec.endpoint.clone(),
+                ..Endpoint::default()
+            }
+            .into(),
+        ),
         ..Task::default()
     }
 }
@@ -93,7 +96,8 @@ fn two_writers(spec: &ServiceSpec) -> Option<String> {
         &Task {
             slot: 1,
             ..task_of(spec)
-        },
+        }
+        .into(),
         None,
     );
     let name = &volumes.iter().find(|it| !it.is_readonly)?.name;

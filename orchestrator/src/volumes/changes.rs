@@ -11,9 +11,9 @@ use skep_model::{
 };
 use skep_proto::{
     skep::{StoredVolume, VolumeRecord},
-    v1::{Node, NodeRole, Service, Task},
+    v1::{Node, NodeRole, Service},
 };
-use skep_store::Snapshot;
+use skep_store::{Snapshot, Task};
 
 use super::{Recorded, Users, copies, copy_on, create, include, site::node_name, tasks_on};
 use crate::{

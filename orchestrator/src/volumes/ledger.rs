@@ -12,9 +12,9 @@ use skep_model::{
 };
 use skep_proto::{
     skep::VolumeRecord,
-    v1::{Service, Task, TaskState},
+    v1::{Service, TaskState},
 };
-use skep_store::{By, Snapshot};
+use skep_store::{By, Snapshot, Task};
 
 use super::{Recorded, Site, copies, copy_on, create, include, mounted, mounts};
 use crate::{
@@ -179,7 +179,8 @@ pub(crate) fn survey(snapshot: &Snapshot, plan: &mut Plan) -> bool {
             &Task {
                 slot: task.slot,
                 ..super::site::model(service)
-            },
+            }
+            .into(),
             None,
         );
         for mounted in mounted(snapshot, task) {

@@ -7,8 +7,8 @@ use skep_model::{
     service::is_global,
     volume::{self, Mounted, starts_empty},
 };
-use skep_proto::v1::{Node, Service, Task};
-use skep_store::{By, Snapshot};
+use skep_proto::v1::{Node, Service};
+use skep_store::{By, Snapshot, Task};
 
 use super::{Recorded, copies, mounts};
 use crate::{
@@ -62,7 +62,7 @@ impl Site {
             return site;
         };
         let last = last_placed(snapshot, task);
-        for mounted in volume::of_task(task, last.and_then(|it| node_of(snapshot, it))) {
+        for mounted in volume::of_task(&task.to_wire(), last.and_then(|it| node_of(snapshot, it))) {
             let copies = copies(&mounted.name);
             let last = last.filter(|it| mounts(snapshot, it, &mounted.name));
             site.anchors
@@ -140,14 +140,14 @@ pub(super) fn model(service: &Service) -> Task {
         service_id: service.id.clone(),
         slot: u64::from(!is_global(service.spec())),
         spec: Some(service.spec().task().clone().into()),
-        service_annotations: service.spec().annotations.clone(),
+        service_annotations: service.spec().annotations.clone().map(Into::into),
         ..Task::default()
     }
 }
 
 /// Returns the local volumes of the first slot of a service.
 pub(crate) fn of_service(service: &Service) -> Vec<Mounted> {
-    volume::of_task(&model(service), None)
+    volume::of_task(&model(service).into(), None)
 }
 
 /// Returns the task that runs in the slot of a task, or else the last one that had a node.

@@ -11,9 +11,9 @@ use skep_model::{
 };
 use skep_proto::{
     skep::VolumeRecord,
-    v1::{Service, Task, TaskSpec},
+    v1::{Service, TaskSpec},
 };
-use skep_store::Snapshot;
+use skep_store::{Snapshot, Task};
 
 use super::{
     Recorded, Site, copies, copy_on, mounted,
@@ -66,7 +66,7 @@ impl<'a> Users<'a> {
         let mut by_volume = BTreeMap::<String, Vec<User>>::new();
         let mut mounting = BTreeMap::<String, BTreeSet<String>>::new();
         for task in tasks {
-            for volume in volume::named_of_task(&task, node_of(snapshot, &task)) {
+            for volume in volume::named_of_task(&task.to_wire(), node_of(snapshot, &task)) {
                 let services = mounting.entry(volume.name).or_default();
                 services.insert(task.service_annotations().name.clone());
             }

@@ -2,9 +2,10 @@
 
 use skep_proto::v1::{
     ContainerSpec, IpamConfig, IpamOptions, Network, NetworkAttachmentConfig, Node,
-    NodeDescription, ReplicatedService, Resources, Service, Task, TaskSpec, Version, node_status,
+    NodeDescription, ReplicatedService, Resources, Service, TaskSpec, Version, node_status,
     service_spec::Mode, task_spec::Runtime,
 };
+use skep_store::Task;
 
 use super::SERVICE;
 

@@ -3,11 +3,14 @@
 use skep_proto::{
     Duration, Shared, Timestamp,
     v1::{
-        Annotations, ContainerSpec, ContainerStatus, Meta, Node, NodeDescription, NodeSpec,
-        NodeStatus, ResourceRequirements, Resources, RestartPolicy, Task, TaskSpec, TaskState,
-        TaskStatus, Version, node_spec::Membership, node_status, task_spec, task_status,
+        Annotations, ContainerSpec, ContainerStatus, IpamConfig, Meta, Network, Node,
+        NodeDescription, NodeSpec, NodeStatus, ResourceRequirements, Resources, RestartPolicy,
+        TaskSpec, TaskState, TaskStatus, Version, node_spec::Membership, node_status, task_spec,
+        task_status,
     },
 };
+
+use crate::{Attachment, Task};
 
 /// The number of tasks of each service.
 const TASKS_PER_SERVICE: u64 = 100;
@@ -113,12 +116,12 @@ pub fn task(number: u64) -> Task {
         })),
         slot: number % TASKS_PER_SERVICE + 1,
         node_id: node_of(number),
-        annotations: Some(Annotations::default()),
-        service_annotations: Some(Annotations {
+        annotations: Some(Shared::default()),
+        service_annotations: Some(Shared::from(Annotations {
             name: format!("web-{}", &service[..5]),
             labels: labels("example.service"),
             ..Default::default()
-        }),
+        })),
         service_id: service,
         status: Some(TaskStatus {
             timestamp: Some(time),
@@ -135,4 +138,35 @@ pub fn task(number: u64) -> Task {
         spec_version: Some(Version { index: 17 }),
         ..Default::default()
     }
+}
+
+/// Like [`task`], with two networks, and ten labels on its service.
+pub fn connected_task(number: u64) -> Task {
+    let mut task = task(number);
+    let labels = (2..10).map(|it| (format!("example.service.label-{it}"), "value".to_owned()));
+    task.service_annotations_mut().labels.extend(labels);
+    for at in 0..2 {
+        let mut network = Network {
+            id: id((1 << 44) + at),
+            ..Default::default()
+        };
+        network.spec_mut().annotations_mut().name = format!("network-{at}");
+        network.driver_state.get_or_insert_default().name = "overlay".to_owned();
+        network.ipam.get_or_insert_default().configs = vec![IpamConfig {
+            subnet: format!("10.{at}.0.0/16"),
+            gateway: format!("10.{at}.0.1"),
+            ..Default::default()
+        }];
+        task.networks.push(Attachment {
+            network: Some(network.into()),
+            addresses: vec![format!(
+                "10.{at}.{}.{}/16",
+                number / 256 % 256,
+                number % 256
+            )],
+            aliases: vec!["web".to_owned()],
+            ..Default::default()
+        });
+    }
+    task
 }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, btree_map::Entry};
 
 use proptest::prelude::*;
-use skep_proto::v1::{Annotations, Config, ConfigSpec, Task};
-use skep_store::{By, Error, MAX_PROPOSAL_BYTES, Object as _, Snapshot, Tx};
+use skep_proto::v1::{Annotations, Config, ConfigSpec};
+use skep_store::{By, Error, MAX_PROPOSAL_BYTES, Object as _, Snapshot, Task, Tx};
 
 /// One step of a transaction.
 #[derive(Clone, Debug)]

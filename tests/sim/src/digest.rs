@@ -4,9 +4,9 @@
 use std::hash::{DefaultHasher, Hasher};
 
 use skep_proto::v1::{
-    Cluster, Config, Extension, Network, Node, Resource, Secret, Service, Task, Volume,
+    Cluster, Config, Extension, Network, Node, Resource, Secret, Service, Volume,
 };
-use skep_store::{AnyObject, Kind, Object, Snapshot};
+use skep_store::{AnyObject, Kind, Object, Snapshot, Task};
 
 /// The type and ID of an object.
 pub(super) type Key = (Kind, String);

@@ -3,10 +3,10 @@
 
 use rand::{Rng, rngs::StdRng};
 use skep_proto::v1::{
-    Annotations, Cluster, ClusterSpec, Config, ConfigSpec, Node, RaftConfig, Task, TaskState,
+    Annotations, Cluster, ClusterSpec, Config, ConfigSpec, Node, RaftConfig, TaskState,
     node_spec::Availability,
 };
-use skep_store::{By, Error, Object, Snapshot, Tx};
+use skep_store::{By, Error, Object, Snapshot, Task, Tx};
 
 use super::{digest::Key, plan::Scenario};
 

@@ -19,11 +19,10 @@ use skep_proto::{
     },
     v1::{
         Cluster as ClusterObject, EncryptionKey, EndpointSpec, Network, NetworkAttachmentConfig,
-        Node, Service, Task, endpoint_spec::ResolutionMode, node_spec::Availability,
-        node_status::State,
+        Node, Service, endpoint_spec::ResolutionMode, node_spec::Availability, node_status::State,
     },
 };
-use skep_store::{By, Snapshot};
+use skep_store::{By, Snapshot, Task};
 use skep_tests::{
     cluster::{Cluster, eventually},
     control,
@@ -248,7 +247,7 @@ impl Allocated {
         let of_tasks = snapshot.all::<Task>().flat_map(|task| {
             task.networks
                 .iter()
-                .map(move |network| (task.id.clone(), network))
+                .map(move |network| (task.id.clone(), network.clone()))
         });
         // An engine that leads also gives load balancers to our managers, which need none.
         let engines = snapshot.all::<Node>();
@@ -256,13 +255,13 @@ impl Allocated {
         let of_nodes = engines.flat_map(|node| {
             node.attachments
                 .iter()
-                .map(move |network| (node.id.clone(), network))
+                .map(move |network| (node.id.clone(), network.clone().into()))
         });
         let attachments = of_tasks.chain(of_nodes);
         let addresses = attachments.flat_map(|(user, attachment)| {
             let network = attachment.network.as_ref().unwrap().id.clone();
-            let addresses = attachment.addresses.iter();
-            addresses.map(move |address| (network.clone(), address.clone(), user.clone()))
+            let addresses = attachment.addresses.into_iter();
+            addresses.map(move |address| (network.clone(), address, user.clone()))
         });
         let cluster: Vec<_> = snapshot.all::<ClusterObject>().collect();
         Self {

@@ -7,11 +7,11 @@ use skep_proto::{
     Timestamp,
     v1::{
         BlacklistedCertificate, Cluster, Node, NodeRole, RemoveNodeRequest, RemoveNodeResponse,
-        Task, TaskState, TaskStatus, node_status,
+        TaskState, TaskStatus, node_status,
     },
 };
 use skep_raft::Status as RaftStatus;
-use skep_store::{By, MAX_PROPOSAL_BYTES, Tx};
+use skep_store::{By, MAX_PROPOSAL_BYTES, Task, Tx};
 
 use crate::control::{ApiError, Control, cluster, require, stored};
 

@@ -1,6 +1,7 @@
 //! Tests of the calls for nodes, on a store that commits immediately.
 
 use skep_proto::v1::{control_server::Control as _, node_spec::*, *};
+use skep_store::Task;
 use tonic::Code;
 
 use crate::control::testing::*;
@@ -332,7 +333,7 @@ fn task(id: String, state: TaskState, padding: usize) -> Task {
             message: "as it was".into(),
             ..Default::default()
         }),
-        service_annotations: labelled("web", "padding", &"x".repeat(padding)),
+        service_annotations: labelled("web", "padding", &"x".repeat(padding)).map(Into::into),
         ..Default::default()
     }
 }

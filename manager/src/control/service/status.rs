@@ -1,10 +1,10 @@
 //! Counts the desired, running and completed tasks of services.
 
 use skep_proto::v1::{
-    ListServiceStatusesRequest, ListServiceStatusesResponse, Node, Service, Task, TaskState,
+    ListServiceStatusesRequest, ListServiceStatusesResponse, Node, Service, TaskState,
     list_service_statuses_response::ServiceStatus, node_status::State, service_spec::Mode,
 };
-use skep_store::{By, Snapshot};
+use skep_store::{By, Snapshot, Task};
 
 use crate::control::{ApiError, Control};
 

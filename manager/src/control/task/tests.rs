@@ -4,6 +4,7 @@ use skep_proto::{
     Shared,
     v1::{control_server::Control as _, list_tasks_request::Filters, *},
 };
+use skep_store::Task;
 use tonic::Code;
 
 use crate::control::testing::*;
@@ -16,7 +17,7 @@ fn task(id: &str, slot: u64, node_id: &str) -> Task {
         slot,
         node_id: node_id.into(),
         spec: service_spec("web").task.map(Shared::from),
-        service_annotations: labelled("web", "team", "x"),
+        service_annotations: labelled("web", "team", "x").map(Into::into),
         spec_version: Some(Version { index: 7 }),
         desired_state: TaskState::Running.into(),
         ..Default::default()
@@ -32,7 +33,7 @@ async fn get_and_remove() {
     let remove = |id: &str| ask(RemoveTaskRequest { task_id: id.into() });
     assert_eq!(
         reply(control.get_task(get("t1")).await).task,
-        Some(Task::clone(&task))
+        Some(task.to_wire())
     );
     reply(control.remove_task(remove("t1")).await);
     let gone = (Code::NotFound, "task t1 not found".to_owned());
@@ -72,7 +73,7 @@ async fn lists_are_filtered() {
     swarm
         .put(Task {
             id: "v6".into(),
-            annotations: named("attached"),
+            annotations: named("attached").map(Into::into),
             node_id: "n3".into(),
             spec: Some(Shared::from(TaskSpec {
                 runtime: Some(task_spec::Runtime::Attachment(Default::default())),

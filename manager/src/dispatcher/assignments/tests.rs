@@ -228,7 +228,7 @@ impl Agent {
             let update = change.action() == AssignmentAction::Update;
             let (id, full) = match change.assignment.unwrap().item.unwrap() {
                 Item::Task(task) if update => {
-                    self.tasks.insert(task.id.clone(), task);
+                    self.tasks.insert(task.id.clone(), task.into());
                     continue;
                 }
                 Item::Task(task) => {

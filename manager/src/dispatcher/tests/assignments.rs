@@ -5,12 +5,12 @@ use std::time::Duration;
 use skep_proto::{
     Shared,
     v1::{
-        AssignmentsMessage, ContainerSpec, Driver, Secret, SecretReference, SecretSpec, Task,
-        TaskSpec, TaskState, assignment::Item, assignment_change::AssignmentAction,
+        AssignmentsMessage, ContainerSpec, Driver, Secret, SecretReference, SecretSpec, TaskSpec,
+        TaskState, assignment::Item, assignment_change::AssignmentAction,
         assignments_message::Type, node_status::State, task_spec::Runtime,
     },
 };
-use skep_store::Tx;
+use skep_store::{Task, Tx};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::UnixListener,
@@ -138,7 +138,8 @@ async fn a_session_follows_its_tasks_and_their_secrets() {
         Task {
             id: "t1".to_owned(),
             ..Default::default()
-        },
+        }
+        .into(),
         "only the ID"
     );
 }

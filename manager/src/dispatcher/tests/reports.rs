@@ -4,10 +4,11 @@ use futures_util::future::join_all;
 use skep_proto::{
     Timestamp,
     v1::{
-        Task, TaskState, TaskStatus, UpdateTaskStatusRequest, dispatcher_server::Dispatcher as _,
+        TaskState, TaskStatus, UpdateTaskStatusRequest, dispatcher_server::Dispatcher as _,
         update_task_status_request::TaskStatusUpdate,
     },
 };
+use skep_store::Task;
 use tonic::Code;
 
 use crate::dispatcher::testing::{World, from, task, told};

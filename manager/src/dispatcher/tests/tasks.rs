@@ -1,9 +1,8 @@
 //! The deprecated stream of tasks.
 
 use futures_util::{FutureExt as _, StreamExt as _};
-use skep_proto::v1::{
-    Task, TaskState, TasksMessage, TasksRequest, dispatcher_server::Dispatcher as _,
-};
+use skep_proto::v1::{TaskState, TasksMessage, TasksRequest, dispatcher_server::Dispatcher as _};
+use skep_store::Task;
 use tonic::Code;
 
 use crate::dispatcher::testing::{World, from, last, next, task, told};

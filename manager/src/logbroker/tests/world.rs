@@ -5,9 +5,9 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream::BoxStream};
 use skep_proto::v1::{
     LogContext, LogMessage, LogSelector, LogSubscriptionOptions, PublishLogsMessage,
-    SubscribeLogsMessage, SubscribeLogsRequest, SubscriptionMessage, Task, TaskState, TaskStatus,
+    SubscribeLogsMessage, SubscribeLogsRequest, SubscriptionMessage, TaskState, TaskStatus,
 };
-use skep_store::{By, Error, Store, Tx, testing::leading};
+use skep_store::{By, Error, Store, Task, Tx, testing::leading};
 use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 use tonic::{Code, Status};
 

@@ -11,11 +11,11 @@ use skep_proto::{
         NodeCommandResult, ReportCommandRequest, node_command::Command,
     },
     v1::{
-        ContainerSpec, EngineDescription, Node, NodeDescription, ReplicatedService, Service, Task,
+        ContainerSpec, EngineDescription, Node, NodeDescription, ReplicatedService, Service,
         TaskSpec, TaskState, node_status, service_spec::Mode, task_spec::Runtime,
     },
 };
-use skep_store::{Error, Store, Tx, testing::leading};
+use skep_store::{Error, Store, Task, Tx, testing::leading};
 use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 use tonic::{Code, Status};
 
@@ -74,7 +74,7 @@ impl World {
                 }
                 .into(),
             ),
-            service_annotations: service.spec().annotations.clone(),
+            service_annotations: service.spec().annotations.clone().map(Into::into),
             desired_state: TaskState::Running.into(),
             ..Task::default()
         };

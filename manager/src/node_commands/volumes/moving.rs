@@ -3,16 +3,16 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use skep_model::{node, service::is_global, task::short_name};
+use skep_model::{node, service::is_global};
 use skep_orchestrator::volumes::{self, Move, Switch};
 use skep_proto::{
     skep::{
         CheckpointProgress, CheckpointResult, CreateLocalVolumeRequest, MoveLocalVolumeRequest,
         MoveLocalVolumeResponse, SendVolumeCall, VolumeContent, node_call::Call,
     },
-    v1::{Service, Task, TaskState},
+    v1::{Service, TaskState},
 };
-use skep_store::By;
+use skep_store::{By, Task};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
@@ -260,7 +260,7 @@ async fn started(term: &Term, tasks: &[Arc<Task>], node: &str) -> Result<(), Sta
         if Instant::now() > deadline {
             return Err(Status::deadline_exceeded(format!(
                 "the data is on {node} now, but {} has not started there; see `swarmctl service ps {}`",
-                short_name(task),
+                task.names().short(),
                 task.service_annotations().name
             )));
         }

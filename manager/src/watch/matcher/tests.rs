@@ -1,8 +1,8 @@
 use skep_proto::v1::{
     Annotations, IndexEntry, Node, NodeDescription, NodeRole, Resource, SelectBy, SelectByCustom,
-    SelectBySlot, Service, Task, TaskState, select_by::By,
+    SelectBySlot, Service, TaskState, select_by::By,
 };
-use skep_store::Object as _;
+use skep_store::{Object as _, Task};
 
 use super::*;
 
@@ -78,7 +78,7 @@ fn task() -> Task {
         node_id: "n1".to_owned(),
         slot: 3,
         desired_state: TaskState::Running.into(),
-        annotations: Some(annotations("t")),
+        annotations: Some(annotations("t").into()),
         ..Default::default()
     }
 }
@@ -330,7 +330,7 @@ fn old_objects_come_with_updates_if_asked_for() {
         .unwrap();
         let events = &matcher.live(1, &changes)[0].events;
         let old = include_old_object.then(|| Object {
-            object: Some(Wire::Task(task())),
+            object: Some(Wire::Task(task().into())),
         });
         assert_eq!(events[0].old_object, old);
         assert_eq!(events[1].old_object, None);

@@ -184,7 +184,7 @@ impl Model {
 fn object(target: Target) -> Option<AnyObject> {
     Some(match target {
         Target::Config(object) => object.into(),
-        Target::Task(object) => object.into(),
+        Target::Task(object) => skep_store::Task::from(object).into(),
         Target::Node(object) => object.into(),
         Target::Cluster(object) => object.into(),
         Target::Service(object) => object.into(),

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use skep_orchestrator::{reconciler::Write, time::Time};
-use skep_proto::v1::{Node, Service, Task, TaskState};
-use skep_store::{AnyObject, By, Snapshot};
+use skep_proto::v1::{Node, Service, TaskState};
+use skep_store::{AnyObject, By, Snapshot, Task};
 
 use super::{
     facts::{

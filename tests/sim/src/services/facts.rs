@@ -6,10 +6,11 @@ use std::time::Duration;
 use skep_model::constraint;
 use skep_orchestrator::time::{Time, duration_or};
 use skep_proto::v1::{
-    Node, NodeStatus, PortConfig, Service, Task, TaskSpec, TaskState, UpdateConfig,
+    Node, NodeStatus, PortConfig, Service, TaskSpec, TaskState, UpdateConfig,
     node_spec::Availability, node_status::State, port_config::PublishMode, service_spec::Mode,
     update_config::UpdateOrder, update_status::UpdateState,
 };
+use skep_store::Task;
 
 /// The slot of a task in its service: a number, or the ID of a node.
 pub(super) type Slot = (u64, String);

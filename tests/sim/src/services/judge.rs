@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_orchestrator::agents::regression;
-use skep_proto::v1::{Node, Service, Task, TaskState, service_spec::Mode};
-use skep_store::{AnyObject, Change, Object};
+use skep_proto::v1::{Node, Service, TaskState, service_spec::Mode};
+use skep_store::{AnyObject, Change, Object, Task};
 
 use super::{
     facts::{
@@ -355,14 +355,19 @@ fn check_addresses(objects: &Objects) -> Result<(), Violation> {
     // the task.
     let tasks = all::<Task>(objects)
         .filter(|task| is_on_node(task) || (!is_over(task) && is_wanted(task)))
-        .map(|task| (&*task.id, &task.networks));
-    let nodes = all::<Node>(objects).map(|node| (&*node.id, &node.attachments));
-    for (owner, attachments) in tasks.chain(nodes) {
-        for attachment in attachments {
-            let network = attachment.network.as_ref().map_or("", |it| &*it.id);
-            for address in &attachment.addresses {
-                take(network, address, owner)?;
-            }
+        .flat_map(|task| {
+            task.networks
+                .iter()
+                .map(|it| (&*task.id, it.network.as_deref(), &it.addresses))
+        });
+    let nodes = all::<Node>(objects).flat_map(|node| {
+        node.attachments
+            .iter()
+            .map(|it| (&*node.id, it.network.as_ref(), &it.addresses))
+    });
+    for (owner, network, addresses) in tasks.chain(nodes) {
+        for address in addresses {
+            take(network.map_or("", |it| &*it.id), address, owner)?;
         }
     }
     let mut ports = BTreeSet::new();

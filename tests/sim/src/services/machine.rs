@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use rand::seq::IteratorRandom as _;
 use skep_orchestrator::agents::Agents;
-use skep_proto::v1::{Task, TaskState};
-use skep_store::{By, Snapshot};
+use skep_proto::v1::TaskState;
+use skep_store::{By, Snapshot, Task};
 
 use super::{Members, Transaction, facts::is_over, term::Term, time};
 use crate::{plan::Micros, scene::Scene};

@@ -6,10 +6,10 @@ use rand::{Rng as _, seq::IteratorRandom as _};
 use skep_orchestrator::schedules::store;
 use skep_proto::v1::{
     IpamConfig, IpamOptions, JobStatus, Network, Node, NodeDescription, Resources, Service,
-    ServiceSpec, Task, TaskState, UpdateStatus, Version, node_spec::Availability,
-    node_status::State, update_status::UpdateState,
+    ServiceSpec, TaskState, UpdateStatus, Version, node_spec::Availability, node_status::State,
+    update_status::UpdateState,
 };
-use skep_store::{By, Error, Tx};
+use skep_store::{By, Error, Task, Tx};
 
 use super::{
     Calendar, Members, Transaction,

@@ -12,10 +12,10 @@ use skep_orchestrator::{
     time::Time,
 };
 use skep_proto::v1::{
-    Node, Service, Task, TaskSpec, TaskState, node_spec::Availability, service_spec::Mode,
+    Node, Service, TaskSpec, TaskState, node_spec::Availability, service_spec::Mode,
     update_status::UpdateState,
 };
-use skep_store::{By, Snapshot};
+use skep_store::{By, Snapshot, Task};
 
 use super::{
     facts::{

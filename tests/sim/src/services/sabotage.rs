@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use skep_orchestrator::reconciler::Write;
 use skep_proto::v1::{
-    Node, Service, Task, TaskState, port_config::PublishMode, update_status::UpdateState,
+    Node, Service, TaskState, port_config::PublishMode, update_status::UpdateState,
 };
-use skep_store::{AnyObject, By, Snapshot};
+use skep_store::{AnyObject, By, Snapshot, Task};
 
 use super::facts::{
     Room, has_failed, has_slot_per_node, is_allowed, is_available, is_drained, is_job, is_on_node,

@@ -12,11 +12,11 @@ use skep_proto::{
     Timestamp,
     skep::{ScheduleRecord, job_run::State},
     v1::{
-        GlobalJob, Node, ReplicatedJob, Resource, Service, ServiceSpec, Task, TaskState,
+        GlobalJob, Node, ReplicatedJob, Resource, Service, ServiceSpec, TaskState,
         service_spec::Mode,
     },
 };
-use skep_store::{AnyObject, By, Change, Snapshot};
+use skep_store::{AnyObject, By, Change, Snapshot, Task};
 
 use super::{
     calendar::{Calendar, SCHEDULES, Times},

@@ -10,8 +10,8 @@ use skep_orchestrator::{
     reconciler::{Write, apply_all},
     time::Time,
 };
-use skep_proto::v1::{Node, Task, node_status::State};
-use skep_store::{AnyObject, Error, Route, Store, Subscription, Tx};
+use skep_proto::v1::{Node, node_status::State};
+use skep_store::{AnyObject, Error, Route, Store, Subscription, Task, Tx};
 
 use super::{HEARTBEAT, Transaction, calendar::OnCalendar, decisions, sabotage, schedules, time};
 use crate::{

@@ -1,7 +1,6 @@
 //! Descriptions of objects in traces and reports.
 
-use skep_proto::v1::Task;
-use skep_store::{AnyObject, Change};
+use skep_store::{AnyObject, Change, Task};
 
 use super::facts::{state, update_state};
 

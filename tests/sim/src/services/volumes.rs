@@ -11,10 +11,10 @@ use skep_orchestrator::{
     volumes::{self, Switch},
 };
 use skep_proto::v1::{
-    Mount, Node, ReplicatedService, ServiceSpec, Task, TaskState, mount, service_spec::Mode,
+    Mount, Node, ReplicatedService, ServiceSpec, TaskState, mount, service_spec::Mode,
     task_spec::Runtime, update_config::UpdateOrder,
 };
-use skep_store::Snapshot;
+use skep_store::{Snapshot, Task};
 
 use super::{
     Transaction,
