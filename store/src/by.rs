@@ -17,8 +17,6 @@ pub enum Index {
     Service,
     /// Tasks on a node, and volumes with a publish status for it.
     Node,
-    /// Tasks of a slot of a service.
-    Slot,
     /// Tasks by desired state.
     DesiredState,
     /// Tasks by observed state.
@@ -54,6 +52,8 @@ pub enum By<'a> {
     All,
     /// Objects whose ID starts with this text.
     IdPrefix(&'a str),
+    /// Tasks of a service, by its ID, in one slot.
+    Slot(&'a str, u64),
     /// Objects with exactly this index value.
     Is(Index, Cow<'a, str>),
     /// Objects with an index value that starts with this text.
@@ -78,8 +78,8 @@ impl<'a> By<'a> {
         Self::Is(Index::Node, id.into())
     }
     /// Tasks of a slot.
-    pub fn slot(service_id: &str, slot: u64) -> Self {
-        Self::Is(Index::Slot, format!("{service_id}\0{slot}").into())
+    pub fn slot(service_id: &'a str, slot: u64) -> Self {
+        Self::Slot(service_id, slot)
     }
     /// Tasks by desired state.
     pub fn desired_state(state: TaskState) -> Self {
@@ -127,19 +127,22 @@ pub enum Value<'a> {
 }
 
 impl<'a> Value<'a> {
-    pub(crate) fn to_text(self) -> Text {
+    /// Returns the text and the number of a key.
+    pub(crate) fn to_key(self) -> (Text, u32) {
         match self {
-            Self::Exact(text) => text.into(),
-            Self::NoCase(text) => Text::lower(text),
-            Self::Slot(service_id, slot) => Text::slot(service_id, slot),
+            Self::Exact(text) => (text.into(), 0),
+            Self::NoCase(text) => (Text::lower(text), 0),
+            // Higher slots have the same number.
+            Self::Slot(service_id, slot) => {
+                (service_id.into(), slot.try_into().unwrap_or(u32::MAX))
+            }
         }
     }
 
     pub(crate) fn to_str(self) -> Cow<'a, str> {
         match self {
-            Self::Exact(text) => text.into(),
+            Self::Exact(text) | Self::Slot(text, _) => text.into(),
             Self::NoCase(text) => text.to_lowercase().into(),
-            Self::Slot(service_id, slot) => format!("{service_id}\0{slot}").into(),
         }
     }
 }
@@ -151,22 +154,17 @@ impl Index {
     pub(crate) fn is_kept(self) -> bool {
         matches!(
             self,
-            Self::Name | Self::Slot | Self::Node | Self::OverlayDriver
+            Self::Name | Self::Service | Self::Node | Self::OverlayDriver
         )
     }
 
-    /// Whether a table keeps keys for this value.
-    ///
-    /// A task state has keys only if tasks in that state wait for a component of the manager. Few tasks
-    /// are in these states at a time, and the components query them often.
+    /// Whether a table keeps keys for this value. Few tasks are being removed at a time, and the reaper often asks for them.
     pub(crate) fn keeps(self, value: Value<'_>) -> bool {
-        let states: &[TaskState] = match self {
-            Self::TaskState => &[TaskState::New, TaskState::Pending],
-            Self::DesiredState => &[TaskState::Remove],
-            _ => return self.is_kept(),
-        };
-        states
-            .iter()
-            .any(|state| value == Value::Exact(state.as_str_name()))
+        self.is_kept()
+            || (self, value)
+                == (
+                    Self::DesiredState,
+                    Value::Exact(TaskState::Remove.as_str_name()),
+                )
     }
 }

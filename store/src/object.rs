@@ -183,7 +183,7 @@ annotations |task| task.annotations(),
 index |task, add| {
     index_task_spec(task.spec(), add);
     if !task.service_id.is_empty() {
-        add(Index::Slot, Slot(&task.service_id, task.slot));
+        add(Index::Service, Slot(&task.service_id, task.slot));
     }
     if !task.node_id.is_empty() {
         add(Index::Node, Exact(&task.node_id));

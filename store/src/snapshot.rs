@@ -32,7 +32,10 @@ impl Snapshot {
     }
 
     /// Returns the objects of type `T` that `by` selects, in unspecified order.
-    pub fn find<'a, T: Object>(&'a self, by: By<'a>) -> impl Iterator<Item = &'a Arc<T>> + Send {
+    pub fn find<'a: 'b, 'b, T: Object>(
+        &'a self,
+        by: By<'b>,
+    ) -> impl Iterator<Item = &'a Arc<T>> + Send {
         T::table(&self.tables).find(by)
     }
 

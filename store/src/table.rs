@@ -28,11 +28,12 @@ pub struct Tables {
     pub(crate) volumes: Table<Volume>,
 }
 
-/// One index key. Keys are ordered by index, then value, then ID.
+/// One index key. Keys are ordered by index, then value, then slot, then ID.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     index: Index,
     value: Text,
+    slot: u32,
     id: Text,
 }
 
@@ -52,7 +53,7 @@ impl<T> Default for Table<T> {
     }
 }
 
-type Found<'a, T> = Box<dyn Iterator<Item = &'a Arc<T>> + Send + 'a>;
+type Found<'a, 'b, T> = Box<dyn Iterator<Item = &'a Arc<T>> + Send + 'b>;
 
 impl<T: Object> Table<T> {
     pub(crate) fn get(&self, id: &str) -> Option<&Arc<T>> {
@@ -67,7 +68,7 @@ impl<T: Object> Table<T> {
         self.objects.len()
     }
 
-    pub(crate) fn find<'a>(&'a self, by: By<'a>) -> Found<'a, T> {
+    pub(crate) fn find<'a: 'b, 'b>(&'a self, by: By<'b>) -> Found<'a, 'b, T> {
         match by {
             By::All => Box::new(self.objects.values()),
             By::IdPrefix(prefix) => Box::new(
@@ -76,24 +77,28 @@ impl<T: Object> Table<T> {
                     .take_while(move |(id, _)| id.as_bytes().starts_with(prefix.as_bytes()))
                     .map(|(_, object)| object),
             ),
-            By::Is(Index::Service, id) => self.find(By::StartsWith(
-                // The key of a slot starts with the ID of its service.
-                Index::Slot,
-                format!("{id}\0").into(),
-            )),
-            By::StartsWith(Index::Service, prefix) => {
-                self.find(By::StartsWith(Index::Slot, prefix))
+            By::Slot(service_id, slot) => {
+                let wanted = Value::Slot(service_id, slot);
+                let (value, slot) = wanted.to_key();
+                let keys = self.from(Index::Service, value.clone(), slot);
+                let keys = keys.take_while(move |key| {
+                    (key.index, key.slot) == (Index::Service, slot) && key.value == value
+                });
+                let found = keys.filter_map(|key| self.objects.get(&key.id));
+                Box::new(found.filter(move |it| {
+                    slot < u32::MAX || values(&***it).contains(&(Index::Service, wanted))
+                }))
             }
             By::Is(index, value) if index.keeps(Value::Exact(&value)) => {
                 let value = Text::from(&*value);
                 Box::new(
-                    self.from(index, value.clone())
+                    self.from(index, value.clone(), 0)
                         .take_while(move |key| key.index == index && key.value == value)
                         .filter_map(|key| self.objects.get(&key.id)),
                 )
             }
             By::StartsWith(index, prefix) if index.is_kept() => Box::new(
-                self.from(index, Text::from(&*prefix))
+                self.from(index, Text::from(&*prefix), 0)
                     .take_while(move |key| {
                         key.index == index && key.value.as_bytes().starts_with(prefix.as_bytes())
                     })
@@ -106,17 +111,29 @@ impl<T: Object> Table<T> {
         }
     }
 
-    fn from(&self, index: Index, value: Text) -> impl Iterator<Item = &Key> + Send + use<'_, T> {
+    fn from(
+        &self,
+        index: Index,
+        value: Text,
+        slot: u32,
+    ) -> impl Iterator<Item = &Key> + Send + use<'_, T> {
         let id = Text::from("");
-        self.keys.range(Key { index, value, id }..)
+        self.keys.range(
+            Key {
+                index,
+                value,
+                slot,
+                id,
+            }..,
+        )
     }
 
     /// Searches all objects for those whose value in `index` is `wanted`.
-    fn search<'a>(
+    fn search<'a: 'b, 'b>(
         &'a self,
         index: Index,
-        wanted: impl Fn(Cow<'_, str>) -> bool + Send + 'a,
-    ) -> Found<'a, T> {
+        wanted: impl Fn(Cow<'_, str>) -> bool + Send + 'b,
+    ) -> Found<'a, 'b, T> {
         Box::new(self.objects.values().filter(move |object| {
             let mut found = false;
             object.index(&mut |own, value| found |= own == index && wanted(value.to_str()));
@@ -239,17 +256,19 @@ fn dense<I>(items: Vec<I>) -> impl Iterator<Item = I> {
 }
 
 fn key((index, value): (Index, Value<'_>), id: &Text) -> Key {
+    let (value, slot) = value.to_key();
     Key {
         index,
-        value: value.to_text(),
+        value,
+        slot,
         id: id.clone(),
     }
 }
 
 /// Returns the index values of an object for which the table keeps keys.
 fn values<T: Object>(object: &T) -> Vec<(Index, Value<'_>)> {
-    // Tasks have the most values: name, node, slot, desired state and observed state.
-    let mut values = Vec::with_capacity(5);
+    // Tasks have the most values: name, node, slot and desired state.
+    let mut values = Vec::with_capacity(4);
     if !object.name().is_empty() {
         values.push((Index::Name, Value::NoCase(object.name())));
     }

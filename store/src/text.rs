@@ -10,8 +10,7 @@ use std::{
     sync::Arc,
 };
 
-/// The number of bytes that are stored inline: an ID, a separator and a slot number of four digits.
-/// It makes [`Text`] 32 bytes large.
+/// The number of bytes that are stored inline. It makes [`Text`] 32 bytes large.
 const INLINE: usize = 30;
 
 /// A string, ordered by its bytes.
@@ -26,24 +25,6 @@ pub(crate) enum Text {
 }
 
 impl Text {
-    /// Concatenates `parts`.
-    pub(crate) fn join(parts: &[&[u8]]) -> Self {
-        let len: usize = parts.iter().map(|part| part.len()).sum();
-        if len > INLINE {
-            return Self::Long(parts.concat().into());
-        }
-        let mut bytes = [0; INLINE];
-        let mut end = 0;
-        for part in parts {
-            bytes[end..end + part.len()].copy_from_slice(part);
-            end += part.len();
-        }
-        Self::Short {
-            bytes,
-            len: len as u8,
-        }
-    }
-
     /// Converts `text` to lower case.
     pub(crate) fn lower(text: &str) -> Self {
         if !text.is_ascii() {
@@ -58,22 +39,6 @@ impl Text {
         }
     }
 
-    /// Returns the key of a slot: the service's ID, a NUL byte, and the number in decimal.
-    pub(crate) fn slot(service_id: &str, mut slot: u64) -> Self {
-        // The largest u64 has 20 digits.
-        let mut digits = [0; 20];
-        let mut start = digits.len();
-        loop {
-            start -= 1;
-            digits[start] = b'0' + (slot % 10) as u8;
-            slot /= 10;
-            if slot == 0 {
-                break;
-            }
-        }
-        Self::join(&[service_id.as_bytes(), b"\0", &digits[start..]])
-    }
-
     pub(crate) fn as_bytes(&self) -> &[u8] {
         match self {
             Self::Short { bytes, len } => &bytes[..usize::from(*len)],
@@ -84,7 +49,13 @@ impl Text {
 
 impl From<&str> for Text {
     fn from(text: &str) -> Self {
-        Self::join(&[text.as_bytes()])
+        let mut bytes = [0; INLINE];
+        match bytes.get_mut(..text.len()) {
+            Some(start) => start.copy_from_slice(text.as_bytes()),
+            None => return Self::Long(text.as_bytes().into()),
+        }
+        let len = text.len() as u8;
+        Self::Short { bytes, len }
     }
 }
 
@@ -147,14 +118,6 @@ mod tests {
     #[test]
     fn a_text_has_the_size_of_two_fat_pointers() {
         assert_eq!(size_of::<Text>(), 32);
-    }
-
-    #[test]
-    fn a_slot_is_written_in_decimal() {
-        for slot in [0, 9, 10, 9999, u64::MAX] {
-            let expected = format!("service\0{slot}");
-            assert_eq!(Text::slot("service", slot).as_bytes(), expected.as_bytes());
-        }
     }
 
     proptest! {
