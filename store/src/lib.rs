@@ -36,7 +36,6 @@ mod image;
 mod metrics;
 mod object;
 mod snapshot;
-mod spare;
 mod store;
 mod table;
 mod task;

@@ -1,6 +1,6 @@
 //! The store: a committed snapshot on every manager, and a speculative head on the leader.
 
-use std::{collections::VecDeque, fmt, sync::Arc};
+use std::{collections::VecDeque, fmt, mem, sync::Arc};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -11,7 +11,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use crate::{
     Change, Commit, Error, Image, MAX_PROPOSAL_BYTES, Route, Snapshot, Subscription, Tx, image,
     metrics::COUNTERS,
-    spare::Spare,
     table::Tables,
     watch::{self, Watchers},
     wire,
@@ -54,8 +53,8 @@ pub struct Store {
 
 struct Inner {
     published: ArcSwap<Snapshot>,
-    /// Locked while entries are applied. Always locked before `leading` and `watchers`.
-    spare: Mutex<Spare>,
+    /// Locked while entries are applied, and while leadership changes. Always locked before `leading` and `watchers`.
+    applying: Mutex<()>,
     /// `Some` while this manager leads.
     leading: Mutex<Option<Leading>>,
     watchers: Arc<Mutex<Watchers>>,
@@ -66,8 +65,8 @@ struct Inner {
 
 /// The state that only a leader has.
 struct Leading {
-    /// The committed tables with all pending transactions applied. There is no other reference to
-    /// them, so each transaction changes them in place.
+    /// The committed tables with all pending transactions applied. While a transaction is pending,
+    /// the next ones change most tree nodes in place.
     head: Tables,
     /// The version of the objects that the next transaction writes. See the crate's documentation.
     next_version: u64,
@@ -78,6 +77,7 @@ struct Leading {
 
 struct Pending {
     request: u64,
+    /// [`Store::apply`] takes them.
     changes: Vec<Change>,
     /// The writer, and later callers whose result depends on this transaction.
     waiting: Vec<Waiter>,
@@ -100,7 +100,7 @@ struct Attempt<'a> {
 
 impl<'a> Attempt<'a> {
     fn new(leading: &'a mut Leading, now: Timestamp) -> Self {
-        let head = std::mem::take(&mut leading.head);
+        let head = mem::take(&mut leading.head);
         let tx = Tx::new(head, leading.next_version, now);
         Self { leading, tx }
     }
@@ -125,16 +125,6 @@ impl Drop for Attempt<'_> {
     }
 }
 
-impl Leading {
-    /// Rebuilds the head from the `committed` tables, so that both share their tree nodes in memory.
-    fn share(&mut self, committed: &Tables) {
-        self.head = committed.clone();
-        for change in self.pending.iter().flat_map(|pending| &pending.changes) {
-            change.apply(&mut self.head);
-        }
-    }
-}
-
 type Outcome = oneshot::Receiver<Result<(), Error>>;
 
 impl Waiter {
@@ -156,7 +146,7 @@ impl Store {
         Self {
             inner: Arc::new(Inner {
                 published: ArcSwap::default(),
-                spare: Mutex::default(),
+                applying: Mutex::default(),
                 leading: Mutex::new(None),
                 watchers: Arc::default(),
                 slots: Arc::new(Semaphore::new(MAX_PENDING)),
@@ -245,6 +235,7 @@ impl Store {
     /// `first_request` is the ID of the first proposal. It must be random, so that the IDs of two
     /// leaders do not collide.
     pub fn lead(&self, first_request: u64, proposals: Arc<dyn Propose>) {
+        let _applying = self.inner.applying.lock();
         let published = self.snapshot();
         *self.inner.leading.lock() = Some(Leading {
             head: Tables::clone(published.tables()),
@@ -258,6 +249,7 @@ impl Store {
     /// Stops accepting writes. All pending transactions fail with [`Error::LostLeadership`], but
     /// their entries may still be committed and applied later.
     pub fn follow(&self) {
+        let _applying = self.inner.applying.lock();
         fail_pending(&mut self.inner.leading.lock());
     }
 
@@ -270,51 +262,42 @@ impl Store {
         let Some(last) = entries.last() else {
             return Ok(());
         };
-        let mut spare = self.inner.spare.lock();
-        let published = self.inner.published.load().tables().clone();
-        let share = spare.is_due();
-        let mut tables = spare.take(&published);
-        let mut changes = Vec::new();
-        let mut ends = Vec::new();
-        let mut waiting = Vec::new();
-        // This lock is held until the new snapshot is published. A caller that finds no pending
-        // transaction must find the result of the last one in the snapshot.
-        let mut leading = self.inner.leading.lock();
-        for entry in entries.iter().filter(|entry| !entry.data.is_empty()) {
+        let _applying = self.inner.applying.lock();
+        let entries = entries.iter().filter(|entry| !entry.data.is_empty());
+        let mut own = Own::take(&mut self.inner.leading.lock(), entries.clone());
+        // The old tables are freed at the end, without a lock that transactions need.
+        let old = self.snapshot();
+        let is_applied = own.tables.is_some();
+        let mut tables = own.tables.take().unwrap_or_else(|| old.tables().clone());
+        let mut transactions = own.changes.iter_mut().map(mem::take);
+        let (mut changes, mut ends) = (Vec::new(), Vec::new());
+        for entry in entries {
             let tables = Arc::make_mut(&mut tables);
-            if let Some(own) = own(&mut leading, &entry.data) {
-                own.changes.iter().for_each(|change| change.apply(tables));
-                changes.extend(own.changes);
-                waiting.extend(own.waiting);
-            } else {
-                // Another leader wrote this entry. Our pending transactions did not know of it, so
-                // they cannot be committed any more.
-                fail_pending(&mut leading);
-                changes.extend(wire::replay(entry.index, &entry.data, tables)?);
-            }
-            if changes.len() > ends.last().map_or(0, |&(_, end)| end) {
+            let new = match transactions.next() {
+                Some(own) if is_applied => own,
+                Some(own) => {
+                    own.iter().for_each(|change| change.apply(tables));
+                    own
+                }
+                None => wire::replay(entry.index, &entry.data, tables)?,
+            };
+            if !new.is_empty() {
+                changes.extend(new);
                 ends.push((entry.index, changes.len()));
             }
         }
-        if share && let Some(leading) = &mut *leading {
-            leading.share(&tables);
-        }
-        spare.put(published, &changes);
         let snapshot = Snapshot::new(last.index, tables);
         self.publish(&mut self.inner.watchers.lock(), snapshot, changes, ends);
-        drop(leading);
-        for waiter in waiting {
-            waiter.notify(Ok(()));
-        }
+        // Only now: a caller that finds no pending transaction must find the result of the last one in the snapshot.
+        own.finish(&self.inner.leading);
         Ok(())
     }
 
     /// Replaces all tables by a snapshot of the log up to `index`. Subscribers receive only the
     /// objects that differ.
     pub fn restore(&self, index: u64, image: impl Into<Image>) {
-        let mut spare = self.inner.spare.lock();
-        *spare = Spare::default();
-        self.follow();
+        let _applying = self.inner.applying.lock();
+        fail_pending(&mut self.inner.leading.lock());
         let snapshot = Snapshot::new(index, image.into().0);
         let mut watchers = self.inner.watchers.lock();
         let changes = if watchers.is_empty() {
@@ -337,22 +320,55 @@ impl Store {
         if changes.is_empty() {
             watchers.advance(snapshot);
         } else {
-            watchers.publish(Commit {
-                snapshot,
-                changes,
-                ends,
-            });
+            watchers.publish(Commit::new(snapshot, changes, ends));
         }
     }
 }
 
-/// Removes and returns the oldest pending transaction if the entry contains it.
-fn own(leading: &mut Option<Leading>, data: &[u8]) -> Option<Pending> {
-    let pending = &mut leading.as_mut()?.pending;
-    if pending.front()?.request == wire::request_id(data) {
-        pending.pop_front()
-    } else {
-        None
+/// The first entries of a batch, as far as they are pending transactions of this manager.
+struct Own {
+    /// The changes of each.
+    changes: Vec<Vec<Change>>,
+    /// The tables after the batch, if it commits everything that is pending. No change is applied a second time then.
+    tables: Option<Arc<Tables>>,
+    /// The leadership that the next entry has ended.
+    ended: Option<Leading>,
+}
+
+impl Own {
+    /// Takes the changes. The transactions stay pending, and further ones can start.
+    fn take<'a>(
+        leading: &mut Option<Leading>,
+        entries: impl Iterator<Item = &'a Entry> + Clone,
+    ) -> Self {
+        let pending = leading.iter_mut().flat_map(|it| &mut it.pending);
+        let own = pending.zip(entries.clone());
+        let own =
+            own.take_while(|(pending, entry)| pending.request == wire::request_id(&entry.data));
+        let changes: Vec<_> = own.map(|(it, _)| mem::take(&mut it.changes)).collect();
+        // If another leader wrote an entry, our later transactions did not know of it. They cannot be committed.
+        let ended = leading.take_if(|_| changes.len() < entries.count());
+        let done = leading
+            .as_ref()
+            .filter(|it| it.pending.len() == changes.len());
+        let tables = done.map(|it| Arc::new(it.head.clone()));
+        Self {
+            changes,
+            tables,
+            ended,
+        }
+    }
+
+    /// Tells the callers the outcome.
+    fn finish(mut self, leading: &Mutex<Option<Leading>>) {
+        let committed: Vec<_> = match self.ended.as_mut().or(leading.lock().as_mut()) {
+            Some(leading) => leading.pending.drain(..self.changes.len()).collect(),
+            None => Vec::new(),
+        };
+        for waiter in committed.into_iter().flat_map(|it| it.waiting) {
+            waiter.notify(Ok(()));
+        }
+        fail_pending(&mut self.ended);
     }
 }
 

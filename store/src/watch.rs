@@ -7,13 +7,13 @@ use std::{
     collections::{BTreeMap, HashMap, VecDeque},
     hash::Hash,
     iter, option,
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::{AnyObject, Change, Kind, Snapshot};
+use crate::{AnyObject, Change, Kind, Snapshot, text::Text};
 
 /// The largest number of commits in the queue of a subscription. A subscriber that is slower
 /// receives [`Event::Lagged`]. Subscribers can restart from a snapshot, so a longer queue would
@@ -28,10 +28,36 @@ pub struct Commit {
     /// The changes, in log order.
     pub changes: Vec<Change>,
     /// For each entry with changes: its index in the log, and the end of its changes in `changes`.
-    pub(crate) ends: Vec<(u64, usize)>,
+    ends: Vec<(u64, usize)>,
+    /// The ID of each node that a change concerns, with the position of the change. Sorted.
+    by_node: OnceLock<Vec<(Text, usize)>>,
 }
 
 impl Commit {
+    pub(crate) fn new(snapshot: Snapshot, changes: Vec<Change>, ends: Vec<(u64, usize)>) -> Self {
+        Self {
+            snapshot,
+            changes,
+            ends,
+            by_node: OnceLock::new(),
+        }
+    }
+
+    /// Returns the changes that [`Route::Node`] selects, in log order. Only the first call reads the other changes.
+    pub fn of_node(&self, id: &str) -> impl Iterator<Item = &Change> + use<'_> {
+        let all = self.by_node.get_or_init(|| {
+            let changes = self.changes.iter().enumerate();
+            let found = changes.flat_map(|(at, it)| both(it, nodes).map(move |id| (id.into(), at)));
+            let mut all: Vec<_> = found.collect();
+            all.sort_unstable();
+            all
+        });
+        let id = Text::from(id);
+        let from = all[all.partition_point(|it| it.0 < id)..].iter();
+        from.take_while(move |it| it.0 == id)
+            .map(|it| &self.changes[it.1])
+    }
+
     /// Returns the changes of each log entry, with the index of the entry.
     ///
     /// The entries are the same on every manager, but how they are grouped into commits depends on
@@ -293,12 +319,13 @@ impl Subscription {
 
     /// Returns the next event, if there is one already.
     pub fn try_next(&mut self) -> Option<Event> {
-        // `watchers` is locked first. Otherwise a commit could be published after the snapshot is
-        // taken and before the queue accepts commits again.
-        let watchers = self.watchers.lock();
         let mut state = self.queue.state.lock();
         if state.lagged {
-            state.lagged = false;
+            drop(state);
+            // `watchers` is locked first. Otherwise a commit could be published after the snapshot is
+            // taken and before the queue accepts commits again.
+            let watchers = self.watchers.lock();
+            self.queue.state.lock().lagged = false;
             return Some(Event::Lagged(watchers.latest.clone()));
         }
         if state.commits.is_empty() {
@@ -352,10 +379,34 @@ mod tests {
                 new: volume(&["n2", "n3"]),
             }],
             ends: vec![(1, 1)],
+            by_node: OnceLock::new(),
         });
         let told = nodes.map(|node| node.queue.state.lock().commits.len());
         assert_eq!(told, [1, 1, 1, 0]);
         assert_eq!(watchers.lock().visits, 3);
+    }
+
+    #[test]
+    fn a_commit_lists_the_changes_of_a_node_in_order() {
+        let task = |id: &str, node: &str| {
+            AnyObject::from(Task {
+                id: id.to_owned(),
+                node_id: node.to_owned(),
+                ..Default::default()
+            })
+        };
+        let changes = vec![
+            Change::Create(task("c", "n2")),
+            Change::Update {
+                old: task("b", "n1"),
+                new: task("b", "n2"),
+            },
+            Change::Create(task("d", "")),
+            Change::Remove(task("a", "n1")),
+        ];
+        let commit = Commit::new(Snapshot::default(), changes, vec![(1, 4)]);
+        let ids = |node| String::from_iter(commit.of_node(node).map(|it| it.object().id()));
+        assert_eq!(["n1", "n2", "n", ""].map(ids), ["ba", "cb", "", ""]);
     }
 
     #[test]
@@ -385,6 +436,7 @@ mod tests {
                 new: task("node2"),
             }],
             ends: vec![(1, 1)],
+            by_node: OnceLock::new(),
         });
         assert_eq!(watchers.lock().visits, 3, "two nodes and the service");
         let told = |at: usize| others[at].queue.state.lock().commits.len();

@@ -1,5 +1,5 @@
-//! The head is changed in place, and published tables are reused. Neither may change a snapshot
-//! that somebody holds.
+//! The head is changed in place, and is published when nothing is pending. That must not change a snapshot that
+//! somebody holds.
 #![allow(clippy::unwrap_used)] // A test that cannot go on should stop.
 
 use std::{
@@ -90,13 +90,12 @@ fn a_transaction_that_fails_or_panics_leaves_nothing_behind() {
 }
 
 #[test]
-fn head_snapshots_and_followers_stay_alike_while_tables_take_turns() {
+fn head_snapshots_and_followers_stay_alike_under_commits_of_any_size() {
     let (store, log) = leader();
     let follower = Store::new(Timestamp::default);
     let mut writes = VecDeque::new();
     let mut held = VecDeque::new();
     let mut index = 0;
-    // These are enough changes to make the tables share their tree nodes again.
     for round in 0..2500_u64 {
         for number in 0..8 {
             let id = format!("task{}", (round * 7 + number * 11) % 90);
