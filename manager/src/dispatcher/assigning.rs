@@ -129,7 +129,7 @@ async fn complete(
 /// Returns the tasks and volumes of the node that these commits have changed.
 fn touched<'a>(commits: &'a [Arc<Commit>], node_id: &str) -> Touched<'a> {
     let mut touched = Touched::default();
-    for change in commits.iter().flat_map(|commit| &commit.changes) {
+    for change in commits.iter().flat_map(|commit| commit.of_node(node_id)) {
         for object in [Some(change.object()), change.old()].into_iter().flatten() {
             match object {
                 AnyObject::Task(task) if task.node_id == node_id => {

@@ -13,7 +13,7 @@ use skep_proto::v1::{
     node_status::State,
 };
 use skep_security::{Caller, Identity, Role};
-use skep_store::{Change, Event, Kind, Object, Route, Snapshot, Subscription};
+use skep_store::{Event, Kind, Object, Route, Snapshot, Subscription};
 use tokio::sync::watch;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::Status;
@@ -178,8 +178,8 @@ impl Session {
         match event {
             Event::Lagged(snapshot) => self.take_snapshot(&snapshot)?,
             Event::Commits(commits) => {
-                for change in commits.iter().flat_map(|commit| &commit.changes) {
-                    self.take_change(change)?;
+                if let Some(last) = commits.last() {
+                    self.take_snapshot(&last.snapshot)?;
                 }
             }
         }
@@ -193,20 +193,6 @@ impl Session {
         }
         if let Some(cluster) = snapshot.all::<Cluster>().next() {
             self.cluster = cluster.clone();
-        }
-        Ok(())
-    }
-
-    fn take_change(&mut self, change: &Change) -> Result<(), Status> {
-        if let Some(cluster) = change.current::<Cluster>() {
-            self.cluster = cluster.clone();
-        } else if change.object().kind() == Kind::Node
-            && change.object().id() == self.handle.node_id
-        {
-            self.node = change
-                .current::<Node>()
-                .ok_or_else(|| self.removed())?
-                .clone();
         }
         Ok(())
     }
