@@ -231,10 +231,10 @@ impl Scheduler {
     fn confirm_all(&mut self, view: &View<'_>, plan: &mut Plan) {
         let now = view.now;
         let mut waiting = BTreeSet::new();
-        for ById(task) in std::mem::take(&mut self.queue.preassigned) {
+        for ById(task, start) in std::mem::take(&mut self.queue.preassigned) {
             let place = self.nodes.place(NodeId::of_task(&task));
             let Some(place) = place.filter(|_| plan.writes.len() < MAX_WRITES) else {
-                waiting.insert(ById(task));
+                waiting.insert(ById(task, start));
                 continue;
             };
             let info = &self.nodes.infos()[place];
@@ -242,12 +242,12 @@ impl Scheduler {
             let due = facts::status_at(&task) + ATTACHMENT_DELAY;
             if is_attachment && now < due && Side::of(&info.node) == Side::Engines {
                 plan.wake_at(due);
-                waiting.insert(ById(task));
+                waiting.insert(ById(task, start));
                 continue;
             }
             if let Some(copy) = closed_copy(view.snapshot, &task) {
                 refuse(&task, &volumes::closed(&copy, info), now, plan);
-                waiting.insert(ById(task));
+                waiting.insert(ById(task, start));
                 continue;
             }
             let home = self.sides.of_task(view.snapshot, &task);
@@ -259,7 +259,7 @@ impl Scheduler {
                 }
                 reason.extend(advice::remedy(&task, &needs, view.snapshot, &self.nodes));
                 refuse(&task, &reason, now, plan);
-                waiting.insert(ById(task));
+                waiting.insert(ById(task, start));
                 continue;
             }
             let resources = self.nodes.assign(place, &task);
@@ -283,7 +283,7 @@ impl Scheduler {
     /// Assigns nodes to one batch of a group of equal tasks. Unassigned tasks stay in the group. Returns whether
     /// another call may assign more.
     fn place(&mut self, waiting: &mut Waiting, view: &View<'_>, plan: &mut Plan) -> bool {
-        let Some(ById(first)) = waiting.tasks.first().cloned() else {
+        let Some(ById(first, _)) = waiting.tasks.first().cloned() else {
             return false;
         };
         if volume::has_local(first.spec()) && self.place_at_data(&first, waiting, view, plan) {
@@ -330,7 +330,7 @@ impl Scheduler {
                 &|a, b| rank(a) < rank(b),
             );
             let Some(place) = next else { break };
-            let Some(ById(task)) = waiting.tasks.pop_first() else {
+            let Some(ById(task, _)) = waiting.tasks.pop_first() else {
                 break;
             };
             let resources = self.nodes.assign(place, &task);
@@ -379,7 +379,8 @@ impl Scheduler {
         let now = view.now;
         let seen = self.nodes.journal_end();
         for waiting in self.queue.groups.values_mut() {
-            let Some(ById(first)) = waiting.tasks.first().filter(|_| !waiting.is_anchored) else {
+            let Some(ById(first, _)) = waiting.tasks.first().filter(|_| !waiting.is_anchored)
+            else {
                 continue;
             };
             if plan.writes.len() >= MAX_WRITES {
@@ -421,7 +422,7 @@ impl Scheduler {
                 view.snapshot,
                 &self.nodes,
             ));
-            for ById(task) in &waiting.tasks {
+            for ById(task, _) in &waiting.tasks {
                 refuse(task, &text, now, plan);
             }
             waiting.explanation = Some(Explanation {

@@ -55,20 +55,36 @@ pub(super) struct Explanation {
 
 /// A task, ordered by ID.
 #[derive(Clone, Debug)]
-pub(super) struct ById(pub Arc<Task>);
+pub(super) struct ById(pub Arc<Task>, pub Start);
 
 /// A task that stands for its group: all tasks of the same service and spec version.
 ///
 /// Without a version, tasks of a service may differ. So may tasks with local volumes. Each is then a group of its own.
 #[derive(Clone, Debug)]
-pub(super) struct GroupKey(Arc<Task>);
+pub(super) struct GroupKey(Arc<Task>, Start);
+
+/// The first bytes of the ID by which a key is ordered. They decide most comparisons without a look at the task, which
+/// is rarely in the processor's cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Start([u8; 8]);
+
+impl Start {
+    fn of(id: &str) -> Self {
+        Self(std::array::from_fn(|at| {
+            id.as_bytes().get(at).copied().unwrap_or(0)
+        }))
+    }
+}
 
 impl Queue {
     /// Adds a pending task, or replaces its old version.
     pub fn add(&mut self, task: &Arc<Task>) {
-        let entry = ById(task.clone());
+        let entry = ById(task.clone(), Start::of(&task.id));
         if task.node_id.is_empty() {
-            let group = self.groups.entry(GroupKey(task.clone())).or_default();
+            let group = self
+                .groups
+                .entry(GroupKey(task.clone(), Start::of(&task.service_id)))
+                .or_default();
             group.tasks.replace(entry);
             let explanation = group.explanation.take();
             group.explanation =
@@ -80,12 +96,12 @@ impl Queue {
 
     /// Removes a task, if it is here.
     pub fn remove(&mut self, task: &Arc<Task>) {
-        let entry = ById(task.clone());
+        let entry = ById(task.clone(), Start::of(&task.id));
         if !task.node_id.is_empty() {
             self.preassigned.remove(&entry);
             return;
         }
-        let key = GroupKey(task.clone());
+        let key = GroupKey(task.clone(), Start::of(&task.service_id));
         if let Some(group) = self.groups.get_mut(&key) {
             group.tasks.remove(&entry);
             if group.tasks.is_empty() {
@@ -124,7 +140,9 @@ macro_rules! order_by {
     ($type:ident, $part:ident) => {
         impl Ord for $type {
             fn cmp(&self, other: &Self) -> Ordering {
-                self.$part().cmp(&other.$part())
+                self.1
+                    .cmp(&other.1)
+                    .then_with(|| self.$part().cmp(&other.$part()))
             }
         }
 
