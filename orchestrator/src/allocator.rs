@@ -132,7 +132,7 @@ impl Allocator {
                     .set_service(id, stored.map(|it| &**it), snapshot);
                 self.services.add(id);
             }
-            AnyObject::Node(node) => {
+            AnyObject::Node(node) if !facts::is_reconnection(change) => {
                 let stored = snapshot.get::<Node>(&node.id);
                 self.ledger.set_node(&node.id, stored.map(|it| &**it));
                 self.nodes.add(&node.id);
@@ -148,6 +148,8 @@ impl Allocator {
                 let after = change.current::<Task>();
                 let (before, after) = (balancing_node(before), balancing_node(after));
                 if before != after {
+                    // Most tasks come to a node that has their networks already.
+                    let after = after.filter(|id| !nodes::has_networks(snapshot, id, task));
                     let nodes = [before, after].into_iter().flatten();
                     nodes.for_each(|node| self.nodes.add(node));
                 }

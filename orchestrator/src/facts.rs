@@ -158,11 +158,38 @@ pub(super) fn changed<'a, T: Object>(
     }))
 }
 
+/// Whether a change only tells that a node has a session with a new leader, or has none yet. That happens to all nodes
+/// at once, and means nothing for the tasks on them.
+pub(super) fn is_reconnection(change: &Change) -> bool {
+    use node_status::State::{Ready, Unknown};
+    let old = change.old().and_then(|it| it.get::<Node>());
+    old.zip(change.current::<Node>()).is_some_and(|(old, new)| {
+        matches!(
+            (old.status().state(), new.status().state()),
+            (Ready, Unknown) | (Unknown, Ready)
+        ) && (&old.status().addr, old.role) == (&new.status().addr, new.role)
+            && (&old.spec, &old.description) == (&new.spec, &new.description)
+            && old.attachments == new.attachments
+    })
+}
+
+/// Returns the nodes with other changes than a [reconnection](is_reconnection). `None` if the trigger is not a list of
+/// changes.
+pub(super) fn altered_nodes<'a>(
+    view: &View<'a>,
+) -> Option<impl Iterator<Item = &'a Arc<Node>> + use<'a>> {
+    let Trigger::Changes(changes) = view.trigger else {
+        return None;
+    };
+    let changes = changes.iter().filter(|it| !is_reconnection(it));
+    Some(changes.filter_map(|it| it.object().get::<Node>()))
+}
+
 /// Returns the nodes that a reconciler must look at: those that have changed and still exist, or all of
 /// them if the trigger is not a list of changes.
 pub(super) fn affected_nodes<'a>(view: &View<'a>) -> impl Iterator<Item = &'a Node> + use<'a> {
     let snapshot = view.snapshot;
-    let changed = changed::<Node>(view);
+    let changed = altered_nodes(view);
     let all = changed.is_none().then(|| snapshot.all::<Node>());
     let changed = changed.into_iter().flatten();
     changed

@@ -348,10 +348,7 @@ fn many_replicas_come_in_portions() {
     let mut world = World::with_nodes(1);
     world.create(service(u64::MAX));
     world.decide();
-    assert_eq!(world.tasks().len(), 1000);
-    world.scale(1001);
-    world.rest();
-    assert_eq!(world.running().len(), 1001);
+    assert_eq!(world.tasks().len(), 10_000);
 }
 
 #[test]
@@ -370,4 +367,49 @@ fn tasks_that_no_node_can_take_are_limited_in_number_and_size() {
     world.create(super::world::node("n0"));
     world.rest();
     assert_eq!(world.running().len(), 200);
+}
+
+#[test]
+fn a_service_gets_more_slots_when_three_quarters_of_its_tasks_have_started() {
+    let mut world = World::with_nodes(1);
+    let mut service = service(1000);
+    // Forty tasks of this size may be starting.
+    let labels = &mut service.spec_mut().annotations_mut().labels;
+    labels.insert("large".to_owned(), "x".repeat(104_000));
+    world.create(service);
+    world.plan_only();
+    for task in &world.tasks()[..30] {
+        assert_eq!(world.tasks().len(), 40);
+        assert_eq!(world.fresh_writes(), []);
+        world.change::<skep_store::Task>(&task.id, |it| {
+            it.status_mut().set_state(TaskState::Running)
+        });
+        world.plan_only();
+    }
+    assert_eq!(world.tasks().len(), 70);
+    world.scale(75);
+    world.rest();
+    assert_eq!(world.running().len(), 75);
+}
+
+#[test]
+fn only_a_node_that_returns_unchanged_is_not_looked_at() {
+    use skep_proto::v1::{Node, node_status::State};
+    let node = |state, addr: &str| {
+        let mut node = Node::default();
+        node.status_mut().set_state(state);
+        node.status_mut().addr = addr.to_owned();
+        node.into()
+    };
+    let is_skipped = |old, new, addr| {
+        let (old, new) = (node(old, "a"), node(new, addr));
+        crate::facts::is_reconnection(&skep_store::Change::Update { old, new })
+    };
+    assert!(is_skipped(State::Ready, State::Unknown, "a"));
+    assert!(is_skipped(State::Unknown, State::Ready, "a"));
+    assert!(!is_skipped(State::Unknown, State::Ready, "b"));
+    assert!(!is_skipped(State::Unknown, State::Down, "a"));
+    assert!(!is_skipped(State::Down, State::Ready, "a"));
+    // The driver reports a failed write in this way.
+    assert!(!is_skipped(State::Ready, State::Ready, "a"));
 }

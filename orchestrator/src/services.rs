@@ -37,7 +37,12 @@ pub use warnings::warnings;
 use skep_model::labels::Settings;
 
 use self::{
-    context::Context, exchange::Allowance, new_task::new_task, progress::Progress, slots::Slot,
+    context::Context,
+    demand::{is_starting, most_starting},
+    exchange::Allowance,
+    new_task::new_task,
+    progress::Progress,
+    slots::Slot,
     update::Update,
 };
 use crate::{
@@ -59,14 +64,23 @@ type Scope = (ServiceId, Option<SlotId>);
 pub(super) struct Services {
     /// The times at which services and slots must be planned again. A partial plan does not change the other entries.
     wakes: BTreeMap<Scope, Time>,
-    /// The services that are at rest (converged), with their version at that time. In such a service a change in one
+    /// The services that are at rest. In such a service a change in one
     /// slot does not affect the others. Only this reconciler creates tasks of services, so no slots can have been added
     /// since.
-    at_rest: BTreeMap<ServiceId, u64>,
+    at_rest: BTreeMap<ServiceId, Rest>,
     /// The global services and jobs. A change of a node can add or remove a slot of theirs.
     per_node: BTreeSet<ServiceId>,
     /// The services whose tasks move to nodes that have joined or returned.
     rebalancing: BTreeSet<ServiceId>,
+}
+
+/// How long a service stays at rest.
+#[derive(Debug)]
+struct Rest {
+    /// The version of the service.
+    version: u64,
+    /// The number of its tasks that must start before it gets more slots.
+    deferred: Option<usize>,
 }
 
 impl Reconciler for Services {
@@ -85,6 +99,7 @@ impl Reconciler for Services {
     }
 
     fn plan(&mut self, view: &View<'_>) -> Plan {
+        self.count_starts(view);
         let mut scopes = self.concerned(view).unwrap_or_else(|| {
             *self = Self::default();
             let services = every(view.snapshot).into_iter();
@@ -130,6 +145,25 @@ impl Reconciler for Services {
 }
 
 impl Services {
+    /// Counts the tasks that are not starting any more.
+    fn count_starts(&mut self, view: &View<'_>) {
+        let Trigger::Changes(changes) = view.trigger else {
+            return;
+        };
+        for change in changes {
+            if let Some(old) = change.old().and_then(|it| it.get::<Task>())
+                && is_starting(old)
+                && !change.current::<Task>().is_some_and(|it| is_starting(it))
+                && let Some(Rest {
+                    deferred: Some(left),
+                    ..
+                }) = self.at_rest.get_mut(ServiceId::of_task(old))
+            {
+                *left = left.saturating_sub(1);
+            }
+        }
+    }
+
     /// Returns the services and slots that the trigger concerns. `None` for all.
     fn concerned(&self, view: &View<'_>) -> Option<BTreeSet<Scope>> {
         let mut scopes = BTreeSet::new();
@@ -163,7 +197,7 @@ impl Services {
         for copy in changed::<Resource>(view)?.filter_map(Recorded::of) {
             tasks_on(view.snapshot, &copy.name, &copy.node_id).for_each(|task| add(task));
         }
-        for node in changed::<Node>(view)? {
+        for node in facts::altered_nodes(view)? {
             let tasks = view.snapshot.find::<Task>(By::node(&node.id));
             tasks.for_each(|task| add(task));
         }
@@ -212,9 +246,8 @@ impl Services {
                 if context.settings.rebalance {
                     self.rebalancing.insert(id.clone());
                 }
-                if plan_service(&context, &mut plan) {
-                    let version = context.service.version();
-                    self.at_rest.insert(id.clone(), version);
+                if let Some(rest) = plan_service(&context, &mut plan) {
+                    self.at_rest.insert(id.clone(), rest);
                 }
             }
         }
@@ -223,7 +256,8 @@ impl Services {
 
     /// Plans only these slots of a service. `None` if the whole service must be planned.
     fn plan_slots(&self, context: &Context<'_>, scopes: &[Scope]) -> Option<Vec<(Scope, Plan)>> {
-        if self.at_rest.get(ServiceId::of(context.service)) != Some(&context.service.version()) {
+        let rest = self.at_rest.get(ServiceId::of(context.service))?;
+        if rest.version != context.service.version() || rest.deferred == Some(0) {
             return None;
         }
         let plans = scopes.iter().map(|scope| {
@@ -298,9 +332,9 @@ fn remove(task: &Arc<Task>, plan: &mut Plan) {
 /// Plans a whole service. The first decision that changes a slot claims it. The other decisions see
 /// the slot again after that change is committed.
 ///
-/// Returns whether the service is at rest: it has exactly the slots that it needs, and no update is
+/// Returns `Some` if the service is at rest: it has exactly the slots that it can have now, and no update is
 /// due. Later changes in a slot can then be planned by looking only at that slot.
-fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
+fn plan_service(context: &Context<'_>, plan: &mut Plan) -> Option<Rest> {
     let tasks = context
         .snapshot
         .find::<Task>(By::service(&context.service.id));
@@ -317,12 +351,12 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
     }
     // Until that is committed, such a task may still get a node and start beside a new one.
     if !plan.writes.is_empty() {
-        return false;
+        return None;
     }
 
     let is_scheduled = is_scheduled(context.service.spec());
     if is_scheduled && !runs::prepare(context, &tasks, plan) {
-        return false;
+        return None;
     }
 
     let slots = slots::group(tasks.into_iter(), has_slot_per_node(context.service));
@@ -335,7 +369,11 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
     }
     // `update` does not count these slots. Until they are gone, no other one may be taken down.
     let is_shrinking = !plan.writes.is_empty();
-    for id in &demand.new {
+    for id in demand
+        .new
+        .iter()
+        .take(most_starting(context.service.spec()))
+    {
         let desired = if restart::occupants(context, id).is_empty() {
             context.goal()
         } else {
@@ -343,7 +381,7 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
         };
         plan.create(new_task(context, id, desired));
     }
-    let has_its_slots = plan.writes.is_empty() && !demand.is_deferred;
+    let has_its_slots = plan.writes.is_empty();
 
     // A run of a scheduled job keeps its tasks when the spec changes.
     if is_scheduled {
@@ -354,7 +392,7 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
                     || restart::release(context, slot, plan)
             });
         }
-        return false;
+        return None;
     }
 
     let update = Update::of(context, &demand.staying);
@@ -362,7 +400,7 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
     // failure. Likewise, a failure is committed before anything is restarted with that spec.
     if let Some(service) = update.start(context).or_else(|| update.fail(context)) {
         plan.update(service);
-        return false;
+        return None;
     }
     let (mut taken, mut allowance) = (BTreeSet::new(), update.allowance(context));
     for slot in &demand.staying {
@@ -375,10 +413,13 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> bool {
     let is_updated = update.plan(context, is_free, plan);
     if plan.writes.len() > writes {
         // Updates and moves share the parallelism, and `update` does not count the slots that were just replaced.
-        return false;
+        return None;
     }
     let has_moved = moves::plan(context, &demand.staying, &update, is_free, plan);
-    is_updated && has_moved && has_its_slots && iteration.is_none()
+    (is_updated && has_moved && has_its_slots && iteration.is_none()).then(|| Rest {
+        version: context.service.version(),
+        deferred: demand.deferred,
+    })
 }
 
 /// Ends the tasks of a slot that the service does not need any more.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use skep_proto::v1::{NetworkAttachment, Node};
-use skep_store::{By, Task};
+use skep_store::{By, Snapshot, Task};
 
 use super::{
     context::Context,
@@ -58,4 +58,18 @@ pub(super) fn allocate(
         }
     }
     (attachments, obstacle)
+}
+
+/// Whether a node has an address in each network of a task.
+pub(super) fn has_networks(snapshot: &Snapshot, node_id: &str, task: &Task) -> bool {
+    let Some(node) = snapshot.get::<Node>(node_id) else {
+        return false;
+    };
+    let present = || {
+        node.attachments
+            .iter()
+            .filter(|it| !it.addresses.is_empty())
+    };
+    let mut needed = task.networks.iter();
+    needed.all(|needed| present().any(|it| id(it) == needed.network_id()))
 }

@@ -4,21 +4,30 @@ use std::collections::{BTreeSet, HashSet};
 
 use prost::Message as _;
 use skep_proto::v1::{ServiceSpec, TaskState};
+use skep_store::Task;
 
 use super::slots::Slot;
-use crate::{facts::state, slot_id::SlotId};
+use crate::{
+    facts::{is_live, state},
+    slot_id::SlotId,
+};
 
-/// The largest number of slots that one plan creates for a service. Their commit triggers the next
-/// plan, which creates more. This keeps plans small, however many replicas are requested.
-const MAX_NEW: usize = 1000;
-
-/// The largest number of tasks of a service that have not started yet. Further slots are created as these start. So
-/// replicas that no node can take cost no memory.
+/// The largest number of tasks of a service that have not started yet. So replicas that no node can take cost no memory,
+/// and plans stay small.
 const MAX_STARTING: usize = 10_000;
 
-/// The largest size of the specs of these tasks in bytes. Each task has a copy of the labels and ports, which can take
-/// thirty times as much in memory.
+/// The largest size of the specs of these tasks in bytes. The log and the snapshots have a copy for each task.
 const MAX_STARTING_BYTES: usize = 4 << 20;
+
+/// Returns how many tasks of a service may be starting. One plan creates no more than that.
+pub(super) fn most_starting(spec: &ServiceSpec) -> usize {
+    (MAX_STARTING_BYTES / spec.encoded_len().max(1)).clamp(1, MAX_STARTING)
+}
+
+/// Whether a task counts for [`most_starting`].
+pub(super) fn is_starting(task: &Task) -> bool {
+    is_live(task) && state(task) < TaskState::Running
+}
 
 /// The slots that a service needs.
 #[derive(Debug)]
@@ -29,8 +38,8 @@ pub(super) struct Demand<'a, 'b> {
     pub leaving: Vec<&'b Slot<'a>>,
     /// The slots that it needs in addition.
     pub new: BTreeSet<SlotId>,
-    /// Whether it needs more slots when some of its tasks have started.
-    pub is_deferred: bool,
+    /// If it needs more slots later, the number of its tasks that must start before.
+    pub deferred: Option<usize>,
 }
 
 impl<'a, 'b> Demand<'a, 'b> {
@@ -41,7 +50,7 @@ impl<'a, 'b> Demand<'a, 'b> {
         wanted: impl Iterator<Item = SlotId>,
         missing: u64,
     ) -> Self {
-        let missing = usize::try_from(missing).unwrap_or(MAX_NEW).min(MAX_NEW);
+        let missing = missing.min(MAX_STARTING as u64) as usize;
         let new = if missing == 0 {
             BTreeSet::new()
         } else {
@@ -53,20 +62,26 @@ impl<'a, 'b> Demand<'a, 'b> {
             staying,
             leaving,
             new,
-            is_deferred: false,
+            deferred: None,
         }
     }
 
-    /// Defers the new slots for which too many tasks have not started yet.
+    /// Defers the new slots for which too many tasks have not started yet. A plan of a large service takes long, so
+    /// it waits until there is room for all of them, or for three quarters of the limit.
     pub fn paced(mut self, spec: &ServiceSpec) -> Self {
         if self.new.is_empty() {
             return self;
         }
-        let most = MAX_STARTING.min(MAX_STARTING_BYTES / spec.encoded_len().max(1));
-        let tasks = self.staying.iter().flat_map(|slot| slot.live());
-        let starting = tasks.filter(|task| state(task) < TaskState::Running);
-        let room = most.saturating_sub(starting.count());
-        self.is_deferred = self.new.len() > room;
+        let most = most_starting(spec);
+        let tasks = self.staying.iter().flat_map(|slot| &slot.tasks);
+        let starting = tasks.filter(|task| is_starting(task)).count();
+        let enough = most.saturating_sub(self.new.len()).max(most / 4);
+        let room = if starting <= enough {
+            most - starting
+        } else {
+            0
+        };
+        self.deferred = (self.new.len() > room).then(|| starting.saturating_sub(enough));
         self.new = self.new.into_iter().take(room).collect();
         self
     }

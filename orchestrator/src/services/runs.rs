@@ -61,7 +61,7 @@ pub(crate) fn outcome(snapshot: &Snapshot, service: &Service, now: Time) -> (Sta
     let slots = slots::group(tasks(), has_slot_per_node(service));
     let held = slots.iter().filter(|slot| !slot.holders().is_empty());
     let demand = modes::demand(&context, held.collect());
-    if !demand.new.is_empty() || demand.is_deferred || awaits_nodes(&context) {
+    if !demand.new.is_empty() || demand.deferred.is_some() || awaits_nodes(&context) {
         return (State::Running, error.unwrap_or_default());
     }
     let is_complete = |task: &&Arc<Task>| state(task) == TaskState::Complete;
