@@ -5,11 +5,19 @@ use skep_orchestrator::{
     driver::Driver,
     reconciler::{Reconciler, Write, apply_all, batches},
 };
-use skep_store::{Error, Route, Store};
-use tokio::time::Instant;
+use skep_store::{Error, Route, Store, Task};
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    task::block_in_place,
+    time::Instant,
+};
 use tracing::{debug, warn};
 
 use crate::{metrics::COUNTERS, time};
+
+/// From this number of tasks, a plan that looks at everything gets a thread of its own. A new leader makes all of these
+/// plans at once. On the threads of the runtime, they would hold up calls, sessions and the messages of Raft.
+const MANY_TASKS: usize = 5000;
 
 /// Runs a reconciler until this manager stops leading, and then returns [`Error::LostLeadership`].
 pub async fn drive(reconciler: impl Reconciler, store: Store) -> Error {
@@ -39,7 +47,12 @@ pub async fn drive(reconciler: impl Reconciler, store: Store) -> Error {
             () = sleep => None,
         };
         let timer = plan_duration.start_timer();
-        let writes = driver.run(&store.snapshot(), event, time::now());
+        let snapshot = store.snapshot();
+        let is_long = snapshot.count::<Task>() >= MANY_TASKS
+            && driver.would_resync(event.as_ref())
+            && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
+        let run = || driver.run(&{ snapshot }, event, time::now());
+        let writes = if is_long { block_in_place(run) } else { run() };
         timer.observe_duration();
         planned_writes.inc_by(writes.len() as u64);
         if writes.is_empty() {
@@ -83,7 +96,7 @@ mod tests {
 
     use skep_orchestrator::reconciler::{Plan, View};
     use skep_proto::v1::Annotations;
-    use skep_store::{Kind, Task, testing::leading};
+    use skep_store::{Kind, testing::leading};
 
     use super::*;
 
@@ -113,10 +126,13 @@ mod tests {
     fn task(id: usize, bytes: usize) -> Task {
         Task {
             id: format!("task-{id}"),
-            annotations: Some(Annotations {
-                name: "x".repeat(bytes),
-                ..Default::default()
-            }),
+            annotations: Some(
+                Annotations {
+                    name: "x".repeat(bytes),
+                    ..Default::default()
+                }
+                .into(),
+            ),
             ..Default::default()
         }
     }

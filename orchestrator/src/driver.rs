@@ -47,6 +47,11 @@ impl<R: Reconciler> Driver<R> {
         self.wake_at.into_iter().chain(self.retry_at).min()
     }
 
+    /// Whether a run with this event looks at everything.
+    pub fn would_resync(&self, event: Option<&Event>) -> bool {
+        self.resync || matches!(event, Some(Event::Lagged(_)))
+    }
+
     /// Runs the reconciler because of an event, or because [`Self::wake_at`] has come. Returns the
     /// writes to commit. After that, call [`Self::committed`].
     ///
