@@ -17,12 +17,20 @@ pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
 /// Creates a response with a JSON list. Each value is written before the next one is taken from `values`, so a long
 /// list needs little more memory than its JSON.
 pub fn list<T: Serialize>(values: impl IntoIterator<Item = T>) -> Response {
+    written_list(values, |value, body| serde_json::to_writer(body, &value))
+}
+
+/// Like [`list`], with a function that appends the JSON of a value.
+pub fn written_list<T>(
+    values: impl IntoIterator<Item = T>,
+    write: impl Fn(T, &mut Vec<u8>) -> serde_json::Result<()>,
+) -> Response {
     let mut body = vec![b'['];
     for value in values {
         if body.len() > 1 {
             body.push(b',');
         }
-        if let Err(error) = serde_json::to_writer(&mut body, &value) {
+        if let Err(error) = write(value, &mut body) {
             return text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
         }
     }

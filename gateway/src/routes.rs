@@ -30,7 +30,7 @@ use axum::{
 use http::StatusCode;
 use tokio::{sync::Semaphore, time::timeout};
 
-pub(crate) use self::containers::Execs;
+pub(crate) use self::{containers::Execs, services::Cache as ServiceCache};
 use crate::{error::Error, shared::Shared, unread};
 
 /// The time limit for a request that concerns the cluster, until its response begins. It includes sending the body and

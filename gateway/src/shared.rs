@@ -13,7 +13,7 @@ use crate::{
     engine::Engine,
     error::Error,
     local::{Change, LocalNode, NodeContainers, NodeVolumes, State},
-    routes::Execs,
+    routes::{Execs, ServiceCache},
 };
 
 /// The time that a request waits for a manager that is starting. Engines give up after the same time.
@@ -60,6 +60,8 @@ pub struct Shared {
     pub engine: Engine,
     /// The commands in containers, if there is no engine.
     pub execs: Execs,
+    /// The last list of all services.
+    pub services: ServiceCache,
     /// How registries are reached if there is no engine.
     pub registries: skep_images::Settings,
     /// The version of the daemon, for people.
@@ -80,6 +82,7 @@ impl Shared {
             access: config.access,
             engine,
             execs: Execs::default(),
+            services: ServiceCache::default(),
             registries: config.registries,
             version: config.version,
         }

@@ -12,6 +12,7 @@ mod codec;
 pub mod executor;
 mod hidden;
 pub mod id;
+pub mod known;
 pub mod placement;
 mod shared;
 mod unknown;

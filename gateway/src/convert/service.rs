@@ -23,15 +23,20 @@ pub fn to_json(service: &v1::Service, status: Option<&ServiceStatus>) -> api::Se
         endpoint: service.endpoint.as_ref().map(endpoint).unwrap_or_default(),
         update_status: scheduled_status(service)
             .or_else(|| service.update_status.as_ref().map(update_status)),
-        service_status: status.map(|status| api::ServiceStatus {
-            running_tasks: status.running_tasks,
-            desired_tasks: status.desired_tasks,
-            completed_tasks: status.completed_tasks,
-        }),
+        service_status: status.map(status_to_json),
         job_status: service.job_status.as_ref().map(|status| api::JobStatus {
             job_iteration: values::version(status.job_iteration()),
             last_execution: values::time(status.last_execution.as_ref()),
         }),
+    }
+}
+
+/// Converts the numbers of a service's tasks to JSON.
+pub fn status_to_json(status: &ServiceStatus) -> api::ServiceStatus {
+    api::ServiceStatus {
+        running_tasks: status.running_tasks,
+        desired_tasks: status.desired_tasks,
+        completed_tasks: status.completed_tasks,
     }
 }
 

@@ -1,5 +1,7 @@
 //! Services.
 
+mod cache;
+
 use std::{collections::HashMap, sync::Arc};
 
 use axum::{
@@ -14,8 +16,10 @@ use skep_proto::v1::{
     container_spec::PullOptions, list_services_request, service_spec::Mode, task_spec::Runtime,
     update_service_request::Rollback,
 };
-use tonic::Code;
+use tonic::{Code, Request, Status};
 
+pub(crate) use self::cache::Cache;
+use self::cache::Found;
 use super::{names, networks};
 use crate::{
     api, convert,
@@ -36,36 +40,57 @@ pub async fn list(
 ) -> Result<Response, Error> {
     let mut filters = query.filters(&["id", "name", "label", "mode", "runtime"])?;
     let with_status = query.strict_flag("status")? && version >= WITH_STATUS;
-    let mut runtimes = filters.take("runtime");
-    if runtimes.is_empty() {
-        runtimes.push("container".to_owned());
-    }
-    let request = list_services_request::Filters {
+    let mut request = list_services_request::Filters {
         id_prefixes: filters.take("id"),
         name_prefixes: filters.take("name"),
         labels: filters.take_labels("label"),
-        runtimes,
+        runtimes: filters.take("runtime"),
         ..Default::default()
     };
-    let mut control = shared.client().await?.control();
-    let filters_of_mode = filters;
-    let filters = Some(request);
-    let found = control
-        .list_services(ListServicesRequest { filters })
+    let empty = Cache::default();
+    let cache = match request == Default::default() {
+        true => &shared.services,
+        false => &empty,
+    };
+    if request.runtimes.is_empty() {
+        request.runtimes.push("container".to_owned());
+    }
+    let client = shared.client().await?;
+    let mut services = cache
+        .read(|known| find(client, request.clone(), known))
         .await?;
-    let mut services = found.into_inner().services;
-    services.retain(|service| filters_of_mode.pass("mode", mode(service)));
+    services.retain(|service| filters.pass("mode", service.mode));
     let mut statuses = HashMap::new();
     if with_status {
         let services = services.iter().map(|service| service.id.clone()).collect();
         let request = ListServiceStatusesRequest { services };
-        let found = control.list_service_statuses(request).await?.into_inner();
-        let found = found.statuses.into_iter();
+        let found = client.control().list_service_statuses(request).await?;
+        let found = found.into_inner().statuses.into_iter();
         statuses.extend(found.map(|status| (status.service_id.clone(), status)));
     }
-    Ok(response::list(services.into_iter().map(|service| {
-        convert::service::to_json(&service, statuses.get(&service.id))
-    })))
+    Ok(response::written_list(services, |service, body| {
+        service.write(statuses.get(&service.id), body);
+        Ok(())
+    }))
+}
+
+async fn find(
+    client: &Client,
+    filters: list_services_request::Filters,
+    known: Option<u64>,
+) -> Result<Found, Status> {
+    let filters = Some(filters);
+    let mut request = Request::new(ListServicesRequest { filters });
+    if let Some(known) = known {
+        request
+            .metadata_mut()
+            .insert(skep_proto::known::VERSION, known.into());
+    }
+    let found = client.control().list_services(request).await?;
+    Ok(Found {
+        left_out: skep_proto::known::left_out(found.metadata()),
+        services: found.into_inner().services,
+    })
 }
 
 /// Returns the value of the filter `mode` that matches a service.

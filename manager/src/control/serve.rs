@@ -1,7 +1,10 @@
 //! The table of calls and the functions that answer them.
 
 use skep_model::validate;
-use skep_proto::v1::{self, control_server};
+use skep_proto::{
+    known,
+    v1::{self, control_server},
+};
 use tonic::{Request, Response, Status};
 use tracing::debug;
 
@@ -10,16 +13,16 @@ use super::{
 };
 
 macro_rules! serve {
-    ($($method:ident: $request:ident -> $response:ident = $handler:path;)*) => {
+    ($($method:ident: $request:ident -> $response:ident = $handler:path $(, $read:path)?;)*) => {
         #[tonic::async_trait]
         impl control_server::Control for Control {$(
             async fn $method(
                 &self,
                 request: Request<v1::$request>,
             ) -> Result<Response<v1::$response>, Status> {
-                let request = request.into_inner();
+                let (_metadata, _, request) = request.into_parts();
                 let answer = match validate::values(stringify!($request), &request) {
-                    Ok(()) => $handler(self, request).await,
+                    Ok(()) => $handler(self, request $(, $read(&_metadata))?).await,
                     Err(err) => Err(err.into()),
                 };
                 // Requests can contain secrets, so they are not logged. Error texts contain only names and IDs.
@@ -43,7 +46,7 @@ serve! {
     remove_task: RemoveTaskRequest -> RemoveTaskResponse = task::remove;
 
     get_service: GetServiceRequest -> GetServiceResponse = service::get;
-    list_services: ListServicesRequest -> ListServicesResponse = service::list;
+    list_services: ListServicesRequest -> ListServicesResponse = service::list, known::version;
     create_service: CreateServiceRequest -> CreateServiceResponse = service::create;
     update_service: UpdateServiceRequest -> UpdateServiceResponse = service::update;
     remove_service: RemoveServiceRequest -> RemoveServiceResponse = service::remove;

@@ -21,7 +21,7 @@ use skep_orchestrator::{
     networks::conflicts::{self, Hosts},
     schedules,
 };
-use skep_proto::{id, v1::*, warnings};
+use skep_proto::{id, known, v1::*, warnings};
 use skep_store::{By, Error, Tx};
 use tonic::Response;
 
@@ -47,11 +47,12 @@ pub(super) async fn get(
 pub(super) async fn list(
     control: &Control,
     request: ListServicesRequest,
-) -> Result<ListServicesResponse, ApiError> {
+    known_version: Option<u64>,
+) -> Result<Response<ListServicesResponse>, ApiError> {
     let snapshot = control.store.snapshot();
     let filters = request.filters.unwrap_or_default();
     let common = filter::Common::from(&filters);
-    let services = filter::select::<Service>(&snapshot, common.candidates())
+    let (old, new): (Vec<_>, Vec<_>) = filter::select::<Service>(&snapshot, common.candidates())
         .into_iter()
         .filter(|service| {
             common.pass(&***service)
@@ -59,9 +60,16 @@ pub(super) async fn list(
                     runtime(service.spec().task()).as_ref() == Some(wanted)
                 })
         })
-        .map(|service| Service::clone(service))
-        .collect();
-    Ok(ListServicesResponse { services })
+        .partition(|service| Some(service.meta().version().index) <= known_version);
+    let services = new.into_iter().map(|it| Service::clone(it)).collect();
+    let mut response = Response::new(ListServicesResponse { services });
+    if known_version.is_some() {
+        let checksum = known::checksum(old.iter().map(|it| it.meta()));
+        response
+            .metadata_mut()
+            .insert(known::LEFT_OUT, checksum.into());
+    }
+    Ok(response)
 }
 
 pub(super) async fn create(

@@ -358,6 +358,37 @@ async fn renaming_is_refused_by_the_api() {
 }
 
 #[tokio::test]
+async fn a_list_leaves_out_the_services_that_the_caller_knows() {
+    let swarm = Swarm::new();
+    let mut stored = Vec::new();
+    for id in ["a", "b"] {
+        let service = Service {
+            id: id.into(),
+            spec: Some(service_spec(id)),
+            ..Default::default()
+        };
+        stored.push(swarm.put(service).await.as_ref().clone());
+    }
+    let list = async |known: String| {
+        let mut request = ask(ListServicesRequest::default());
+        request
+            .metadata_mut()
+            .insert(skep_proto::known::VERSION, known.parse().unwrap());
+        let response = swarm.control.list_services(request).await.unwrap();
+        (
+            skep_proto::known::left_out(response.metadata()),
+            response.into_inner().services,
+        )
+    };
+    assert_eq!(list("no number".into()).await, (None, stored.clone()));
+    let old = stored.remove(0).meta.unwrap();
+    assert_eq!(
+        list(old.version().index.to_string()).await,
+        (Some(skep_proto::known::checksum([&old])), stored)
+    );
+}
+
+#[tokio::test]
 async fn lists_are_filtered() {
     let swarm = Swarm::new();
     for (id, name, label) in [("a1", "Web", "x"), ("a2", "webapp", "y"), ("b1", "db", "x")] {
