@@ -18,6 +18,9 @@ pub(super) const BURST: usize = 16;
 /// Each iteration with proposals costs a write to the log and a message to each peer. The pause adds
 /// little latency, because a write in a burst already takes several times longer.
 const BURST_PAUSE: Duration = Duration::from_millis(1);
+/// The number of further pauses while a burst waits for its commit. Then the members are busy, and fewer
+/// messages help them. The limit keeps several messages in flight on a link with a long delay.
+pub(super) const MORE_PAUSES: u32 = 4;
 
 /// Creates the queue into which the store of a leader puts its proposals. The argument is the term,
 /// which each [`QueuedProposal`] contains.
@@ -40,6 +43,8 @@ pub(super) struct Proposals {
     next: Option<QueuedProposal>,
     /// The end of the pause after a burst.
     paused_until: Option<Instant>,
+    /// How often that pause may still be repeated.
+    repeats: u32,
 }
 
 impl Proposals {
@@ -48,6 +53,7 @@ impl Proposals {
             proposer,
             next: None,
             paused_until: None,
+            repeats: 0,
         }
     }
 
@@ -68,6 +74,14 @@ impl Core {
         self.proposals.next = Some(proposal);
     }
 
+    /// Whether as many entries as in a burst wait for their commit.
+    fn is_busy(&self) -> bool {
+        self.replica
+            .last_index()
+            .saturating_sub(self.replica.applied())
+            >= BURST as u64
+    }
+
     /// Proposes what the store has queued, as far as there is room.
     pub(super) fn propose(
         &mut self,
@@ -77,7 +91,14 @@ impl Core {
         if self.proposals.paused_until.is_some_and(|end| now < end) {
             return;
         }
-        self.proposals.paused_until = None;
+        if self.proposals.paused_until.take().is_some()
+            && self.proposals.repeats > 0
+            && self.is_busy()
+        {
+            self.proposals.repeats -= 1;
+            self.proposals.paused_until = Some(now + BURST_PAUSE);
+            return;
+        }
         let mut batch = Vec::new();
         let mut bytes = 0;
         while let Some(proposal) = self.proposals.next.take().or_else(&mut next) {
@@ -92,8 +113,11 @@ impl Core {
             bytes = sum;
             batch.push(proposal.data);
         }
-        if batch.len() >= BURST {
+        // If proposals are left over, the message is full, and a longer pause would not make the next one larger.
+        let can_grow = self.proposals.next.is_none();
+        if batch.len() >= BURST || (can_grow && !batch.is_empty() && self.is_busy()) {
             self.proposals.paused_until = Some(now + BURST_PAUSE);
+            self.proposals.repeats = if can_grow { MORE_PAUSES } else { 0 };
         }
         if let Err(error) = self.replica.propose(batch) {
             // The store relies on these proposals and their order. So it stops leading, and leads again

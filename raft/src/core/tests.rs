@@ -12,7 +12,10 @@ use skep_proto::Timestamp;
 use skep_store::{Proposal, Propose, Store};
 use tokio::{sync::oneshot, time::Instant};
 
-use super::{Core, QueuedProposal, proposals::BURST};
+use super::{
+    Core, QueuedProposal,
+    proposals::{BURST, MORE_PAUSES},
+};
 use crate::{
     LocalMember, LogStore as _, MemoryLog,
     codec::Incoming,
@@ -260,4 +263,21 @@ fn a_wrong_report_of_a_dead_leader_changes_nothing() {
     member.core.peer_ended(1, member.now);
     let leader = member.core.replica().role().leader;
     assert_eq!(leader, 1, "a second report in the same term is ignored");
+}
+
+#[test]
+fn proposals_wait_for_the_commit_of_a_burst_but_not_for_long() {
+    let mut group = Group::new();
+    let leader = group.0.get_mut(&1).unwrap();
+    // The followers receive nothing.
+    leader.propose(BURST);
+    leader.iterate();
+    let last = leader.core.replica().last_index();
+    leader.propose(1);
+    for _ in 0..=MORE_PAUSES {
+        assert_eq!(leader.core.replica().last_index(), last);
+        leader.now = leader.core.wake_at().unwrap();
+        leader.iterate();
+    }
+    assert_eq!(leader.core.replica().last_index(), last + 1);
 }
