@@ -65,8 +65,10 @@ async fn run(swarmd: &Path, nodes: u64, mut add: impl FnMut(&str, f64)) -> anyho
         "seconds from the leader's death to a write",
         start.elapsed().as_secs_f64(),
     );
+    until(async || is_placed(&mut client, &id).await).await?;
+    add("until a new task has a node", start.elapsed().as_secs_f64());
     service_load::running(&mut client, &id, 1, LIMIT).await?;
-    add("until a new task runs", start.elapsed().as_secs_f64());
+    add("until it runs", start.elapsed().as_secs_f64());
     until(async || has(&mut client, nodes + 2, is_ready).await).await?;
     add("until all nodes are ready", start.elapsed().as_secs_f64());
     let after = running(&mut client, &services).await?;
@@ -108,6 +110,18 @@ fn service(replicas: u64, networks: [&str; 2]) -> ServiceSpec {
             ..Default::default()
         }));
     spec
+}
+
+/// Fails unless a task of the service has a node.
+async fn is_placed(client: &mut ControlClient<Channel>, service: &str) -> anyhow::Result<()> {
+    let filters = Some(Filters {
+        service_ids: vec![service.to_owned()],
+        ..Default::default()
+    });
+    let found = client.list_tasks(ListTasksRequest { filters }).await?;
+    let mut tasks = found.get_ref().tasks.iter();
+    ensure!(tasks.any(|it| !it.node_id.is_empty()), "no task has a node");
+    Ok(())
 }
 
 /// Returns the IDs of the tasks that run and are meant to.
