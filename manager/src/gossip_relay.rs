@@ -63,13 +63,13 @@ pub(crate) struct GossipRelay {
 impl GossipRelay {
     /// Listens while the cluster needs the relay. Never returns.
     pub(crate) async fn run(self) {
-        let (mut snapshot, mut changes) = self.store.watch([Route::Kind(Kind::Node)]);
+        let (_, mut changes) = self.store.watch([Route::Kind(Kind::Node)]);
         let engines = watch::Sender::new(Vec::new());
         let mut relaying: Option<JoinSet<()>> = None;
         loop {
             let own_addresses = (self.own_addresses)();
-            let nodes = snapshot.all::<Node>().map(AsRef::as_ref);
-            match mode(nodes, &own_addresses, time::now()) {
+            let nodes: Vec<_> = self.store.snapshot().all::<Node>().cloned().collect();
+            match mode(nodes.iter().map(AsRef::as_ref), &own_addresses, time::now()) {
                 RelayMode::Listen(ready) => {
                     engines.send_replace(ready);
                     if relaying.is_none() {
@@ -84,7 +84,6 @@ impl GossipRelay {
                 }
             }
             let _ = timeout(RECHECK, changes.next()).await;
-            snapshot = self.store.snapshot();
         }
     }
 

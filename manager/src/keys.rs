@@ -5,7 +5,7 @@ use std::time::Duration;
 use skep_proto::v1::{Cluster, EncryptionKey, encryption_key::Algorithm};
 use skep_raft::Rotation;
 use skep_security::{Kek, KekChange, NodeKey, UnlockKey};
-use skep_store::{Event, Kind, Route, Store};
+use skep_store::{Kind, Route, Store};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
@@ -67,21 +67,21 @@ impl KeyManager {
     }
 
     async fn follow(self) {
-        let (mut snapshot, mut subscription) = self.store.watch([Route::Kind(Kind::Cluster)]);
+        let (_, mut subscription) = self.store.watch([Route::Kind(Kind::Cluster)]);
         loop {
-            let cluster = snapshot.get::<Cluster>(&self.cluster_id);
-            let settled = match cluster.map(|cluster| kek(cluster)) {
+            let cluster = self
+                .store
+                .snapshot()
+                .get::<Cluster>(&self.cluster_id)
+                .cloned();
+            let settled = match cluster.map(|cluster| kek(&cluster)) {
                 Some(kek) => self.apply(kek).await,
                 None => true,
             };
-            let event = match settled {
-                true => Some(subscription.next().await),
-                false => tokio::time::timeout(RETRY, subscription.next()).await.ok(),
-            };
-            snapshot = match event {
-                Some(Event::Lagged(snapshot)) => snapshot,
-                Some(Event::Commits(_)) | None => self.store.snapshot(),
-            };
+            match settled {
+                true => drop(subscription.next().await),
+                false => drop(tokio::time::timeout(RETRY, subscription.next()).await),
+            }
         }
     }
 

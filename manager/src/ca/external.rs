@@ -8,7 +8,7 @@ use futures_util::{StreamExt as _, stream};
 use rand::seq::SliceRandom as _;
 use skep_proto::v1::{Cluster, Node};
 use skep_security::{ExternalCa, ExternalCaError, Identity, Tls};
-use skep_store::{Error, Event, Kind, Route, Snapshot, Store};
+use skep_store::{Error, Kind, Route, Snapshot, Store};
 use tokio::time::{Instant, timeout_at};
 use tracing::{error, warn};
 
@@ -26,9 +26,9 @@ const CONCURRENCY: usize = 8;
 
 /// Runs until this manager stops leading.
 pub(crate) async fn run(store: Store, tls: Tls, cluster_id: String) {
-    let (mut snapshot, mut changes) =
-        store.watch([Route::Kind(Kind::Node), Route::Kind(Kind::Cluster)]);
+    let (_, mut changes) = store.watch([Route::Kind(Kind::Node), Route::Kind(Kind::Cluster)]);
     loop {
+        let snapshot = store.snapshot();
         let cluster = snapshot.get::<Cluster>(&cluster_id).cloned();
         // Most clusters have no external CA. Nodes change often, so this check avoids looking at
         // them.
@@ -41,6 +41,7 @@ pub(crate) async fn run(store: Store, tls: Tls, cluster_id: String) {
             }
             _ => Ok(true),
         };
+        drop(snapshot);
         let retry_at = match signed {
             Ok(true) => None,
             Ok(false) => Some(Instant::now() + RETRY),
@@ -52,16 +53,12 @@ pub(crate) async fn run(store: Store, tls: Tls, cluster_id: String) {
         };
         // During the pause, only a change of the cluster matters. It may contain a new URL.
         loop {
-            let event = match retry_at {
-                None => Some(changes.next().await),
-                Some(at) => timeout_at(at, changes.next()).await.ok(),
-            };
-            snapshot = match event {
-                Some(Event::Lagged(snapshot)) => snapshot,
-                Some(Event::Commits(_)) | None => store.snapshot(),
-            };
-            let now = snapshot.get::<Cluster>(&cluster_id);
-            if retry_at.is_none_or(|at| Instant::now() >= at) || now != cluster.as_ref() {
+            match retry_at {
+                None => drop(changes.next().await),
+                Some(at) => drop(timeout_at(at, changes.next()).await),
+            }
+            let now = store.snapshot().get::<Cluster>(&cluster_id).cloned();
+            if retry_at.is_none_or(|at| Instant::now() >= at) || now != cluster {
                 break;
             }
         }

@@ -12,10 +12,10 @@ use tracing::warn;
 
 /// Updates the trusted roots whenever the cluster object changes. Never returns.
 pub(crate) async fn follow(store: Store, tls: Tls, cluster_id: String) {
-    let (mut snapshot, mut subscription) = store.watch([Route::Kind(Kind::Cluster)]);
+    let (_, mut subscription) = store.watch([Route::Kind(Kind::Cluster)]);
     let mut trusted = Vec::new();
     loop {
-        let roots = roots(&snapshot, &cluster_id, tls.current().root_pem());
+        let roots = roots(&store.snapshot(), &cluster_id, tls.current().root_pem());
         if roots != trusted {
             match tls.also_trust(&roots) {
                 Ok(()) => trusted = roots,
@@ -23,7 +23,6 @@ pub(crate) async fn follow(store: Store, tls: Tls, cluster_id: String) {
             }
         }
         subscription.next().await;
-        snapshot = store.snapshot();
     }
 }
 

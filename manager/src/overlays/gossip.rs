@@ -129,6 +129,7 @@ impl Announcer {
             self.store.watch(KINDS.map(Route::Kind)),
         );
         let mut catalog = Catalog::new(&snapshot, managers.borrow_and_update().clone());
+        drop(snapshot);
         let own_address = |catalog: &Catalog| {
             let Managers {
                 advertised,

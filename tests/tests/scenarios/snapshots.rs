@@ -1,7 +1,11 @@
 //! Managers that are new or far behind receive a snapshot, even a large one over a slow link.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
+use skep_proto::v1::Config;
 use skep_tests::cluster::{Cluster, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,4 +82,25 @@ async fn r08_a_state_of_5_mib_joins_over_half_a_mbyte_a_second() {
 #[ignore = "takes minutes; the full run of CI includes it"]
 async fn r08_a_state_of_50_mib_joins_over_5_mbyte_a_second() {
     joins_over_a_slow_link(106, 5_000_000).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_manager_frees_a_removed_object() {
+    let cluster = Cluster::start(1, 0).await;
+    cluster.create_config("old", 100).await;
+    // This makes parts of the manager take a snapshot that has the config.
+    cluster
+        .configure(|it| {
+            it.annotations_mut()
+                .labels
+                .extend([("a".into(), "b".into())])
+        })
+        .await;
+    let store = cluster.node("manager-1").manager().unwrap().store();
+    let id = store.snapshot().all::<Config>().next().unwrap().id.clone();
+    let removed = store.update(|tx| tx.remove::<Config>(&id)).await.unwrap();
+    eventually("the last other reference to go", async || {
+        (Arc::strong_count(&removed) == 1).then_some(())
+    })
+    .await;
 }
