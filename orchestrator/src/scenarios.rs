@@ -372,7 +372,7 @@ fn tasks_that_no_node_can_take_are_limited_in_number_and_size() {
 #[test]
 fn a_service_gets_more_slots_when_three_quarters_of_its_tasks_have_started() {
     let mut world = World::with_nodes(1);
-    let mut service = service(1000);
+    let mut service = service(150);
     // Forty tasks of this size may be starting.
     let labels = &mut service.spec_mut().annotations_mut().labels;
     labels.insert("large".to_owned(), "x".repeat(104_000));
@@ -387,9 +387,8 @@ fn a_service_gets_more_slots_when_three_quarters_of_its_tasks_have_started() {
         world.plan_only();
     }
     assert_eq!(world.tasks().len(), 70);
-    world.scale(75);
     world.rest();
-    assert_eq!(world.running().len(), 75);
+    assert_eq!(world.running().len(), 150);
 }
 
 #[test]

@@ -130,6 +130,9 @@ impl Reconciler for Services {
                 .as_ref()
                 .and(context.as_ref())
                 .and_then(|context| self.plan_slots(context, scopes));
+            if let Some(context) = context.as_ref().filter(|_| plans.is_some()) {
+                self.grow(context, &mut whole);
+            }
             let plans = plans.unwrap_or_else(|| vec![self.plan_whole(view, context, id)]);
             for (scope, mut plan) in plans {
                 match plan.wake_at {
@@ -257,7 +260,7 @@ impl Services {
     /// Plans only these slots of a service. `None` if the whole service must be planned.
     fn plan_slots(&self, context: &Context<'_>, scopes: &[Scope]) -> Option<Vec<(Scope, Plan)>> {
         let rest = self.at_rest.get(ServiceId::of(context.service))?;
-        if rest.version != context.service.version() || rest.deferred == Some(0) {
+        if rest.version != context.service.version() {
             return None;
         }
         let plans = scopes.iter().map(|scope| {
@@ -286,6 +289,21 @@ impl Services {
             }
         });
         plans.collect()
+    }
+
+    /// Gives a service that is at rest more slots, if enough of its tasks have started.
+    fn grow(&mut self, context: &Context<'_>, plan: &mut Plan) {
+        let id = ServiceId::of(context.service);
+        let Some(rest) = self.at_rest.get_mut(id).filter(|it| it.deferred == Some(0)) else {
+            return;
+        };
+        let tasks = context.snapshot.find::<Task>(By::service(id.as_str()));
+        let tasks = tasks.filter(|task| task.job_iteration.is_none());
+        let slots = slots::group(tasks, has_slot_per_node(context.service));
+        let held = slots.iter().filter(|slot| !slot.holders().is_empty());
+        let demand = modes::demand(context, held.collect());
+        add_slots(context, &demand.new, plan);
+        rest.deferred = demand.deferred;
     }
 
     fn forget(&mut self, id: &ServiceId) {
@@ -369,18 +387,7 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> Option<Rest> {
     }
     // `update` does not count these slots. Until they are gone, no other one may be taken down.
     let is_shrinking = !plan.writes.is_empty();
-    for id in demand
-        .new
-        .iter()
-        .take(most_starting(context.service.spec()))
-    {
-        let desired = if restart::occupants(context, id).is_empty() {
-            context.goal()
-        } else {
-            TaskState::Ready
-        };
-        plan.create(new_task(context, id, desired));
-    }
+    add_slots(context, &demand.new, plan);
     let has_its_slots = plan.writes.is_empty();
 
     // A run of a scheduled job keeps its tasks when the spec changes.
@@ -420,6 +427,18 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> Option<Rest> {
         version: context.service.version(),
         deferred: demand.deferred,
     })
+}
+
+/// Creates the first task of each new slot.
+fn add_slots(context: &Context<'_>, new: &BTreeSet<SlotId>, plan: &mut Plan) {
+    for id in new.iter().take(most_starting(context.service.spec())) {
+        let desired = if restart::occupants(context, id).is_empty() {
+            context.goal()
+        } else {
+            TaskState::Ready
+        };
+        plan.create(new_task(context, id, desired));
+    }
 }
 
 /// Ends the tasks of a slot that the service does not need any more.

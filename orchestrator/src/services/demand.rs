@@ -38,8 +38,10 @@ pub(super) struct Demand<'a, 'b> {
     pub leaving: Vec<&'b Slot<'a>>,
     /// The slots that it needs in addition.
     pub new: BTreeSet<SlotId>,
-    /// If it needs more slots later, the number of its tasks that must start before.
+    /// If it needs more slots later, the number of its tasks that must start before. The new ones are among them.
     pub deferred: Option<usize>,
+    /// The number of all slots that it lacks.
+    missing: usize,
 }
 
 impl<'a, 'b> Demand<'a, 'b> {
@@ -50,15 +52,21 @@ impl<'a, 'b> Demand<'a, 'b> {
         wanted: impl Iterator<Item = SlotId>,
         missing: u64,
     ) -> Self {
-        let missing = missing.min(MAX_STARTING as u64) as usize;
+        let missing = usize::try_from(missing).unwrap_or(usize::MAX);
         let new = if missing == 0 {
             BTreeSet::new()
         } else {
             let present: HashSet<&SlotId> = staying.iter().map(|slot| &slot.id).collect();
             let absent = wanted.filter(|id| !present.contains(id));
-            absent.take(missing).collect()
+            absent.take(missing.min(MAX_STARTING)).collect()
         };
         Self {
+            // A job may have fewer completions left.
+            missing: if new.len() < MAX_STARTING {
+                new.len()
+            } else {
+                missing
+            },
             staying,
             leaving,
             new,
@@ -75,13 +83,14 @@ impl<'a, 'b> Demand<'a, 'b> {
         let most = most_starting(spec);
         let tasks = self.staying.iter().flat_map(|slot| &slot.tasks);
         let starting = tasks.filter(|task| is_starting(task)).count();
-        let enough = most.saturating_sub(self.new.len()).max(most / 4);
-        let room = if starting <= enough {
+        let enough = |missing| most.saturating_sub(missing).max(most / 4);
+        let room = if starting <= enough(self.missing) {
             most - starting
         } else {
             0
         };
-        self.deferred = (self.new.len() > room).then(|| starting.saturating_sub(enough));
+        self.deferred =
+            (self.missing > room).then(|| starting + room - enough(self.missing - room));
         self.new = self.new.into_iter().take(room).collect();
         self
     }
