@@ -52,6 +52,10 @@ pub async fn drive(reconciler: impl Reconciler, store: Store) -> Error {
             && driver.would_resync(event.as_ref())
             && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
         let run = || driver.run(&{ snapshot }, event, time::now());
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "`is_long` has checked the runtime"
+        )]
         let writes = if is_long { block_in_place(run) } else { run() };
         timer.observe_duration();
         planned_writes.inc_by(writes.len() as u64);

@@ -1,6 +1,6 @@
 //! Replicated writes of 100 bytes. Each client has its own connection to the leader.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use anyhow::ensure;
 
@@ -43,8 +43,8 @@ pub(super) async fn measure(options: &Options, clients: usize) -> anyhow::Result
     };
     let [etcd, nomad, docker] = ["etcd", "nomad", "dockerd"].map(installed);
     let create = Call::new("CreateConfig")?;
-    let configs = async |socket, tls| {
-        let client = Direct::connect(&std::path::PathBuf::from(socket), tls).await?;
+    let configs = async |socket: PathBuf, tls| {
+        let client = Direct::connect(&socket, tls).await?;
         Ok(Client::Configs(client, create.clone()))
     };
     for _ in 0..options.rounds {
