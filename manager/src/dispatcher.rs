@@ -22,7 +22,7 @@ mod status;
 mod tasks;
 mod term;
 #[cfg(test)]
-mod testing;
+pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 mod volumes;

@@ -98,6 +98,15 @@ pub fn candidates(snapshot: &Snapshot, image: &ClusterImage) -> Vec<String> {
     nodes.into_iter().map(|it| it.id.clone()).collect()
 }
 
+/// Whether a further node can store an image now or soon. A new leader does not know yet which nodes are ready.
+pub fn has_prospects(snapshot: &Snapshot, image: &ClusterImage) -> bool {
+    snapshot.all::<Node>().any(|it| {
+        matches!(it.status().state(), State::Ready | State::Unknown)
+            && Ability::ClusterImages.is_on(it)
+            && !image.node_ids.contains(&it.id)
+    })
+}
+
 /// Returns the IDs of the images that the tasks of a node have.
 pub fn of_tasks<'a>(snapshot: &'a Snapshot, node_id: &'a str) -> BTreeSet<&'a str> {
     let tasks = snapshot.find::<Task>(By::node(node_id));

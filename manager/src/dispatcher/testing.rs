@@ -245,7 +245,7 @@ pub(super) fn told(error: Status) -> (Code, String) {
 }
 
 /// Creates a request of a node with the address 192.0.2.7.
-pub(super) fn from<T>(node: &str, message: T) -> Request<T> {
+pub(crate) fn from<T>(node: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.extensions_mut().insert(Caller {
         identity: Some(Identity {

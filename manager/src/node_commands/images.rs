@@ -52,6 +52,12 @@ fn checked(image: Option<ClusterImage>) -> Result<ClusterImage, Status> {
     Ok(image)
 }
 
+fn too_early() -> Status {
+    Status::unavailable(
+        "the nodes that store images have not reached the new leader yet; try again",
+    )
+}
+
 #[async_trait]
 impl Images for CommandBroker {
     type FetchImageStream = Messages<ClusterImage>;
@@ -68,10 +74,14 @@ impl Images for CommandBroker {
             pushes.retain(|_, it| Some(it.0) != oldest);
             pushes.insert(id(&image).to_owned(), (Instant::now(), image.blobs.clone()));
         }
-        let mut error = Status::failed_precondition(
-            "no ready node can store images; that needs a current swarmd with the executor oci or docker",
-        );
-        for node_id in images::candidates(&term.store.snapshot(), &image) {
+        let snapshot = term.store.snapshot();
+        let mut error = match images::has_prospects(&snapshot, &image) {
+            true => too_early(),
+            false => Status::failed_precondition(
+                "no ready node can store images; that needs a current swarmd with the executor oci or docker",
+            ),
+        };
+        for node_id in images::candidates(&snapshot, &image) {
             match copies::missing(&term, &node_id, image.blobs.clone(), false).await {
                 Ok(missing) => return Ok(Response::new(PlanImageResponse { node_id, missing })),
                 Err(status) => error = status,
@@ -134,7 +144,12 @@ impl Images for CommandBroker {
                     format!("cannot store a second copy of the image: {}", it.message()),
                 )
             });
-            image.node_ids.extend(copied?);
+            match copied? {
+                None if images::has_prospects(&term.store.snapshot(), &image) => {
+                    return Err(too_early());
+                }
+                copied => image.node_ids.extend(copied),
+            }
         }
         image.pushed = Some(std::time::SystemTime::now().into());
         commit(&term.store, || true, |it| images::push(it, &image)).await?;

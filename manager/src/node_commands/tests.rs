@@ -1,5 +1,6 @@
 //! The broker between clients and nodes, without a network.
 
+mod images;
 mod moves;
 mod transfers;
 mod world;

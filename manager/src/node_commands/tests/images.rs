@@ -1,0 +1,77 @@
+//! Pushes of images while a new leader waits for its nodes.
+
+use skep_proto::skep::{
+    Blob, CallAnswer, ClusterImage, CreateImageRequest, ListenCallsRequest, PlanImageRequest,
+    images_server::Images as _, node_calls_server::NodeCalls as _,
+};
+use tonic::{Request, Status};
+
+use super::*;
+use crate::dispatcher::testing::from;
+
+async fn set(world: &World, name: &str, state: node_status::State) {
+    let change = |node: &mut skep_proto::v1::Node| {
+        node.status_mut().set_state(state);
+        let engine = node.description.as_mut().unwrap().engine.as_mut().unwrap();
+        let abilities = (executor::ABILITIES.to_owned(), "cluster-images".to_owned());
+        engine.labels.extend([abilities]);
+    };
+    world.change_node(name, change).await;
+}
+
+fn image() -> ClusterImage {
+    ClusterImage {
+        blobs: vec![Blob {
+            digest: format!("sha256:{}", "a".repeat(64)),
+            size: 1,
+        }],
+        names: vec!["app:1".to_owned()],
+        ..Default::default()
+    }
+}
+
+/// Ends a push to the node `n1`, which has all blobs.
+async fn create(world: &World) -> Result<ClusterImage, Status> {
+    let (broker, node_id) = (&world.broker, id("n1"));
+    let calls = broker.listen_calls(from(&node_id, ListenCallsRequest::default()));
+    let mut calls = calls.await?.into_inner();
+    let answer = async {
+        let answer = CallAnswer {
+            id: next(&mut calls).await.id,
+            ..Default::default()
+        };
+        broker.answer_call(from(&node_id, answer)).await.unwrap();
+    };
+    let request = Request::new(CreateImageRequest {
+        image: Some(image()),
+        node_id: node_id.clone(),
+    });
+    let (created, ()) = tokio::join!(broker.create_image(request), answer);
+    Ok(created?.into_inner())
+}
+
+#[tokio::test]
+async fn a_push_may_be_repeated_until_the_nodes_are_known_to_be_down() {
+    let world = World::new().await;
+    for (state, code) in [
+        (node_status::State::Unknown, Code::Unavailable),
+        (node_status::State::Down, Code::FailedPrecondition),
+    ] {
+        set(&world, "n1", state).await;
+        let image = Some(image());
+        let plan = world
+            .broker
+            .plan_image(Request::new(PlanImageRequest { image }));
+        assert_eq!(plan.await.unwrap_err().code(), code, "{state:?}");
+    }
+}
+
+#[tokio::test]
+async fn one_copy_is_not_enough_until_the_other_node_is_known_to_be_down() {
+    let world = World::new().await;
+    set(&world, "n1", node_status::State::Ready).await;
+    set(&world, "n2", node_status::State::Unknown).await;
+    assert_eq!(create(&world).await.unwrap_err().code(), Code::Unavailable);
+    set(&world, "n2", node_status::State::Down).await;
+    assert_eq!(create(&world).await.unwrap().node_ids, [id("n1")]);
+}
