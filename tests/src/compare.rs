@@ -11,7 +11,7 @@ mod tasks;
 mod writes;
 
 use std::{
-    env,
+    env, fs, io,
     path::PathBuf,
     time::{Duration, Instant},
 };
@@ -26,13 +26,13 @@ const LIMIT: Duration = Duration::from_secs(300);
 #[derive(Debug, Parser)]
 #[command(
     name = "compare",
-    about = "Measure Skep and the programs etcd, nomad and dockerd of the PATH in turns"
+    about = "Measure Skep and the programs etcd, nomad and dockerd of the PATH in turns. Needs root, unshare and ip"
 )]
 pub struct Options {
     /// What to measure [default: everything]
     parts: Vec<Part>,
     /// Another build of swarmd to compare with
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = existing)]
     other: Option<PathBuf>,
     /// Number of rounds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
@@ -51,12 +51,16 @@ enum Part {
     Writes,
     /// Replicated writes of one client
     Latency,
-    /// Lists of 5,000 services through the Docker API
+    /// Lists of 5,000 services through the Docker API (Skep and Docker)
     Lists,
-    /// Starting 4,500 and 45,000 tasks
+    /// Starting 4,500 and 45,000 tasks (only Skep)
     Tasks,
-    /// 1,000 nodes with 100,000 tasks lose their leader
+    /// 1,000 nodes with 100,000 tasks lose their leader (only Skep)
     Large,
+}
+
+fn existing(path: &str) -> io::Result<PathBuf> {
+    fs::canonicalize(path)
 }
 
 impl Options {

@@ -21,7 +21,7 @@ impl Group {
     pub(super) fn new() -> anyhow::Result<Self> {
         Ok(Self {
             children: Vec::new(),
-            dir: crate::dir_on_disk()?,
+            dir: TempDir::new()?,
         })
     }
 

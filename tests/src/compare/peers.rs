@@ -20,14 +20,16 @@ use crate::{
 const NOMAD_PORT: u16 = 4646;
 const NOMAD_STEP: u16 = 10;
 
-/// Looks for a program in the `PATH`. Says so if it is missing.
+/// Looks for a program in the `PATH`. Says which one it has found.
 pub(super) fn installed(program: &str) -> Option<PathBuf> {
     let dirs = env::var_os("PATH").unwrap_or_default();
     let mut paths = env::split_paths(&dirs).map(|dir| dir.join(program));
-    paths.find(|path| path.exists()).or_else(|| {
-        eprintln!("left out: the PATH has no {program}");
-        None
-    })
+    let found = paths.find(|path| path.exists());
+    match &found {
+        Some(path) => eprintln!("comparing with {}", path.display()),
+        None => eprintln!("left out: the PATH has no {program}"),
+    }
+    found
 }
 
 /// The answer of etcd's `Maintenance.Status`.

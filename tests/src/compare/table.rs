@@ -19,7 +19,7 @@ impl Table {
         }
     }
 
-    /// Adds the result of the next round.
+    /// Adds the result of the next round, or NaN if it has none.
     pub(super) fn add(&mut self, row: &str, column: &str, value: f64) {
         let at = (place(&mut self.rows, row), place(&mut self.columns, column));
         self.cells.entry(at).or_default().push(value);
@@ -72,6 +72,7 @@ impl fmt::Display for Table {
 /// Returns the median, and the range if the rounds differ.
 fn cell(values: &[f64]) -> String {
     let mut values = values.to_vec();
+    values.retain(|it| !it.is_nan());
     values.sort_by(f64::total_cmp);
     let (Some(&low), Some(&high)) = (values.first(), values.last()) else {
         return String::new();
@@ -101,7 +102,12 @@ mod tests {
     #[test]
     fn a_ratio_compares_the_same_round_and_follows_its_row() {
         let mut table = Table::new("work");
-        for (own, peer) in [(4000.0, 1000.0), (900.0, 900.0), (5000.0, 2000.0)] {
+        for (own, peer) in [
+            (4000.0, 1000.0),
+            (900.0, 900.0),
+            (5000.0, 2000.0),
+            (f64::NAN, f64::NAN),
+        ] {
             table.add("rate", "Skep", own);
             table.add("time", "Skep", 0.256);
             table.add("rate", "etcd", peer);

@@ -1,6 +1,6 @@
 //! Replicated writes of 100 bytes. Each client has its own connection to the leader.
 
-use std::{path::PathBuf, time::Duration};
+use std::{env, path::PathBuf, time::Duration};
 
 use anyhow::ensure;
 
@@ -96,7 +96,7 @@ impl Writes {
         for _ in 0..self.clients {
             clients.push(connect().await?);
         }
-        let sync = floor::measure(crate::dir_on_disk()?.path(), SYNCS)?.durable;
+        let sync = floor::measure(&env::temp_dir(), SYNCS)?.durable;
         let sum = |of: fn(u32) -> anyhow::Result<f64>| {
             servers.iter().copied().map(of).sum::<anyhow::Result<f64>>()
         };
@@ -115,7 +115,16 @@ impl Writes {
         add(RATE, done.writes_per_s);
         add("median, ms", done.p50_us as f64 / 1e3);
         if self.clients == 1 {
-            add(ABOVE_SYNC, done.p50_us as f64 - sync.as_secs_f64() * 1e6);
+            let sync = sync.as_secs_f64() * 1e6;
+            let mut above = done.p50_us as f64 - sync;
+            if above <= 0.0 {
+                eprintln!(
+                    "left out: a bare sync took longer than a write of {name}; use an idle machine"
+                );
+                above = f64::NAN;
+            }
+            add("a bare sync, µs", sync);
+            add(ABOVE_SYNC, above);
         }
         add("99th percentile, ms", done.p99_us as f64 / 1e3);
         add(
