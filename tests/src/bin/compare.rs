@@ -29,6 +29,10 @@ async fn main() -> anyhow::Result<ExitCode> {
     thread::spawn(|| {
         // The input ends when the program outside is interrupted.
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the main thread may be blocked, and the program outside cleans up"
+        )]
         process::exit(1)
     });
     Box::pin(compare::run(&options)).await?;
