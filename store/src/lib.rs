@@ -27,6 +27,7 @@
 //! Replication drives it through [`Store::lead`], [`Store::follow`], [`Store::apply`] and
 //! [`Store::restore`].
 
+mod attachment;
 mod batch;
 mod by;
 mod change;
@@ -46,6 +47,7 @@ mod tx;
 mod watch;
 mod wire;
 
+pub use attachment::Attachment;
 pub use batch::split;
 pub use by::{By, Index};
 pub use change::{AnyObject, Change};
@@ -54,7 +56,7 @@ pub use image::Image;
 pub use object::{Kind, Object};
 pub use snapshot::Snapshot;
 pub use store::{Entry, Proposal, Propose, Store};
-pub use task::{Attachment, Task};
+pub use task::Task;
 pub use tx::Tx;
 pub use watch::{Commit, Event, Route, Subscription};
 pub use wire::Action;

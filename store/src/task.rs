@@ -3,19 +3,22 @@
 //! Most of a task is copied from its service and its networks. Here these parts are [`Shared`], so all tasks have one copy
 //! of them, which is encoded once. The fields and the bytes are those of [`v1::Task`], which remains the type of all calls.
 
-use std::{collections::BTreeMap, sync::LazyLock};
+use std::sync::LazyLock;
 
 use prost::{DecodeError, Message};
 use skep_model::task::Names;
 use skep_proto::{
     Shared,
     v1::{
-        self, Annotations, Driver, Endpoint, GenericResource, Meta, Network, TaskSpec, TaskState,
+        self, Annotations, Driver, Endpoint, GenericResource, Meta, TaskSpec, TaskState,
         TaskStatus, Version, VolumeAttachment,
     },
 };
 
-use crate::fields::{self, Field};
+use crate::{
+    Attachment,
+    fields::{self, Field},
+};
 
 /// See [`v1::Task`].
 #[derive(Clone, PartialEq, Message)]
@@ -57,20 +60,6 @@ pub struct Task {
     pub volumes: Vec<VolumeAttachment>,
 }
 
-/// See [`v1::NetworkAttachment`].
-#[derive(Clone, PartialEq, Message)]
-#[allow(missing_docs)]
-pub struct Attachment {
-    #[prost(message, optional, tag = "1")]
-    pub network: Option<Shared<Network>>,
-    #[prost(string, repeated, tag = "2")]
-    pub addresses: Vec<String>,
-    #[prost(string, repeated, tag = "3")]
-    pub aliases: Vec<String>,
-    #[prost(btree_map = "string, string", tag = "4")]
-    pub driver_attachment_opts: BTreeMap<String, String>,
-}
-
 /// Like [`skep_proto::access`].
 macro_rules! never_absent {
     ($($field:ident: $ty:ident / $field_mut:ident $(. $unshare:ident)?),*) => {
@@ -100,13 +89,6 @@ never_absent! {
     service_annotations: Annotations / service_annotations_mut.make_mut
 }
 
-impl Attachment {
-    /// Returns the ID of the network.
-    pub fn network_id(&self) -> &str {
-        self.network.as_ref().map_or("", |network| &network.id)
-    }
-}
-
 impl Task {
     /// Copies the task for a call.
     pub fn to_wire(&self) -> v1::Task {
@@ -133,11 +115,7 @@ impl Task {
         self.endpoint.iter_mut().for_each(Shared::pool);
         self.log_driver.iter_mut().for_each(Shared::pool);
         self.networks.shrink_to_fit();
-        for attachment in &mut self.networks {
-            attachment.network.iter_mut().for_each(Shared::pool);
-            attachment.addresses.shrink_to_fit();
-            attachment.aliases.shrink_to_fit();
-        }
+        self.networks.iter_mut().for_each(Attachment::share);
     }
 
     /// Decodes a task, except for the parts that another task has already.
@@ -221,28 +199,6 @@ impl From<Task> for v1::Task {
             assigned_generic_resources: task.assigned_generic_resources,
             job_iteration: task.job_iteration,
             volumes: task.volumes,
-        }
-    }
-}
-
-impl From<v1::NetworkAttachment> for Attachment {
-    fn from(attachment: v1::NetworkAttachment) -> Self {
-        Self {
-            network: attachment.network.map(Shared::from),
-            addresses: attachment.addresses,
-            aliases: attachment.aliases,
-            driver_attachment_opts: attachment.driver_attachment_opts,
-        }
-    }
-}
-
-impl From<Attachment> for v1::NetworkAttachment {
-    fn from(attachment: Attachment) -> Self {
-        Self {
-            network: attachment.network.as_deref().cloned(),
-            addresses: attachment.addresses,
-            aliases: attachment.aliases,
-            driver_attachment_opts: attachment.driver_attachment_opts,
         }
     }
 }

@@ -13,7 +13,7 @@ static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 const TASKS: u64 = 20_000;
 
 /// The largest memory use of a task in bytes.
-const BOUND: u64 = 1200;
+const BOUND: u64 = 1024;
 
 #[test]
 fn a_task_does_not_pay_for_its_networks_and_labels() {

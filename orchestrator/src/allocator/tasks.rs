@@ -105,10 +105,5 @@ fn attach(
         });
         taken.collect::<Result<_, Obstacle>>()?
     };
-    Ok(Attachment {
-        network: Some(Shared::pooled(&**network)),
-        addresses,
-        aliases: config.aliases.clone(),
-        driver_attachment_opts: config.driver_attachment_opts.clone(),
-    })
+    Ok(Attachment::new(network, addresses, config))
 }

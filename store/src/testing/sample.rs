@@ -3,10 +3,10 @@
 use skep_proto::{
     Duration, Shared, Timestamp,
     v1::{
-        Annotations, ContainerSpec, ContainerStatus, IpamConfig, Meta, Network, Node,
-        NodeDescription, NodeSpec, NodeStatus, ResourceRequirements, Resources, RestartPolicy,
-        TaskSpec, TaskState, TaskStatus, Version, node_spec::Membership, node_status, task_spec,
-        task_status,
+        Annotations, ContainerSpec, ContainerStatus, IpamConfig, Meta, Network, NetworkAttachment,
+        Node, NodeDescription, NodeSpec, NodeStatus, ResourceRequirements, Resources,
+        RestartPolicy, TaskSpec, TaskState, TaskStatus, Version, node_spec::Membership,
+        node_status, task_spec, task_status,
     },
 };
 
@@ -157,8 +157,8 @@ pub fn connected_task(number: u64) -> Task {
             gateway: format!("10.{at}.0.1"),
             ..Default::default()
         }];
-        task.networks.push(Attachment {
-            network: Some(network.into()),
+        task.networks.push(Attachment::from(NetworkAttachment {
+            network: Some(network),
             addresses: vec![format!(
                 "10.{at}.{}.{}/16",
                 number / 256 % 256,
@@ -166,7 +166,7 @@ pub fn connected_task(number: u64) -> Task {
             )],
             aliases: vec!["web".to_owned()],
             ..Default::default()
-        });
+        }));
     }
     task
 }
