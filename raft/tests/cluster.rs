@@ -284,6 +284,27 @@ async fn a_late_member_gets_a_large_snapshot_in_pieces() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fewer_entries_are_kept_for_slow_followers_if_they_are_large() {
+    for (size, kept) in [(10, 8), (100 * 1024, 2)] {
+        let mut cluster = Cluster::start(1).await;
+        cluster.set_raft_config(20, 8).await;
+        let positions = |cluster: &Cluster| cluster.managers[0].status().positions;
+        for i in 0..25 {
+            cluster.write_large(&format!("n{i}"), size + i).await;
+        }
+        cluster
+            .wait("a snapshot", |it| positions(it).snapshot > 0)
+            .await;
+        let positions = positions(&cluster);
+        assert_eq!(
+            positions.snapshot + 1 - positions.first,
+            kept,
+            "{size} bytes"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failing_disk_ends_the_member_with_the_reason() {
     let mut cluster = Cluster::start_with(support::FailingLog::default()).await;
     cluster.write("fine").await;

@@ -13,6 +13,8 @@ use crate::{OwnSnapshot, Rotation, WrittenSnapshot, log::Loaded, replica::Snapsh
 const DEFAULT_INTERVAL: u64 = 10_000;
 /// The number of entries that are kept before a snapshot, if there is no cluster object.
 const DEFAULT_RETAINED: u64 = 500;
+/// The average size in bytes that these entries may have. Of larger ones, fewer are kept, because they are in memory.
+const RETAINED_ENTRY_BYTES: usize = 32 * 1024;
 /// A snapshot below this size in bytes does not wait until the log has grown.
 const SMALL_BYTES: usize = 1024 * 1024;
 /// The size of the log in bytes at which a snapshot waits no longer. These entries are in memory, and a
@@ -113,7 +115,10 @@ impl Core {
         }
         let config = self.raft_config();
         let retained = config.map_or(DEFAULT_RETAINED, |it| it.log_entries_for_slow_followers);
-        let unneeded = index.saturating_sub(retained);
+        let room = (retained as usize).saturating_mul(RETAINED_ENTRY_BYTES);
+        let unneeded = index
+            .saturating_sub(retained)
+            .max(self.replica.log_start_within(index, room));
         self.replica.compact(unneeded);
         self.snapshots.newest = index;
         self.snapshots.bytes = bytes;

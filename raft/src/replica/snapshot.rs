@@ -43,6 +43,11 @@ impl Replica {
         self.node.store().bytes_after(index)
     }
 
+    /// Returns the smallest index so that the entries after it, up to `index`, have at most `bytes` bytes.
+    pub(crate) fn log_start_within(&self, index: u64, bytes: usize) -> u64 {
+        self.node.store().start_within(index, bytes)
+    }
+
     /// Returns the header of a snapshot at [`Self::applied`]. `None` before the first entry was
     /// applied, and for a leader that has removed itself.
     pub fn snapshot_header(&self) -> Option<SnapshotHeader> {
@@ -92,7 +97,7 @@ impl Replica {
         let index = index.min(self.applied.saturating_sub(1));
         let index = match self.needed() {
             Some(needed) if needed < index => {
-                let start = self.node.store().start_within(index, MAX_RETAINED_BYTES);
+                let start = self.log_start_within(index, MAX_RETAINED_BYTES);
                 needed.max(start)
             }
             _ => index,
