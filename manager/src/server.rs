@@ -15,6 +15,7 @@
 
 pub mod admission;
 pub(crate) mod anonymous;
+pub(crate) mod assignments;
 pub(crate) mod audit;
 pub(crate) mod barrier;
 pub(crate) mod guard;

@@ -40,7 +40,7 @@ use crate::{
     server::{
         Health, RaftStatusService, Unlocked, WebLogin,
         admission::Admission,
-        anonymous, audit, barrier, guard,
+        anonymous, assignments, audit, barrier, guard,
         proxy::{LeaderProxy, Listener},
         resource_exhausted,
         rights::Rights,
@@ -121,7 +121,7 @@ impl Apis {
             reader: raft.reader(),
             rights: Rights::new(store.clone(), &parts.identity.cluster_id),
             control: ControlServer::new(control),
-            routes,
+            routes: assignments::route(routes, dispatcher.clone()),
             cancel: cancel.clone(),
         }
     }

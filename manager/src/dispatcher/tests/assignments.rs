@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
+use prost::Message as _;
 use skep_proto::{
     Shared,
     v1::{
-        AssignmentsMessage, ContainerSpec, Driver, Secret, SecretReference, SecretSpec, TaskSpec,
-        TaskState, assignment::Item, assignment_change::AssignmentAction,
-        assignments_message::Type, node_status::State, task_spec::Runtime,
+        AssignmentsMessage, AssignmentsRequest, ContainerSpec, Driver, Secret, SecretReference,
+        SecretSpec, TaskSpec, TaskState, assignment::Item, assignment_change::AssignmentAction,
+        assignments_message::Type, dispatcher_server::DispatcherServer, node_status::State,
+        task_spec::Runtime,
     },
 };
 use skep_store::{Task, Tx};
@@ -15,10 +19,11 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::UnixListener,
 };
-use tonic::Code;
+use tonic::{Code, Status, service::Routes};
+use tower::ServiceExt as _;
 
 use crate::{
-    dispatcher::testing::{World, last, next, node, task, told},
+    dispatcher::testing::{World, from, last, next, node, task, told},
     secret_drivers::SecretDrivers,
 };
 
@@ -171,6 +176,42 @@ async fn a_secret_whose_driver_is_not_there_is_left_out() {
         items(&next(&mut assignments).await.unwrap()),
         ["-t1", "-s1.t1"]
     );
+}
+
+#[tokio::test]
+async fn a_stream_does_not_keep_the_buffer_of_a_sent_message() {
+    let world = World::two_nodes().await;
+    let create = |tx: &mut Tx| drop(tx.create(task("t1", "n1", TaskState::Assigned)).unwrap());
+    world.write(create).await;
+    let (session_id, _session) = world.register("n1").await;
+    let asked = AssignmentsRequest { session_id }.encode_to_vec();
+    let body = Full::new(Bytes::from(
+        [&[0, 0, 0, 0, asked.len() as u8], &asked[..]].concat(),
+    ));
+    let mut request = http::Request::post("/docker.swarmkit.v1.Dispatcher/Assignments")
+        .body(body)
+        .unwrap();
+    *request.extensions_mut() = from("n1", ()).into_parts().1;
+    let routes = Routes::new(DispatcherServer::new(world.dispatcher.clone()));
+    let routes = crate::server::assignments::route(routes, world.dispatcher.clone());
+    let mut body = routes.oneshot(request).await.unwrap().into_body();
+
+    let sent = body.frame().await.unwrap().unwrap().into_data().unwrap();
+    assert_eq!(
+        items(&AssignmentsMessage::decode(&sent[5..]).unwrap()),
+        ["+t1"]
+    );
+    assert!(sent.is_unique());
+
+    let _newer = world.register("n1").await;
+    let end = body
+        .frame()
+        .await
+        .unwrap()
+        .unwrap()
+        .into_trailers()
+        .unwrap();
+    assert_ne!(Status::from_header_map(&end).unwrap().code(), Code::Ok);
 }
 
 /// Answers the next call to a plugin.
