@@ -81,7 +81,9 @@ impl Images for CommandBroker {
                 "no ready node can store images; that needs a current swarmd with the executor oci or docker",
             ),
         };
-        for node_id in images::candidates(&snapshot, &image) {
+        let candidates = images::candidates(&snapshot, &image);
+        drop(snapshot);
+        for node_id in candidates {
             match copies::missing(&term, &node_id, image.blobs.clone(), false).await {
                 Ok(missing) => return Ok(Response::new(PlanImageResponse { node_id, missing })),
                 Err(status) => error = status,
