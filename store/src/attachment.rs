@@ -14,11 +14,12 @@ use skep_proto::{
 
 /// Has the bytes of a [`v1::NetworkAttachment`]. Only the addresses differ between the tasks of a service.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[allow(missing_docs)]
 pub struct Attachment {
+    /// The network as it was when the task got its addresses.
     pub network: Option<Shared<Network>>,
+    /// The addresses of the task, such as `10.0.1.5/24`.
     pub addresses: Vec<String>,
-    /// The other fields, unless they are empty.
+    /// The aliases and the options of the driver, unless there are none.
     rest: Option<Shared<v1::NetworkAttachment>>,
 }
 

@@ -26,7 +26,7 @@ const LIMIT: Duration = Duration::from_secs(300);
 #[derive(Debug, Parser)]
 #[command(
     name = "compare",
-    about = "Measure Skep and the programs etcd, nomad and dockerd of the PATH in turns. Needs root, unshare and ip"
+    about = "Measure Skep and the programs etcd, nomad and dockerd of the PATH in turns. Needs root, unshare, mount and ip"
 )]
 pub struct Options {
     /// What to measure [default: everything]

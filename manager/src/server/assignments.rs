@@ -1,7 +1,7 @@
 //! Serves the call `Assignments` with a new buffer for each message.
 //!
 //! With tonic, a stream keeps the buffer of its largest message. The first message of this one has all tasks of a node, so
-//! these buffers would take more memory than the store.
+//! these buffers would take almost as much memory as the store.
 
 use std::{convert::Infallible, future::ready};
 
@@ -45,7 +45,7 @@ async fn serve(dispatcher: &Dispatcher, request: Request<Body>) -> Result<Respon
     let asked = asked.ok_or_else(|| Status::internal("the request has no message"))?;
     let request = tonic::Request::from_http(Request::from_parts(parts, asked));
     let messages = dispatcher.assignments(request).await?.into_inner();
-    // The server reads nothing after the first trailers.
+    // A status ends the response. So the client gets this OK only if no error came before.
     let frames = messages
         .chain(stream::once(ready(Err(Status::ok("")))))
         .map(|next| match next.and_then(|it| framed(&it)) {

@@ -13,7 +13,7 @@ use crate::{OwnSnapshot, Rotation, WrittenSnapshot, log::Loaded, replica::Snapsh
 const DEFAULT_INTERVAL: u64 = 10_000;
 /// The number of entries that are kept before a snapshot, if there is no cluster object.
 const DEFAULT_RETAINED: u64 = 500;
-/// The average size in bytes that these entries may have. Of larger ones, fewer are kept, because they are in memory.
+/// The memory in bytes that each entry for slow followers may take on average. If they are larger, fewer are kept.
 const RETAINED_ENTRY_BYTES: usize = 32 * 1024;
 /// A snapshot below this size in bytes does not wait until the log has grown.
 const SMALL_BYTES: usize = 1024 * 1024;
