@@ -84,6 +84,12 @@ impl Error {
         status.source().is_none() && codes.contains(&status.code())
     }
 
+    /// Whether the leader has answered that it does not know the session.
+    pub(crate) fn is_unknown_session(&self) -> bool {
+        let codes = [Code::NotFound, Code::InvalidArgument];
+        matches!(self, Self::Call { status, .. } if codes.contains(&status.code()))
+    }
+
     /// Whether the manager has refused this machine because another one uses the same certificate.
     pub(crate) fn is_duplicate(&self) -> bool {
         matches!(self, Self::Call { status, .. } if status.code() == Code::AlreadyExists)

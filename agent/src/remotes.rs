@@ -117,6 +117,11 @@ impl Remotes {
         choose(&self.weights, random)
     }
 
+    /// Returns all managers.
+    pub(crate) fn all(&self) -> Vec<Remote> {
+        self.weights.keys().cloned().collect()
+    }
+
     /// Returns the manager that a user has asked for, at every other call. So a wrong address does not cut the node off.
     pub(crate) fn requested(&mut self) -> Option<Remote> {
         let remote = self.read_request();

@@ -11,11 +11,12 @@
 //! This manager will also know the next leader. Without this, thousands of nodes would do a TLS handshake at
 //! the same time after each election.
 
+mod detour;
 mod report;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use skep_model::executor;
+use skep_model::{executor, heartbeat::MIN_PERIOD};
 use skep_proto::{
     INSTANCE,
     v1::{self, dispatcher_client::DispatcherClient, node_status::State},
@@ -28,6 +29,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, transport::Channel};
 
+use self::detour::Detours;
 use crate::{
     assignments::{Chain, Changes},
     backoff::Backoff,
@@ -46,13 +48,14 @@ use crate::{
 };
 
 /// The timeout of a call, including the TLS handshake. It is long because many nodes can connect to a manager
-/// at the same time. A node that gave up earlier would start again at the end of the queue. HTTP/2 pings detect
-/// an unreachable host sooner.
+/// at the same time. A node that gave up earlier would start again at the end of the queue. It leaves a silent
+/// manager sooner if another one answers.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time between two heartbeats if the manager does not specify one.
 const PERIOD: Duration = Duration::from_secs(5);
-/// The shortest accepted time between two heartbeats. With 0 the loop would use a whole processor.
-const MIN_PERIOD: Duration = Duration::from_millis(100);
+/// The period from which the time limits follow until a manager has specified one. It is short, because the deadline
+/// of the node has kept running while its daemon restarted.
+pub(crate) const FIRST_PERIOD: Duration = Duration::from_secs(2);
 const MAX_PERIOD: Duration = Duration::from_secs(3600);
 /// The time between two checks whether the description of the node has changed.
 const DESCRIBE_INTERVAL: Duration = Duration::from_secs(20);
@@ -88,6 +91,8 @@ pub(crate) struct Sessions {
     pub(crate) backoff: Backoff,
     /// The ID of the last session. Empty before the first one.
     pub(crate) session_id: String,
+    /// The last known time between two heartbeats.
+    pub(crate) period: Duration,
     /// The connection that the next session uses again.
     pub(crate) kept: Option<Connection>,
     /// The newest message of any session.
@@ -109,12 +114,30 @@ pub(crate) struct Connection {
     identity: Arc<Credentials>,
 }
 
+impl Connection {
+    /// Returns a connection to a manager. It is opened by the first call.
+    fn dial(tls: &Tls, remote: &Remote, identity: Arc<Credentials>) -> Result<Self, Error> {
+        let channel = tls.channel(&remote.addr, ServerName::Manager);
+        let channel = channel.map_err(|source| Error::Dial {
+            addr: remote.addr.clone(),
+            source,
+        })?;
+        Ok(Self {
+            remote: remote.clone(),
+            channel,
+            identity,
+        })
+    }
+}
+
 /// Why a session ended.
 enum SessionEnd {
     /// The description or the certificate of the node has changed. The node registers again at once.
     Changed,
     /// The manager has answered that there is no session. The connection still works.
     NoSession(Error),
+    /// The manager is silent, and the leader answers through this other connection.
+    Detour(Connection),
     Failed(Error),
 }
 
@@ -142,11 +165,14 @@ impl Sessions {
             self.backoff.grow();
             return sleep(self.backoff.wait(1.0)).await;
         };
-        sleep(self.backoff.wait(rand::random())).await;
+        // A longer pause could use up the time that the leader grants.
+        let pause = self.backoff.wait(1.0).min(self.period);
+        sleep(pause.mul_f64(rand::random())).await;
         let mut credentials = self.node.tls.subscribe();
         let identity = credentials.borrow_and_update().clone();
         let usable = kept.filter(|kept| Arc::ptr_eq(&kept.identity, &identity));
-        let connection = match usable.map_or_else(|| self.dial(&remote, identity), Ok) {
+        let dial = || Connection::dial(&self.node.tls, &remote, identity);
+        let connection = match usable.map_or_else(dial, Ok) {
             Ok(connection) => connection,
             Err(error) => return self.failed(&remote, &error),
         };
@@ -158,6 +184,13 @@ impl Sessions {
                 tracing::warn!(manager = remote.addr, %error, "session ended");
                 self.backoff.grow();
                 self.kept = Some(connection);
+            }
+            SessionEnd::Detour(other) => {
+                let (manager, next) = (&remote.addr, &other.remote.addr);
+                tracing::warn!(manager, next, "the manager is silent; using another one");
+                self.remotes.observe(&remote, FAILED);
+                self.backoff.reset();
+                self.kept = Some(other);
             }
             SessionEnd::Failed(error) if error.is_duplicate() => {
                 tracing::error!(manager = remote.addr, %error, "the manager refuses this machine");
@@ -184,7 +217,16 @@ impl Sessions {
             identity,
         } = connection;
         let description = self.describe(identity);
-        let opened = self.open(remote, channel, description.clone()).await;
+        let detours = Detours {
+            tls: self.node.tls.clone(),
+            present: connection.clone(),
+            known: self.remotes.all(),
+            latest: self.latest.subscribe(),
+        };
+        let opened = tokio::select! {
+            other = Box::pin(detours.find(self.period)) => return SessionEnd::Detour(other),
+            opened = self.open(remote, channel, description.clone()) => opened,
+        };
         let (client, mut stream) = match opened {
             Ok(opened) => opened,
             Err(error) => return SessionEnd::Failed(error),
@@ -212,7 +254,7 @@ impl Sessions {
             worker: self.worker.clone(),
             received: self.received.clone(),
         };
-        let data = match self.dial(remote, Arc::clone(identity)) {
+        let data = match Connection::dial(&self.node.tls, remote, Arc::clone(identity)) {
             Ok(data) => data.channel,
             Err(error) => return SessionEnd::Failed(error),
         };
@@ -238,9 +280,13 @@ impl Sessions {
                 }
             }
         };
+        let heartbeats = heartbeats(client.clone(), &id, contact, &mut self.period, &detours);
         let error = tokio::select! {
             error = receive => error,
-            error = heartbeats(client.clone(), &id, contact) => error,
+            end = heartbeats => match end {
+                Ok(other) => return SessionEnd::Detour(other),
+                Err(error) => error,
+            },
             error = assignments(client.clone(), &id, &self.worker) => error,
             error = logs::serve(channel.clone(), &source) => error,
             error = commands::serve(channel.clone(), &commands) => error,
@@ -254,20 +300,6 @@ impl Sessions {
         } else {
             SessionEnd::Failed(error)
         }
-    }
-
-    /// Returns a connection to a manager. It is opened by the first call.
-    fn dial(&self, remote: &Remote, identity: Arc<Credentials>) -> Result<Connection, Error> {
-        let channel = self.node.tls.channel(&remote.addr, ServerName::Manager);
-        let channel = channel.map_err(|source| Error::Dial {
-            addr: remote.addr.clone(),
-            source,
-        })?;
-        Ok(Connection {
-            remote: remote.clone(),
-            channel,
-            identity,
-        })
     }
 
     /// Opens a session and waits for its first message. Then the node is registered.
@@ -373,24 +405,28 @@ async fn changed(
     }
 }
 
+/// Sends heartbeats until one fails, or until the node must continue with the returned connection.
 async fn heartbeats(
     mut client: Client,
     session_id: &str,
     contact: &watch::Sender<Instant>,
-) -> Error {
+    last_period: &mut Duration,
+    detours: &Detours,
+) -> Result<Connection, Error> {
     loop {
         // The manager's timer for this node starts when it receives the heartbeat, which is not earlier than this.
         let sent = Instant::now();
         let request = v1::HeartbeatRequest {
             session_id: session_id.to_owned(),
         };
-        match with_timeout("heartbeat", client.heartbeat(request)).await {
-            Ok(response) => {
-                contact.send_replace(sent);
-                sleep(period(response.into_inner().period)).await;
-            }
-            Err(error) => return error,
-        }
+        let response = tokio::select! {
+            biased;
+            response = with_timeout("heartbeat", client.heartbeat(request)) => response?,
+            other = Box::pin(detours.find(*last_period)) => return Ok(other),
+        };
+        contact.send_replace(sent);
+        *last_period = period(response.into_inner().period);
+        sleep(*last_period).await;
     }
 }
 

@@ -12,6 +12,7 @@ pub mod docker_socket;
 pub mod executor;
 pub mod features;
 pub mod forms;
+pub mod heartbeat;
 pub mod host_access;
 pub mod image;
 pub mod labels;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+pub use skep_model::heartbeat::GRACE;
 use skep_proto::v1::Cluster;
 
 use crate::time::duration_or;
@@ -17,11 +18,11 @@ const MAX_JITTER: Duration = Duration::from_millis(500);
 /// heartbeats. With a longer one, sums of periods could overflow.
 const BOUNDS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(24 * 60 * 60));
 
-/// The number of periods without a heartbeat after which a registered node is down.
-pub const GRACE: u32 = 3;
+/// A node has this many times its usual time limit to register with a new leader.
+pub const NEW_LEADER_FACTOR: u32 = 2;
 
-/// The number of periods in which a node must register with a new leader.
-pub const GRACE_UNKNOWN: u32 = 6;
+/// The number of periods in which a node must register with a new leader, at least.
+pub const GRACE_UNKNOWN: u32 = NEW_LEADER_FACTOR * GRACE;
 
 /// Returns the configured heartbeat period. It is never zero, because agents would send heartbeats without a
 /// pause.
@@ -33,7 +34,7 @@ pub fn configured(cluster: Option<&Cluster>) -> Duration {
     }
 }
 
-/// Returns the time that a node may be silent before it is down.
+/// Returns the time that each node may be silent before it is down, at least.
 pub fn grace(cluster: Option<&Cluster>) -> Duration {
     configured(cluster).saturating_mul(GRACE)
 }

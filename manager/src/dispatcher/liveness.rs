@@ -7,9 +7,9 @@
 use std::{sync::Arc, time::Duration};
 
 use prost::Message as _;
-use skep_proto::v1::{Node, node_status::State};
+use skep_proto::v1::{Node, RaftMember, node_status::State, raft_member_status::Reachability};
 use skep_store::{Error, Tx};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
 
 use super::{registry::Lapse, term::Term};
@@ -21,9 +21,6 @@ const DOWN_FROM_UNKNOWN: &str = r#"heartbeat failure for node in "unknown" state
 
 /// The pause before a failed write is repeated.
 const RETRY: Duration = Duration::from_millis(500);
-
-/// The longest sleep. The timer does not accept times that are too far away.
-const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
 
 /// Returns the nodes that were up in earlier terms.
 pub(super) fn expected(term: &Term) -> Vec<Arc<Node>> {
@@ -55,12 +52,16 @@ pub(super) async fn mark_unknown(term: &Term, nodes: &[Arc<Node>]) {
 /// Marks nodes as down when their heartbeat is overdue. Returns when this manager stops leading.
 pub(super) async fn mark_down(term: &Term) {
     loop {
+        // This loop wakes often enough to notice each stall that could cost a node its deadline.
+        let period = term.period();
+        let due = Instant::now() + term.next_expiry().unwrap_or(period).min(period / 2);
+        let _ = timeout_at(due, term.earlier.notified()).await;
+        // A leader that was frozen or cut off cannot tell which nodes have sent heartbeats.
+        if due.elapsed() > period || is_cut_off(&term.members.borrow()) {
+            term.postpone();
+        }
         let lapses = term.expire();
         if lapses.is_empty() {
-            tokio::select! {
-                () = term.earlier.notified() => {}
-                () = sleep(term.next_expiry().unwrap_or(LONGEST_SLEEP).min(LONGEST_SLEEP)) => {}
-            }
             continue;
         }
         COUNTERS.missed_heartbeats.inc_by(lapses.len() as u64);
@@ -94,6 +95,13 @@ pub(super) async fn mark_down(term: &Term) {
         }
         term.forget_lapsed(&lapses);
     }
+}
+
+/// Whether most managers are unreachable. The leader steps down only after the election timeout, which can be long.
+fn is_cut_off(members: &[RaftMember]) -> bool {
+    let is_unreachable =
+        |member: &&RaftMember| member.status().reachability() == Reachability::Unreachable;
+    members.iter().filter(is_unreachable).count() * 2 > members.len()
 }
 
 /// Sets the state and message of a node. Does nothing if the node is deleted or has this state

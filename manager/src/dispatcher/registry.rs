@@ -249,6 +249,17 @@ impl<S> Registry<S> {
         lapses
     }
 
+    /// Moves the deadline of each node to the time that `earliest` returns for its ID, unless it is later already.
+    pub fn postpone(&mut self, earliest: impl Fn(&str) -> Moment) {
+        self.deadlines.clear();
+        for (node_id, entry) in &mut self.nodes {
+            if let State::Unknown { deadline } | State::Alive { deadline, .. } = &mut entry.state {
+                *deadline = earliest(node_id).max(*deadline);
+                self.deadlines.insert((*deadline, Arc::clone(node_id)));
+            }
+        }
+    }
+
     /// Returns the time at which [`Self::expire`] must be called next.
     pub fn next_deadline(&self) -> Option<Moment> {
         self.deadlines.first().map(|(deadline, _)| *deadline)

@@ -6,7 +6,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use skep_model::executor;
+use skep_model::{
+    executor,
+    heartbeat::{MIN_PERIOD, Sender, time_limit},
+};
 use skep_orchestrator::heartbeat;
 use skep_proto::v1::{Cluster, Node, RaftMember, node_status};
 use skep_store::{Error, Snapshot, Store, Tx};
@@ -23,7 +26,7 @@ use super::{
     reports::Reports,
     status,
 };
-use crate::secret_drivers::SecretDrivers;
+use crate::{gossip_relay::is_engine, secret_drivers::SecretDrivers};
 
 /// The maximum length of a text from a node in its status message.
 const MAX_MESSAGE_CHARS: usize = 300;
@@ -113,9 +116,7 @@ impl Term {
             stream: Arc::downgrade(&stream),
             assigned: false,
         };
-        let ttl = self
-            .chosen_period(&snapshot)
-            .saturating_mul(heartbeat::GRACE);
+        let ttl = self.time_limit(&snapshot, &node_id, self.chosen_period(&snapshot));
         // The registry is updated before the store. So the end of an old session cannot mark the
         // node as down after this write. See `liveness`.
         let instance = claim.instance();
@@ -158,8 +159,9 @@ impl Term {
 
     /// Records a heartbeat, and returns the time until the next one.
     pub fn heartbeat(&self, node_id: &str, session_id: &str) -> Result<Duration, Refusal> {
-        let period = self.chosen_period(&self.store.snapshot());
-        let ttl = period.saturating_mul(heartbeat::GRACE);
+        let snapshot = self.store.snapshot();
+        let period = self.chosen_period(&snapshot);
+        let ttl = self.time_limit(&snapshot, node_id, period);
         self.change_deadlines(|registry, now| registry.heartbeat(node_id, session_id, now, ttl))?;
         Ok(period)
     }
@@ -205,14 +207,25 @@ impl Term {
 
     /// Sets the deadlines for nodes of earlier terms to register.
     pub fn expect<'a>(&self, nodes: impl IntoIterator<Item = &'a str>) {
-        let period = heartbeat::configured(cluster(&self.store.snapshot()));
+        let snapshot = self.store.snapshot();
         self.change_deadlines(|registry, now| {
             for node_id in nodes {
-                let ttl = heartbeat::chosen(period, rand::random())
-                    .saturating_mul(heartbeat::GRACE_UNKNOWN);
-                registry.expect(node_id, now.saturating_add(ttl));
+                registry.expect(node_id, self.first_deadline(&snapshot, node_id, now));
             }
         });
+    }
+
+    /// Gives all nodes as much time as at the beginning of a term.
+    pub fn postpone(&self) {
+        let snapshot = self.store.snapshot();
+        self.change_deadlines(|registry, now| {
+            registry.postpone(|node_id| self.first_deadline(&snapshot, node_id, now));
+        });
+    }
+
+    /// Returns the time between two heartbeats, without the part that is random.
+    pub fn period(&self) -> Duration {
+        heartbeat::configured(cluster(&self.store.snapshot())).max(MIN_PERIOD)
     }
 
     /// Ends the sessions whose deadline has passed.
@@ -270,6 +283,20 @@ impl Term {
 
     fn chosen_period(&self, snapshot: &Snapshot) -> Duration {
         heartbeat::chosen(heartbeat::configured(cluster(snapshot)), rand::random())
+    }
+
+    fn time_limit(&self, snapshot: &Snapshot, node_id: &str, period: Duration) -> Duration {
+        let sender = match snapshot.get::<Node>(node_id) {
+            Some(node) if is_engine(node) => Sender::Engine,
+            _ => Sender::Swarmd,
+        };
+        time_limit(period, sender, self.members.borrow().len())
+    }
+
+    /// Returns the deadline of a node that has to find the leader first.
+    fn first_deadline(&self, snapshot: &Snapshot, node_id: &str, now: Moment) -> Moment {
+        let usual = self.time_limit(snapshot, node_id, self.chosen_period(snapshot));
+        now.saturating_add(usual.saturating_mul(heartbeat::NEW_LEADER_FACTOR))
     }
 
     fn now(&self) -> Moment {

@@ -31,6 +31,9 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before the next attempt to reach the leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// How long a former leader may take to answer a call after another manager has become the leader.
+const LAST_ANSWER: Duration = Duration::from_secs(1);
+
 /// The largest request in bytes that is kept for a second attempt. It has room for a message of gRPC's default
 /// limit and its header.
 pub(super) const MAX_REQUEST_BYTES: usize = 4 * 1024 * 1024 + 5;
@@ -130,6 +133,20 @@ impl LeaderProxy {
         }
     }
 
+    /// Waits until the leader at `addr` has had a successor for a while. If its server has lost power, the
+    /// connection to it stays open much longer.
+    async fn replaced(&self, addr: &str) {
+        let is_replaced = |status: &RaftStatus| match Leader::of(status) {
+            Some(Leader::At(leader)) => leader != addr,
+            Some(Leader::ThisManager) => true,
+            None => false,
+        };
+        if self.status.clone().wait_for(is_replaced).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+        tokio::time::sleep(LAST_ANSWER).await;
+    }
+
     /// Forwards the call to the leader. If this manager leads, `local` answers.
     async fn answer<S>(
         &self,
@@ -196,7 +213,15 @@ impl LeaderProxy {
                 Err(status) => return Ok(status.into_http()),
             };
             let request = rebuild(&parts, body.clone());
-            match channel.oneshot(request).await {
+            let answer = tokio::select! {
+                biased;
+                answer = channel.oneshot(request) => answer,
+                () = self.replaced(&addr) => {
+                    let text = "connection error: the leader did not answer, and another manager leads now";
+                    return Ok(Status::unavailable(text).into_http());
+                }
+            };
+            match answer {
                 // The leader has not received the request, so it cannot be executed twice.
                 Err(err) if never_sent(&err) && Instant::now() < deadline => {}
                 done => return Ok(leader_response(done)),
@@ -353,6 +378,22 @@ mod tests {
         let answer = answer.await.unwrap().unwrap();
         let answer = answer.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(answer, "w1");
+    }
+
+    #[tokio::test]
+    async fn a_call_to_a_silent_leader_ends_when_it_has_a_successor() {
+        let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (status, proxy) = remote(led_from(&silent.local_addr().unwrap().to_string()));
+        let service = proxy.layer(tower::service_fn(whoami));
+        let answer = tokio::spawn(service.oneshot(heartbeat(None)));
+        let _connection = silent.accept().await.unwrap();
+        status.send_replace(led_from("127.0.0.1:1"));
+        let answer = answer.await.unwrap().unwrap();
+        let status = Status::from_header_map(answer.headers()).unwrap();
+        assert!(
+            status.message().contains("another manager leads"),
+            "{status}"
+        );
     }
 
     #[tokio::test]

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use skep_proto::v1::{
-    CreateServiceRequest, GetServiceRequest, ListServicesRequest, Task, node_spec::Availability,
-    update_status::UpdateState,
+    CreateServiceRequest, GetServiceRequest, ListServicesRequest, Node, Task,
+    node_spec::Availability, node_status::State, update_status::UpdateState,
 };
 use skep_tests::cluster::{Cluster, eventually, spec};
 use tonic::Code;
@@ -40,6 +40,55 @@ async fn after_the_loss_of_the_leader_a_service_scales_without_restarts() {
     }
     cluster.restart(&leader).await;
     cluster.all_ready().await;
+}
+
+/// Cuts off the manager through which the worker has joined. Only the task on that manager may be replaced.
+async fn lose_the_manager_of_the_worker(mut cluster: Cluster) {
+    let web = cluster.create("web", 4, &["sleep", "1000"]).await;
+    let mut healthy = cluster.running(&web.id, 4).await;
+    healthy.retain(|task| task.node_id != cluster.id("manager-1"));
+    assert_eq!(healthy.len(), 3);
+    cluster.isolate("manager-1");
+    eventually("the replacement", async || {
+        let manager = cluster.node("manager-2").manager()?;
+        let snapshot = manager.store().snapshot();
+        let lost = snapshot.get::<Node>(&cluster.id("manager-1"))?;
+        (lost.status().state() == State::Down).then_some(())
+    })
+    .await;
+    cluster.kill("manager-1").await;
+    // Each healthy node gets one of these tasks, and needs a session for it.
+    let proof = cluster.create("proof", 3, &["sleep", "1000"]).await;
+    cluster.running(&proof.id, 3).await;
+    let after = processes(&cluster.running(&web.id, 4).await);
+    for task in &healthy {
+        assert!(after.contains_key(&task.id), "{} was replaced", task.id);
+    }
+}
+
+/// Returns three managers and a worker whose sessions use a short heartbeat period. `manager-1` does not lead.
+async fn with_another_leader() -> Cluster {
+    let cluster = Cluster::start(3, 1).await;
+    cluster.set_heartbeat(Duration::from_secs(1)).await;
+    eventually("another leader", async || {
+        cluster.transfer().await.ok()?;
+        (cluster.leader().await != "manager-1").then_some(())
+    })
+    .await;
+    cluster.all_ready().await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_follower_costs_only_its_own_tasks() {
+    lose_the_manager_of_the_worker(with_another_leader().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_leader_costs_only_its_own_tasks() {
+    let cluster = Cluster::start(3, 1).await;
+    cluster.set_heartbeat(Duration::from_secs(1)).await;
+    lose_the_manager_of_the_worker(cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,11 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt as _;
-use skep_proto::v1::{Node, TaskState, node_status::State};
-use tokio::time::Instant;
+use skep_proto::v1::{Node, TaskState, node_status::State, raft_member_status::Reachability};
+use tokio::time::{Instant, advance, sleep};
 use tonic::Code;
 
-use crate::dispatcher::testing::{World, last, next, node, task, told};
+use crate::dispatcher::testing::{World, last, member, next, node, task, told};
 
 #[tokio::test]
 async fn the_end_of_a_term_ends_all_streams() {
@@ -132,4 +132,38 @@ async fn reports_that_wait_when_the_term_ends_are_refused() {
     assert_eq!(refused, stopped);
     assert_eq!(told(world.session("n2", "").await.err().unwrap()), stopped);
     world.end_term().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_was_frozen_declares_only_the_nodes_down_that_stay_silent() {
+    let world = World::two_nodes().await;
+    let (id, _session) = world.register("n1").await;
+    let _silent = world.register("n2").await;
+    advance(Duration::from_secs(60)).await;
+    for _ in 0..4 {
+        sleep(Duration::from_secs(10)).await;
+        world.heartbeat("n1", &id).await.unwrap();
+    }
+    assert_eq!(world.get::<Node>("n2").status().state(), State::Down);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_is_cut_off_declares_no_node_down() {
+    let world = World::two_nodes().await;
+    let (id, _session) = world.register("n1").await;
+    let lose = |count| {
+        let mut members = ["m1", "m2", "m3"].map(|name| member(name, "10.0.0.1:4242"));
+        for member in members.iter_mut().rev().take(count) {
+            member
+                .status_mut()
+                .set_reachability(Reachability::Unreachable);
+        }
+        world.members.send_replace(members.into());
+    };
+    lose(2);
+    sleep(Duration::from_secs(60)).await;
+    world.heartbeat("n1", &id).await.unwrap();
+    lose(1);
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(world.get::<Node>("n1").status().state(), State::Down);
 }
