@@ -21,7 +21,7 @@ use crate::{
     ports::{HostPort, Ports},
     resolver::Resolver,
     sandbox::{Attachment, Sandbox},
-    table::{Changed, Table},
+    table::{Changed, Table, Unreachable},
     tunnel::{self, Tunnel},
 };
 
@@ -113,6 +113,14 @@ impl Driver {
             self.converge_tunnel();
         }
         self.converge(changed);
+    }
+
+    /// Takes the tasks of these nodes out of the load balancer and the names of a network, and returns those of others.
+    pub(crate) fn set_unreachable(&mut self, nodes: Unreachable) {
+        let mut changed = Changed::default();
+        self.table.set_unreachable(nodes.clone(), &mut changed);
+        self.converge(changed);
+        self.resolver.set_unreachable(nodes);
     }
 
     fn converge_tunnel(&mut self) {

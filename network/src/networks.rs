@@ -1,6 +1,8 @@
 //! The interface to the overlay networks of a node, for its agent and its executor.
 
 mod paths;
+mod reachability;
+mod watcher;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -133,6 +135,7 @@ impl Networks {
         tokio::select! {
             () = mend => {}
             () = report => {}
+            _ = watcher::run(&self) => {}
             () = stop => {}
         }
         let _ = spawn_blocking(move || {

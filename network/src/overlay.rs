@@ -24,7 +24,7 @@ use crate::{
         sysctl,
     },
     peers::Responder,
-    plan::{Difference, Frontend, Item, Layout, Plan, ipv6, mac},
+    plan::{Difference, Frontend, Item, Layout, Plan, ipv4, ipv6, mac},
     rules::{self, RETURN_MAC, RETURN_MARK},
     table::{Key, Network, Table},
 };
@@ -46,6 +46,8 @@ pub(crate) struct Overlay {
     /// `None` if the state of the kernel is unknown.
     applied: Option<Applied>,
     responder: Option<Responder>,
+    /// The addresses of the tasks whose open connections have yet to be reset.
+    pub(crate) gone: BTreeSet<Ipv4Addr>,
 }
 
 #[derive(Default)]
@@ -65,6 +67,7 @@ impl Overlay {
             mtu: 0,
             applied: None,
             responder: None,
+            gone: BTreeSet::new(),
         })
     }
 
@@ -101,7 +104,7 @@ impl Overlay {
             nft::check(&(rules::tables(&layout) + more)).map_err(|error| {
                 io::Error::other(format!(
                     "{error}; install nftables 1.0 or later, and a kernel with nftables for bridges, nft_numgen, \
-                     nft_socket and conntrack zones"
+                     nft_socket, nft_reject_inet and conntrack zones"
                 ))
             })
         })
@@ -165,6 +168,15 @@ impl Overlay {
             .filter(|_| !is_fresh)
             .unwrap_or_else(|| applied.plan.all_keys(network));
         let difference = applied.plan.update(table, network, node_id, keys);
+        for item in difference.removed.iter().chain(&difference.added) {
+            match item {
+                Item::Connectable(task) if difference.removed.contains(item) => {
+                    self.gone.insert(*task);
+                }
+                Item::Connectable(task) | Item::Local(task) => drop(self.gone.remove(task)),
+                _ => {}
+            }
+        }
         let mut commands = rules::changes(&self.layout, &difference, &mut applied.pickers);
         if is_fresh {
             self.create_devices(tunnel)?;
@@ -325,10 +337,6 @@ impl Overlay {
         if frontends.is_empty() {
             return;
         }
-        let ipv4 = |ip| match ip {
-            IpAddr::V4(ip) => ip,
-            IpAddr::V6(ip) => Ipv4Addr::from_bits(ip.to_bits() as u32),
-        };
         let families = [Family::Ip, Family::Ip6];
         forget_flows(&families[..=usize::from(self.has_ipv6())], |flow| {
             let frontend = if self.layout.ingress {

@@ -1,8 +1,8 @@
 //! The state that the kernel must have for a table. Nothing here does I/O.
 
 use std::{
-    collections::{BTreeSet, HashMap},
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    collections::{BTreeMap, BTreeSet, HashMap},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
 use ipnet::Ipv4Net;
@@ -86,6 +86,8 @@ pub(crate) enum Item {
     Target(Ipv4Addr, Protocol, u16, u16),
     /// A task that gets new connections.
     Serving(Ipv4Addr),
+    /// A task on another node that may keep its open connections. They are reset when this item goes.
+    Connectable(Ipv4Addr),
     VirtualIp(Ipv4Addr),
     /// A frontend that spreads connections over this many slots.
     Slots(Frontend, usize),
@@ -162,6 +164,10 @@ fn of_endpoint(
         );
         return Some(items);
     }
+    // The managers also declare a node down if only its daemon has stopped. Its tasks then still answer.
+    let is_lost =
+        table.is_down(&endpoint.node_id) && network.unreachable.contains(&endpoint.node_id);
+    items.extend((!is_balancer && !is_lost).then_some(Item::Connectable(address)));
     let node = table.address(&endpoint.node_id)?;
     if network.spec.encrypted {
         let inner = network.balancer(&endpoint.node_id);
@@ -180,26 +186,31 @@ fn of_endpoint(
 
 fn of_service(network: &Network, service: &OverlayService, old: &BTreeSet<Item>) -> BTreeSet<Item> {
     let mut items = Vec::new();
-    let mut backends = std::collections::BTreeMap::<Frontend, Vec<Backend>>::new();
-    let tasks = network
-        .serving(&service.id)
-        .filter_map(|task| Some((task.address.parse().ok()?, task)));
+    let mut backends = BTreeMap::<Frontend, Vec<Backend>>::new();
     if network.spec.ingress {
         let frontend = |port: &Port| Frontend::Port(port.protocol, port.published);
         backends.extend(ports(&service.ports).map(|port| (frontend(&port), Vec::new())));
-        for (address, task) in tasks {
-            for port in ports(&task.ports) {
-                backends
-                    .entry(frontend(&port))
-                    .and_modify(|it| it.push((address, port.target)));
+        // During an update, only some tasks have a new port. So the choice is made for each port.
+        for tasks in network.healthy(&service.id) {
+            let mut offers = BTreeMap::<Frontend, Vec<Backend>>::new();
+            for task in tasks {
+                let Ok(address) = task.address.parse() else {
+                    continue;
+                };
+                for port in ports(&task.ports) {
+                    let offer = offers.entry(frontend(&port)).or_default();
+                    offer.push((address, port.target));
+                }
+            }
+            for (frontend, chosen) in backends.iter_mut().filter(|(_, chosen)| chosen.is_empty()) {
+                *chosen = offers.remove(frontend).unwrap_or_default();
             }
         }
     } else if let Ok(address) = service.virtual_ip.parse() {
         items.push(Item::VirtualIp(address));
-        backends.insert(
-            Frontend::Address(address),
-            tasks.map(|(task, _)| (task, 0)).collect(),
-        );
+        let tasks = network.serving(&service.id);
+        let tasks = tasks.filter_map(|task| Some((task.address.parse().ok()?, 0)));
+        backends.insert(Frontend::Address(address), tasks.collect());
     }
     for (frontend, wanted) in backends
         .into_iter()
@@ -248,6 +259,14 @@ pub(crate) fn ipv6(address: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::from_bits(0xfd73_6b65_7000 << 80 | u128::from(address.to_bits()))
 }
 
+/// Returns the IPv4 address of the endpoint that has this address. It reverses [`ipv6`].
+pub(crate) fn ipv4(address: IpAddr) -> Ipv4Addr {
+    match address {
+        IpAddr::V4(address) => address,
+        IpAddr::V6(address) => Ipv4Addr::from_bits(address.to_bits() as u32),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -255,7 +274,7 @@ mod tests {
 
     use super::*;
     use crate::table::{
-        Changed,
+        Changed, Unreachable,
         tests::{change, sample, task},
     };
 
@@ -269,6 +288,84 @@ mod tests {
             let keys = changed.keys.remove("n").unwrap();
             self.1.update(&self.0, &self.0.networks["n"], "here", keys)
         }
+
+        fn loses(&mut self, nodes: &[&str]) -> Difference {
+            let unreachable = Unreachable {
+                network_id: "n".into(),
+                node_ids: nodes.iter().map(ToString::to_string).collect(),
+            };
+            let mut changed = Changed::default();
+            self.0.set_unreachable(unreachable, &mut changed);
+            let keys = changed.keys.remove("n").unwrap();
+            self.1.update(&self.0, &self.0.networks["n"], "here", keys)
+        }
+
+        /// Returns the last byte of the address in each slot.
+        fn backends(&self) -> Vec<u8> {
+            let items = self.1.0[&Key::Service("web".into())].iter();
+            let mut hosts = Vec::from_iter(items.filter_map(|item| match item {
+                Item::Slot(_, _, (address, _)) => Some(address.octets()[3]),
+                _ => None,
+            }));
+            hosts.sort_unstable();
+            hosts
+        }
+    }
+
+    #[test]
+    fn tasks_on_an_unreachable_node_get_connections_only_as_the_last_ones() {
+        let mut node = Node::default();
+        let table = sample([task(1, true), task(2, true)]);
+        node.apply(table.clone());
+        node.loses(&["there"]);
+        assert_eq!(node.backends(), [2]);
+        node.apply(table);
+        assert_eq!(node.backends(), [2], "a complete table changes nothing");
+        node.apply(change(task(2, false)));
+        assert_eq!(node.backends(), [1]);
+        node.apply(change(task(2, true)));
+        node.loses(&[]);
+        assert_eq!(node.backends(), [1, 2]);
+    }
+
+    #[test]
+    fn each_published_port_keeps_its_last_task() {
+        let port = |published_port| PortConfig {
+            published_port,
+            target_port: 80,
+            ..Default::default()
+        };
+        let mut table = sample([task(1, true), task(2, true)]);
+        table.networks[0].ingress = true;
+        table.services[0].ports = vec![port(80), port(81)];
+        table.endpoints[0].ports = vec![port(80), port(81)];
+        table.endpoints[1].ports = vec![port(80)];
+        let mut node = Node::default();
+        node.apply(table);
+        assert_eq!(node.backends(), [1, 1, 2]);
+        node.loses(&["there"]);
+        assert_eq!(node.backends(), [1, 2]);
+    }
+
+    #[test]
+    fn connections_are_reset_when_their_node_is_down_and_unreachable_or_their_task_is_gone() {
+        let resets = |step: Difference| {
+            step.removed
+                .contains(&Item::Connectable([10, 1, 0, 1].into()))
+        };
+        let (up, mut down) = (sample([task(1, true)]), sample([task(1, false)]));
+        down.nodes[1].down = true;
+        let mut node = Node::default();
+        node.apply(up.clone());
+        assert!(!resets(node.loses(&["there"])));
+        assert!(resets(node.apply(down.clone())));
+        node.apply(up);
+        node.loses(&[]);
+        assert!(!resets(node.apply(down)), "only its daemon has stopped");
+        assert!(resets(node.apply(change(OverlayEndpoint {
+            removed: true,
+            ..task(1, false)
+        }))));
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub use self::{
     answer::{Answer, answer},
     process::main,
 };
-use crate::{Sandbox, Table, files, sandbox};
+use crate::{Sandbox, Table, files, sandbox, table::Unreachable};
 
 /// The address of the name server in a container.
 pub const ADDRESS: std::net::Ipv4Addr = sandbox::RESOLVER;
@@ -81,6 +81,12 @@ impl Resolver {
         let pid = child.id();
         self.running = Some((child, BufReader::new(ours)));
         self.apply(table.whole());
+        for (id, network) in &table.networks {
+            self.set_unreachable(Unreachable {
+                network_id: id.clone(),
+                node_ids: network.unreachable.iter().cloned().collect(),
+            });
+        }
         for sandbox in sandboxes.values() {
             if let Err(error) = self.serve(sandbox) {
                 tracing::warn!(container = sandbox.id, %error, "cannot answer the names of a container");
@@ -97,6 +103,13 @@ impl Resolver {
     pub(crate) fn apply(&mut self, changes: TableChanges) {
         let _ = self.send(&Order {
             changes: Some(changes),
+            ..Order::default()
+        });
+    }
+
+    pub(crate) fn set_unreachable(&mut self, nodes: Unreachable) {
+        let _ = self.send(&Order {
+            unreachable: Some(nodes),
             ..Order::default()
         });
     }

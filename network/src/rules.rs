@@ -17,6 +17,9 @@ pub(crate) const RETURN_MARK: u32 = 1 << 30;
 /// The destination of such a reply, until a rule replaces it with the address of that node.
 pub(crate) const RETURN_MAC: Mac = [2, 0, 0, 0, 0, 1];
 
+/// The mark of a tracked connection whose server is gone.
+pub(crate) const BROKEN_MARK: u32 = 1;
+
 /// The lowest port that a caller has in a TCP connection that its node translates. Linux chooses ports from here.
 const CALLER_PORTS: u16 = 32768;
 
@@ -37,6 +40,13 @@ pub(crate) fn tables(layout: &Layout) -> String {
     } else {
         virtual_ips(layout)
     };
+    let inet = format!(
+        "{inet}
+        chain broken {{
+            type filter hook forward priority -1;
+            ct mark {BROKEN_MARK} meta l4proto tcp reject with tcp reset
+        }}"
+    );
     nft::table("bridge skep", &bridge) + &nft::table("inet skep", &inet)
 }
 
@@ -217,6 +227,10 @@ fn elements(layout: &Layout, item: &Item) -> Vec<(&'static str, String, String)>
                 ],
             }
         }
-        Item::Local(_) | Item::Remote(..) | Item::Serving(_) | Item::VirtualIp(_) => Vec::new(),
+        Item::Local(_)
+        | Item::Remote(..)
+        | Item::Serving(_)
+        | Item::Connectable(_)
+        | Item::VirtualIp(_) => Vec::new(),
     }
 }

@@ -22,10 +22,21 @@ pub(crate) struct Network {
     pub(crate) spec: OverlayNetwork,
     pub(crate) services: BTreeMap<String, OverlayService>,
     pub(crate) endpoints: HashMap<String, OverlayEndpoint>,
+    /// The IDs of the nodes that this node does not reach. It finds them itself.
+    pub(crate) unreachable: BTreeSet<String>,
     services_by_name: Index,
     endpoints_by_name: Index,
     endpoints_by_address: Index,
     serving_by_service: Index,
+}
+
+/// The nodes that this node does not reach in a network.
+#[derive(Clone, prost::Message)]
+pub(crate) struct Unreachable {
+    #[prost(string)]
+    pub(crate) network_id: String,
+    #[prost(string, repeated)]
+    pub(crate) node_ids: Vec<String>,
 }
 
 /// Identifies an entry within its network.
@@ -60,7 +71,7 @@ impl Index {
         }
     }
 
-    fn get(&self, text: &str) -> impl Iterator<Item = &String> + use<'_> {
+    fn get(&self, text: &str) -> impl Iterator<Item = &String> + Clone + use<'_> {
         self.0.get(text).into_iter().flatten()
     }
 }
@@ -78,9 +89,10 @@ impl Table {
     pub(crate) fn apply(&mut self, changes: TableChanges, changed: &mut Changed) {
         changed.everything |=
             changes.complete || !changes.nodes.is_empty() || !changes.networks.is_empty();
-        if changes.complete {
-            *self = Self::default();
-        }
+        let mut old = match changes.complete {
+            true => std::mem::take(self),
+            false => Self::default(),
+        };
         for node in changes.nodes {
             if node.removed {
                 self.nodes.remove(&node.id);
@@ -93,8 +105,11 @@ impl Table {
             if spec.removed || !is_file_name(&spec.id) {
                 self.networks.remove(&spec.id);
             } else {
-                let id = spec.id.clone();
-                self.networks.entry(id).or_default().spec = spec;
+                let network = self.networks.entry(spec.id.clone()).or_default();
+                if let Some(old) = old.networks.remove(&spec.id) {
+                    network.unreachable = old.unreachable;
+                }
+                network.spec = spec;
             }
         }
         for service in changes.services {
@@ -125,6 +140,15 @@ impl Table {
         }
     }
 
+    /// Records the nodes that do not answer in a network, and adds the affected entries to `changed`.
+    pub(crate) fn set_unreachable(&mut self, unreachable: Unreachable, changed: &mut Changed) {
+        if let Some(network) = self.networks.get_mut(&unreachable.network_id) {
+            network.unreachable = BTreeSet::from_iter(unreachable.node_ids);
+            let keys = changed.keys.entry(unreachable.network_id).or_default();
+            keys.extend(network.keys());
+        }
+    }
+
     /// Returns the changes that create this table.
     pub(crate) fn whole(&self) -> TableChanges {
         let networks = || self.networks.values();
@@ -143,6 +167,10 @@ impl Table {
 
     pub(crate) fn is_engine(&self, node_id: &str) -> bool {
         self.nodes.get(node_id).is_some_and(|it| it.engine)
+    }
+
+    pub(crate) fn is_down(&self, node_id: &str) -> bool {
+        self.nodes.get(node_id).is_some_and(|node| node.down)
     }
 
     /// Returns the address at which a node receives VXLAN packets.
@@ -212,14 +240,26 @@ impl Network {
         self.endpoints.get(node_id)?.address.parse().ok()
     }
 
-    /// Returns the tasks of a service that get new connections.
+    /// Returns the tasks of a service that get new connections. Those on unreachable nodes do only if there is no other.
     pub(crate) fn serving(
         &self,
         service_id: &str,
     ) -> impl Iterator<Item = &OverlayEndpoint> + use<'_> {
-        self.serving_by_service
-            .get(service_id)
-            .map(|id| &self.endpoints[id])
+        let [reachable, unreachable] = self.healthy(service_id);
+        let has_choice = reachable.clone().next().is_some();
+        if has_choice { reachable } else { unreachable }
+    }
+
+    /// Returns the healthy tasks of a service on reachable nodes, and those on the others.
+    pub(crate) fn healthy(
+        &self,
+        service_id: &str,
+    ) -> [impl Iterator<Item = &OverlayEndpoint> + Clone + use<'_>; 2] {
+        [false, true].map(|is_unreachable| {
+            let ids = self.serving_by_service.get(service_id);
+            ids.map(|id| &self.endpoints[id])
+                .filter(move |task| self.unreachable.contains(&task.node_id) == is_unreachable)
+        })
     }
 
     /// `name` must be in lower case.

@@ -1,12 +1,14 @@
 //! Questions about rules and tracked connections, which are too frequent to start a program for each.
 
+pub(crate) mod connections;
+
 use std::{
     io,
     net::{IpAddr, SocketAddr},
 };
 
 use netlink_packet_core::{DefaultNla, Emitable as _, NLA_F_NESTED, NLM_F_DUMP};
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use netlink_sys::{Socket, protocols::NETLINK_NETFILTER};
 
 use super::socket::{self, attribute};
 
@@ -28,6 +30,7 @@ const CTA_IP_V4_DST: u16 = 2;
 const CTA_IP_V6_SRC: u16 = 3;
 const CTA_IP_V6_DST: u16 = 4;
 const CTA_PROTO_NUM: u16 = 1;
+const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_PROTO_DST_PORT: u16 = 3;
 const IPPROTO_UDP: u8 = 17;
 
@@ -53,6 +56,10 @@ fn encode(kind: u16, value: impl Into<Vec<u8>>) -> Vec<u8> {
     let mut bytes = vec![0; attribute.buffer_len()];
     attribute.emit(&mut bytes);
     bytes
+}
+
+fn nested(kind: u16, value: impl Into<Vec<u8>>) -> Vec<u8> {
+    encode(kind | NLA_F_NESTED, value)
 }
 
 /// Whether a chain exists and has rules.
@@ -98,65 +105,90 @@ pub(crate) fn forget_flows_to(ports: &[u16]) {
 }
 
 fn forget(family: Family, is_stale: impl Fn(&Flow) -> bool) -> io::Result<()> {
-    let nested = |kind, value: Vec<u8>| encode(kind | NLA_F_NESTED, value);
-    let header = vec![family as u8, 0, 0, 0];
-    // Kernels before 5.8 ignore the filter.
-    let request = [
-        header.clone(),
-        nested(
-            CTA_TUPLE_ORIG,
-            nested(CTA_TUPLE_PROTO, encode(CTA_PROTO_NUM, [IPPROTO_UDP])),
-        ),
-        nested(
-            CTA_FILTER,
-            encode(CTA_FILTER_ORIG_FLAGS, CTA_FILTER_F_PROTO_NUM.to_ne_bytes()),
-        ),
-    ];
-    let socket = socket::open(NETLINK_NETFILTER)?;
+    let tracker = Tracker::open(family)?;
     let mut stale = Vec::new();
-    socket::request(
-        &socket,
-        IPCTNL_MSG_CT_GET,
-        NLM_F_DUMP,
-        &request.concat(),
-        |entry| {
-            let entry = entry.get(header.len()..).unwrap_or_default();
-            if flow(entry).is_some_and(|flow| is_stale(&flow)) {
-                stale.extend(attribute(entry, &[CTA_TUPLE_ORIG]).map(Vec::from));
-            }
-        },
-    )?;
-    for tuple in stale {
-        let request = [header.clone(), nested(CTA_TUPLE_ORIG, tuple)].concat();
-        crate::files::optional(socket::request(
-            &socket,
-            IPCTNL_MSG_CT_DELETE,
-            0,
-            &request,
-            |_| (),
-        ))?;
+    tracker.list(IPPROTO_UDP, |entry| {
+        if flow(entry).is_some_and(|flow| is_stale(&flow)) {
+            stale.extend(attribute(entry, &[CTA_TUPLE_ORIG]).map(Vec::from));
+        }
+    })?;
+    stale
+        .iter()
+        .try_for_each(|tuple| tracker.change(IPCTNL_MSG_CT_DELETE, tuple, &[]))
+}
+
+/// The table of tracked connections of one family, in the namespace in which it was opened.
+struct Tracker {
+    socket: Socket,
+    header: [u8; 4],
+}
+
+impl Tracker {
+    fn open(family: Family) -> io::Result<Self> {
+        Ok(Self {
+            socket: socket::open(NETLINK_NETFILTER)?,
+            header: [family as u8, 0, 0, 0],
+        })
     }
-    Ok(())
+
+    /// Passes the attributes of each entry of a protocol to `each`.
+    fn list(&self, protocol: u8, mut each: impl FnMut(&[u8])) -> io::Result<()> {
+        // Kernels before 5.8 ignore the filter.
+        let request = [
+            self.header.into(),
+            nested(
+                CTA_TUPLE_ORIG,
+                nested(CTA_TUPLE_PROTO, encode(CTA_PROTO_NUM, [protocol])),
+            ),
+            nested(
+                CTA_FILTER,
+                encode(CTA_FILTER_ORIG_FLAGS, CTA_FILTER_F_PROTO_NUM.to_ne_bytes()),
+            ),
+        ];
+        let read = |entry: &[u8]| {
+            let entry = entry.get(self.header.len()..).unwrap_or_default();
+            let path = [CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_PROTO_NUM];
+            if attribute(entry, &path) == Some(&[protocol]) {
+                each(entry);
+            }
+        };
+        let (kind, request) = (IPCTNL_MSG_CT_GET, request.concat());
+        socket::request(&self.socket, kind, NLM_F_DUMP, &request, read)
+    }
+
+    /// Changes or deletes the entry with this original tuple, unless it has expired.
+    fn change(&self, kind: u16, tuple: &[u8], attributes: &[u8]) -> io::Result<()> {
+        let request = [&self.header[..], &nested(CTA_TUPLE_ORIG, tuple), attributes].concat();
+        crate::files::optional(socket::request(&self.socket, kind, 0, &request, |_| ()))
+    }
 }
 
 fn flow(entry: &[u8]) -> Option<Flow> {
-    let protocol = attribute(entry, &[CTA_TUPLE_ORIG, CTA_TUPLE_PROTO])?;
-    if attribute(protocol, &[CTA_PROTO_NUM])? != [IPPROTO_UDP] {
-        return None;
-    }
-    let port = u16::from_be_bytes(*attribute(protocol, &[CTA_PROTO_DST_PORT])?.first_chunk()?);
-    let address = |tuple, kinds: [u16; 2]| {
-        let found = kinds
-            .iter()
-            .find_map(|kind| attribute(entry, &[tuple, CTA_TUPLE_IP, *kind]));
-        socket::address(found?)
-    };
     Some(Flow {
-        destination: (
-            address(CTA_TUPLE_ORIG, [CTA_IP_V4_DST, CTA_IP_V6_DST])?,
-            port,
-        )
-            .into(),
-        server: address(CTA_TUPLE_REPLY, [CTA_IP_V4_SRC, CTA_IP_V6_SRC])?,
+        destination: end(entry, CTA_TUPLE_ORIG, DESTINATION)?,
+        server: end(entry, CTA_TUPLE_REPLY, SOURCE)?.ip(),
     })
+}
+
+/// The attributes that describe one end of a tuple.
+#[derive(Clone, Copy)]
+struct End {
+    addresses: [u16; 2],
+    port: u16,
+}
+
+const SOURCE: End = End {
+    addresses: [CTA_IP_V4_SRC, CTA_IP_V6_SRC],
+    port: CTA_PROTO_SRC_PORT,
+};
+const DESTINATION: End = End {
+    addresses: [CTA_IP_V4_DST, CTA_IP_V6_DST],
+    port: CTA_PROTO_DST_PORT,
+};
+
+fn end(entry: &[u8], tuple: u16, end: End) -> Option<SocketAddr> {
+    let mut kinds = end.addresses.into_iter();
+    let address = kinds.find_map(|kind| attribute(entry, &[tuple, CTA_TUPLE_IP, kind]))?;
+    let port = attribute(entry, &[tuple, CTA_TUPLE_PROTO, end.port])?.first_chunk()?;
+    Some((socket::address(address)?, u16::from_be_bytes(*port)).into())
 }

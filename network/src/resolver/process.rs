@@ -30,7 +30,7 @@ use crate::{
     plan::ipv6,
     relay::{self, Sockets},
     sandbox::{RESOLVER, RESOLVER_PORT},
-    table::Changed,
+    table::{Changed, Unreachable},
 };
 
 /// The time between two looks for a successor and for ended containers, while there is no daemon.
@@ -47,6 +47,8 @@ pub(super) struct Order {
     /// The ID of a sandbox that has ended.
     #[prost(string, optional)]
     pub(super) forget: Option<String>,
+    #[prost(message, optional)]
+    pub(super) unreachable: Option<Unreachable>,
 }
 
 #[derive(Default)]
@@ -101,6 +103,10 @@ impl State {
             let order = Order::decode(&bytes[..])?;
             if let Some(changes) = order.changes {
                 self.table.write().apply(changes, &mut Changed::default());
+            }
+            if let Some(nodes) = order.unreachable {
+                let mut table = self.table.write();
+                table.set_unreachable(nodes, &mut Changed::default());
             }
             if let Some(id) = order.forget {
                 self.containers.remove(&id);
