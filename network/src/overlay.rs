@@ -435,6 +435,8 @@ fn configure_router() -> io::Result<()> {
         ("bridge/bridge-nf-call-ip6tables", "0"),
         // A segment outside the window would not be translated, and its receiver would reset the connection.
         ("netfilter/nf_conntrack_tcp_be_liberal", "1"),
+        // A client that has closed its sending half can wait as long for its answer as any other: five days.
+        ("netfilter/nf_conntrack_tcp_timeout_close_wait", "432000"),
     ];
     of_modules
         .iter()
