@@ -394,6 +394,17 @@ mod tests {
     }
 
     #[test]
+    fn shutdowns_of_a_server_use_up_no_attempt() {
+        use TaskState::{Failed, Shutdown};
+        let policy = policy(RestartCondition::OnFailure, 1, 0);
+        let mut tasks = Vec::new();
+        for (n, how) in (0..).zip([Shutdown, Shutdown, Failed, Shutdown, Failed]) {
+            tasks.push(task(10 * n, 10 * n + 5, how, policy));
+            assert_eq!(allowed(&tasks), n < 4, "{n}");
+        }
+    }
+
+    #[test]
     fn the_delay_grows_with_each_failure_in_a_row_and_not_after_a_stable_run() {
         let second = Duration::from_secs(1);
         let failed = |created, ended| task(created, ended, TaskState::Failed, None);

@@ -56,7 +56,9 @@ impl<'a> Slot<'a> {
             RestartCondition::OnFailure => state(task) != TaskState::Complete,
             RestartCondition::Any => may_repeat,
         };
-        if !wanted || policy.max_attempts == 0 {
+        // A task that was stopped, for example at a shutdown of its server, has not used up an attempt.
+        let was_stopped = |task: &Task| state(task) == TaskState::Shutdown;
+        if !wanted || policy.max_attempts == 0 || was_stopped(task) {
             return wanted;
         }
         let window = duration_or(policy.window, Duration::ZERO);
@@ -65,7 +67,7 @@ impl<'a> Slot<'a> {
         let restarts = self
             .tasks
             .iter()
-            .filter(|other| other.spec_version == task.spec_version)
+            .filter(|other| other.spec_version == task.spec_version && !was_stopped(other))
             .skip(1)
             .filter(|other| window.is_zero() || created_at(other) + window > ended)
             .count();
