@@ -13,6 +13,8 @@ SSHD = """
 [Service]
 ExecStart=/usr/sbin/sshd -D -e -f /dev/null -h /etc/ssh/key -o AuthorizedKeysFile=/etc/ssh/allowed
 RuntimeDirectory=sshd
+[Install]
+WantedBy=multi-user.target
 """
 CLIENT = """
 IdentityFile /etc/ssh/key
@@ -35,14 +37,12 @@ class Bare(Server):
         super().__init__(user.bed, f"node{number}", number)
         self.environment |= {"BED_SYSTEMD": "1", "BED_SEALED": "1"}
         self.boot()
-        wait("systemd", lambda: self.run("systemctl is-active multi-user.target"))
-        self.start("swarmd", "journalctl --follow --output cat --unit swarmd")
         move_home(self)
         self.run("useradd --no-log-init --create-home --password '*' admin; rm -f /etc/sudoers.d/*")
         self.run("ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/key")
         self.path("/etc/ssh/allowed").write_text(user.machine.path("/etc/ssh/key.pub").read_text())
         self.path("/etc/systemd/system/ssh.service").write_text(SSHD)
-        self.run("systemctl start ssh")
+        self.run("systemctl enable --now ssh")
         user.machine.run(f"echo {self.address} {self.name} >>/etc/hosts")
         user.machine.run(f"echo {self.name} {self.run('cat /etc/ssh/key.pub')} >>/run/.ssh/known_hosts")
         # The server has the packages of its host, and no source of others.
@@ -50,6 +50,11 @@ class Bare(Server):
         self.run("rm -rf /etc/apt/sources.list /etc/apt/sources.list.d/* /etc/apt/apt.conf.d/*")
         self.path("/var/lib/dpkg/status").write_bytes(Path("/var/lib/dpkg/status").read_bytes())
         wait("sshd", lambda: user.machine.reaches(self.address, 22))
+
+    def power_on(self) -> None:
+        super().power_on()
+        wait("systemd", lambda: self.run("systemctl is-active multi-user.target"))
+        self.start("swarmd", "journalctl --follow --output cat --unit swarmd")
 
     def allow_sudo(self) -> None:
         self.run("echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin")

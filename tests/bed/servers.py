@@ -38,6 +38,12 @@ class Server(Host):
 
     def boot(self) -> Self:
         """Starts the server with its earlier disk and addresses, and without daemons."""
+        self.power_on()
+        self.plug()
+        return self
+
+    def power_on(self) -> None:
+        """Starts the server without a network."""
         self._power = subprocess.Popen(
             [HERE / "boot", self.name, self.directory / "disk"],
             bufsize=0,
@@ -55,6 +61,9 @@ class Server(Host):
         script = self.directory / "enter"
         script.write_text(f'#!/bin/sh\nexec env -i TERM="$TERM" {shlex.join(self.enter())} "${{@:-bash}}"\n')
         script.chmod(0o755)
+
+    def plug(self) -> None:
+        """Gives the server its interface, addresses and routes."""
         if self.address == SWITCH:
             self.run("ip link add eth0 type bridge mcast_snooping 0")
         else:
@@ -64,7 +73,6 @@ class Server(Host):
         self.run(f"ip address add {self.address}/24 dev eth0; ip address add {self.address6}/64 dev eth0 nodad")
         if self.address != SWITCH:
             self.run(f"ip route add default via {SWITCH}; ip route add default via {SWITCH6}")
-        return self
 
     def wire(self, device: str, other: "Server", other_device: str) -> None:
         """Connects two servers with a cable."""

@@ -1,0 +1,194 @@
+"""Each fault of a server, for each role, while the shop takes orders."""
+
+import contextlib
+import itertools
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import NamedTuple, get_args
+
+import pytest
+from cluster import PROBE_IMAGE, request
+from rented import Rented, RentedCluster, Role
+from servers import REGISTRY, Bed
+from stacks import Shop
+from waiting import DEADLINE, Load, wait
+
+# A fault lasts at least this long. That is longer than the leader waits for a heartbeat.
+SECONDS = 20
+# The shop has six tasks, and each server has one more.
+TASKS = 10
+
+Servers = list[Rented]
+
+
+def switch(servers: Servers, command: str) -> None:
+    """Runs a command on the switch for each server, whose name replaces NAME."""
+    servers[0].bed.switch.run("; ".join(command.replace("NAME", server.name) for server in servers))
+
+
+def each(servers: Servers, command: str) -> None:
+    for server in servers:
+        server.run(command)
+
+
+def power_cut(servers: Servers) -> Iterator[None]:
+    for server in servers:
+        server.cut_power()
+    yield
+    for server in servers:
+        server.boot()
+
+
+def cut_cable(servers: Servers) -> Iterator[None]:
+    switch(servers, "ip link set NAME down")
+    yield
+    switch(servers, "ip link set NAME up")
+
+
+def one_way_loss(servers: Servers) -> Iterator[None]:
+    chain = "chain NAME { type filter hook postrouting priority 0; oifname NAME ether type != arp drop; }"
+    switch(servers, f"nft 'table bridge loss {{ {chain}; }}'")
+    yield
+    switch(servers[:1], "nft delete table bridge loss")
+
+
+def frozen_daemon(servers: Servers) -> Iterator[None]:
+    each(servers, "systemctl kill --kill-whom main --signal STOP swarmd")
+    yield
+    each(servers, "systemctl kill --kill-whom main --signal CONT swarmd")
+
+
+def full_disk(servers: Servers) -> Iterator[None]:
+    # The second command takes the blocks that the first one has left.
+    each(servers, "! fallocate --length 10G /var/lib/filler; ! cat /dev/zero >>/var/lib/filler")
+    yield
+    each(servers, "rm /var/lib/filler")
+
+
+def reboot(servers: Servers) -> Iterator[None]:
+    for server in servers:
+        server.shut_down()
+    yield
+    for server in servers:
+        server.boot()
+
+
+def late_network(servers: Servers) -> Iterator[None]:
+    for server in servers:
+        server.cut_power()
+    for server in servers:
+        server.power_on()
+    yield
+    for server in servers:
+        server.plug()
+
+
+def wrong_clock(offset: str) -> Callable[[Servers], Iterator[None]]:
+    def fault(servers: Servers) -> Iterator[None]:
+        [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+        settings = f"LD_PRELOAD={library} FAKETIME_TIMESTAMP_FILE=/run/clock FAKETIME_CACHE_DURATION=1"
+        drop_in = f"[Service]\\nEnvironment={settings} FAKETIME_DONT_FAKE_MONOTONIC=1"
+        directory = "/run/systemd/system/swarmd.service.d"
+        each(servers, f"echo {offset} >/run/clock; mkdir -p {directory}; echo '{drop_in}' >{directory}/clock.conf")
+        each(servers, "systemctl daemon-reload; systemctl restart swarmd")
+        yield
+        each(servers, "echo +0 >/run/clock.new; mv /run/clock.new /run/clock")
+
+    return fault
+
+
+class Fault(NamedTuple):
+    # Its first step starts the fault, and the second one ends it.
+    steps: Callable[[Servers], Iterator[None]]
+    # Whether the managers must declare the server down.
+    silences: bool = True
+    # Whether tasks may end if all servers have the fault.
+    ends_tasks: bool = True
+
+
+FAULTS = {
+    "power-cut": Fault(power_cut),
+    "cut-cable": Fault(cut_cable, ends_tasks=False),
+    "one-way-loss": Fault(one_way_loss, ends_tasks=False),
+    "frozen-daemon": Fault(frozen_daemon, ends_tasks=False),
+    "full-disk": Fault(full_disk, silences=False),
+    "reboot": Fault(reboot),
+    "late-network": Fault(late_network),
+    "clock-behind": Fault(wrong_clock("-1y"), silences=False, ends_tasks=False),
+    "clock-ahead": Fault(wrong_clock("+1y"), silences=False, ends_tasks=False),
+}
+QUICK = [("cut-cable", "follower"), ("power-cut", "all")]
+CELLS = [
+    pytest.param(*cell, marks=[] if cell in QUICK else [pytest.mark.slow])
+    for cell in itertools.product(FAULTS, get_args(Role))
+]
+
+
+class Orders:
+    """Sends numbered orders through all servers, and remembers those that the shop has acknowledged."""
+
+    def __init__(self, cluster: RentedCluster) -> None:
+        self.client, self.numbers = cluster.bed.client, itertools.count()
+        self.acknowledged: set[str] = set()
+
+    def send(self, server: Rented) -> bool:
+        item = f"order {next(self.numbers)}"
+        request(self.client.connect(server.address, 8080, timeout=3), "/orders", item)
+        self.acknowledged.add(item)
+        return True
+
+    def sender(self, server: Rented) -> Callable[[], None]:
+        def send() -> None:
+            with contextlib.suppress(OSError, AssertionError, ValueError):
+                self.send(server)
+
+        return send
+
+    def wait_open(self, servers: Servers) -> None:
+        """Waits until ten orders in a row succeed through each server."""
+        wait("the shop", lambda: all(self.send(server) for server in servers * 10), 2 * DEADLINE, pause=1)
+
+    def lost(self, server: Rented) -> set[str]:
+        stored = request(self.client.connect(server.address, 8080), "/orders")
+        return self.acknowledged - {order["item"] for order in stored}
+
+
+@pytest.fixture(scope="module")
+def rented(programs: Path) -> Iterator[RentedCluster]:
+    with Bed(programs) as bed:
+        cluster = RentedCluster(bed)
+        cluster.user.machine.use_buildah()
+        cluster.user.machine.run(f"cd {Shop.file.parent}; REGISTRY={REGISTRY}/ swarmctl deploy")
+        cluster.user.swarmctl(f"service create --name everywhere --mode global {PROBE_IMAGE}")
+        # At first, all nodes are connected to the manager that they have joined.
+        cluster.managers[0].run("systemctl restart swarmd")
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def orders(rented: RentedCluster) -> Orders:
+    return Orders(rented)
+
+
+@pytest.mark.parametrize(("name", "role"), CELLS)
+def test_a_fault_stays_where_it_is(rented: RentedCluster, orders: Orders, name: str, role: Role) -> None:
+    fault = FAULTS[name]
+    rented.wait_whole()
+    victims = rented.with_role(role)
+    healthy = [server for server in rented.servers if server not in victims]
+    orders.wait_open(rented.servers)
+    before = rented.processes(TASKS)
+    must_stay = {process for process in before if process.server in healthy or not (healthy or fault.ends_tasks)}
+
+    with Load(*map(orders.sender, rented.servers), pause=0.5) as load:
+        load.advance(2)
+        with contextlib.contextmanager(fault.steps)(victims):
+            time.sleep(SECONDS if healthy or name != "power-cut" else 0)  # The length of the fault.
+            if healthy and fault.silences:
+                wait("the verdict", lambda: rented.state(victims[0], healthy[0]) == "down", pause=1)
+        rented.wait_whole()
+        orders.wait_open(rented.servers)
+
+    assert not must_stay - rented.processes(TASKS)
+    assert not orders.lost(rented.worker)
