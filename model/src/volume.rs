@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, path::PathBuf, time::SystemTime};
 
 use skep_proto::{
-    skep::VolumeRecord,
+    skep::{StoredVolume, VolumeRecord},
     v1::{Mount, Node, ServiceSpec, Task, TaskSpec, mount::Type, service_spec::Mode},
 };
 
@@ -213,6 +213,22 @@ pub fn record_name(volume: &str, node_id: &str) -> String {
     resource::name::<VolumeRecord>(&format!("{name}/{node_id}"))
 }
 
+/// Whether moves have carried the data of the copy `old` to `present`. Only such a copy may go without a command that
+/// names it.
+///
+/// `stored` is what the node of `old` has on its disk, if that is known. It differs from the record after a restore.
+pub fn is_ancestor(
+    old: &VolumeRecord,
+    stored: Option<&StoredVolume>,
+    present: &VolumeRecord,
+) -> bool {
+    old.outdated
+        && !present.outdated
+        && !old.lineage.is_empty()
+        && (&old.name, &old.lineage) == (&present.name, &present.lineage)
+        && stored.is_none_or(|stored| stored.generation == old.generation)
+}
+
 /// Returns the generation of a volume that the scheduler has given to a task.
 pub fn generation(task: &Task, volume: &str) -> u64 {
     let label = task
@@ -295,6 +311,31 @@ mod tests {
         assert!(found("data", "local", &[]).is_some());
         assert_eq!(found("data", "local", &[("type", "nfs")]), None);
         assert_eq!(found("data", "rexray", &[]), None);
+    }
+
+    #[test]
+    fn an_ancestor_has_the_same_lineage_and_the_recorded_content() {
+        let record = |lineage: &str, outdated| VolumeRecord {
+            generation: 2,
+            lineage: lineage.to_owned(),
+            outdated,
+            ..Default::default()
+        };
+        for (old, generation, present, expected) in [
+            ("a", 2, "a", true),
+            ("a", 1, "a", false),
+            ("a", 3, "a", false),
+            ("a", 2, "b", false),
+            ("", 2, "", false),
+        ] {
+            let stored = StoredVolume {
+                generation,
+                ..Default::default()
+            };
+            let found = is_ancestor(&record(old, true), Some(&stored), &record(present, false));
+            assert_eq!(found, expected, "{old} {generation} {present}");
+        }
+        assert!(!is_ancestor(&record("a", true), None, &record("a", true)));
     }
 
     #[test]

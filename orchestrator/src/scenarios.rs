@@ -3,6 +3,7 @@
 mod conflicts;
 mod endings;
 mod images;
+mod lineage;
 mod live_moves;
 mod machines;
 mod modes;

@@ -6,6 +6,7 @@
 //! - A task is assigned in the same transaction that records its volumes, and only if their records are unchanged.
 //! - No task runs on a copy that is held or outdated. Its successor waits, or goes where the data is.
 //! - The data of a slot changes its node only in [`switch`], while it is held and its tasks have stopped.
+//! - A move replaces only an [ancestor](volume::is_ancestor) of the copy that it moves.
 
 mod changes;
 mod ledger;
@@ -24,8 +25,8 @@ use skep_store::{By, Snapshot, Task};
 
 pub use self::{
     changes::{
-        Move, Switch, adopt, bind, check_managers, condemn, forget, hold, plan_move, release,
-        switch,
+        Cause, Move, Switch, adopt, bind, check_managers, condemn, forget, hold, plan_move,
+        release, switch,
     },
     users::Users,
 };

@@ -13,12 +13,12 @@ use crate::{
     explain,
     facts::{is_live, is_on_node},
     reconciler::Plan,
-    volumes::{self, Switch},
+    volumes::{self, Cause, Switch},
     warnings,
     world::{SERVICE, World, node, service, service_of},
 };
 
-fn with_volumes(mut service: Service, sources: &[&str]) -> Service {
+pub(super) fn with_volumes(mut service: Service, sources: &[&str]) -> Service {
     if let Some(Runtime::Container(container)) = &mut service.spec_mut().task_mut().runtime {
         container.mounts.extend(sources.iter().map(|source| Mount {
             r#type: mount::Type::Volume.into(),
@@ -29,14 +29,14 @@ fn with_volumes(mut service: Service, sources: &[&str]) -> Service {
     service
 }
 
-fn named(name: &str, mut service: Service) -> Service {
+pub(super) fn named(name: &str, mut service: Service) -> Service {
     name.clone_into(&mut service.id);
     name.clone_into(&mut service.spec_mut().annotations_mut().name);
     service
 }
 
 /// Returns three nodes with the service. They keep no history, which must not matter.
-fn world(replicas: u64, sources: &[&str]) -> World {
+pub(super) fn world(replicas: u64, sources: &[&str]) -> World {
     let mut world = World::with_nodes(3);
     world.change::<Cluster>("cluster", |it| {
         it.spec_mut()
@@ -59,12 +59,12 @@ fn crowd(world: &mut World) {
     world.rest();
 }
 
-fn force(world: &mut World) {
+pub(super) fn force(world: &mut World) {
     world.update_service(|it| it.spec_mut().task_mut().force_update += 1);
     world.rest();
 }
 
-fn nodes(world: &World) -> Vec<String> {
+pub(super) fn nodes(world: &World) -> Vec<String> {
     world
         .running()
         .iter()
@@ -72,7 +72,7 @@ fn nodes(world: &World) -> Vec<String> {
         .collect()
 }
 
-fn nodes_of(world: &World, service_id: &str) -> Vec<String> {
+pub(super) fn nodes_of(world: &World, service_id: &str) -> Vec<String> {
     let snapshot = world.snapshot();
     let tasks = snapshot
         .all::<Task>()
@@ -84,7 +84,7 @@ fn reason(world: &World) -> String {
     world.tasks().last().unwrap().status().err.clone()
 }
 
-fn commit(world: &mut World, plan: Plan) {
+pub(super) fn commit(world: &mut World, plan: Plan) {
     world
         .update(|tx| plan.writes.into_iter().try_for_each(|it| it.apply(tx)))
         .unwrap();
@@ -120,6 +120,7 @@ fn moved(names: &[String], from: &str, to: &str) -> Vec<Switch> {
         from: Some(from.into()),
         to: to.into(),
         stored: 0,
+        cause: Cause::Move,
     };
     names.iter().map(switch).collect()
 }

@@ -7,7 +7,7 @@ use std::{
 
 use skep_model::{
     labels::STACK,
-    volume::{GENERATION, is_aware},
+    volume::{GENERATION, is_ancestor, is_aware},
 };
 use skep_proto::{
     skep::{StoredVolume, VolumeRecord},
@@ -48,6 +48,17 @@ pub struct Switch {
     pub to: String,
     /// The generation that this node has on its disk.
     pub stored: u64,
+    /// The origin of the new content.
+    pub cause: Cause,
+}
+
+/// The origin of new content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// It is the content of the copy that becomes outdated.
+    Move,
+    /// It is an archive, another copy, or nothing. The earlier copies have data that it lacks.
+    Replacement,
 }
 
 impl Switch {
@@ -127,9 +138,8 @@ pub fn plan_move(
     }
     let tasks: Vec<Task> = tasks.iter().map(|it| successor(snapshot, it)).collect();
     let has_own = |node: &Node| {
-        names
-            .iter()
-            .any(|name| copy_on(snapshot, name, &node.id).is_some_and(|it| !it.outdated))
+        let mut names = names.iter();
+        names.any(|name| has_other_data(snapshot, name, &from, &node.id))
     };
     let is_unfit = |node: &Node| {
         let node = snapshot.get::<Node>(&node.id);
@@ -143,7 +153,9 @@ pub fn plan_move(
         only: Some(NodeId::new(to)).filter(|it| !it.is_empty()),
         obstacle: |node: &Node| match () {
             () if node.id == from => Some("the present copy"),
-            () if has_own(node) => Some("another copy, which `swarmctl volume rm` removes,"),
+            () if has_own(node) => {
+                Some("a copy with other data, which `swarmctl volume rm --node` removes,")
+            }
             () if is_unfit(node) => Some("no place for all services that use it"),
             () => obstacle(node),
         },
@@ -153,6 +165,13 @@ pub fn plan_move(
         .map_err(|it| format!("no suitable node ({it})"))?;
     let names = names.into_iter().collect();
     Ok(Move { names, from, to })
+}
+
+/// Whether a move between these nodes would replace a copy that is no ancestor of the moved one.
+fn has_other_data(snapshot: &Snapshot, name: &str, from: &str, to: &str) -> bool {
+    copy_on(snapshot, name, to).is_some_and(|old| {
+        !copy_on(snapshot, name, from).is_some_and(|present| is_ancestor(&old, None, &present))
+    })
 }
 
 /// Returns a task with the placement of its service, if nothing else differs. Such a change replaces no task.
@@ -199,7 +218,7 @@ pub fn release(snapshot: &Snapshot, name: &str) -> Plan {
 /// which stages nothing and stores no generation.
 ///
 /// # Errors
-/// Fails if a task can use one of the copies.
+/// Fails if a task can use one of the copies, or a move would replace other data.
 pub fn switch(snapshot: &Snapshot, switches: &[Switch], staging_id: &str) -> Result<Plan, String> {
     let mut plan = Plan::default();
     register::<VolumeRecord>(snapshot, &mut plan);
@@ -227,6 +246,19 @@ pub fn switch(snapshot: &Snapshot, switches: &[Switch], staging_id: &str) -> Res
         if from.is_some() {
             check_managers(snapshot)?;
         }
+        let moved = from.filter(|_| switch.cause == Cause::Move);
+        // A task may have created a copy on the new node during the transfer.
+        if moved.is_some_and(|from| has_other_data(snapshot, &from.name, &from.node_id, &switch.to))
+        {
+            let (name, node) = (&switch.name, node_name(snapshot, &switch.to));
+            return Err(format!(
+                "{node} has other data in a volume {name}; remove it with `swarmctl volume rm {name} --node {node}`"
+            ));
+        }
+        let lineage = moved.map_or("", |from| match from.lineage.as_str() {
+            "" => staging_id,
+            lineage => lineage,
+        });
         let generations = all.iter().map(|it| it.generation);
         let record = VolumeRecord {
             name: switch.name.clone(),
@@ -236,6 +268,7 @@ pub fn switch(snapshot: &Snapshot, switches: &[Switch], staging_id: &str) -> Res
                 _ => generations.fold(switch.stored, u64::max).saturating_add(1),
             },
             staging_id: staging_id.to_owned(),
+            lineage: lineage.to_owned(),
             ..VolumeRecord::default()
         };
         supersede(&mut plan, from, to, record);
@@ -243,7 +276,8 @@ pub fn switch(snapshot: &Snapshot, switches: &[Switch], staging_id: &str) -> Res
     Ok(plan)
 }
 
-/// Writes `record` in place of `to`, with the services of both old copies. The copy `from` becomes outdated.
+/// Writes `record` in place of `to`, with the services of both old copies. The copy `from` becomes outdated, and
+/// gets the lineage of `record`.
 fn supersede(
     plan: &mut Plan,
     from: Option<&Recorded>,
@@ -258,6 +292,7 @@ fn supersede(
             .iter()
             .for_each(|it| include(&mut record.earlier_service_ids, it));
     }
+    let lineage = record.lineage.clone();
     match to {
         Some(to) => _ = to.change(plan, |stored| *stored = record),
         None => create(
@@ -269,6 +304,7 @@ fn supersede(
     if let Some(from) = from {
         from.change(plan, |record| {
             record.outdated = true;
+            record.lineage = lineage;
             record.hold.clear();
             record.services.clear();
             record.earlier_service_ids.clear();

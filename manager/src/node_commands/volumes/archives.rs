@@ -4,7 +4,7 @@ use std::{future::ready, sync::Arc};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skep_model::volume::is_aware;
-use skep_orchestrator::volumes::{self, Switch, Users};
+use skep_orchestrator::volumes::{self, Cause, Switch, Users};
 use skep_proto::skep::{
     CheckpointChunk, ExportLocalVolumeRequest, ImportLocalVolumeRequest, SendVolumeCall,
     UseLocalVolumeRequest, VolumeContent, node_call::Call,
@@ -106,6 +106,7 @@ async fn begin(term: &Arc<Term>, name: &str, node_id: &str) -> Result<(Operation
         to: term.node(to)?.id.clone(),
         from: main.clone().filter(|it| it != to),
         stored: 0,
+        cause: Cause::Replacement,
     };
     if switch.from.is_some() {
         volumes::check_managers(&snapshot).map_err(Status::failed_precondition)?;

@@ -3,8 +3,8 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use skep_model::{node, service::is_global};
-use skep_orchestrator::volumes::{self, Move, Switch};
+use skep_model::{node, service::is_global, volume::is_ancestor};
+use skep_orchestrator::volumes::{self, Cause, Move, Switch};
 use skep_proto::{
     skep::{
         CheckpointProgress, CheckpointResult, CreateLocalVolumeRequest, MoveLocalVolumeRequest,
@@ -82,9 +82,8 @@ async fn run(
     steps.show("asking the nodes");
     let mut sizes = Vec::new();
     for name in &planned.names {
-        let (switch, size) = prepare(&operation, &planned, name).await?;
-        switches.push(switch);
-        sizes.push(size);
+        sizes.push(check_source(&operation, &planned, name).await?);
+        check_target(&operation, &planned, name).await?;
     }
     let mut before = u64::MAX;
     for pass in 0..MAX_PASSES {
@@ -142,6 +141,8 @@ async fn run(
             &steps,
         )
         .await?;
+        // A container that is no task may have written there during the transfer.
+        switches.push(check_target(&operation, &planned, name).await?);
     }
     steps.show("switching to the new node");
     operation.switch(&switches, true).await?;
@@ -158,13 +159,9 @@ async fn run(
     })
 }
 
-/// Checks that the old node has the right data, and that the new one loses none. Returns the size, too.
-async fn prepare(
-    operation: &Operation,
-    planned: &Move,
-    name: &str,
-) -> Result<(Switch, u64), Status> {
-    let (snapshot, to) = (operation.term.store.snapshot(), node::name(&planned.to));
+/// Checks that the old node has the right data. Returns its size.
+async fn check_source(operation: &Operation, planned: &Move, name: &str) -> Result<u64, Status> {
+    let snapshot = operation.term.store.snapshot();
     let generation = volumes::copy_on(&snapshot, name, &planned.from).map_or(0, |it| it.generation);
     let source = operation.find(&planned.from, name, true).await?;
     if source.as_ref().map_or(generation > 0, |it| {
@@ -186,24 +183,29 @@ async fn prepare(
             .call(&planned.from, Call::CreateVolume(request))
             .await?;
     }
+    Ok(source.and_then(|it| it.size).unwrap_or(0))
+}
+
+/// Checks that the new node loses no data. Returns the switch to it.
+async fn check_target(operation: &Operation, planned: &Move, name: &str) -> Result<Switch, Status> {
     let target = operation.find(&planned.to.id, name, false).await?;
-    let is_outdated =
-        volumes::copy_on(&snapshot, name, &planned.to.id).is_some_and(|it| it.outdated);
-    if target
-        .as_ref()
-        .is_some_and(|it| !(it.empty || it.outdated || is_outdated && it.generation <= generation))
+    let (snapshot, to) = (operation.term.store.snapshot(), node::name(&planned.to));
+    let record = |node_id| volumes::copy_on(&snapshot, name, node_id);
+    let records = record(&planned.to.id).zip(record(&planned.from));
+    if target.as_ref().is_some_and(|stored| !stored.empty)
+        && !records.is_some_and(|(old, present)| is_ancestor(&old, target.as_ref(), &present))
     {
         return Err(Status::failed_precondition(format!(
             "{to} has other data in a volume {name}; remove it with `swarmctl volume rm {name} --node {to}`"
         )));
     }
-    let switch = Switch {
+    Ok(Switch {
         name: name.to_owned(),
         from: Some(planned.from.clone()),
         to: planned.to.id.clone(),
         stored: target.map_or(0, |it| it.generation),
-    };
-    Ok((switch, source.and_then(|it| it.size).unwrap_or(0)))
+        cause: Cause::Move,
+    })
 }
 
 /// Relays one pass, and returns its size.

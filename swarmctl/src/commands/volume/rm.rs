@@ -2,6 +2,7 @@
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::{Client, lookup};
+use skep_model::volume::is_ancestor;
 use skep_proto::{
     skep::{LocalVolume, RemoveLocalVolumeRequest},
     v1::RemoveVolumeRequest,
@@ -82,6 +83,8 @@ impl Rm {
 }
 
 /// Removes the outdated copies that moves have left. A copy stays while the node of the newer one does not answer.
+///
+/// The copies that `volume use` and `volume import` have left stay, because they can have the only data.
 #[derive(Debug, Args)]
 pub(crate) struct Prune {
     /// Also remove the volumes that the cluster tracks and no service uses, such as those of removed stacks
@@ -95,21 +98,23 @@ impl Prune {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
         let copies = Copies::read(&client, "", "").await?;
-        let is_replaced = |old: &LocalVolume| {
-            let is_safe =
-                |it: &LocalVolume| it.stored.is_some() && matches!(status(it), "in use" | "unused");
-            copies
-                .all
-                .iter()
-                .any(|it| it.name == old.name && is_safe(it))
+        let has_successor = |old: &LocalVolume| {
+            let confirmed = copies.all.iter().filter(|copy| {
+                copy.stored.is_some() && matches!(status(copy), "in use" | "unused")
+            });
+            let mut pairs =
+                confirmed.filter_map(|copy| old.record.as_ref().zip(copy.record.as_ref()));
+            pairs.any(|(record, present)| is_ancestor(record, old.stored.as_ref(), present))
         };
         let mut surplus = Vec::new();
         for copy in copies.all.iter().filter(|it| it.users.is_empty()) {
             match status(copy) {
-                "outdated" if !is_replaced(copy) => {
+                "outdated" if !has_successor(copy) => {
                     session.print_line(&format!(
-                        "{} stays, because no node confirms a newer copy",
-                        copies.describe(copy)
+                        "{} stays, because no node confirms a copy that was moved from it. To delete it: swarmctl volume rm {} --node {}",
+                        copies.describe(copy),
+                        copy.name,
+                        copies.node(&copy.node_id)
                     ))?;
                 }
                 "outdated" => surplus.push(copy.clone()),

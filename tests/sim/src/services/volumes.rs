@@ -8,7 +8,7 @@ use rand::seq::IteratorRandom as _;
 use skep_orchestrator::{
     agents::image,
     reconciler::Plan,
-    volumes::{self, Switch},
+    volumes::{self, Cause, Switch},
 };
 use skep_proto::v1::{
     Mount, Node, ReplicatedService, ServiceSpec, TaskState, mount, service_spec::Mode,
@@ -216,6 +216,7 @@ fn begin(snapshot: &Snapshot, term: &Term, scene: &mut Scene) -> Option<Switch> 
         from: Some(planned.from),
         to: planned.to.id.clone(),
         stored: 0,
+        cause: Cause::Move,
     })
 }
 
