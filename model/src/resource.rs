@@ -66,6 +66,16 @@ pub fn read<K: Kind>(resource: &Resource) -> Result<K, Error> {
     }
 }
 
+/// Returns as much of a resource as this program can read, and the error of [`read_whole`] if a newer program has written
+/// it. Such a resource must not be changed. A damaged one has the default value, and may be replaced.
+pub fn read_known<K: Kind>(resource: &Resource) -> (K, Option<Error>) {
+    match read_whole(resource) {
+        Ok(value) => (value, None),
+        Err(Error::Unreadable(_)) => (K::default(), None),
+        Err(error @ Error::TooNew(_)) => (read(resource).unwrap_or_default(), Some(error)),
+    }
+}
+
 /// Returns the value of a resource that is to be changed and written back.
 ///
 /// # Errors

@@ -135,13 +135,17 @@ pub fn differences(snapshot: &Snapshot, found: &Found) -> Vec<Difference> {
 }
 
 /// Returns the writes that end the wait. They must be committed together.
-pub fn resume(snapshot: &Snapshot, found: &Found, now: Time) -> Plan {
+///
+/// # Errors
+/// Fails if the backup has records of a newer version, which cannot be corrected.
+pub fn resume(snapshot: &Snapshot, found: &Found, now: Time) -> Result<Plan, String> {
+    volumes::check_writable(snapshot, "")?;
     let mut plan = volumes::follow(snapshot, &newer_volumes(snapshot, found));
     volumes::fence(snapshot, &lost_volumes(snapshot, found), &mut plan);
-    schedules::resume(snapshot, now, &mut plan);
+    schedules::resume(snapshot, now, &mut plan).map_err(|error| error.to_string())?;
     if let Some(mut cluster) = cluster(snapshot).cloned() {
         cluster.spec_mut().annotations_mut().labels.remove(RESTORED);
         plan.update(cluster);
     }
-    plan
+    Ok(plan)
 }

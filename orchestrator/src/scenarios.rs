@@ -9,6 +9,7 @@ mod machines;
 mod modes;
 mod moves;
 mod networks;
+mod newer_records;
 mod placement;
 mod schedules;
 mod scheduling;

@@ -7,6 +7,7 @@
 //!   second run for a time, even if its clock is behind.
 //! - The record is not part of the spec. A change of the spec neither starts nor stops a run.
 //! - A scheduled job gets tasks only while a run is open.
+//! - A record that a newer version has written is never changed. So its job gets no run until such a version leads.
 
 mod record;
 mod requests;
@@ -22,9 +23,9 @@ use skep_proto::{
 use skep_store::{By, Kind, Object as _, Task};
 
 use self::record::{Stored, open_run};
-pub(crate) use self::record::{is_open, service_of};
+pub(crate) use self::record::{is_open, refusal, service_of};
 pub(crate) use self::requests::resume;
-pub use self::requests::{is_running, store};
+pub use self::requests::{check_writable, is_running, store};
 use crate::{
     extensions,
     facts::changed,
@@ -81,7 +82,7 @@ impl Reconciler for Schedules {
                     self.wakes.insert(id, wake);
                 }
                 None => {
-                    plan.writes.extend(stored.removal());
+                    plan.writes.extend(stored.removal(service.map(Arc::as_ref)));
                     self.wakes.remove(&id);
                 }
             }
@@ -117,6 +118,9 @@ fn plan_job(
     plan: &mut Plan,
 ) -> Time {
     let (snapshot, now) = (view.snapshot, view.now);
+    if stored.refusal.is_some() {
+        return now + MAX_SLEEP;
+    }
     let mut record = stored.record.clone();
     let tasks = snapshot.find::<Task>(By::service(&service.id));
     record::adopt(&mut record, service, tasks, now);

@@ -7,6 +7,7 @@
 //! - No task runs on a copy that is held or outdated. Its successor waits, or goes where the data is.
 //! - The data of a slot changes its node only in [`switch`], while it is held and its tasks have stopped.
 //! - A move replaces only an [ancestor](volume::is_ancestor) of the copy that it moves.
+//! - A record that a newer version has written is never changed. Its tasks run, and commands that would change it fail.
 
 mod changes;
 mod ledger;
@@ -45,6 +46,8 @@ use crate::{
 pub struct Recorded {
     resource: Arc<Resource>,
     record: VolumeRecord,
+    /// The reason why the record must not be written, if a newer version has written it.
+    refusal: Option<resource::Error>,
 }
 
 impl Deref for Recorded {
@@ -64,13 +67,32 @@ impl Recorded {
             .strip_prefix(&resource::name::<VolumeRecord>(""))?;
         let (name, node_id) = name.split_once('/')?;
         // Even a record that cannot be read keeps tasks with their data.
-        let record = VolumeRecord {
+        let (stored, refusal) = resource::read_known(resource);
+        let mut record = VolumeRecord {
             name: name.replace('^', ""),
             node_id: node_id.to_owned(),
-            ..resource::read(resource).unwrap_or_default()
+            ..stored
         };
-        let resource = resource.clone();
-        Some(Self { resource, record })
+        // A hold ends with the term of its leader, although this leader cannot store that.
+        if refusal.is_some() {
+            record.hold.clear();
+        }
+        Some(Self {
+            resource: resource.clone(),
+            record,
+            refusal,
+        })
+    }
+
+    /// Whether the fields have their stored values. Otherwise all but the name and the node have defaults.
+    pub fn is_readable(&self) -> bool {
+        resource::read::<VolumeRecord>(&self.resource).is_ok()
+    }
+
+    fn check_writable(&self) -> Result<(), String> {
+        self.refusal
+            .as_ref()
+            .map_or(Ok(()), |refusal| Err(refusal.to_string()))
     }
 
     /// Whether no task may use this copy.
@@ -79,10 +101,12 @@ impl Recorded {
     }
 
     /// Adds a change of the record to a plan. A plan without a change depends on the record instead.
+    ///
+    /// A record of a newer version stays as it is. A caller that needs the change calls [`Self::check_writable`] first.
     fn change(&self, plan: &mut Plan, change: impl FnOnce(&mut VolumeRecord)) -> bool {
         let mut record = self.record.clone();
         change(&mut record);
-        if record == self.record {
+        if record == self.record || self.refusal.is_some() {
             plan.expect(&self.resource);
             return false;
         }
@@ -104,6 +128,16 @@ pub fn copies(snapshot: &Snapshot, name: &str) -> Vec<Recorded> {
     let mut copies: Vec<Recorded> = found.filter_map(Recorded::of).collect();
     copies.sort_by(|a, b| (&a.name, &a.node_id).cmp(&(&b.name, &b.node_id)));
     copies
+}
+
+/// Checks that this version may change all records of a volume, or of all volumes if the name is empty.
+///
+/// # Errors
+/// Names a record that a newer version has written.
+pub fn check_writable(snapshot: &Snapshot, name: &str) -> Result<(), String> {
+    copies(snapshot, name)
+        .iter()
+        .try_for_each(Recorded::check_writable)
 }
 
 /// Returns the record of the copy on a node.

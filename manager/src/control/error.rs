@@ -2,7 +2,7 @@
 //!
 //! Clients of Docker Swarm match some of the texts, so those must not change.
 
-use skep_model::validate;
+use skep_model::{resource, validate};
 use skep_store::Kind;
 use tonic::{Code, Status};
 
@@ -78,6 +78,12 @@ impl From<validate::Error> for ApiError {
             validate::Error::Unimplemented(text) => Self::Unimplemented(text),
             validate::Error::Plain(text) => Self::Plain(text),
         }
+    }
+}
+
+impl From<resource::Error> for ApiError {
+    fn from(error: resource::Error) -> Self {
+        Self::FailedPrecondition(error.to_string())
     }
 }
 

@@ -37,6 +37,7 @@ fn run_in(tx: &mut Tx, request: &RunJobRequest) -> Result<JobRun, ApiError> {
     if tx.find::<Cluster>(By::All).any(|it| is_restored(it)) {
         return refuse("no job runs before `swarmctl cluster resume`".to_owned());
     }
+    schedules::check_writable(tx, &service)?;
     if !request.replace && schedules::is_running(tx, &service) {
         return refuse(format!(
             "the last run of {name} has not ended; wait for it, or stop it with --replace"

@@ -294,6 +294,9 @@ pub(super) fn update_in(tx: &mut Tx, update: Update) -> Result<Arc<Service>, Api
     // With `--force`, a user of Docker's command line asks for a run of a scheduled job.
     let is_forced =
         !update.is_rollback && spec.task().force_update > service.spec().task().force_update;
+    if is_forced {
+        schedules::check_writable(tx, &service)?;
+    }
     if update.is_rollback {
         roll_back(tx, &mut service)?;
     } else {

@@ -133,7 +133,7 @@ impl Backups for CommandBroker {
         commit(
             &term.store,
             || true,
-            |snapshot| Ok(restored::resume(snapshot, &found, crate::time::now())),
+            |snapshot| restored::resume(snapshot, &found, crate::time::now()),
         )
         .await?;
         Ok(Response::new(ResumeClusterResponse {}))

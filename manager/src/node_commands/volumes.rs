@@ -92,7 +92,7 @@ impl LocalVolumes for CommandBroker {
             &term.store,
             || true,
             |snapshot| {
-                let (plan, names) = volumes::bind(snapshot, &name);
+                let (plan, names) = volumes::bind(snapshot, &name)?;
                 services = names;
                 Ok(plan)
             },

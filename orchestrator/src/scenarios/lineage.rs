@@ -17,7 +17,7 @@ fn switch(world: &mut World, from: &str, to: &str, cause: Cause) -> Result<(), S
         cause,
     };
     let held = switch.nodes().map(|node_id| ("data", node_id));
-    let plan = volumes::hold(&world.snapshot(), held, "is busy");
+    let plan = volumes::hold(&world.snapshot(), held, "is busy")?;
     commit(world, plan);
     world.rest();
     let staging_id = skep_proto::id::random();

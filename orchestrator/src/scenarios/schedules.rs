@@ -18,33 +18,33 @@ use crate::{
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// The time of a new world is 1000. So the first times of this schedule are 1200, 1800 and 2400.
-const SCHEDULE: (&str, &str) = ("skep.schedule", "*/10 * * * *");
+pub(super) const SCHEDULE: (&str, &str) = ("skep.schedule", "*/10 * * * *");
 
-fn tasks(total_completions: u64) -> Mode {
+pub(super) fn tasks(total_completions: u64) -> Mode {
     Mode::ReplicatedJob(ReplicatedJob {
         max_concurrent: 1,
         total_completions,
     })
 }
 
-fn job(mode: Mode, labels: &[(&str, &str)]) -> Service {
+pub(super) fn job(mode: Mode, labels: &[(&str, &str)]) -> Service {
     let mut service = service_of(mode);
     service.job_status = Some(JobStatus::default());
     label(service.spec_mut(), labels);
     service
 }
 
-fn label(spec: &mut ServiceSpec, labels: &[(&str, &str)]) {
+pub(super) fn label(spec: &mut ServiceSpec, labels: &[(&str, &str)]) {
     let labels = labels.iter().map(|it| (it.0.to_owned(), it.1.to_owned()));
     spec.annotations_mut().labels.extend(labels);
 }
 
-fn elect(world: &mut World) {
+pub(super) fn elect(world: &mut World) {
     world.change_leader();
     world.add_reconciler(Box::new(Schedules::default()));
 }
 
-fn cluster(service: Service) -> World {
+pub(super) fn cluster(service: Service) -> World {
     let mut world = World::with_nodes(2);
     let now = world.now();
     let create = |tx: &mut Tx| schedules::store(tx, service, false, now, Tx::create);
@@ -54,7 +54,7 @@ fn cluster(service: Service) -> World {
 }
 
 /// Changes the spec in the same way as the control API.
-fn deploy(world: &mut World, change: impl FnOnce(&mut ServiceSpec)) {
+pub(super) fn deploy(world: &mut World, change: impl FnOnce(&mut ServiceSpec)) {
     let (mut service, now) = (Service::clone(&world.service()), world.now());
     service.spec_version = service.meta().version;
     change(service.spec_mut());
@@ -78,7 +78,7 @@ fn skipped(world: &World) -> Option<(i64, Reason)> {
     Some((skipped.scheduled_at?.seconds, skipped.reason()))
 }
 
-fn until(world: &mut World, seconds: i64) {
+pub(super) fn until(world: &mut World, seconds: i64) {
     let end = crate::time::Time::from(Timestamp { seconds, nanos: 0 });
     world.pass(end.saturating_since(world.now()));
 }
@@ -287,7 +287,7 @@ fn a_job_that_docker_has_stored_gets_a_record_for_its_team_until_it_is_removed()
 fn a_restored_cluster_does_not_repeat_the_runs_after_its_backup() {
     let mut world = cluster(job(tasks(1), &[SCHEDULE]));
     world.advance(15 * MINUTE);
-    let plan = restored::resume(&world.snapshot(), &Default::default(), world.now());
+    let plan = restored::resume(&world.snapshot(), &Default::default(), world.now()).unwrap();
     world
         .update(|tx| Write::Group(plan.writes).apply(tx))
         .unwrap();

@@ -361,7 +361,7 @@ fn an_earlier_service_stays_while_it_can_and_fails_over_until_it_is_bound() {
     let [second] = &nodes(&world)[..] else {
         panic!("{:?}", world.states())
     };
-    let (plan, services) = volumes::bind(&world.snapshot(), "");
+    let (plan, services) = volumes::bind(&world.snapshot(), "").unwrap();
     assert_eq!(services, ["web"]);
     commit(&mut world, plan);
     world.node_state("n0", State::Ready);
@@ -396,7 +396,7 @@ fn volumes_of_one_task_move_together_whatever_its_restart_policy_is() {
     );
     for is_finished in [false, true] {
         let held = planned.names.iter().map(|it| (it.as_str(), "n0"));
-        let plan = volumes::hold(&world.snapshot(), held, "is moving");
+        let plan = volumes::hold(&world.snapshot(), held, "is moving").unwrap();
         commit(&mut world, plan);
         world.rest();
         assert_eq!(

@@ -23,21 +23,27 @@ pub(super) struct Stored {
     resource: Option<Arc<Resource>>,
     /// Empty if there is none, or if it cannot be read. The schedule then begins anew, which repeats no run.
     pub record: ScheduleRecord,
+    /// The reason why the record must not be written, if a newer version has written it.
+    pub refusal: Option<resource::Error>,
 }
 
 impl Stored {
     pub fn new(resource: Option<&Arc<Resource>>) -> Self {
-        let record = resource.and_then(|it| resource::read(it).ok());
+        let known = resource.map(|stored| resource::read_known(stored));
+        let (record, refusal) = known.unwrap_or_default();
         Self {
             resource: resource.cloned(),
-            record: record.unwrap_or_default(),
+            record,
+            refusal,
         }
     }
 
-    /// Returns the write that stores `record`, unless nothing changes. The teams of the job's stack can see it.
+    /// Returns the write that stores `record`, unless nothing changes or may change. The teams of the job's stack can
+    /// see it.
     pub fn change(&self, service: &Service, record: &ScheduleRecord) -> Option<Write> {
         let stack = service.spec().annotations().labels.get(STACK);
         let mut resource = match self.resource.as_deref() {
+            _ if self.refusal.is_some() => return None,
             Some(it) if *record == self.record && it.annotations().labels.get(STACK) == stack => {
                 return None;
             }
@@ -52,15 +58,20 @@ impl Stored {
         let annotations = resource.annotations_mut();
         annotations.name = name(&service.id);
         let label = stack.map(|it| (STACK.to_owned(), it.clone()));
-        annotations.labels = label.into_iter().collect();
+        annotations.labels.remove(STACK);
+        annotations.labels.extend(label);
         Some(match self.resource {
             Some(_) => Write::Update(resource.into()),
             None => Write::Create(resource.into()),
         })
     }
 
-    pub fn removal(self) -> Option<Write> {
-        self.resource.map(|it| Write::Remove(it.wrap()))
+    /// Returns the removal of the record of a job without a schedule. `service` is `None` after its removal.
+    pub fn removal(self, service: Option<&Service>) -> Option<Write> {
+        // A newer version may find a schedule in labels that this one cannot parse.
+        let is_kept = self.refusal.is_some() && service.is_some();
+        let resource = self.resource.filter(|_| !is_kept)?;
+        Some(Write::Remove(resource.wrap()))
     }
 }
 
@@ -91,6 +102,11 @@ pub(super) fn open_run(record: &mut ScheduleRecord) -> Option<&mut JobRun> {
 pub(crate) fn is_open(snapshot: &Snapshot, service: &Service) -> bool {
     let mut stored = Stored::new(snapshot.find(By::name(&name(&service.id))).next());
     open_run(&mut stored.record).is_some_and(|run| run.iteration == iteration(service))
+}
+
+/// Returns why a scheduled job cannot run, if a newer version has written its record.
+pub(crate) fn refusal(snapshot: &Snapshot, service: &Service) -> Option<resource::Error> {
+    Stored::new(snapshot.find(By::name(&name(&service.id))).next()).refusal
 }
 
 /// Raises the iteration of the job, and records that as a run.

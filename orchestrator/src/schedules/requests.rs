@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use skep_model::{resource::Kind as _, schedule::Schedule};
+use skep_model::{
+    resource::{self, Kind as _},
+    schedule::Schedule,
+};
 use skep_proto::{
     skep::ScheduleRecord,
     v1::{Extension, Service, update_status::UpdateState},
@@ -21,6 +24,7 @@ fn stored(tx: &Tx, service: &Service) -> Stored {
 
 /// Stores a service with `write`, together with the record of its schedule, if it has one. So the schedule counts from
 /// `now`, even if the leader fails next. With `is_requested`, a run of a scheduled job starts and replaces the open one.
+/// That needs [`check_writable`] first.
 ///
 /// # Errors
 /// Those of the store. The transaction must then be given up.
@@ -33,7 +37,7 @@ pub fn store(
 ) -> Result<Arc<Service>, Error> {
     let stored = stored(tx, &service);
     let change = match Schedule::of(service.spec()) {
-        None => stored.removal(),
+        None => stored.removal(Some(&service)),
         Some(schedule) => {
             let mut record = stored.record.clone();
             let tasks = tx.find::<Task>(By::service(&service.id));
@@ -63,6 +67,14 @@ pub fn store(
     Ok(service)
 }
 
+/// Checks that a run of a job can be recorded.
+///
+/// # Errors
+/// Fails if a newer version has written its record.
+pub fn check_writable(tx: &Tx, service: &Service) -> Result<(), resource::Error> {
+    stored(tx, service).refusal.map_or(Ok(()), Err)
+}
+
 /// Whether a scheduled job has a run that has not ended.
 pub fn is_running(tx: &Tx, service: &Service) -> bool {
     open_run(&mut stored(tx, service).record).is_some()
@@ -70,8 +82,13 @@ pub fn is_running(tx: &Tx, service: &Service) -> bool {
 
 /// Adds the writes that let the schedules of a restored cluster continue at `now`. The backup does not know which later
 /// times have had their runs, so none of them gets one.
-pub(crate) fn resume(snapshot: &Snapshot, now: Time, plan: &mut Plan) {
+pub(crate) fn resume(
+    snapshot: &Snapshot,
+    now: Time,
+    plan: &mut Plan,
+) -> Result<(), resource::Error> {
     for service in snapshot.all::<Service>() {
+        record::refusal(snapshot, service).map_or(Ok(()), Err)?;
         if let Some(schedule) = Schedule::of(service.spec()) {
             let stored = Stored::new(snapshot.find(By::name(&record::name(&service.id))).next());
             let mut record = stored.record.clone();
@@ -81,4 +98,5 @@ pub(crate) fn resume(snapshot: &Snapshot, now: Time, plan: &mut Plan) {
             }
         }
     }
+    Ok(())
 }

@@ -87,6 +87,13 @@ fn awaits_nodes(context: &Context<'_>) -> bool {
         && context.snapshot.all::<Node>().any(is_unknown)
 }
 
+/// Warns if the job of this name gets no runs, because a newer version has written its record.
+pub(super) fn newer_record(snapshot: &Snapshot, spec: &ServiceSpec) -> Option<String> {
+    let mut named = snapshot.find::<Service>(By::name(&spec.annotations().name));
+    let refusal = schedules::refusal(snapshot, named.next()?)?;
+    Some(format!("the job gets no run under this leader: {refusal}"))
+}
+
 /// Warns about the managers that would ignore the schedule of a job: Docker engines, and older versions of Skep.
 pub(super) fn warning(snapshot: &Snapshot, spec: &ServiceSpec) -> Option<String> {
     let managers = snapshot.find::<Node>(By::role(NodeRole::Manager));

@@ -50,6 +50,7 @@ pub fn warnings(snapshot: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
         two_writers(spec),
         second_replica(snapshot, spec),
         super::runs::warning(snapshot, spec),
+        super::runs::newer_record(snapshot, spec),
         restored::is_waiting(snapshot)
             .then(|| "nothing changes on nodes before `swarmctl cluster resume`".to_owned()),
     ];

@@ -15,7 +15,9 @@ use skep_proto::{
 };
 use skep_store::{Snapshot, Task};
 
-use super::{Recorded, Users, copies, copy_on, create, include, site::node_name, tasks_on};
+use super::{
+    Recorded, Users, check_writable, copies, copy_on, create, include, site::node_name, tasks_on,
+};
 use crate::{
     extensions::register,
     facts::{is_down, is_live},
@@ -136,6 +138,9 @@ pub fn plan_move(
             }
         }
     }
+    names
+        .iter()
+        .try_for_each(|name| check_writable(snapshot, name))?;
     let tasks: Vec<Task> = tasks.iter().map(|it| successor(snapshot, it)).collect();
     let has_own = |node: &Node| {
         let mut names = names.iter();
@@ -190,16 +195,20 @@ fn successor(snapshot: &Snapshot, task: &Task) -> Task {
 }
 
 /// Stops the tasks on copies, given by volume and node. `reason` completes the sentence "The volume …".
+///
+/// # Errors
+/// Fails if a newer version has written one of the records.
 pub fn hold<'a>(
     snapshot: &Snapshot,
     copies: impl Iterator<Item = (&'a str, &'a str)>,
     reason: &str,
-) -> Plan {
+) -> Result<Plan, String> {
     let mut plan = Plan::default();
     for copy in copies.filter_map(|(name, node_id)| copy_on(snapshot, name, node_id)) {
+        copy.check_writable()?;
         copy.change(&mut plan, |record| reason.clone_into(&mut record.hold));
     }
-    plan
+    Ok(plan)
 }
 
 /// Lets tasks use a volume again, or all volumes if the name is empty.
@@ -223,6 +232,7 @@ pub fn switch(snapshot: &Snapshot, switches: &[Switch], staging_id: &str) -> Res
     let mut plan = Plan::default();
     register::<VolumeRecord>(snapshot, &mut plan);
     for switch in switches {
+        check_writable(snapshot, &switch.name)?;
         let all = copies(snapshot, &switch.name);
         let on = |id: &str| all.iter().find(|it| it.node_id == id);
         let (from, to) = (switch.from.as_deref().and_then(on), on(&switch.to));
@@ -397,11 +407,7 @@ pub fn condemn(
 ) -> Result<Plan, String> {
     let services = Users::of(snapshot).services(name, node_id, is_external);
     match services.join(", ").as_str() {
-        "" => Ok(hold(
-            snapshot,
-            [(name, node_id)].into_iter(),
-            "is being removed",
-        )),
+        "" => hold(snapshot, [(name, node_id)].into_iter(), "is being removed"),
         services => Err(format!(
             "the volume {name} is in use by {services}; remove that first"
         )),
@@ -418,7 +424,11 @@ pub fn forget(snapshot: &Snapshot, name: &str, node_id: &str) -> Plan {
 }
 
 /// Binds the earlier services of a volume, or of all if the name is empty. Returns their names, too.
-pub fn bind(snapshot: &Snapshot, name: &str) -> (Plan, Vec<String>) {
+///
+/// # Errors
+/// Fails if a newer version has written one of the records.
+pub fn bind(snapshot: &Snapshot, name: &str) -> Result<(Plan, Vec<String>), String> {
+    check_writable(snapshot, name)?;
     let (mut plan, mut services) = (Plan::default(), BTreeSet::new());
     for copy in copies(snapshot, name)
         .iter()
@@ -431,5 +441,5 @@ pub fn bind(snapshot: &Snapshot, name: &str) -> (Plan, Vec<String>) {
         services.extend(found.map(|it| it.spec().annotations().name.clone()));
         copy.change(&mut plan, |record| record.earlier_service_ids.clear());
     }
-    (plan, services.into_iter().collect())
+    Ok((plan, services.into_iter().collect()))
 }

@@ -147,6 +147,10 @@ fn reclaim(snapshot: &Snapshot, task: &Task, volume: &str, plan: &mut Plan) -> b
     let (Some(own), Some(left)) = (own, all.iter().find(|it| it.services.contains(name))) else {
         return false;
     };
+    // Half of the change would leave the service with two copies, or with none.
+    if own.refusal.is_some() || left.refusal.is_some() {
+        return false;
+    }
     // The other replicas of a service that was just scaled down are about to leave.
     let mut others = snapshot.find::<Task>(By::service(&task.service_id));
     if others.any(|it| it.id != task.id && is_live(it) && mounts(snapshot, it, volume)) {

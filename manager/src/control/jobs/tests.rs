@@ -121,6 +121,39 @@ async fn a_run_on_request_keeps_the_spec_and_stops_another_only_if_asked_to() {
 }
 
 #[tokio::test]
+async fn a_job_with_a_newer_record_can_be_changed_but_not_run() {
+    let swarm = Swarm::new();
+    let id = create(&swarm).await;
+    let newer = swarm.store.update(|tx| {
+        let mut stored = Resource::clone(tx.find::<Resource>(By::All).next().unwrap());
+        stored.payload.as_mut().unwrap().type_url.push('0');
+        tx.update(stored)
+    });
+    let newer = newer.await.unwrap();
+    update(&swarm, &id, Rollback::None, |spec| {
+        spec.annotations = labelled("backup", SCHEDULE.name, "@daily");
+    })
+    .await;
+    let mut service = Service::clone(&swarm.stored::<Service>(&id).unwrap());
+    service.spec_mut().task_mut().force_update += 1;
+    let forced = ask(UpdateServiceRequest {
+        service_version: service.meta().version,
+        service_id: service.id,
+        spec: service.spec,
+        ..Default::default()
+    });
+    for (code, text) in [
+        refusal(run(&swarm, &id, true).await),
+        refusal(swarm.control.update_service(forced).await),
+    ] {
+        assert_eq!(code, Code::FailedPrecondition);
+        assert!(text.contains("a newer version of Skep"), "{text}");
+    }
+    assert_eq!(swarm.stored::<Resource>(&newer.id), Some(newer));
+    assert_eq!(iteration(&swarm, &id), 0);
+}
+
+#[tokio::test]
 async fn a_run_does_not_fail_a_deploy_but_another_change_does() {
     let swarm = Swarm::new();
     let id = create(&swarm).await;

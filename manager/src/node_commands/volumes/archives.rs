@@ -89,6 +89,7 @@ pub(super) async fn export(
 /// Begins to replace the content of a volume. The node is that of its main copy if the ID is empty.
 async fn begin(term: &Arc<Term>, name: &str, node_id: &str) -> Result<(Operation, Switch), Status> {
     let snapshot = term.store.snapshot();
+    volumes::check_writable(&snapshot, name).map_err(Status::failed_precondition)?;
     let main = match Users::of(&snapshot).main(name) {
         Err(why) if node_id.is_empty() => return Err(Status::failed_precondition(why)),
         main => main.ok().flatten().map(|it| it.node_id.clone()),

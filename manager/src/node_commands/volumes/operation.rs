@@ -99,7 +99,7 @@ async fn settle(
     node_id: &str,
     of: Option<(String, Vec<String>)>,
 ) -> Result<(), Status> {
-    let (ended_id, names) = match of {
+    let (ended_id, mut names) = match of {
         Some(of) => of,
         None => {
             let found = term
@@ -118,6 +118,10 @@ async fn settle(
         return Ok(());
     }
     let snapshot = newest(&term.store).await?;
+    // The node would delete the staged content that such a record may name.
+    names.retain(|name| {
+        volumes::copy_on(&snapshot, name, node_id).is_none_or(|copy| copy.is_readable())
+    });
     let records = names
         .iter()
         .filter_map(|name| volumes::copy_on(&snapshot, name, node_id));
@@ -247,7 +251,7 @@ impl Operation {
         commit(
             &self.term.store,
             || true,
-            |snapshot| Ok(volumes::hold(snapshot, copies.iter().copied(), reason)),
+            |snapshot| volumes::hold(snapshot, copies.iter().copied(), reason),
         )
         .await?;
         let deadline = Instant::now() + STOP_TIMEOUT;

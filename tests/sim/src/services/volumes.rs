@@ -139,6 +139,7 @@ impl Volumes {
                     .flatten();
                 let held = begun.as_ref().map(|it| {
                     volumes::hold(&snapshot, it.nodes().map(|id| (&*it.name, id)), "is moving")
+                        .expect("all records are of this version")
                 });
                 operation.moving = begun.map(|it| (it, None));
                 held.map_or(("release volumes", released), |plan| {
