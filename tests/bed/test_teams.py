@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, lines_with
+from cluster import PROBE_IMAGE, Cluster, lines_with
 from host import PROBE, exchange
 from servers import Bed
 from stacks import create_probe
@@ -68,3 +68,28 @@ def test_a_team_sees_only_its_stack_and_a_reader_only_the_use(cluster: Cluster) 
     for client, tasks in (TEAM, ["shop_web.1"]), (READER, ["bank_web.1", "shop_web.1"]):
         assert user.run(f"{client} stats --format '{{{{.Task}}}}'").split() == tasks
         assert "only for exec" in user.run(f"{client} cluster join-token manager", check=False)
+
+
+def test_a_deploy_adopts_nothing_that_a_team_has_prepared(cluster: Cluster) -> None:
+    user, team = cluster.manager, "docker --host unix:///run/shop.sock"
+    user.path("/run/blog.yaml").write_text(
+        "version: '3.8'\n"
+        f"services: {{db: {{image: '{PROBE_IMAGE}', volumes: ['data:/data'], deploy: {{replicas: 0}}}}}}\n"
+        "volumes: {data: }\n"
+    )
+    create = f"{team} network create --driver overlay"
+    forged = user.run(f"{create} --label com.docker.stack.namespace=blog blog_default 2>&1", check=False)
+    assert "cannot be" in forged
+    user.run(f"{create} blog_default")
+    assert "failed to create network" in cluster.docker("stack deploy -c /run/blog.yaml blog 2>&1", check=False)
+    refusal = user.run("swarmctl deploy -f /run/blog.yaml --name blog 2>&1", check=False)
+    assert lines_with(refusal, "blog_default", "stack shop", "external"), refusal
+
+    user.run(f"{team} service create -d --name spy --replicas 0 --mount src=shop_eu_data,dst=/data {PROBE_IMAGE}")
+    refusal = user.run("swarmctl deploy -f /run/blog.yaml --name shop_eu 2>&1", check=False)
+    assert lines_with(refusal, "shop_eu_data", "spy", "stack shop"), refusal
+    assert not lines_with(cluster.docker("service ls"), "(blog|shop_eu)_db")
+
+    user.run(f"{team} network rm blog_default")
+    for _ in "created", "kept":
+        user.run("swarmctl deploy -f /run/blog.yaml --name blog")

@@ -12,6 +12,7 @@ mod forecast;
 mod history;
 mod lock;
 mod ls;
+mod ownership;
 mod plan;
 mod rm;
 mod rollout;

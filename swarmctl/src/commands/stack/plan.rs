@@ -15,7 +15,7 @@ use skep_proto::{
     },
 };
 
-use super::{compare, state::State, versions, volumes};
+use super::{compare, ownership, state::State, versions, volumes};
 
 /// The user's choices.
 #[derive(Clone, Copy, Debug, Default)]
@@ -80,6 +80,10 @@ impl Plan {
             Vec::new(),
         );
         for network in &wanted.networks {
+            if let Some(error) = ownership::foreign_network(state, &network.annotations().name) {
+                errors.push(error);
+                continue;
+            }
             match state.network(&network.annotations().name) {
                 None => plan.networks.push(network.clone()),
                 Some(stored) => errors.extend(plan.keep_network(network, stored.spec())),
@@ -114,6 +118,10 @@ impl Plan {
             if !(choices.is_rollback && runs_in_deploy(service.spec())) {
                 let step = plan.step(state, service, choices);
                 errors.extend(plan.conflicts(state, &step));
+                errors.extend(ownership::foreign_volumes(state, &step.spec));
+                if choices.is_rollback {
+                    errors.extend(ownership::foreign_payloads(state, &step.spec));
+                }
                 errors.extend(
                     left.iter()
                         .filter_map(|it| volumes::second_writer(&step, it)),
