@@ -4,7 +4,8 @@
 //!
 //! # Rules
 //! - One transaction raises the iteration and moves the record's next time past the present. So no leader can start a
-//!   second run for a time, even if its clock is behind.
+//!   second run for a time, even if its clock is a little behind. If the next time is far ahead, one of the clocks was
+//!   wrong, and the schedule continues from the present.
 //! - The record is not part of the spec. A change of the spec neither starts nor stops a run.
 //! - A scheduled job gets tasks only while a run is open.
 //! - A record that a newer version has written is never changed. So its job gets no run until such a version leads.
@@ -67,7 +68,9 @@ impl Reconciler for Schedules {
             let records = view.snapshot.all::<Resource>().filter_map(service_of);
             services.chain(records).map(str::to_owned).collect()
         });
-        let due = self.wakes.iter().filter(|(_, at)| **at <= view.now);
+        // A later time is from before the clock was set back.
+        let is_due = |at: Time| at <= view.now || at > view.now + MAX_SLEEP;
+        let due = self.wakes.iter().filter(|(_, at)| is_due(**at));
         ids.extend(due.map(|(id, _)| id.clone()));
         ids.sort_unstable();
         ids.dedup();
@@ -125,6 +128,7 @@ fn plan_job(
     let tasks = snapshot.find::<Task>(By::service(&service.id));
     record::adopt(&mut record, service, tasks, now);
     timing::follow(&mut record, schedule, now);
+    timing::follow_clock(&mut record, schedule, now);
     if let Some(run) = open_run(&mut record) {
         let (state, error) = runs::outcome(snapshot, service, now);
         run.set_state(state);

@@ -16,6 +16,7 @@ use crate::{
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The time of a new world is 1000. So the first times of this schedule are 1200, 1800 and 2400.
 pub(super) const SCHEDULE: (&str, &str) = ("skep.schedule", "*/10 * * * *");
@@ -148,6 +149,82 @@ fn a_leader_whose_clock_is_behind_repeats_no_run() {
     deploy(&mut world, |it| label(it, &[(SCHEDULE.0, "*/20 * * * *")]));
     until(&mut world, 2401);
     assert_eq!(runs(&world), [1200, 2400].map(|at| (at, State::Succeeded)));
+}
+
+/// Returns a cluster whose leader has had its clock ahead for ten seconds, from the time 1010 on.
+fn after_a_leap(schedule: &str, leap: Duration) -> World {
+    let mut world = cluster(job(tasks(1), &[(SCHEDULE.0, schedule)]));
+    until(&mut world, 1010);
+    world.advance(leap);
+    world.pass(10 * SECOND);
+    world.set_back(leap);
+    world
+}
+
+#[test]
+fn runs_go_on_after_a_clock_was_ahead() {
+    for (schedule, leap, time) in [
+        ("@every 3s", DAY, 1048),
+        ("@every 3s", 2 * MINUTE, 1048),
+        ("* * * * *", 10 * MINUTE, 1080),
+        ("*/10 * * * *", 365 * DAY, 1200),
+        ("30 2 * * *", DAY, 9000),
+        ("30 2 * * *", 3 * 60 * MINUTE, 9000),
+    ] {
+        let mut world = after_a_leap(schedule, leap);
+        elect(&mut world);
+        until(&mut world, time + 1);
+        let last = record(&world).runs.pop().unwrap();
+        assert_eq!(
+            (last.started_at.unwrap().seconds, last.state()),
+            (time, State::Succeeded),
+            "{schedule} {leap:?}"
+        );
+    }
+}
+
+#[test]
+fn the_next_timer_of_the_same_leader_finds_the_corrected_clock() {
+    let world = after_a_leap("@every 3s", DAY);
+    let (snapshot, mut schedules) = (world.snapshot(), Schedules::default());
+    let mut plan = |trigger, now| {
+        schedules.plan(&View {
+            snapshot: &snapshot,
+            trigger: &trigger,
+            now,
+        })
+    };
+    assert_eq!(plan(Trigger::Resync, world.now() + DAY).writes, []);
+    let corrected = plan(Trigger::Timer, world.now());
+    assert_eq!(corrected.writes.len(), 1);
+    assert!(corrected.wake_at.unwrap() <= world.now() + 3 * SECOND);
+}
+
+#[test]
+fn a_schedule_that_was_set_while_the_clock_was_ahead_begins_now() {
+    let mut world = cluster(job(tasks(1), &[SCHEDULE]));
+    world.advance(DAY / 2);
+    deploy(&mut world, |spec| label(spec, &[(SCHEDULE.0, "@hourly")]));
+    world.pass(SECOND);
+    world.set_back(DAY / 2);
+    elect(&mut world);
+    until(&mut world, 3601);
+    assert_eq!(runs(&world).pop(), Some((3600, State::Succeeded)));
+}
+
+#[test]
+fn a_clock_that_was_behind_for_a_moment_repeats_no_run() {
+    let mut world = cluster(job(tasks(1), &[(SCHEDULE.0, "30 2 * * *")]));
+    until(&mut world, 20_000);
+    world.set_back(5 * 60 * MINUTE);
+    elect(&mut world);
+    world.pass(10 * SECOND);
+    world.advance(5 * 60 * MINUTE);
+    until(&mut world, 95_401);
+    assert_eq!(
+        runs(&world),
+        [9000, 95_400].map(|at| (at, State::Succeeded))
+    );
 }
 
 #[test]

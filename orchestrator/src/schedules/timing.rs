@@ -39,6 +39,34 @@ pub(super) fn follow(record: &mut ScheduleRecord, schedule: &Schedule, now: Time
     }
 }
 
+/// Corrects the next time after a clock was wrong by more than the usual difference between two leaders.
+pub(super) fn follow_clock(record: &mut ScheduleRecord, schedule: &Schedule, now: Time) {
+    let Some(next) = record.next.map(|next| next.seconds) else {
+        return;
+    };
+    let (now, after) = (seconds(now), |time| schedule.after(time, next));
+    // A clock that is a little behind waits for the stored time, and so repeats no run. A longer wait would leave out
+    // one of these times.
+    let awaited = [
+        after(now + MAX_SKEW),
+        after(now + MAX_LATENESS).and_then(after),
+    ];
+    if awaited.into_iter().flatten().any(|time| time < next) {
+        record.next = after(now).map(stamp);
+    }
+    // This leader's own clock may have been the wrong one. When it is right again, the earlier runs count again.
+    let earlier = record
+        .runs
+        .iter()
+        .filter(|run| run.started_at.is_some_and(|start| start.seconds < now));
+    let served = earlier
+        .filter_map(|run| Some(run.scheduled_at?.seconds))
+        .max();
+    if let Some(served) = served.filter(|served| next <= *served) {
+        record.next = after(served).map(stamp);
+    }
+}
+
 /// Moves the next time past the present. Returns the first of the times that have come, if there are any.
 fn advance(record: &mut ScheduleRecord, schedule: &Schedule, now: i64) -> Option<i64> {
     let first = record.next.map(|it| it.seconds).filter(|it| *it <= now)?;
