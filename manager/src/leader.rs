@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skep_orchestrator::{self as orchestrator, Reconciler, network_keys};
+use skep_orchestrator::{self as orchestrator, Reconciler, Routes, network_keys};
 use skep_proto::{
     Duration as WireDuration,
     v1::{
@@ -75,6 +75,7 @@ pub(crate) struct Leader {
     pub(crate) command_broker: CommandBroker,
     pub(crate) status: watch::Receiver<RaftStatus>,
     pub(crate) group: Arc<dyn Group>,
+    pub(crate) routes: Routes,
 }
 
 impl Leader {
@@ -156,7 +157,7 @@ impl Leader {
         for reconciler in of_the_ca {
             tasks.spawn(reconciler.name(), drive(reconciler, store.clone()));
         }
-        for reconciler in orchestrator::all()
+        for reconciler in orchestrator::all_with(self.routes.clone())
             .into_iter()
             .chain(orchestrator::upkeep())
         {
@@ -381,6 +382,7 @@ mod tests {
             command_broker: CommandBroker::new(store.clone()),
             status,
             group: Arc::new(group),
+            routes: Routes::default(),
         }
     }
 

@@ -159,6 +159,7 @@ impl Manager {
                 .and(Some(config.listener.local_addr()?.ip())),
             parts.cancel.clone(),
         );
+        let routes = overlays.reports.clone().routes();
         let apis = Apis::new(&parts, overlays);
         let (target_sender, target) = watch::channel(None);
 
@@ -176,7 +177,7 @@ impl Manager {
         }
         tasks.spawn_graceful("unlock key", parts.follow_unlock_key(&config.key, rotation));
         tasks.spawn("trusted roots", parts.follow_roots());
-        tasks.spawn_graceful("leader", parts.lead(founding));
+        tasks.spawn_graceful("leader", parts.lead(founding, routes));
         tasks.spawn("rights of open streams", apis.enforce_rights());
         tasks.spawn_graceful(
             "remote API",
@@ -306,7 +307,11 @@ impl Parts {
     }
 
     /// Runs the tasks of the leader whenever this manager leads.
-    fn lead(&self, founding: Option<Founding>) -> impl Future<Output = ()> + Send + use<> {
+    fn lead(
+        &self,
+        founding: Option<Founding>,
+        routes: skep_orchestrator::Routes,
+    ) -> impl Future<Output = ()> + Send + use<> {
         let leader = Leader {
             identity: self.identity.clone(),
             founding,
@@ -317,6 +322,7 @@ impl Parts {
             command_broker: self.command_broker.clone(),
             status: self.raft.status(),
             group: Arc::new(self.raft.clone()),
+            routes,
         };
         leader.run(self.cancel.child_token())
     }

@@ -34,6 +34,7 @@ use std::sync::Arc;
 use skep_proto::v1::{Network, Node, Service, TaskState};
 use skep_store::{AnyObject, Change, Kind, Snapshot, Task};
 
+pub use self::subnets::Routes;
 use self::{context::Context, holdings::is_using, ledger::Ledger, obstacle::Wait, queue::Queue};
 use super::facts::{self, state};
 use crate::{
@@ -50,6 +51,7 @@ pub(super) struct Allocator {
     services: Queue,
     nodes: Queue,
     tasks: Queue,
+    routes: Routes,
 }
 
 impl Reconciler for Allocator {
@@ -78,7 +80,7 @@ impl Reconciler for Allocator {
             }
             Trigger::Timer => {}
         }
-        let context = Context::new(view);
+        let context = Context::new(view, self.routes.clone());
         let mut plan = Plan::default();
         self.allocate_networks(&context, &mut plan);
         self.allocate_services(&context, &mut plan);
@@ -90,8 +92,15 @@ impl Reconciler for Allocator {
 }
 
 impl Allocator {
+    pub fn new(routes: Routes) -> Self {
+        Self {
+            routes,
+            ..Self::default()
+        }
+    }
+
     fn record_all(&mut self, snapshot: &Snapshot) {
-        *self = Self::default();
+        *self = Self::new(self.routes.clone());
         for network in snapshot.all::<Network>() {
             self.ledger.set_network(&network.id, Some(network));
             self.networks.add(&network.id);

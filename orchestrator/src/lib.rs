@@ -4,7 +4,8 @@
 //!
 //! # Rules
 //! - A decision depends only on the stored objects and the time. A change of leader therefore loses nothing. For
-//!   example, the delay of a restart is a time in a task and not a timer.
+//!   example, the delay of a restart is a time in a task and not a timer. The only exception is the choice of a subnet,
+//!   which also avoids the [routes](Routes) of the hosts.
 //! - Each write of a plan can lose a conflict alone. Writes that depend on each other are a group, or belong to
 //!   two plans.
 //! - A cache changes the speed of a reconciler and never its decisions.
@@ -53,14 +54,20 @@ mod scenarios;
 #[cfg(test)]
 mod world;
 
+pub use allocator::Routes;
 pub use reconciler::Reconciler;
 pub use services::{explain, warnings};
 
 /// Creates the reconcilers that create, place and remove tasks. Each needs its own driver.
 pub fn all() -> Vec<Box<dyn Reconciler>> {
+    all_with(Routes::default())
+}
+
+/// Like [`all`], for nodes whose hosts have these routes.
+pub fn all_with(routes: Routes) -> Vec<Box<dyn Reconciler>> {
     vec![
         Box::new(services::Services::default()),
-        Box::new(allocator::Allocator::default()),
+        Box::new(allocator::Allocator::new(routes)),
         Box::new(scheduler::Scheduler::default()),
         Box::new(reaper::Reaper),
         Box::new(enforcer::Enforcer),

@@ -11,12 +11,12 @@ from waiting import wait
 
 @pytest.fixture(scope="module")
 def cluster(booted: Cluster) -> Cluster:
-    """A cluster whose second node has programs on the ports 22 and 2222, and a route to a private network."""
+    """A cluster whose second node has programs on the ports 22 and 2222, and routes to private networks."""
     node = booted.nodes[1]
     node.start_probe(22)
     node.start_probe(2222)
     booted.bed.switch.run("ip address add 10.77.0.1/32 dev eth0")
-    node.run(f"ip route add 10.77.0.0/16 via {SWITCH}")
+    node.run(f"ip route add 10.77.0.0/16 via {SWITCH}; ip route add 10.0.0.0/16 via {SWITCH}")
     return booted.start()
 
 
@@ -47,6 +47,16 @@ def test_the_host_keeps_its_route(cluster: Cluster) -> None:
 def test_a_colliding_subnet_causes_a_warning(cluster: Cluster) -> None:
     cluster.docker("network create --driver overlay --subnet 10.77.1.0/24 colliding")
     wait_warning(cluster, "--network colliding", "node2", "10.77.1.0/24")
+
+
+def test_a_chosen_subnet_avoids_the_routes_of_hosts(cluster: Cluster) -> None:
+    # The warning proves that the node has reported its routes.
+    cluster.docker("network create --driver overlay --subnet 10.0.200.0/24 requested")
+    wait_warning(cluster, "--network requested", "node2", "10.0.200.0/24")
+    cluster.docker("network create --driver overlay chosen")
+    [config] = wait("the subnet", lambda: cluster.api("networks/chosen")["IPAM"]["Config"])
+    assert config["Subnet"].startswith("10.1.")
+    assert "overlaps" not in create_probe(cluster, "chosen", "--network chosen --replicas 0")
 
 
 def test_the_cluster_keeps_its_ports(cluster: Cluster) -> None:

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use skep_orchestrator::Routes;
 use skep_proto::skep::NetworkReport;
 use tokio::time::Instant;
 
@@ -63,6 +64,15 @@ impl Reports {
         let mut all = self.0.lock();
         forget_old(&mut all);
         all.values().map(|(_, report)| report.clone()).collect()
+    }
+
+    /// Returns a source of the routes in the recent reports.
+    pub fn routes(self) -> Routes {
+        Routes::new(move || {
+            let reports = self.recent();
+            let routes = reports.iter().flat_map(|report| &report.routes);
+            routes.filter_map(|route| route.parse().ok()).collect()
+        })
     }
 }
 

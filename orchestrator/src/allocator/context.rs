@@ -9,6 +9,7 @@ use super::{
     holdings::is_allocated,
     obstacle::{Obstacle, Wait},
     queue::Queue,
+    subnets::Routes,
 };
 use crate::{networks::is_ingress, reconciler::View, time::Time};
 
@@ -17,14 +18,16 @@ use crate::{networks::is_ingress, reconciler::View, time::Time};
 pub(super) struct Context<'a> {
     pub snapshot: &'a Snapshot,
     pub now: Time,
+    pub routes: Routes,
     ingress: OnceCell<Option<&'a Arc<Network>>>,
 }
 
 impl<'a> Context<'a> {
-    pub fn new(view: &View<'a>) -> Self {
+    pub fn new(view: &View<'a>, routes: Routes) -> Self {
         Self {
             snapshot: view.snapshot,
             now: view.now,
+            routes,
             ingress: OnceCell::new(),
         }
     }

@@ -161,8 +161,12 @@ fn choose(
         allocated.chain(own.clone().copied())
     };
     // A network that was removed a moment ago may still have tasks, so its subnet is reused last.
-    let found = pools.first_free(size, taken(true));
-    let found = found.or_else(|| pools.first_free(size, taken(false)));
+    let found = context.routes.avoid(|routes| {
+        let free = |with_removed| {
+            pools.first_free(size, taken(with_removed).chain(routes.iter().copied()))
+        };
+        free(true).or_else(|| free(false))
+    });
     found.map(IpNet::from).ok_or_else(|| Obstacle::NoSubnet {
         network: name(network).to_owned(),
         size,

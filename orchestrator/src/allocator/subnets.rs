@@ -1,5 +1,7 @@
 //! The choice of a subnet from the pools of the cluster.
 
+use std::{fmt, sync::Arc};
+
 use ipnet::{IpNet, Ipv4Net};
 use skep_proto::v1::Cluster;
 
@@ -8,6 +10,36 @@ const DEFAULT_POOL: &str = "10.0.0.0/8";
 
 /// The default prefix length of a network's subnet.
 const DEFAULT_SIZE: u8 = 24;
+
+/// The source of the routes that the hosts of nodes have. It is asked only when a network needs a subnet.
+#[derive(Clone, Default)]
+pub struct Routes(Option<Arc<dyn Fn() -> Vec<IpNet> + Send + Sync>>);
+
+impl Routes {
+    /// Creates a source that calls `read`.
+    pub fn new(read: impl Fn() -> Vec<IpNet> + Send + Sync + 'static) -> Self {
+        Self(Some(Arc::new(read)))
+    }
+
+    /// Returns the subnet that `choose` finds beside the routes. The widest routes are given up until there is one,
+    /// because a VPN may have a route to the whole pool.
+    pub(super) fn avoid(&self, choose: impl Fn(&[IpNet]) -> Option<Ipv4Net>) -> Option<Ipv4Net> {
+        let mut routes = self.0.as_ref().map_or_else(Vec::new, |read| read());
+        loop {
+            if let Some(found) = choose(&routes) {
+                return Some(found);
+            }
+            let widest = routes.iter().map(IpNet::prefix_len).min()?;
+            routes.retain(|route| route.prefix_len() > widest);
+        }
+    }
+}
+
+impl fmt::Debug for Routes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Routes").finish_non_exhaustive()
+    }
+}
 
 /// The address pools of a cluster, from which networks receive their subnets.
 #[derive(Debug)]
@@ -53,8 +85,8 @@ impl Pools {
     }
 }
 
-impl std::fmt::Display for Pools {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Display for Pools {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let pools: Vec<_> = self.pools.iter().map(Ipv4Net::to_string).collect();
         f.write_str(&pools.join(", "))
     }

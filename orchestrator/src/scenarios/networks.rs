@@ -193,6 +193,36 @@ fn networks_of_the_nodes_need_no_addresses() {
 /// A new leader removes the load balancer of a node and gives a container an address, while the node changes. The first
 /// write then fails.
 #[test]
+fn a_chosen_subnet_avoids_the_routes_of_hosts_as_far_as_it_can() {
+    for (routes, requested, expected) in [
+        (&["192.168.0.0/16"][..], "", "10.0.1.0/24"),
+        (&["10.0.0.0/16", "10.1.0.7/32"], "", "10.1.1.0/24"),
+        (&["10.0.0.0/16"], "0.0.0.0/20", "10.1.0.0/20"),
+        (&["10.0.0.0/16"], "10.0.9.0/24", "10.0.9.0/24"),
+        (
+            &["0.0.0.0/1", "10.0.0.0/8", "10.0.0.0/16"],
+            "",
+            "10.1.0.0/24",
+        ),
+        (&["10.0.0.0/8"], "", "10.0.1.0/24"),
+    ] {
+        let mut world = World::with_nodes(1);
+        world.create(network("ingress", ""));
+        world.settle();
+        world.remove_reconcilers();
+        let parse = move || routes.iter().map(|route| route.parse().unwrap()).collect();
+        for reconciler in crate::all_with(crate::Routes::new(parse)) {
+            world.add_reconciler(reconciler);
+        }
+        world.create(network("blue", requested));
+        world.settle();
+        let blue = world.snapshot().get::<Network>("blue").unwrap().clone();
+        let subnet = &blue.ipam.as_ref().unwrap().configs[0].subnet;
+        assert_eq!(subnet, expected, "{routes:?}");
+    }
+}
+
+#[test]
 fn an_address_is_free_after_its_release_is_stored() {
     let mut world = world(1, "");
     world.create(attachment("old", ""));
