@@ -307,7 +307,10 @@ fn with_schedules(mutation: Option<Mutation>) -> Options {
 fn no_scheduled_run_is_doubled_or_dropped_when_leaders_and_clocks_change() {
     let mut total = Summary::default();
     let run = |seed| skep_sim::run(seed, with_schedules(None)).unwrap_or_else(|it| panic!("{it}"));
-    (1..11).for_each(|seed| total.add(&run(seed)));
+    // In the last seed, a task ends before it may start, while a run waits.
+    (1..11)
+        .chain([4_430_030])
+        .for_each(|seed| total.add(&run(seed)));
     assert!(
         total.leaders > 20 && total.runs.iter().all(|it| *it > 10),
         "{total}"

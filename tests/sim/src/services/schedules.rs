@@ -138,8 +138,15 @@ impl Job<'_> {
         let Some(Mode::ReplicatedJob(job)) = self.service.spec().mode else {
             return false;
         };
+        // A simulated task can also end while it is prepared. If it was never told to start, its slot runs again.
+        let counts = |task: &&Arc<Task>| {
+            matches!(
+                task.desired_state(),
+                TaskState::Complete | TaskState::Shutdown
+            )
+        };
         let has_succeeded = |slot| {
-            self.tasks().any(|it| {
+            self.tasks().filter(counts).any(|it| {
                 (
                     it.slot,
                     it.job_iteration.unwrap_or_default().index,
@@ -147,15 +154,26 @@ impl Job<'_> {
                 ) == (slot, iteration(self.service), TaskState::Complete)
             })
         };
-        let has_ended = |task: &Arc<Task>| {
-            state(task) == TaskState::Complete || !is_wanted(task) && !is_on_node(task)
+        // A task that has failed may get a successor, until the leader has given it up.
+        let has_ended = |task: &Arc<Task>| match task.desired_state() {
+            TaskState::Complete => state(task) == TaskState::Complete,
+            desired => desired > TaskState::Complete && !is_on_node(task),
         };
         (0..job.total_completions).all(has_succeeded) && self.tasks().all(has_ended)
     }
 
     /// Checks a decision at the time `now` of the calendar.
     fn check(&self, old: &ScheduleRecord, new: &ScheduleRecord, now: i64) -> Result<(), Violation> {
-        let what = || format!("{} at {now}: {old:?} becomes {new:?}", self.service.id);
+        let what = || {
+            let tasks = Vec::from_iter(
+                self.tasks()
+                    .map(|task| (task.job_iteration.unwrap_or_default().index, line(task))),
+            );
+            format!(
+                "{} at {now}: {old:?} becomes {new:?}, with {tasks:?}",
+                self.service.id
+            )
+        };
         let first = seconds(old.next);
         let due = std::iter::successors(Some(first), |it| Some(self.after(*it)));
         let due = Vec::from_iter(due.take_while(|it| *it <= now));
