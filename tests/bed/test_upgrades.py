@@ -7,6 +7,7 @@ from cluster import PROBE_IMAGE, Cluster, Node, lines_with
 from registry import HERE
 from servers import REGISTRY, Bed
 from stacks import create_probe, probe, wait_served
+from test_deploy import Project
 from test_machines import has_cluster
 from test_task_socket import MOUNT
 from waiting import wait
@@ -14,7 +15,7 @@ from waiting import wait
 pytestmark = pytest.mark.releases
 
 RELEASES = HERE.parent.parent / "target/releases"
-FIRST, SECOND = "e78420b", "09ecdaa"
+FIRST, SECOND, THIRD = "e78420b", "09ecdaa", "d850572a"
 
 
 def install(node: Node, release: str) -> None:
@@ -209,3 +210,64 @@ def test_an_engine_beside_its_manager_keeps_its_tasks_and_they_get_no_rights(bed
         assert not has_cluster(cluster.tasks("tool")[0])
     cluster.docker("service update --container-label-add skep.docker-socket=full tool")
     assert has_cluster(cluster.tasks("tool")[0])
+
+
+def test_an_upgrade_keeps_volumes_stacks_schedules_images_and_backups(bed: Bed) -> None:
+    cluster = Cluster(bed, "oci")
+    for node in cluster.nodes:
+        install(node, THIRD)
+    cluster.start(managers=3)
+    manager, shop = cluster.manager, Project(cluster, "shop")
+
+    def old(arguments: str) -> str:
+        return manager.run(f"cd {shop.directory}; {RELEASES / THIRD}/swarmctl {arguments} 2>&1")
+
+    def runs() -> int:
+        return int(cluster.api("services/tick")["JobStatus"]["JobIteration"]["Index"])
+
+    def compose(version: int) -> None:
+        shop.compose(f"""
+            services:
+              db:
+                image: comb:1
+                environment: {{VERSION: "{version}"}}
+                volumes: ["orders:/data"]
+                stop_signal: KILL
+                deploy: *quick
+            volumes: {{orders: }}
+        """)
+
+    compose(1)
+    manager.use_buildah()
+    manager.run(f"buildah pull -q {PROBE_IMAGE}; buildah tag {PROBE_IMAGE} comb:1")
+    old("image push comb:1")
+    old("volume create --node node2 shop_orders")
+    old("deploy")
+    cluster.tasks("shop_db")[0].run("echo honey >/data/order")
+    compose(2)
+    old("deploy")
+    old("volume move shop_orders --to node3")
+    old("service create --name tick --schedule '@every 2s' --image process -- true")
+    old("cluster backup --key-file /run/key /run/backup")
+    tasks = cluster.tasks("shop_db")
+
+    for node in reversed(cluster.nodes):
+        upgrade(node)
+        cluster.wait_ready()
+    assert cluster.tasks("shop_db") == tasks
+    count = runs()
+    wait("further runs", lambda: runs() > count + 1)
+    assert "shop is up to date" in shop.run("deploy")
+    shop.run("stack rollback shop")
+    # The older leader has not recorded whether a move has left the copy on node2.
+    assert lines_with(shop.run("volume prune --yes"), "shop_orders on node2", "stays")
+    wait("the move", lambda: old("volume move shop_orders --to node1"))
+    assert shop.shell("db", "echo $VERSION; cat /data/order") == "1\nhoney"
+
+    for node in cluster.nodes:
+        node.kill("swarmd")
+    manager.run("swarmd restore --force -d /var/lib/swarmd --key-file /run/key /run/backup")
+    manager.start_swarmd()
+    wait("the copy", lambda: lines_with(shop.run("cluster resume --dry-run"), "volume shop_orders", "newer"))
+    shop.run("cluster resume --yes --force")
+    wait("the task of the backup", lambda: shop.shell("db", "echo $VERSION; cat /data/order") == "2\nhoney")

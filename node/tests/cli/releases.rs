@@ -3,12 +3,16 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File},
+    path::Path,
 };
 
 use clap::CommandFactory as _;
 use skep_agent::checkpoint::Checkpoints;
-use skep_client::{Client, lookup};
-use skep_proto::v1::{ListConfigsRequest, ListTasksRequest, TaskState};
+use skep_client::{Client, lookup, resources};
+use skep_proto::{
+    skep::{ScheduleRecord, VolumeRecord},
+    v1::{ListConfigsRequest, ListTasksRequest, TaskState},
+};
 use skep_security::Rpc;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -33,7 +37,7 @@ fn unpack(release: &str) -> Dir {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_and_the_tasks_of_each_release_open() {
-    for release in ["e78420b", "09ecdaa"] {
+    for (release, config_count) in [("e78420b", 21), ("09ecdaa", 21), ("d850572a", 23)] {
         let dir = unpack(release);
         let state = dir.path().join("state");
         let old: BTreeSet<_> = fs::read_dir(state.join("worker/tasks"))
@@ -48,7 +52,7 @@ async fn the_cluster_and_the_tasks_of_each_release_open() {
             .control()
             .list_configs(ListConfigsRequest::default())
             .await;
-        assert_eq!(configs.unwrap().into_inner().configs.len(), 21);
+        assert_eq!(configs.unwrap().into_inner().configs.len(), config_count);
 
         // The processes of the old tasks are gone. Their successors start only if the secret is still there.
         eventually("new tasks", async || {
@@ -77,8 +81,14 @@ async fn the_cluster_and_the_tasks_of_each_release_open() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn images_volumes_and_checkpoints_of_the_second_release_open() {
-    let dir = unpack("09ecdaa");
+async fn images_volumes_and_checkpoints_open() {
+    for release in ["09ecdaa", "d850572a"] {
+        check_node_files(release).await;
+    }
+}
+
+async fn check_node_files(release: &str) {
+    let dir = unpack(release);
     let state = dir.path().join("state");
     let tasks = fs::read_dir(state.join("worker/tasks")).unwrap();
     let mut saved = tasks.filter_map(|task| {
@@ -99,6 +109,62 @@ async fn images_volumes_and_checkpoints_of_the_second_release_open() {
         String::from_utf8_lossy(&listed.stdout).contains("localhost/tiny:1"),
         "{listed:?}"
     );
+}
+
+/// Checks the records of the third release, and that they can still be changed.
+async fn check_records(state: &Path) {
+    let run = async |line: &str| swarmctl(state, line).await.unwrap();
+    for (line, expected) in [
+        (
+            "volume ls --format {{.Name}}:{{.Users}}",
+            "data:db\norders:shop_app\n",
+        ),
+        ("image ls", "pushed:1"),
+        ("stack history shop", "shop_app"),
+        ("service runs report", "Succeeded"),
+        ("stack rollback shop", "shop runs revision 3"),
+        ("service inspect shop_app", "VERSION=1"),
+    ] {
+        assert!(run(line).await.contains(expected), "{line}");
+    }
+    run("service update --schedule @monthly report").await;
+    let client = Client::connect(&socket(state)).await.unwrap();
+    let schedules = resources::list::<ScheduleRecord>(&client).await.unwrap();
+    assert_eq!(schedules[0].1.schedule, "@monthly");
+    let volumes = resources::list::<VolumeRecord>(&client).await.unwrap();
+    let generations = volumes.iter().map(|(_, record)| record.generation);
+    assert_eq!(Vec::from_iter(generations), [0, 1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_records_of_the_third_release_open() {
+    let dir = unpack("d850572a");
+    let state = dir.path().join("state");
+    let blobs = contents(&state.join("worker/blobs"));
+    let manager = Manager::start(&state).await;
+    check_records(&state).await;
+    manager.stop().await;
+    let order = fs::read_to_string(state.join("worker/volumes/orders/order"));
+    assert_eq!(order.unwrap(), "honey\n");
+    assert!(!blobs.is_empty());
+    assert_eq!(contents(&state.join("worker/blobs")), blobs);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_backup_of_the_third_release_is_restored() {
+    let dir = unpack("d850572a");
+    let state = dir.path().join("restored");
+    let mut restore = swarmd();
+    restore.current_dir(dir.path());
+    restore.args("restore --state-dir restored --key-file backup.key backup".split(' '));
+    let restored = output(restore).await;
+    assert!(restored.status.success(), "{restored:?}");
+    let manager = Manager::start(&state).await;
+    swarmctl(&state, "cluster resume --yes --force")
+        .await
+        .unwrap();
+    check_records(&state).await;
+    manager.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
