@@ -3,7 +3,9 @@
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
     io::{self, Read as _, Write as _},
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _},
+    os::unix::fs::{
+        DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
+    },
     path::Path,
 };
 
@@ -74,6 +76,31 @@ pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
+/// The suffix of a directory that is not complete yet.
+pub(crate) const UNFINISHED: &str = "~new";
+
+/// Creates a directory that is complete or does not exist, even after a power cut. `fill` must make its content durable.
+pub(crate) fn build_dir(path: &Path, fill: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+    let mut new = path.as_os_str().to_owned();
+    new.push(UNFINISHED);
+    let new = Path::new(&new);
+    remove_dir(new)?;
+    let build = || {
+        fs::create_dir(new)?;
+        // A container can replace a directory in its volume by a link.
+        let dir = OpenOptions::new()
+            .read(true)
+            .custom_flags(libc::O_NOFOLLOW | libc::O_DIRECTORY)
+            .open(new)?;
+        dir.set_permissions(fs::Permissions::from_mode(0o755))?;
+        fill(&dir)?;
+        fs::rename(new, path)?;
+        path.parent().map_or(Ok(()), sync_dir)
+    };
+    // The rest would keep the disk full. If it cannot be removed, the next call tries again.
+    build().inspect_err(|_| drop(remove_dir(new)))
+}
+
 /// Deletes a directory with its content, if it exists.
 pub(crate) fn remove_dir(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
@@ -91,8 +118,6 @@ pub(crate) fn identity(dir: &Path) -> io::Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     #[test]

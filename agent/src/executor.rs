@@ -33,6 +33,7 @@ pub use crate::{
     task_store::{RecordWriter, TaskRecord},
 };
 
+mod conditions;
 pub(crate) mod container;
 pub mod docker;
 pub(crate) mod entrance;

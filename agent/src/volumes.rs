@@ -21,7 +21,7 @@ use tokio::{sync::watch, time::timeout};
 use tonic::Status;
 
 use self::copy::LocalCopy;
-pub(crate) use self::copy::{STAGED, beside};
+pub(crate) use self::copy::{STAGED, beside, has_generation};
 use crate::{executor::Failure, task::desired::DesiredTask};
 
 /// How long a task waits for its generation before its status says so.

@@ -9,6 +9,9 @@ pub const ABILITIES: &str = "skep.abilities";
 /// The engine label with the runtime of the executor [`OCI`].
 pub const RUNTIME: &str = "skep.runtime";
 
+/// The start of the engine labels that name volumes with data which tasks no longer see. Each has the directory.
+pub const HIDDEN_VOLUME: &str = "skep.hidden-volume.";
+
 /// A word in the extra hosts of a container that a node replaces by its own address.
 pub const HOST_GATEWAY: &str = "host-gateway";
 

@@ -148,7 +148,7 @@ settings! {
 }
 
 /// The engine labels that nodes report, with their values.
-pub const REPORTED: [(&str, &str); 15] = [
+pub const REPORTED: [(&str, &str); 16] = [
     (features::VERSION, "the version of `swarmd`"),
     (features::FEATURES, "its features, separated by commas"),
     (
@@ -156,6 +156,10 @@ pub const REPORTED: [(&str, &str); 15] = [
         "the groups of settings that its executor supports",
     ),
     (executor::RUNTIME, "the runtime of its new containers"),
+    (
+        executor::HIDDEN_VOLUME,
+        "with the name of a volume: its directory, if tasks no longer see its data",
+    ),
     (
         executor::UNAVAILABLE,
         "why the node cannot run tasks at the moment",

@@ -59,6 +59,7 @@ pub use self::{
 };
 use super::{
     Controller, Executor, Failure, LogLine, TaskContext,
+    conditions::Conditions,
     container::cdi::Catalogue,
     local::{LocalController, cgroup::Cgroups, launcher::Launcher, logs},
     process::ProcessExecutor,
@@ -88,6 +89,7 @@ pub struct OciExecutor {
     processes: ProcessExecutor,
     /// The overlay networks, or the reason why this node has none.
     networks: Result<Networks, String>,
+    conditions: Conditions,
 }
 
 impl OciExecutor {
@@ -135,6 +137,7 @@ impl OciExecutor {
             images,
             fetcher: Default::default(),
             plugins: Plugins::new(settings.plugin_dirs),
+            residents: Default::default(),
             path,
             checkpoints,
             program: SealedProgram::new(settings.launcher),
@@ -149,6 +152,7 @@ impl OciExecutor {
             host: Arc::new(host),
             processes,
             networks: Err(overlays::NOT_ENABLED.to_owned()),
+            conditions: Conditions::default(),
         })
     }
 
@@ -243,11 +247,13 @@ impl Executor for OciExecutor {
         ability::report(description, setup::abilities(self.host.runtime.is_none()));
         Catalogue::load().describe(description);
         overlays::describe(&self.networks, description);
+        self.conditions.describe(description);
     }
 
     fn changed(&self) -> BoxFuture<'static, ()> {
         let (host, known) = (Arc::clone(&self.host), self.host.plugins.drivers());
-        async move { host.plugins.differ_from(known).await }.boxed()
+        let plugins = async move { host.plugins.differ_from(known).await };
+        self.conditions.changed_or(plugins).boxed()
     }
 
     fn networks(&self) -> Option<&Networks> {
@@ -261,6 +267,10 @@ impl Executor for OciExecutor {
 
     fn resume(&self, node_id: &str, state_dir: &Path, tasks: &[String]) {
         self.processes.resume(node_id, state_dir, tasks);
+        self.conditions.reset();
+        let named = volumes_dir(state_dir);
+        self.conditions
+            .watch(move |_| volumes::hidden_labels(&named));
         // This list must be complete before new tasks create containers.
         let unknown = leftovers::unknown(state_dir, tasks).unwrap_or_else(|error| {
             tracing::error!(%error, "cannot find the containers of removed tasks");

@@ -60,6 +60,12 @@ pub(super) fn problem(copy: Option<&LocalCopy>, wanted: u64) -> io::Result<Optio
     })
 }
 
+/// Whether the volume in this directory has exactly this generation, and is not outdated.
+pub(crate) fn has_generation(dir: &Path, generation: u64) -> io::Result<bool> {
+    let state = LocalCopy::at(dir.to_owned()).state()?;
+    Ok(state.generation == generation && !state.outdated)
+}
+
 impl LocalCopy {
     pub fn at(dir: PathBuf) -> Self {
         Self { dir }

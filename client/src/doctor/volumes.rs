@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use skep_model::{
+    executor::HIDDEN_VOLUME,
     node,
     volume::{has_local, is_aware, starts_empty},
 };
@@ -48,6 +49,22 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
                 )
             }),
         ));
+    }
+    for node in &facts.nodes {
+        let engine = node
+            .description
+            .as_ref()
+            .and_then(|description| description.engine.as_ref());
+        for (label, path) in engine.into_iter().flat_map(|engine| &engine.labels) {
+            let (Some(volume), host) = (label.strip_prefix(HIDDEN_VOLUME), node::name(node)) else {
+                continue;
+            };
+            findings.push(warn(
+                format!("the volume {volume} on {host} has data that tasks no longer see"),
+                &format!("An earlier version kept two copies of a directory that the image declares as a volume. Tasks continue on one of them, and the other is in {path}."),
+                &format!("save what you need (swarmctl volume export {volume} FILE --node {host}), then remove it (swarmctl volume rm {volume} --node {host})"),
+            ));
+        }
     }
     let owned = facts.volumes.iter().filter(|it| !it.services.is_empty());
     let earlier: BTreeSet<&String> = owned.flat_map(|it| &it.earlier_service_ids).collect();

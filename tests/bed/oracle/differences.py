@@ -30,6 +30,11 @@ DIFFERENCES = [
         "Changed options of a local volume apply. If they would hide its data, the task is rejected. Docker ignores them.",
         {"volume-gets-other-options": "2\n", "volume-with-data-gets-options": "refused"},
     ),
+    Difference(
+        "`oci`",
+        "An image's `VOLUME` inside a named volume, or over files of a bind mount, stays in that mount. Docker hides the files.",
+        {"volume-of-image-in-a-volume": "found own"},
+    ),
     Difference("`oci`", "The volume of a plugin needs a name.", {"plugin-without-a-name": "refused"}),
     Difference("`oci`", "A container gets the groups that its CDI devices name.", {"cdi-groups": "44"}),
     Difference("`oci`", "A task with SELinux labels waits for an engine.", {"selinux-labels": "refused"}),

@@ -132,6 +132,12 @@ CASES = {
         image={"Volumes": {"/data": {}, "/new/": {}, "/given": {}}},
         shows="below",
     ),
+    "volume-of-image-in-a-volume": Case(
+        "echo found $(ls /m/inner)",
+        mounts(volume("outer", "/m")),
+        image={"Volumes": {"/m/inner": {}}},
+        after=Case("mkdir /m/inner; touch /m/inner/own", mounts(volume("outer", "/m"))),
+    ),
     "volume-of-image-on-a-file": Case("true", image={"Volumes": {"/data/file": {}}}, ends="refused"),
     "subpath": Case(
         "cat /m/file /f; touch /m/new",

@@ -35,7 +35,7 @@ use super::{
     runtime::{Container, Images},
     scratch,
     setup::ContainerSetup,
-    volumes::attached,
+    volumes::{Resident, attached},
 };
 use crate::{
     checkpoint::{CheckpointError, Checkpoints, Description, Draft, Held, Saved},
@@ -78,6 +78,7 @@ pub(super) struct OciBackend {
     dir: PathBuf,
     /// The directory for named volumes.
     volumes: PathBuf,
+    resident: Arc<Resident>,
     blobs: skep_images::Blobs,
     record: TaskRecord,
     dependencies: Dependencies,
@@ -99,6 +100,7 @@ impl OciBackend {
     ) -> Self {
         Self {
             container: host.container(&context.state_dir, &context.task.id, has_init),
+            resident: host.residents.enter(context),
             host,
             networks,
             checkpoints: Checkpoints::new(&context.state_dir, &context.dir),
@@ -262,6 +264,8 @@ impl Backend for OciBackend {
 
     fn start(&self, setup: &ContainerSetup) -> Result<(ProcessHandle, Option<Pipes>), String> {
         let prepared = self.ensure_prepared(setup)?;
+        let starting = self.host.residents.start(&self.resident, &self.host.images);
+        let _starting = starting.map_err(|error| error.to_string())?;
         let held = self.checkpoints.held().map_err(|error| error.to_string())?;
         match held {
             // Another node has sent this checkpoint.
@@ -431,11 +435,13 @@ impl Backend for OciBackend {
             let _busy = backend.busy.lock().await;
             let id = backend.container.id.clone();
             let (own, bundle) = (id.clone(), backend.container.bundle.clone());
+            let (host, resident) = (Arc::clone(&backend.host), Arc::clone(&backend.resident));
             blocking(move || {
                 memory_dir::remove(&own, None)?;
                 scratch::remove(&bundle)?;
                 attached::remove(&bundle)?;
-                disk::remove_dir(&bundle)
+                disk::remove_dir(&bundle)?;
+                host.residents.end(&resident, &host.images)
             })
             .await?;
             let released = backend.host.images.release_root(&id).await;

@@ -16,8 +16,12 @@ use skep_images::Store;
 use skep_network::bridge::BridgeDriver;
 
 use super::{
-    confinement::Confinement, monitor::Request, run_dir::run_dir, runtime::Container,
-    sealed_program::SealedProgram, volumes::Plugins,
+    confinement::Confinement,
+    monitor::Request,
+    run_dir::run_dir,
+    runtime::Container,
+    sealed_program::SealedProgram,
+    volumes::{Plugins, Residents},
 };
 use crate::{
     checkpoint::CheckpointError,
@@ -74,6 +78,7 @@ pub(super) struct Host {
     pub(super) images: Store,
     pub(super) fetcher: crate::cluster_images::Fetcher,
     pub(super) plugins: Plugins,
+    pub(super) residents: Residents,
     /// Starts a process that calls [`monitor`](super::monitor()).
     pub(super) program: SealedProgram,
     /// The program of the runtime. `None` means the built-in one.

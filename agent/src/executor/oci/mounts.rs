@@ -12,7 +12,7 @@ use skep_proto::v1::{
 use super::{
     confinement::has_kernel,
     rootfs::clean,
-    volumes::{Driver, Options, Source, Volume},
+    volumes::{Driver, Nested, Options, Source, Volume},
 };
 use crate::executor::container::{files::FileMount, tmpfs_options};
 
@@ -68,12 +68,14 @@ const SYSTEM: [(&str, &str, &str, &[&str]); 7] = [
 const SHM_SIZE: i64 = 64 << 20;
 
 /// Converts the mounts of a service, and adds the volumes of its image. `volumes` is the directory for named volumes.
-/// `own` is the directory for anonymous volumes, which are removed with the task.
+/// `own` is the directory for anonymous volumes, which are removed with the task. `root` has the files of the image.
+/// Blocks.
 pub(super) fn of_service(
     mounts: &[v1::Mount],
     of_image: &[String],
     volumes: &Path,
     own: &Path,
+    root: &Path,
 ) -> Result<Vec<(Mount, Source)>, String> {
     let mut all: Vec<(Mount, Source)> = Vec::new();
     let has = |all: &[(Mount, Source)], target: &str| {
@@ -93,7 +95,16 @@ pub(super) fn of_service(
             target: clean(Path::new(target)).to_string_lossy().into_owned(),
             ..Default::default()
         };
-        if !has(&all, target) {
+        if has(&all, target) {
+            continue;
+        }
+        if let Some(nested) = Nested::find(mounts, target, volumes, Some(root)) {
+            if let (_, Source::Volume(volume)) = &mut all[nested.mount]
+                && !mounts[nested.mount].readonly
+            {
+                volume.nested.push(nested.path);
+            }
+        } else {
             let converted = convert(&mount, volumes, own.join(format!("image-{number}")));
             all.push(converted.map_err(|why| format!("volume {target:?} of the image: {why}"))?);
         }
@@ -182,6 +193,7 @@ fn volume(
         options: local_options,
         subpath,
         labels: options.labels,
+        nested: Vec::new(),
     })
 }
 
@@ -326,7 +338,8 @@ mod tests {
     use super::*;
 
     fn one(mount: v1::Mount) -> Result<(Mount, Source), String> {
-        let all = of_service(&[mount], &[], Path::new("/volumes"), Path::new("/own"));
+        let [volumes, own, root] = ["/volumes", "/own", "/root"].map(Path::new);
+        let all = of_service(&[mount], &[], volumes, own, root);
         all.map(|mut all| all.remove(0))
     }
 

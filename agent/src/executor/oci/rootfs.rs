@@ -27,7 +27,7 @@ pub(super) fn clean(path: &Path) -> PathBuf {
 }
 
 /// Follows the links in a path as the container would. The result has no links, and need not exist.
-fn resolve(root: &Path, path: &Path) -> io::Result<PathBuf> {
+pub(super) fn resolve(root: &Path, path: &Path) -> io::Result<PathBuf> {
     let parts = |path: &Path| Vec::from_iter(path.iter().rev().map(PathBuf::from));
     let (mut rest, mut done, mut links) = (parts(path), PathBuf::from("/"), 0);
     while let Some(part) = rest.pop() {

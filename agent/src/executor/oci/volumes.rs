@@ -6,8 +6,11 @@
 
 pub(super) mod attached;
 mod driver;
+mod merge;
+mod nested;
 mod options;
 mod plugins;
+mod upgrade;
 
 use std::{
     borrow::Cow,
@@ -26,7 +29,14 @@ use rustix::{
     io::Errno,
 };
 
-pub(super) use self::{driver::Directories, options::Options, plugins::Plugins};
+pub(super) use self::{
+    driver::Directories,
+    merge::hidden_labels,
+    nested::Nested,
+    options::Options,
+    plugins::Plugins,
+    upgrade::{Resident, Residents},
+};
 use super::rootfs;
 use crate::{disk, volumes::beside};
 
@@ -59,6 +69,8 @@ pub(super) struct Volume {
     pub(super) subpath: Option<PathBuf>,
     /// The labels of a new volume.
     pub(super) labels: BTreeMap<String, String>,
+    /// The directories below the target that the image declares as volumes.
+    pub(super) nested: Vec<PathBuf>,
 }
 
 /// The driver that a mount asks for.
@@ -134,6 +146,18 @@ fn keep_restrictions(mount: &mut Mount) {
     mount.set_options(Some(options));
 }
 
+/// Returns the lock of a volume. It is no lock of its directory, because programs in containers take those.
+fn lock(dir: &Path) -> Arc<Mutex<()>> {
+    static LOCKS: Mutex<BTreeMap<PathBuf, Arc<Mutex<()>>>> = Mutex::new(BTreeMap::new());
+    let mut locks = LOCKS.lock();
+    locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+    Arc::clone(locks.entry(dir.to_owned()).or_default())
+}
+
+fn has_entries(dir: &Path) -> bool {
+    fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some())
+}
+
 fn check_host(path: &Path, create: bool, shared: bool) -> Result<(), String> {
     let name = path.display();
     if create && !path.exists() {
@@ -160,14 +184,6 @@ impl Volume {
         beside(&self.dir, suffix)
     }
 
-    /// Returns the lock of the volume. It is no lock of its directory, because programs in containers take those.
-    fn lock(&self) -> Arc<Mutex<()>> {
-        static LOCKS: Mutex<BTreeMap<PathBuf, Arc<Mutex<()>>>> = Mutex::new(BTreeMap::new());
-        let mut locks = LOCKS.lock();
-        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
-        Arc::clone(locks.entry(self.dir.clone()).or_default())
-    }
-
     fn stored_options(&self) -> io::Result<Option<Options>> {
         let bytes = disk::read(&self.beside("~options"), MAX_FILE)?;
         Ok(bytes.map(|it| serde_json::from_slice(&it)).transpose()?)
@@ -180,12 +196,12 @@ impl Volume {
     }
 
     fn has_local_data(&self) -> bool {
-        fs::read_dir(&self.dir).is_ok_and(|mut it| it.next().is_some())
+        has_entries(&self.dir)
     }
 
     /// Creates the volume if it does not exist, with the driver that has it or that the mount asks for.
     fn create(&self, root: &Path, plugins: &Plugins) -> io::Result<()> {
-        let lock = self.lock();
+        let lock = lock(&self.dir);
         let _held = lock.lock();
         if !self.labels.is_empty() && !self.dir.is_dir() {
             fs::create_dir_all(self.dir.parent().unwrap_or(&self.dir))?;
@@ -246,7 +262,7 @@ impl Volume {
         disk::remove_dir(&new)?;
         rootfs::create_dirs(&new)?;
         if self.options.is_none() && self.subpath.is_none() {
-            self.fill(&File::open(&new)?.into(), root)?;
+            fill(&File::open(&new)?.into(), root, self.filled_from.as_deref())?;
         }
         fs::rename(&new, &self.dir)
     }
@@ -260,7 +276,7 @@ impl Volume {
         bundle: &Path,
         plugins: &Plugins,
     ) -> io::Result<()> {
-        let lock = self.lock();
+        let lock = lock(&self.dir);
         let _held = lock.lock();
         let mut path = match (self.stored_driver()?, self.stored_options()?) {
             (Some(driver), _) => {
@@ -292,29 +308,38 @@ impl Volume {
             path = attached::part(bundle, number, &part)?;
         }
         if path.is_dir() {
-            self.fill(&File::open(&path)?.into(), root)?;
+            fill(
+                &File::open(&path)?.into(),
+                root,
+                self.filled_from.as_deref(),
+            )?;
+            for below in &self.nested {
+                if let Some(dir) = nested::open_dir(&path, below)? {
+                    fill(&dir, root, Some(&mount.destination().join(below)))?;
+                }
+            }
         }
         mount.set_source(Some(path));
         Ok(())
     }
+}
 
-    /// Gives an empty directory the content, owner and mode of the directory in the image.
-    fn fill(&self, dir: &OwnedFd, root: &Path) -> io::Result<()> {
-        let from = self.filled_from.as_ref().map(|it| rootfs::locate(root, it));
-        let Some(from) = from.transpose()?.filter(|it| it.is_dir()) else {
+/// Gives an empty directory the content, owner and mode of the directory `from` in the image.
+fn fill(dir: &OwnedFd, root: &Path, from: Option<&Path>) -> io::Result<()> {
+    let from = from.map(|from| rootfs::locate(root, from));
+    let Some(from) = from.transpose()?.filter(|it| it.is_dir()) else {
+        return Ok(());
+    };
+    for entry in Dir::read_from(dir)? {
+        if !matches!(entry?.file_name().to_bytes(), b"." | b"..") {
             return Ok(());
-        };
-        for entry in Dir::read_from(dir)? {
-            if !matches!(entry?.file_name().to_bytes(), b"." | b"..") {
-                return Ok(());
-            }
         }
-        skep_images::copy_tree(File::open(from)?.as_fd(), dir.as_fd()).map_err(|error| {
-            io::Error::other(format!(
-                "cannot copy the files of the image to it: {error}; set volume-nocopy to leave it empty"
-            ))
-        })
     }
+    skep_images::copy_tree(File::open(from)?.as_fd(), dir.as_fd()).map_err(|error| {
+        io::Error::other(format!(
+            "cannot copy the files of the image to it: {error}; set volume-nocopy to leave it empty"
+        ))
+    })
 }
 
 /// Replaces the content of a directory by that of another one. No container may use either meanwhile.

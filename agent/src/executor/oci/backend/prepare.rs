@@ -195,9 +195,14 @@ impl OciBackend {
             &image.volumes,
             &self.volumes,
             &self.dir.join("volumes"),
+            root,
         )?;
         attached::remove(bundle).map_err(|error| format!("cannot unmount old volumes: {error}"))?;
         let mounts = volumes::provide(&asked, root, bundle, &self.host.plugins)?;
+        if !self.has_run() {
+            let settled = self.resident.settle();
+            settled.map_err(|error| format!("cannot write to {}: {error}", self.dir.display()))?;
+        }
         let image_volumes = asked.into_iter().skip(spec.mounts.len());
         let image_volumes = image_volumes.filter_map(|(mount, source)| match source {
             Source::Volume(volume) => Some((mount.destination().clone(), volume.dir)),
@@ -244,10 +249,17 @@ impl OciBackend {
         Ok(())
     }
 
+    fn has_run(&self) -> bool {
+        self.record.load().is_some()
+    }
+
     /// Returns the settings of the prepared container. Prepares it again after a restart of the machine. Blocks.
     pub(super) fn ensure_prepared(&self, setup: &ContainerSetup) -> Result<Prepared, String> {
         let boot_id = procfs::boot_id().map_err(|error| error.to_string())?;
-        let mut prepared = self.load_prepared().filter(|it| it.boot_id == boot_id);
+        // An earlier version may have prepared an anonymous volume that would hide data.
+        let is_usable = self.has_run() || !self.resident.is_old();
+        let prepared = self.load_prepared();
+        let mut prepared = prepared.filter(|prepared| is_usable && prepared.boot_id == boot_id);
         if prepared.is_none() {
             let again = Handle::current().block_on(self.clone().prepare(setup.clone()));
             again.map_err(|failure| failure.to_string())?;

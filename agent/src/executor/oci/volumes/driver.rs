@@ -12,7 +12,7 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use skep_model::volume::{NodeVolume, is_name};
 use tonic::Status;
 
-use super::{Driver, MAX_FILE, Options, Volume};
+use super::{Driver, MAX_FILE, Options, Volume, lock};
 use crate::{
     disk,
     executor::oci::host::Host,
@@ -113,7 +113,7 @@ impl VolumeDriver for Directories {
     fn remove(&self, name: String) -> BoxFuture<'_, Result<(), Status>> {
         let (volume, host) = (at(self.dir.join(&name)), Arc::clone(&self.host));
         blocking(move || {
-            let lock = volume.lock();
+            let lock = lock(&volume.dir);
             let _held = lock.lock();
             if let Some(driver) = volume.stored_driver()? {
                 host.plugins.remove(&driver, &name)?;
