@@ -1,5 +1,8 @@
 //! Atomic replacement of small files.
 
+#[cfg(test)]
+pub(crate) mod small;
+
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
     io::{self, Read as _, Write as _},

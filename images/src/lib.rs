@@ -35,6 +35,7 @@ mod config;
 mod digest;
 mod directory;
 mod error;
+mod fill;
 mod json;
 mod login;
 mod lookup;
@@ -56,6 +57,7 @@ pub mod volume;
 
 pub use config::{HealthCheck, ImageConfig};
 pub use error::Error;
+pub use fill::fill_volume;
 pub use login::Credentials;
 pub use lookup::{Published, check_login, look_up};
 pub use platform::Platform;

@@ -126,6 +126,15 @@ pub(crate) fn names(directory: impl AsFd) -> io::Result<Vec<CString>> {
     Ok(names)
 }
 
+pub(crate) fn is_empty(directory: impl AsFd) -> io::Result<bool> {
+    for entry in Dir::read_from(directory)? {
+        if !matches!(entry?.file_name().to_bytes(), b"." | b"..") {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// Deletes a file, or a directory with its content.
 pub(crate) fn remove(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
     match fs::unlinkat(parent, name, AtFlags::empty()) {

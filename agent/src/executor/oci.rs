@@ -269,6 +269,8 @@ impl Executor for OciExecutor {
         self.processes.resume(node_id, state_dir, tasks);
         self.conditions.reset();
         let named = volumes_dir(state_dir);
+        let unfinished = named.clone();
+        tokio::task::spawn_blocking(move || volumes::remove_unfinished(&unfinished));
         self.conditions
             .watch(move |_| volumes::hidden_labels(&named));
         // This list must be complete before new tasks create containers.

@@ -17,7 +17,7 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     io,
-    os::fd::{AsFd as _, OwnedFd},
+    os::fd::AsFd,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -25,7 +25,7 @@ use std::{
 use oci_spec::runtime::Mount;
 use parking_lot::Mutex;
 use rustix::{
-    fs::{Dir, Mode, OFlags, ResolveFlags, StatVfsMountFlags, openat2, statvfs},
+    fs::{Mode, OFlags, ResolveFlags, StatVfsMountFlags, openat2, statvfs},
     io::Errno,
 };
 
@@ -257,14 +257,11 @@ impl Volume {
             // The operator has deleted the volume that had these options.
             fs::remove_file(file)?;
         }
-        // A new volume is complete or does not exist, even after a crash.
-        let new = self.beside("~new");
-        disk::remove_dir(&new)?;
-        rootfs::create_dirs(&new)?;
-        if self.options.is_none() && self.subpath.is_none() {
-            fill(&File::open(&new)?.into(), root, self.filled_from.as_deref())?;
-        }
-        fs::rename(&new, &self.dir)
+        let from = self.filled_from.as_deref();
+        let from = from.filter(|_| self.options.is_none() && self.subpath.is_none());
+        let built = disk::build_dir(&self.dir, |new| fill(new, root, from));
+        // The volume does not exist, so it has no labels.
+        built.inspect_err(|_| drop(fs::remove_file(self.beside("~labels"))))
     }
 
     /// Mounts what the options name, fills an empty volume, and points `mount` at the result.
@@ -308,11 +305,7 @@ impl Volume {
             path = attached::part(bundle, number, &part)?;
         }
         if path.is_dir() {
-            fill(
-                &File::open(&path)?.into(),
-                root,
-                self.filled_from.as_deref(),
-            )?;
+            fill(File::open(&path)?, root, self.filled_from.as_deref())?;
             for below in &self.nested {
                 if let Some(dir) = nested::open_dir(&path, below)? {
                     fill(&dir, root, Some(&mount.destination().join(below)))?;
@@ -325,21 +318,35 @@ impl Volume {
 }
 
 /// Gives an empty directory the content, owner and mode of the directory `from` in the image.
-fn fill(dir: &OwnedFd, root: &Path, from: Option<&Path>) -> io::Result<()> {
-    let from = from.map(|from| rootfs::locate(root, from));
-    let Some(from) = from.transpose()?.filter(|it| it.is_dir()) else {
-        return Ok(());
-    };
-    for entry in Dir::read_from(dir)? {
-        if !matches!(entry?.file_name().to_bytes(), b"." | b"..") {
-            return Ok(());
-        }
-    }
-    skep_images::copy_tree(File::open(from)?.as_fd(), dir.as_fd()).map_err(|error| {
+fn fill(dir: impl AsFd, root: &Path, from: Option<&Path>) -> io::Result<()> {
+    let from = from.map(|from| rootfs::locate(root, from)).transpose()?;
+    let from = from
+        .filter(|from| from.is_dir())
+        .map(File::open)
+        .transpose()?;
+    skep_images::fill_volume(from.as_ref().map(File::as_fd), dir.as_fd()).map_err(|error| {
+        let remedy = match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "make room on its disk",
+            _ => "set volume-nocopy to leave it empty",
+        };
         io::Error::other(format!(
-            "cannot copy the files of the image to it: {error}; set volume-nocopy to leave it empty"
+            "cannot copy the files of the image to it: {error}; {remedy}"
         ))
     })
+}
+
+/// Deletes the directories of volumes whose creation or removal was interrupted. Blocks.
+pub(super) fn remove_unfinished(volumes: &Path) {
+    for entry in fs::read_dir(volumes).into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        if let Some(name) = name.to_string_lossy().strip_suffix(disk::UNFINISHED) {
+            let lock = lock(&volumes.join(name));
+            let _held = lock.lock();
+            if let Err(error) = disk::remove_dir(&entry.path()) {
+                tracing::warn!(volume = name, %error, "cannot remove an unfinished volume");
+            }
+        }
+    }
 }
 
 /// Replaces the content of a directory by that of another one. No container may use either meanwhile.
@@ -355,108 +362,4 @@ pub(super) fn replace(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::{
-        fs::Permissions,
-        os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink},
-    };
-
-    use super::*;
-
-    fn create(volume: &Path, filled_from: &str, root: &Path) {
-        let source = Source::Volume(Volume {
-            dir: volume.to_owned(),
-            filled_from: Some(filled_from.into()),
-            ..Default::default()
-        });
-        provide(
-            &[(Mount::default(), source)],
-            root,
-            root,
-            &Plugins::default(),
-        )
-        .unwrap();
-    }
-
-    #[test]
-    fn a_new_volume_has_the_content_of_the_image() {
-        let dir = tempfile::tempdir().unwrap();
-        let root = dir.path().join("root");
-        fs::create_dir_all(root.join("data/deep")).unwrap();
-        fs::write(root.join("data/deep/a"), "1").unwrap();
-        fs::set_permissions(root.join("data"), Permissions::from_mode(0o700)).unwrap();
-        symlink("/data", root.join("link")).unwrap();
-        symlink("/etc", root.join("data/etc")).unwrap();
-        let volume = dir.path().join("volumes/db");
-        let create = |path: &str| create(&volume, path, &root);
-        create("/link");
-        assert_eq!(fs::read(volume.join("deep/a")).unwrap(), b"1");
-        assert_eq!(
-            fs::read_link(volume.join("etc")).unwrap(),
-            Path::new("/etc")
-        );
-        assert_eq!(fs::metadata(&volume).unwrap().mode() & 0o777, 0o700);
-        fs::write(volume.join("deep/a"), "2").unwrap();
-        create("/data");
-        assert_eq!(
-            fs::read(volume.join("deep/a")).unwrap(),
-            b"2",
-            "the volume keeps its content"
-        );
-        let parent = fs::read_dir(dir.path().join("volumes")).unwrap();
-        assert_eq!(parent.count(), 1, "no temporary directory is left");
-    }
-
-    #[test]
-    fn no_link_leads_out_of_the_image() {
-        let dir = tempfile::tempdir().unwrap();
-        let root = dir.path().join("root");
-        fs::create_dir(&root).unwrap();
-        fs::create_dir(dir.path().join("secret")).unwrap();
-        fs::write(dir.path().join("secret/key"), "hunter2").unwrap();
-        symlink("../secret", root.join("up")).unwrap();
-        symlink(dir.path().join("secret"), root.join("absolute")).unwrap();
-        for path in ["/up", "/absolute", "/none", "/../secret"] {
-            let volume = dir.path().join("volume");
-            create(&volume, path, &root);
-            assert_eq!(fs::read_dir(&volume).unwrap().count(), 0, "{path}");
-            fs::remove_dir(&volume).unwrap();
-        }
-    }
-
-    #[test]
-    fn a_program_that_locks_its_volume_delays_no_other_task() {
-        let dir = tempfile::tempdir().unwrap();
-        let volume = dir.path().join("db");
-        fs::create_dir(&volume).unwrap();
-        let held = File::open(&volume).unwrap();
-        held.lock().unwrap();
-        let (done, ended) = std::sync::mpsc::sync_channel(1);
-        std::thread::spawn(move || {
-            create(&volume, "/data", dir.path());
-            done.send(())
-        });
-        ended
-            .recv_timeout(std::time::Duration::from_secs(20))
-            .unwrap();
-    }
-
-    #[test]
-    fn replicas_create_a_volume_together_and_keep_other_volumes() {
-        let dir = tempfile::tempdir().unwrap();
-        let root = dir.path().join("root");
-        fs::create_dir_all(root.join("data")).unwrap();
-        for number in 0..200 {
-            fs::write(root.join(format!("data/{number}")), "1").unwrap();
-        }
-        let (volume, other) = (dir.path().join("db"), dir.path().join("db.new"));
-        fs::create_dir(&other).unwrap();
-        std::thread::scope(|scope| {
-            for _ in 0..8 {
-                scope.spawn(|| create(&volume, "/data", &root));
-            }
-        });
-        assert_eq!(fs::read_dir(&volume).unwrap().count(), 200);
-        assert!(other.exists());
-    }
-}
+mod tests;

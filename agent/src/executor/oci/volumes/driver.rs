@@ -119,7 +119,7 @@ impl VolumeDriver for Directories {
                 host.plugins.remove(&driver, &name)?;
             }
             // A volume is complete or does not exist, even after a crash.
-            let old = volume.beside("~new");
+            let old = volume.beside(disk::UNFINISHED);
             disk::remove_dir(&old)?;
             fs::rename(&volume.dir, &old)?;
             for suffix in ["~options", "~driver", "~labels"] {

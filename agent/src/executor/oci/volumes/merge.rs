@@ -130,6 +130,9 @@ fn transfer(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(parent)?;
     match fs::rename(from, to) {
         Err(error) if error.kind() == ErrorKind::CrossesDevices => {
+            // Otherwise the unfinished copy could be taken for the remainder of a crash.
+            let lock = lock(to);
+            let _held = lock.lock();
             disk::build_dir(to, |new| {
                 skep_images::copy_tree(File::open(from)?.as_fd(), new.as_fd())?;
                 Ok(rustix::fs::syncfs(new)?)
