@@ -12,6 +12,8 @@ use std::{
     path::Path,
 };
 
+use serde::de::DeserializeOwned;
+
 /// Replaces the content of the file `path`. Only its owner can read it.
 ///
 /// After a power cut, the file has either the old or the new content. Two writers must not write to the same path
@@ -67,6 +69,18 @@ pub(crate) fn read(path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>> {
         ));
     }
     Ok(Some(bytes))
+}
+
+/// Like [`read`], for a file with JSON. Errors name the file, and have the kind `InvalidData` if it is damaged.
+pub(crate) fn read_json<T: DeserializeOwned>(path: &Path, limit: u64) -> io::Result<Option<T>> {
+    let name = path.display();
+    let bytes = read(path, limit)
+        .map_err(|error| io::Error::new(error.kind(), format!("cannot read {name}: {error}")))?;
+    let parsed = bytes
+        .map(|bytes| serde_json::from_slice(&bytes))
+        .transpose();
+    // The parser's error could quote a password.
+    parsed.map_err(|_| io::Error::new(io::ErrorKind::InvalidData, format!("{name} is damaged")))
 }
 
 /// Makes changes of a directory durable: created, renamed and removed files.

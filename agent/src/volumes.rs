@@ -2,26 +2,32 @@
 //!
 //! # Rules
 //! - A task is prepared only if each of its volumes has the generation that the scheduler has named, and is not outdated.
+//! - A task waits while a volume that this node has had is missing, unless a command has removed it.
 //! - A task starts only after an earlier one of its slot has left its volumes.
 //! - New content is staged beside a volume, and replaces it only after the cluster has recorded that.
 
 mod copy;
+mod known;
 pub(crate) mod transfers;
 
-use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, io, path::Path, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use skep_model::{
+    labels::START_EMPTY,
     template,
     volume::{self, NodeVolume},
 };
 use skep_proto::v1::{Task, TaskState};
-use tokio::{sync::watch, time::timeout};
+use tokio::{sync::watch, task::spawn_blocking, time::timeout};
 use tonic::Status;
 
-use self::copy::LocalCopy;
-pub(crate) use self::copy::{STAGED, beside, has_generation};
+use self::{copy::LocalCopy, known::Witness};
+pub(crate) use self::{
+    copy::{STAGED, beside, has_generation},
+    known::Known,
+};
 use crate::{executor::Failure, task::desired::DesiredTask};
 
 /// How long a task waits for its generation before its status says so.
@@ -43,6 +49,16 @@ pub trait VolumeDriver: Send + Sync + 'static {
         let _ = name;
         Box::pin(async { Ok(None) })
     }
+
+    /// Returns the state directory, in which the node remembers its volumes. Without one, a restart forgets them.
+    fn state_dir(&self) -> Option<&Path> {
+        None
+    }
+
+    /// Returns a directory that only disappears with the disk of the volume in `dir`, or by [`Self::remove`].
+    fn witness<'a>(&self, dir: &'a Path) -> &'a Path {
+        dir
+    }
 }
 
 /// The volumes of a node. Clones share them.
@@ -53,6 +69,7 @@ pub struct Volumes {
     users: Arc<Mutex<BTreeMap<String, User>>>,
     /// Changes when content was installed.
     installed: Arc<watch::Sender<()>>,
+    known: Arc<Known>,
 }
 
 struct User {
@@ -80,11 +97,38 @@ pub(crate) struct Use {
 
 impl Volumes {
     pub(crate) fn new(driver: Arc<dyn VolumeDriver>) -> Self {
-        Self {
+        let volumes = Self {
+            known: Arc::new(Known::open(driver.state_dir())),
             driver,
             users: Arc::default(),
             installed: Arc::default(),
-        }
+        };
+        let all = volumes.clone();
+        tokio::spawn(async move { all.remember("").await });
+        volumes
+    }
+
+    /// Remembers a volume that a task has got. With an empty name, adds those of earlier versions.
+    async fn remember(&self, name: &str) {
+        let (found, volumes, is_all) = (self.list(name).await, self.clone(), name.is_empty());
+        let found = found.into_iter().flatten().filter(NodeVolume::is_local);
+        let _ = spawn_blocking(move || {
+            volumes.known.change(|known| {
+                for NodeVolume { name, path, .. } in found {
+                    if !(is_all && known.contains_key(&name))
+                        && let Ok(witness) = Witness::of(volumes.driver.witness(&path))
+                    {
+                        known.insert(name, witness);
+                    }
+                }
+            });
+        })
+        .await;
+    }
+
+    async fn forget(&self, name: &str) {
+        let (known, name) = (Arc::clone(&self.known), name.to_owned());
+        let _ = spawn_blocking(move || known.change(|known| drop(known.remove(&name)))).await;
     }
 
     /// Registers a task, if it has named volumes.
@@ -158,6 +202,7 @@ impl Volumes {
             )));
         }
         self.driver.remove(name.to_owned()).await?;
+        self.forget(name).await;
         Ok(found)
     }
 
@@ -181,6 +226,32 @@ impl Volumes {
 }
 
 impl Use {
+    /// Remembers the volumes of a task that was prepared.
+    pub(crate) async fn remember(&self) {
+        for mounted in volume::of_task(&self.task, None) {
+            self.volumes.remember(&mounted.name).await;
+        }
+    }
+
+    /// Remembers the volumes of a task that ran under the last daemon, even if they are missing now.
+    pub(crate) async fn remember_earlier(&self) {
+        for mounted in volume::of_task(&self.task, None) {
+            let name = mounted.name;
+            if !self.volumes.known.has(&name)
+                && self
+                    .volumes
+                    .list(&name)
+                    .await
+                    .is_ok_and(|found| found.is_empty())
+            {
+                let known = Arc::clone(&self.volumes.known);
+                let missing =
+                    move || known.change(|known| drop(known.insert(name, Witness::default())));
+                let _ = spawn_blocking(missing).await;
+            }
+        }
+    }
+
     /// Checks that the volumes have the content that the task must get.
     pub(crate) async fn check_content(&self) -> Result<(), Failure> {
         let mut installed = self.volumes.installed.subscribe();
@@ -195,16 +266,30 @@ impl Use {
     async fn compare(&self) -> Result<(), Status> {
         for mounted in volume::of_task(&self.task, None) {
             let (wanted, name) = (volume::generation(&self.task, &mounted.name), mounted.name);
-            let found = self
-                .volumes
-                .list(&name)
-                .await?
-                .pop()
-                .filter(NodeVolume::is_local);
-            let problem = blocking(move || {
-                copy::problem(found.map(|it| LocalCopy::at(it.path)).as_ref(), wanted)
+            let found = self.volumes.list(&name).await?.pop();
+            let is_external = found.as_ref().is_some_and(|found| !found.is_local());
+            let copy = found
+                .filter(|_| !is_external)
+                .map(|found| LocalCopy::at(found.path));
+            let may_be_new = is_external
+                || START_EMPTY.get(&self.task.service_annotations().labels) == Some(true);
+            let (known, own) = (Arc::clone(&self.volumes.known), name.clone());
+            let (lost, problem) = blocking(move || {
+                let witness = known.get(&own).filter(|_| !may_be_new);
+                let lost = witness.filter(|witness| witness.misses(copy.as_ref()));
+                Ok((lost, copy::problem(copy.as_ref(), wanted)?))
             })
             .await?;
+            if let Some(Witness { path, .. }) = lost {
+                let place = match path.as_os_str().is_empty() {
+                    true => "the volumes".into(),
+                    false => path.to_string_lossy(),
+                };
+                return Err(Status::failed_precondition(format!(
+                    "the data of the volume {name} is missing on this node; mount the disk of {place}, restore the data with \
+                     `swarmctl volume import`, or start empty with `swarmctl volume use {name} --empty --node NODE`"
+                )));
+            }
             if let Some(problem) = problem {
                 return Err(Status::failed_precondition(format!(
                     "the copy of the volume {name} on this node {problem}; see `swarmctl volume inspect {name}`, and choose a copy \
@@ -251,7 +336,7 @@ impl fmt::Debug for Volumes {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Status> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = spawn_blocking(work).await;
     done.map_err(io::Error::from).flatten().map_err(status)
 }
 

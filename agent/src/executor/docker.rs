@@ -92,8 +92,11 @@ impl Executor for DockerExecutor {
         Some(&self.plugin.as_ref().ok()?.networks)
     }
 
-    fn volumes(&self, _state_dir: &Path) -> Option<Arc<dyn VolumeDriver>> {
-        Some(Arc::new(self.engine.clone()))
+    fn volumes(&self, state_dir: &Path) -> Option<Arc<dyn VolumeDriver>> {
+        Some(Arc::new(volumes::EngineVolumes {
+            engine: self.engine.clone(),
+            state_dir: state_dir.to_owned(),
+        }))
     }
 
     fn connected(&self, channel: &Channel) {

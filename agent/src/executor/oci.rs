@@ -262,7 +262,11 @@ impl Executor for OciExecutor {
 
     fn volumes(&self, state_dir: &Path) -> Option<Arc<dyn VolumeDriver>> {
         let (dir, host) = (volumes_dir(state_dir), Arc::clone(&self.host));
-        Some(Arc::new(Directories { dir, host }))
+        Some(Arc::new(Directories {
+            dir,
+            state_dir: state_dir.to_owned(),
+            host,
+        }))
     }
 
     fn resume(&self, node_id: &str, state_dir: &Path, tasks: &[String]) {

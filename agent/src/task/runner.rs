@@ -143,6 +143,9 @@ impl Runner {
         if !is_resumed {
             self.take_checkpoint().await;
         }
+        if let (Some(volumes), TaskState::Running) = (&self.volumes, self.status.state()) {
+            volumes.remember_earlier().await;
+        }
         let mut controller = self.controller().await;
         if let Some(controller) = &mut controller {
             if let Some(entrance) = controller.entrance() {
@@ -311,15 +314,21 @@ impl Runner {
                     if let Some(volumes) = &self.volumes {
                         volumes.check_content().await?;
                     }
-                    controller.prepare().await
+                    controller.prepare().await?;
+                    if let Some(volumes) = &self.volumes {
+                        volumes.remember().await;
+                    }
+                    Ok(())
                 };
                 (TaskState::Ready, unless_stopped(desired, prepare).await?)
             }
             Step::Start => {
                 let start = async {
-                    self.volumes
-                        .as_ref()
-                        .map_or(Ok(()), Use::check_predecessors)?;
+                    if let Some(volumes) = &self.volumes {
+                        volumes.check_predecessors()?;
+                        // The machine may have restarted since the task was prepared.
+                        volumes.check_content().await?;
+                    }
                     controller.start().await
                 };
                 (TaskState::Running, unless_stopped(desired, start).await?)

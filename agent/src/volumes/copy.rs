@@ -107,7 +107,7 @@ impl LocalCopy {
         beside(&self.dir, STAGED).join(id)
     }
 
-    fn is_staged(&self, id: &str) -> bool {
+    pub fn is_staged(&self, id: &str) -> bool {
         !id.is_empty() && self.staged(id).exists()
     }
 

@@ -93,7 +93,14 @@ impl Transfers {
     }
 
     pub async fn remove(&self, name: &str) -> Result<(), Status> {
-        let removed = self.volumes.remove(name).await?;
+        let removed = self.volumes.remove(name).await;
+        if removed
+            .as_ref()
+            .is_err_and(|error| error.code() == Code::NotFound)
+        {
+            self.volumes.forget(name).await;
+        }
+        let removed = removed?;
         blocking(move || LocalCopy::at(removed.path).forget()).await
     }
 
@@ -205,7 +212,17 @@ impl Transfers {
             Arc::clone(&self.active),
             Arc::clone(&self.volumes.installed),
         );
+        let known = Arc::clone(&self.volumes.known);
         let abandoned = blocking(move || {
+            for (name, copy, record) in &found {
+                // A command has chosen this content, so the earlier one is not missing.
+                if record
+                    .as_ref()
+                    .is_some_and(|record| copy.is_staged(&record.staging_id))
+                {
+                    known.change(|known| drop(known.remove(name)));
+                }
+            }
             let (_index, mut abandoned) = (index, Vec::new());
             let results: Vec<io::Result<()>> = found
                 .iter()

@@ -1,6 +1,9 @@
 //! Lists, creates and removes the volumes of the engine. The daemon reads and writes their directories itself.
 
-use std::collections::HashMap;
+use std::{
+    collections::HashMap,
+    path::{Path, PathBuf},
+};
 
 use bollard::{
     models::{ContainerSummary, Volume, VolumeCreateRequest},
@@ -52,15 +55,34 @@ impl Engine {
     }
 }
 
-impl VolumeDriver for Engine {
+/// The volumes of an engine, for the node with this state directory.
+pub(super) struct EngineVolumes {
+    pub engine: Engine,
+    pub state_dir: PathBuf,
+}
+
+impl VolumeDriver for EngineVolumes {
+    fn state_dir(&self) -> Option<&Path> {
+        Some(&self.state_dir)
+    }
+
+    /// Returns the directory above `NAME/_data`, because `docker volume rm` deletes a volume without the daemon.
+    fn witness<'a>(&self, dir: &'a Path) -> &'a Path {
+        dir.ancestors().nth(2).unwrap_or(dir)
+    }
+
     fn list(&self, name: String) -> BoxFuture<'_, Result<Vec<NodeVolume>, Status>> {
         async move {
             if !name.is_empty() {
-                let volume =
-                    found(self.docker().inspect_volume(&name).await, "volume").map_err(status)?;
+                let volume = found(self.engine.docker().inspect_volume(&name).await, "volume")
+                    .map_err(status)?;
                 return Ok(volume.into_iter().map(convert).collect());
             }
-            let listed = self.docker().list_volumes(None::<ListVolumesOptions>).await;
+            let listed = self
+                .engine
+                .docker()
+                .list_volumes(None::<ListVolumesOptions>)
+                .await;
             let listed = listed
                 .map_err(failure("cannot list volumes"))
                 .map_err(status)?;
@@ -81,7 +103,7 @@ impl VolumeDriver for Engine {
             labels: Some(volume.labels.into_iter().collect()),
             cluster_volume_spec: None,
         };
-        let created = self.docker().create_volume(request);
+        let created = self.engine.docker().create_volume(request);
         created
             .map(|it| {
                 it.map(drop)
@@ -94,7 +116,7 @@ impl VolumeDriver for Engine {
     fn remove(&self, name: String) -> BoxFuture<'_, Result<(), Status>> {
         async move {
             // The containers of tasks that have ended stay for their logs, and the engine counts them as users.
-            for container in self.containers_on(&name, true).await? {
+            for container in self.engine.containers_on(&name, true).await? {
                 let is_task = container
                     .labels
                     .is_some_and(|it| it.contains_key(LABEL_TASK));
@@ -102,10 +124,11 @@ impl VolumeDriver for Engine {
                     .state
                     .is_some_and(|it| matches!(&*it.to_string(), "exited" | "created" | "dead"));
                 if let Some(id) = container.id.filter(|_| is_task && has_ended) {
-                    Engine::remove(self, &id).await.map_err(status)?;
+                    self.engine.remove(&id).await.map_err(status)?;
                 }
             }
             let removed = self
+                .engine
                 .docker()
                 .remove_volume(&name, None::<RemoveVolumeOptions>)
                 .await;
@@ -116,7 +139,7 @@ impl VolumeDriver for Engine {
 
     fn container_on(&self, name: String) -> BoxFuture<'_, Result<Option<String>, Status>> {
         async move {
-            let container = self.containers_on(&name, false).await?.pop();
+            let container = self.engine.containers_on(&name, false).await?.pop();
             let name = container.map(|it| it.names.unwrap_or_default().concat());
             Ok(name.map(|it| format!("the container {}", it.trim_start_matches('/'))))
         }

@@ -22,6 +22,7 @@ use crate::{
 /// The directory with the named volumes.
 pub(in super::super) struct Directories {
     pub dir: PathBuf,
+    pub state_dir: PathBuf,
     pub host: Arc<Host>,
 }
 
@@ -80,6 +81,10 @@ fn names(dir: &Path) -> io::Result<BTreeSet<String>> {
 }
 
 impl VolumeDriver for Directories {
+    fn state_dir(&self) -> Option<&Path> {
+        Some(&self.state_dir)
+    }
+
     fn list(&self, name: String) -> BoxFuture<'_, Result<Vec<NodeVolume>, Status>> {
         let dir = self.dir.clone();
         blocking(move || {

@@ -1,4 +1,3 @@
-
 use std::{
     fs::Permissions,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink},

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     executor::{TaskContext, oci::has_container},
-    volumes::has_generation,
+    volumes::{Known, has_generation},
 };
 
 /// The file among the anonymous volumes of a task which says that none of them covers data.
@@ -277,6 +277,12 @@ impl Resident {
             dir: volumes.join(name),
             ..Volume::default()
         };
+        if !volume.dir.exists() && Known::open(Some(&self.state_dir)).has(name) {
+            let dir = volume.dir.display();
+            return Err(io::Error::other(format!(
+                "{dir} is missing; mount its disk"
+            )));
+        }
         let is_same = has_generation(&volume.dir, volume::generation(&self.task, name))?;
         let dir = match (volume.stored_driver()?, volume.stored_options()?) {
             (None, None) => Some(volume.dir),

@@ -1,0 +1,67 @@
+"""The disks and files of a worker: not mounted, damaged, full, or without an answer."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from cluster import Cluster, lines_with
+from doctor import Doctor
+from servers import Bed
+from waiting import wait
+
+KINDS = "oci"
+STATE = "/var/lib/swarmd"
+ON_WORKER = "--restart-delay 100ms --constraint node.hostname==node2"
+
+
+@pytest.fixture(scope="module")
+def cluster(programs: Path, kind: str) -> Iterator[Cluster]:
+    with Bed(programs) as bed:
+        yield Cluster(bed, f"oci+{kind}").start()
+
+
+@pytest.fixture
+def doctor(cluster: Cluster) -> Iterator[Doctor]:
+    doctor = Doctor(cluster)
+    yield doctor
+    doctor.clear()
+
+
+def wait_for_reason(doctor: Doctor, service: str, *words: str) -> None:
+    wait(f"a reason with {words}", lambda: lines_with(doctor.ctl(f"service ps --no-trunc {service}"), *words))
+
+
+@pytest.mark.slow
+def test_tasks_wait_for_the_disk_of_their_volumes(cluster: Cluster, doctor: Doctor) -> None:
+    node = cluster.nodes[1]
+    volumes = "/var/lib/docker/volumes" if node.has_engine else f"{STATE}/worker/volumes"
+    mount = f"mkdir -p /var/lib/second {volumes}; mount --bind /var/lib/second {volumes}"
+    node.run(mount)
+    for name in "kept", "dropped":
+        doctor.create(name, f"{ON_WORKER} --mount src={name},dst=/data")
+    for name in "kept", "dropped":
+        cluster.tasks(name)[0].run("echo honey >/data/order")
+    node.cut_power()
+    node.boot().start_engine()
+    node.start_swarmd()
+    wait_for_reason(doctor, "kept", "volume kept is missing", "mount the disk")
+    assert not node.path(f"{volumes}/kept").exists()
+    doctor.ctl("volume use dropped --empty --node node2 --yes")
+    cluster.tasks("dropped")[0].run("test ! -e /data/order")
+    node.run(mount)
+    if node.has_engine:
+        node.kill("dockerd", "TERM")
+        node.start_engine()
+    assert cluster.tasks("kept")[0].run("cat /data/order") == "honey"
+    node.run(f"umount --lazy {volumes}")
+
+
+def test_a_volume_that_a_command_has_removed_starts_empty(cluster: Cluster, doctor: Doctor) -> None:
+    node = cluster.nodes[1]
+    doctor.create("again", f"{ON_WORKER} --mount src=again,dst=/data")
+    cluster.tasks("again")[0].run("echo honey >/data/order")
+    doctor.ctl("service rm again")
+    engine = "--host unix:///run/docker.sock" if node.has_engine else ""
+    wait("the removal", lambda: node.run(f"docker {engine} volume rm again"))
+    doctor.create("again", f"{ON_WORKER} --mount src=again,dst=/data")
+    cluster.tasks("again")[0].run("test ! -e /data/order")
