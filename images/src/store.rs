@@ -234,13 +234,22 @@ impl Inner {
         };
         pin.keep(&record.layers)?;
         let path = self.directory.config(id);
-        let config = fs::read(&path);
-        let config =
-            config.map_err(|error| Error::io(format!("cannot read {}", path.display()), error))?;
+        let config = match fs::read(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+            read => {
+                read.map_err(|error| Error::io(format!("cannot read {}", path.display()), error))?
+            }
+        };
         if Digest::of(&config) != *id {
-            return Err(invalid!(
-                "the image {id} is damaged on the disk; remove it and pull it again"
-            ));
+            let path = path.display();
+            if !record.is_pulled {
+                return Err(invalid!(
+                    "{path} of the image {id} is damaged; load the image again"
+                ));
+            }
+            // The next pull writes the file again.
+            tracing::warn!(image = %id, %path, "the configuration of an image is damaged");
+            return Ok(None);
         }
         self.touch(id);
         Ok(Some(Image {

@@ -1,5 +1,6 @@
 """The disks and files of a worker: not mounted, damaged, full, or without an answer."""
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -25,6 +26,10 @@ def doctor(cluster: Cluster) -> Iterator[Doctor]:
     doctor = Doctor(cluster)
     yield doctor
     doctor.clear()
+
+
+def cut(file: Path, halves: int) -> None:
+    os.truncate(file, file.stat().st_size * halves // 2)
 
 
 def wait_for_reason(doctor: Doctor, service: str, *words: str) -> None:
@@ -54,6 +59,26 @@ def test_tasks_wait_for_the_disk_of_their_volumes(cluster: Cluster, doctor: Doct
         node.start_engine()
     assert cluster.tasks("kept")[0].run("cat /data/order") == "honey"
     node.run(f"umount --lazy {volumes}")
+
+
+@pytest.mark.parametrize("halves", [0, 1])
+def test_a_node_starts_with_damaged_files(cluster: Cluster, doctor: Doctor, halves: int) -> None:
+    node = cluster.nodes[1]
+    doctor.create("db", f"{ON_WORKER} --mount src=cut{halves},dst=/data")
+    [task] = cluster.tasks("db")
+    task.run("echo honey >/data/order")
+    node.cut_power()
+    node.boot().start_engine()
+    node.path(f"{STATE}/worker/tasks/{task.id}/end.json").write_text('{"code":0,"signal":null,"out_of_memory":false}')
+    for name in "volumes.json", f"tasks/{task.id}/end.json":
+        cut(node.path(f"{STATE}/worker/{name}"), halves)
+    node.start_swarmd()
+    wait("a new task", lambda: cluster.tasks("db")[0].id != task.id)
+    node.kill("swarmd", "TERM")
+    cut(node.path(f"{STATE}/worker/tasks.db"), halves)
+    node.start_swarmd()
+    cluster.update("db")
+    assert cluster.tasks("db")[0].run("cat /data/order") == "honey"
 
 
 def test_a_volume_that_a_command_has_removed_starts_empty(cluster: Cluster, doctor: Doctor) -> None:

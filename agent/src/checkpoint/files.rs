@@ -213,10 +213,7 @@ impl Checkpoints {
 
     /// Returns the checkpoint that a held task will be restored from. `None` if the task is not held.
     pub fn held(&self) -> io::Result<Option<Held>> {
-        let bytes = disk::read(&self.held_file(), MAX_DESCRIPTION)?;
-        Ok(bytes
-            .map(|bytes| serde_json::from_slice(&bytes))
-            .transpose()?)
+        disk::read_json(&self.held_file(), MAX_DESCRIPTION)
     }
 
     /// Stores whether the task is held. Durable when this returns.

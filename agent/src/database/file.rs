@@ -66,10 +66,9 @@ impl File {
         let copy = InMemoryBackend::new();
         copy.set_len(bytes.len() as u64)?;
         copy.write(0, &bytes)?;
-        match unless_panicked(|| read(&redb::Builder::new().create_with_backend(copy)?)) {
-            Err(error) if is_damage(&error) => Ok(Contents::new()),
-            contents => contents.map_err(into_io),
-        }
+        // No disk is involved any more, so each error is damage.
+        let contents = unless_panicked(|| read(&redb::Builder::new().create_with_backend(copy)?));
+        Ok(contents.unwrap_or_default())
     }
 
     /// Commits all changes or none. They are durable when this returns.

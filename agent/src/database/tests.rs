@@ -70,8 +70,16 @@ fn a_damaged_file_is_renamed_and_replaced() {
     };
     let garbage = vec![0xa5; 10_000];
     let cut_off = whole[..whole.len() / 2].to_vec();
-    let mut overwritten = whole;
+    let mut overwritten = whole.clone();
     overwritten[4096..].fill(0xa5);
+    for length in (0..whole.len())
+        .step_by(whole.len() / 16)
+        .chain([1, 100, 320, 4096])
+    {
+        fs::write(&path, &whole[..length]).unwrap();
+        File::peek(&path).unwrap_or_else(|error| panic!("{length} bytes: {error}"));
+        File::open(&path).unwrap_or_else(|error| panic!("{length} bytes: {error}"));
+    }
     for (what, bytes) in [
         ("garbage", garbage),
         ("cut off", cut_off),

@@ -72,8 +72,15 @@ impl LocalCopy {
     }
 
     pub fn state(&self) -> io::Result<State> {
-        match disk::read(&beside(&self.dir, STATE), MAX_STATE) {
-            Ok(Some(bytes)) => Ok(serde_json::from_slice(&bytes)?),
+        match disk::read_json(&beside(&self.dir, STATE), MAX_STATE) {
+            Ok(Some(state)) => Ok(state),
+            // The copy may be outdated, so only the user can decide.
+            Err(error) if error.kind() == ErrorKind::InvalidData => Err(io::Error::new(
+                error.kind(),
+                format!(
+                    "{error}; if this copy has the newest data, accept it with `swarmctl volume use VOLUME --node NODE`"
+                ),
+            )),
             // This daemon cannot have written the file then.
             Err(error)
                 if !matches!(
@@ -274,6 +281,27 @@ mod tests {
         copy.settle(&record(0, true)).unwrap();
         assert_eq!(problem(Some(&copy), 2).unwrap(), None);
         assert_eq!(fs::read_to_string(copy.dir.join("file")).unwrap(), "old");
+    }
+
+    #[test]
+    fn a_damaged_state_is_named_and_stays_until_the_copy_is_accepted() {
+        for damaged in ["", r#"{"generation":4,"stag"#] {
+            let parent = tempfile::tempdir().unwrap();
+            let (copy, file) = (staged(parent.path()), parent.path().join("data~state"));
+            copy.clean(|_| false).unwrap();
+            fs::write(&file, damaged).unwrap();
+            let why = problem(Some(&copy), 0).unwrap_err().to_string();
+            assert!(
+                why.contains("data~state is damaged") && why.contains("volume use"),
+                "{why}"
+            );
+            assert!(copy.settle(&record(4, false)).is_err());
+            assert_eq!(fs::read_to_string(&file).unwrap(), damaged);
+            copy.stage_present("new").unwrap();
+            copy.settle(&record(5, false)).unwrap();
+            assert_eq!(problem(Some(&copy), 5).unwrap(), None);
+            assert_eq!(fs::read_to_string(copy.dir.join("file")).unwrap(), "old");
+        }
     }
 
     #[test]

@@ -294,6 +294,54 @@ async fn what_a_crash_leaves_is_deleted() {
 }
 
 #[tokio::test]
+async fn a_file_that_is_empty_or_cut_short_is_mended_or_named() {
+    for halves in [0, 1] {
+        let cut = |path: &Path| {
+            let bytes = fs::read(path).unwrap();
+            fs::write(path, &bytes[..bytes.len() * halves / 2]).unwrap();
+        };
+        let (directory, store) = store().await;
+        let path = |name: &str| directory.path().join(name);
+        let config = |image: Image| path("configs").join(image.id().trim_start_matches("sha256:"));
+        let registry = Registry::start(Login::None).await;
+        cut(&config(pull(&store, &registry, "pulled", "1").await));
+        let pulled = pull(&store, &registry, "pulled", "1").await;
+
+        let image = TestImage::with_file("a", "a");
+        let file = config(load(&store, "app:1", &image).await);
+        cut(&file);
+        let why = store.get("app:1").await.unwrap_err().to_string();
+        assert!(
+            why.contains(file.to_str().unwrap()) && why.contains("load"),
+            "{why}"
+        );
+        let loaded = load(&store, "app:1", &image).await;
+
+        // A power cut leaves this of a container that was just prepared.
+        fs::create_dir_all(path("containers/one/root")).unwrap();
+        fs::write(
+            path("containers/one/image.json"),
+            &r#"{"image""#[..8 * halves],
+        )
+        .unwrap();
+        let root = store.prepare_root("one", &loaded).await.unwrap();
+        drop((store, pulled, loaded));
+
+        cut(&path("catalogue.json"));
+        let refused = Store::open(directory.path(), Settings::default()).await;
+        let why = refused.unwrap_err().to_string();
+        assert!(
+            why.contains("catalogue.json is damaged") && why.contains("delete it"),
+            "{why}"
+        );
+        fs::remove_file(path("catalogue.json")).unwrap();
+        let store = open(directory.path()).await;
+        assert_eq!(fs::read_to_string(root.path().join("a")).unwrap(), "a");
+        store.release_root("one").await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn two_processes_can_use_a_store() {
     let (directory, store) = store().await;
     let other = open(directory.path()).await;

@@ -217,6 +217,19 @@ impl OciBackend {
         started.map(|process| (process, pipes))
     }
 
+    /// Returns the record of the start. If it was lost with the database, a running container gives a new one. Blocks.
+    fn find_record(&self) -> io::Result<Option<Record>> {
+        if let Ok(Some(record)) = Record::load(&self.record) {
+            return Ok(Some(record));
+        }
+        let Some(monitor) = monitor::of(&self.container) else {
+            return Ok(None);
+        };
+        let record = Record::of(Some(monitor))?;
+        record.save(&self.record.writer()?)?;
+        Ok(Some(record))
+    }
+
     /// Kills and removes the container if the runtime still has it. Blocks.
     fn delete(&self) -> Result<(), String> {
         self.host.delete(&self.container)
@@ -304,7 +317,7 @@ impl Backend for OciBackend {
     fn find(&self, last: TaskState) -> io::Result<SearchResult> {
         let gone = |text: &str| Ok(SearchResult::Nothing(Adopted::Gone(text.to_owned())));
         self.load_prepared();
-        let record = Record::load(&self.record)?;
+        let record = self.find_record()?;
         let boot_id = procfs::boot_id()?;
         let monitor = record.as_ref().filter(|it| it.boot_id == boot_id);
         if self.is_held(monitor.and_then(|it| it.process))? {

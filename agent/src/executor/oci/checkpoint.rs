@@ -216,7 +216,13 @@ impl OciBackend {
     /// Returns whether the task waits to be restored from a checkpoint. `monitor` is the monitor of its last container.
     /// Also removes CRIU images that a killed daemon left in memory. Blocks.
     pub(super) fn is_held(&self, monitor: Option<ProcessIdentity>) -> io::Result<bool> {
-        let is_marked = self.checkpoints.held()?.is_some();
+        let is_marked = match self.checkpoints.held() {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                tracing::error!(task_id = self.container.id, %error, "the task cannot continue from its checkpoint");
+                self.checkpoints.hold(None).map(|()| false)?
+            }
+            held => held?.is_some(),
+        };
         if is_marked && let Some(monitor) = monitor {
             // A restore may be in progress, and CRIU needs the images for it.
             self.wait_until_created(monitor, CRIU_TIMEOUT);

@@ -31,7 +31,7 @@ use crate::{
     disk,
     executor::{
         Exit,
-        local::{cgroup::Cgroups, launcher, limits, record::ProcessIdentity, signal},
+        local::{cgroup::Cgroups, launcher, limits, procfs, record::ProcessIdentity, signal},
     },
 };
 
@@ -41,6 +41,8 @@ const CANNOT_START: u8 = 126;
 /// be lost. Only -1000 is lower.
 const OOM_SCORE: &str = "-999";
 const MAX_FILE: u64 = 4096;
+/// The name of the process. It does not contain that of the daemon, because `pkill swarmd` must not end containers.
+const NAME: &std::ffi::CStr = c"skep-monitor";
 
 /// The operations of a monitor.
 #[derive(Debug, Serialize, Deserialize)]
@@ -75,7 +77,7 @@ pub(super) struct Creation {
 }
 
 /// How a container has ended.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ContainerExit {
     code: Option<i32>,
     signal: Option<i32>,
@@ -84,12 +86,10 @@ pub(super) struct ContainerExit {
 }
 
 impl ContainerExit {
-    /// Reads the file of a container. Returns `None` if it has not ended.
+    /// Reads the file of a container. Returns `None` if it has not ended. A damaged file has no exit code.
     pub(super) fn load(path: &Path) -> io::Result<Option<Self>> {
         let bytes = disk::read(path, MAX_FILE)?;
-        Ok(bytes
-            .map(|bytes| serde_json::from_slice(&bytes))
-            .transpose()?)
+        Ok(bytes.map(|bytes| serde_json::from_slice(&bytes).unwrap_or_default()))
     }
 
     pub(super) fn exit(&self) -> Exit {
@@ -112,12 +112,19 @@ pub(super) fn process(container: &Container) -> Option<ProcessIdentity> {
     serde_json::from_slice(&bytes).ok()
 }
 
+/// Returns the monitor of a container that runs. It is the parent of the first process.
+pub(super) fn of(container: &Container) -> Option<ProcessIdentity> {
+    let first = process(container)?.open()?;
+    let parent = Pid::from_raw(procfs::stat(first.pid)?.ppid)?;
+    let is_monitor = procfs::stat(parent)?.comm.as_bytes() == NAME.to_bytes();
+    ProcessIdentity::of(parent).filter(|_| is_monitor)
+}
+
 /// Waits for a request on the standard input and handles it.
 ///
 /// The program of the executor's launcher must call this before it does anything else.
 pub fn monitor() -> ExitCode {
-    // The name does not contain that of the daemon, because `pkill swarmd` must not end containers.
-    let _ = set_name(c"skep-monitor");
+    let _ = set_name(NAME);
     // The allocator of the daemon turns huge pages off, and a container would inherit that.
     let _ = disable_transparent_huge_pages(false);
     let Ok((request, socket)) = launcher::receive::<Request>() else {

@@ -185,14 +185,28 @@ impl Volume {
     }
 
     fn stored_options(&self) -> io::Result<Option<Options>> {
-        let bytes = disk::read(&self.beside("~options"), MAX_FILE)?;
-        Ok(bytes.map(|it| serde_json::from_slice(&it)).transpose()?)
+        disk::read_json(&self.beside("~options"), MAX_FILE).map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData => io::Error::new(
+                error.kind(),
+                format!("{error}; write the options of the volume into its mount"),
+            ),
+            _ => error,
+        })
     }
 
     /// Returns the name of the plugin that has the volume.
     fn stored_driver(&self) -> io::Result<Option<String>> {
         let bytes = disk::read(&self.beside("~driver"), MAX_FILE)?;
-        Ok(bytes.map(|it| String::from_utf8_lossy(&it).into_owned()))
+        Ok(bytes.map(|name| String::from_utf8_lossy(name.trim_ascii()).into_owned()))
+    }
+
+    /// Returns the advice for a stored driver that does not work, because its file can be cut short.
+    fn driver_advice(&self) -> String {
+        let file = self.beside("~driver");
+        format!(
+            "if that is not its driver, write the right name into {}",
+            file.display()
+        )
     }
 
     fn has_local_data(&self) -> bool {
@@ -210,7 +224,8 @@ impl Volume {
         let stored = self.stored_driver()?;
         let taken = |driver: &str| {
             Err(io::Error::other(format!(
-                "on this node, it has the driver {driver}; give the volume another name"
+                "on this node, it has the driver {driver}; give the volume another name; {}",
+                self.driver_advice()
             )))
         };
         let driver = match (&self.driver, stored.as_deref()) {
@@ -241,7 +256,14 @@ impl Volume {
             return Ok(());
         }
         fs::create_dir_all(self.dir.parent().unwrap_or(&self.dir))?;
-        let (stored, file) = (self.stored_options()?, self.beside("~options"));
+        let stored = match self.stored_options() {
+            // The options of the mount replace the damaged ones.
+            Err(error) if error.kind() == io::ErrorKind::InvalidData && self.options.is_some() => {
+                None
+            }
+            stored => stored?,
+        };
+        let file = self.beside("~options");
         if self.options.is_some() && self.options != stored {
             if self.has_local_data() {
                 return Err(io::Error::other(
@@ -277,7 +299,12 @@ impl Volume {
         let _held = lock.lock();
         let mut path = match (self.stored_driver()?, self.stored_options()?) {
             (Some(driver), _) => {
-                plugins.mount(&driver, &self.name(), &attached::record(bundle, number)?)?
+                let mounted =
+                    plugins.mount(&driver, &self.name(), &attached::record(bundle, number)?);
+                mounted.map_err(|error| match plugins.drivers().contains(&driver) {
+                    true => error,
+                    false => io::Error::other(format!("{error}; {}", self.driver_advice())),
+                })?
             }
             (None, None) => self.dir.clone(),
             (None, Some(options)) => match options.bind() {

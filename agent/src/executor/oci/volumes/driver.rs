@@ -19,6 +19,9 @@ use crate::{
     volumes::{STAGED, VolumeDriver, blocking},
 };
 
+/// The value that a list shows for a damaged file.
+const UNKNOWN: &str = "unknown";
+
 /// The directory with the named volumes.
 pub(in super::super) struct Directories {
     pub dir: PathBuf,
@@ -34,7 +37,7 @@ fn at(dir: PathBuf) -> Volume {
 }
 
 impl Volume {
-    fn describe(&self) -> io::Result<Option<NodeVolume>> {
+    pub(super) fn describe(&self) -> io::Result<Option<NodeVolume>> {
         // The directory is absent for a moment while its content is replaced.
         let Ok(found) = fs::metadata(&self.dir).or_else(|_| fs::metadata(self.beside(STAGED)))
         else {
@@ -46,21 +49,24 @@ impl Volume {
                 read => read,
             }
         };
-        let map = |suffix: &str| -> io::Result<BTreeMap<String, String>> {
-            Ok(read(suffix)?
-                .map(|it| serde_json::from_slice(&it))
-                .transpose()?
-                .unwrap_or_default())
-        };
-        let mut options = map("~options")?;
+        // A damaged file must neither fail the whole list, nor let the volume count as a local one.
+        let parse =
+            |bytes: Vec<u8>| serde_json::from_slice::<BTreeMap<String, String>>(&bytes).ok();
+        let unknown = || BTreeMap::from([("type".to_owned(), UNKNOWN.to_owned())]);
+        let options = read("~options")?.map(|bytes| parse(bytes).unwrap_or_else(unknown));
+        let mut options = options.unwrap_or_default();
         options.retain(|_, value| !value.is_empty());
+        let driver = match read("~driver")?.as_deref().map(<[u8]>::trim_ascii) {
+            None => "local".to_owned(),
+            Some([]) => UNKNOWN.to_owned(),
+            Some(name) => String::from_utf8_lossy(name).into_owned(),
+        };
         Ok(Some(NodeVolume {
             name: self.name().into_owned(),
             path: self.dir.clone(),
-            driver: String::from_utf8_lossy(read("~driver")?.as_deref().unwrap_or(b"local"))
-                .into_owned(),
+            driver,
             options,
-            labels: map("~labels")?,
+            labels: read("~labels")?.and_then(parse).unwrap_or_default(),
             created_at: found.created().ok(),
         }))
     }

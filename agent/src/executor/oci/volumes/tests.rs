@@ -155,3 +155,51 @@ fn only_unfinished_volumes_are_removed_at_the_start() {
     assert!(!dir.path().join("db~new").exists());
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
 }
+
+#[test]
+fn damaged_files_beside_a_volume_are_named_and_hide_no_data() {
+    for (suffix, text, is_local) in [
+        ("~labels", "", true),
+        ("~labels", r#"{"a":"#, true),
+        ("~options", "", false),
+        ("~options", r#"{"type":"nfs","o":"hunter2"#, false),
+        ("~driver", "", false),
+        ("~driver", "rcl", false),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = Volume {
+            dir: dir.path().join("db"),
+            ..Default::default()
+        };
+        fs::create_dir(&volume.dir).unwrap();
+        fs::write(volume.beside(suffix), text).unwrap();
+        assert_eq!(
+            volume.describe().unwrap().unwrap().is_local(),
+            is_local,
+            "{suffix}"
+        );
+        match try_create(&volume.dir, "/data", dir.path()) {
+            Ok(_) => assert!(is_local, "{suffix}"),
+            Err(why) => assert!(
+                !is_local && why.contains(&format!("db{suffix}")) && !why.contains("hunter2"),
+                "{why}"
+            ),
+        }
+    }
+}
+
+#[test]
+fn a_mount_with_options_mends_their_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let options =
+        [("type", "nfs"), ("device", ":/db")].map(|(name, value)| (name.into(), value.into()));
+    let volume = Volume {
+        dir: dir.path().join("db"),
+        options: Options::of(&options.into()).unwrap(),
+        ..Default::default()
+    };
+    fs::create_dir(&volume.dir).unwrap();
+    fs::write(volume.beside("~options"), "").unwrap();
+    volume.create(dir.path(), &Plugins::default()).unwrap();
+    assert_eq!(volume.stored_options().unwrap(), volume.options);
+}
