@@ -42,6 +42,7 @@ pub(crate) mod memory_dir;
 pub mod null;
 pub mod oci;
 pub mod process;
+mod space;
 
 const NO_CHECKPOINTS: &str =
     "the executor of this task has no checkpoints; only containers have them";

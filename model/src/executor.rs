@@ -9,6 +9,9 @@ pub const ABILITIES: &str = "skep.abilities";
 /// The engine label with the runtime of the executor [`OCI`].
 pub const RUNTIME: &str = "skep.runtime";
 
+/// The engine label with a directory of the node whose disk is nearly full.
+pub const DISK_FULL: &str = "skep.disk-full";
+
 /// The start of the engine labels that name volumes with data which tasks no longer see. Each has the directory.
 pub const HIDDEN_VOLUME: &str = "skep.hidden-volume.";
 

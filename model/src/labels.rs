@@ -148,7 +148,7 @@ settings! {
 }
 
 /// The engine labels that nodes report, with their values.
-pub const REPORTED: [(&str, &str); 16] = [
+pub const REPORTED: [(&str, &str); 17] = [
     (features::VERSION, "the version of `swarmd`"),
     (features::FEATURES, "its features, separated by commas"),
     (
@@ -164,6 +164,7 @@ pub const REPORTED: [(&str, &str); 16] = [
         executor::UNAVAILABLE,
         "why the node cannot run tasks at the moment",
     ),
+    (executor::DISK_FULL, "a directory whose disk is nearly full"),
     (
         executor::CHECKPOINTS,
         "`true` if it can create and restore checkpoints",

@@ -35,7 +35,7 @@ use tonic::transport::Channel;
 
 use self::{controller::DockerController, leftovers::Leftovers, monitor::Monitor};
 pub use self::{engine::Engine, membership::Membership, plugin::Plugin};
-use super::{Controller, Executor, Failure, LogLine, TaskContext};
+use super::{Controller, Executor, Failure, LogLine, TaskContext, conditions::Conditions, space};
 use crate::{cluster_images::Fetcher, overlays, volumes::VolumeDriver};
 
 /// The default address of a Docker engine.
@@ -47,6 +47,7 @@ pub struct DockerExecutor {
     monitor: Monitor,
     leftovers: Leftovers,
     fetcher: Fetcher,
+    conditions: Conditions,
     /// The driver of overlay networks, or the reason why this node has none.
     plugin: Result<Arc<Plugin>, String>,
     _mirroring: Option<AbortOnDropHandle<()>>,
@@ -63,6 +64,7 @@ impl DockerExecutor {
             engine,
             leftovers: Leftovers::default(),
             fetcher: Fetcher::default(),
+            conditions: Conditions::default(),
             plugin: Err(overlays::NOT_ENABLED.to_owned()),
             _mirroring: None,
         })
@@ -85,6 +87,7 @@ impl DockerExecutor {
 impl Executor for DockerExecutor {
     fn describe(&self, description: &mut v1::NodeDescription) {
         self.monitor.describe(description);
+        self.conditions.describe(description);
         overlays::describe(&self.plugin, description);
     }
 
@@ -116,10 +119,13 @@ impl Executor for DockerExecutor {
     }
 
     fn changed(&self) -> BoxFuture<'static, ()> {
-        self.monitor.changed().boxed()
+        self.conditions.changed_or(self.monitor.changed()).boxed()
     }
 
-    fn resume(&self, node_id: &str, _state_dir: &Path, tasks: &[String]) {
+    fn resume(&self, node_id: &str, state_dir: &Path, tasks: &[String]) {
+        self.conditions.reset();
+        self.conditions
+            .watch(space::check(state_dir, self.monitor.root_dir()));
         self.leftovers.remove(&self.engine, node_id, tasks);
     }
 

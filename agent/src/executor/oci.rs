@@ -63,6 +63,7 @@ use super::{
     container::cdi::Catalogue,
     local::{LocalController, cgroup::Cgroups, launcher::Launcher, logs},
     process::ProcessExecutor,
+    space,
 };
 use crate::{overlays, volumes::VolumeDriver};
 
@@ -272,6 +273,8 @@ impl Executor for OciExecutor {
     fn resume(&self, node_id: &str, state_dir: &Path, tasks: &[String]) {
         self.processes.resume(node_id, state_dir, tasks);
         self.conditions.reset();
+        self.conditions
+            .watch(space::check(state_dir, Some(state_dir.join("images"))));
         let named = volumes_dir(state_dir);
         let unfinished = named.clone();
         tokio::task::spawn_blocking(move || volumes::remove_unfinished(&unfinished));

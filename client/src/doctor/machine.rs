@@ -1,6 +1,7 @@
-//! Checks the resources of the manager on this machine.
+//! Checks the resources of the manager on this machine, and the disks that nodes report as full.
 
-use skep_model::units::bytes;
+use skep_model::{executor::DISK_FULL, node, units::bytes};
+use skep_proto::v1::node_status::State;
 
 use super::{
     facts::Facts,
@@ -15,6 +16,21 @@ const LITTLE_DISK: u64 = 3;
 const USED_DESCRIPTORS: u64 = 80;
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+    let ready = facts
+        .nodes
+        .iter()
+        .filter(|node| node.status().state() == State::Ready);
+    for (name, directory) in
+        ready.filter_map(|node| Some((node::name(node), node::label(node, DISK_FULL)?)))
+    {
+        findings.push(Finding {
+            severity: Severity::Warning,
+            check: "disk",
+            problem: format!("{name} has almost no room on the disk with {directory}"),
+            consequence: "It gets only the tasks that no other node can run, and they may fail.".to_owned(),
+            remedy: format!("find what uses the space (on {name}: du -xh --max-depth=2 $(findmnt -nT {directory} -o TARGET))"),
+        });
+    }
     let Ok(process) = &facts.process else {
         return;
     };

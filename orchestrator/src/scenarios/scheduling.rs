@@ -409,3 +409,48 @@ fn a_thousand_tasks_are_placed_in_one_plan() {
     world.rest();
     assert_eq!(by_node(&world).into_values().collect::<Vec<_>>(), [200; 5]);
 }
+
+/// Returns two nodes, of which `n0` reports a full disk.
+fn with_a_full_disk() -> World {
+    let mut world = World::with_nodes(2);
+    world.change::<Node>("n0", |node| {
+        let engine = node
+            .description
+            .get_or_insert_default()
+            .engine
+            .get_or_insert_default();
+        let label = skep_model::executor::DISK_FULL.to_owned();
+        engine.labels.insert(label, "/var/lib".to_owned());
+    });
+    world
+}
+
+#[test]
+fn a_node_with_a_full_disk_gets_only_tasks_that_no_other_can_run() {
+    let placed = |placement: Placement, mode: Option<Mode>| {
+        let (mut world, mut service) = (with_a_full_disk(), service(3));
+        service.spec_mut().task_mut().placement = Some(placement);
+        if mode.is_some() {
+            service.spec_mut().mode = mode;
+        }
+        world.create(service);
+        world.settle();
+        let counts = by_node(&world);
+        ["n0", "n1"].map(|id| counts.get(id).copied().unwrap_or(0))
+    };
+    assert_eq!(placed(Placement::default(), None), [0, 3]);
+    let two_each = Placement {
+        max_replicas: 2,
+        ..Placement::default()
+    };
+    assert_eq!(placed(two_each, None), [1, 2]);
+    let only_there = Placement {
+        constraints: vec!["node.id==n0".into()],
+        ..Placement::default()
+    };
+    assert_eq!(placed(only_there, None), [3, 0]);
+    assert_eq!(
+        placed(Placement::default(), Some(Mode::Global(GlobalService {}))),
+        [1, 1]
+    );
+}

@@ -36,8 +36,22 @@ pub(super) struct Kinds {
 }
 
 impl Kinds {
-    /// Returns the up-to-date candidates for tasks with these needs.
-    pub fn find(&mut self, needs: Needs, nodes: &Nodes) -> &mut Candidates {
+    /// Returns the up-to-date candidates for tasks with these needs. Nodes with a full disk are among them only if there
+    /// is no other.
+    pub fn find(&mut self, mut needs: Needs, nodes: &Nodes) -> &mut Candidates {
+        needs.needs_room = true;
+        let with_room = self.find_exactly(needs, nodes);
+        if with_room.is_empty() && with_room.refusals.has(Filter::Disk) {
+            let mut needs = Needs::clone(&with_room.needs);
+            needs.needs_room = false;
+            return self.find_exactly(needs, nodes);
+        }
+        let last = self.kinds.len() - 1;
+        &mut self.kinds[last]
+    }
+
+    /// Returns the candidates for these needs, which are the last in the list afterwards.
+    fn find_exactly(&mut self, needs: Needs, nodes: &Nodes) -> &mut Candidates {
         let found = self.kinds.iter().rposition(|kind| *kind.needs == needs);
         let last = self.kinds.len().saturating_sub(1);
         match found {

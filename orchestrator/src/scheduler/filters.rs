@@ -44,10 +44,11 @@ pub(super) enum Filter {
     MaxReplicas,
     Machine,
     Affinity,
+    Disk,
 }
 
 impl Filter {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::Available,
         Self::Ready,
         Self::Resource,
@@ -63,6 +64,7 @@ impl Filter {
         Self::MaxReplicas,
         Self::Machine,
         Self::Affinity,
+        Self::Disk,
     ];
 
     /// Returns the text for users if `n` nodes failed the filter.
@@ -91,6 +93,7 @@ impl Filter {
             Self::MaxReplicas => "max replicas per node limit exceed".to_owned(),
             Self::Machine => on("left to the Docker engine of the same machine"),
             Self::Affinity => on("affinities not satisfied"),
+            Self::Disk => on("a full disk"),
         }
     }
 }
@@ -102,6 +105,10 @@ pub(super) struct Refusals([usize; Filter::ALL.len()]);
 impl Refusals {
     pub fn add(&mut self, filter: Filter) {
         self.0[filter as usize] += 1;
+    }
+
+    pub fn has(&self, filter: Filter) -> bool {
+        self.0[filter as usize] > 0
     }
 
     /// Reverts [`Self::add`].
@@ -122,7 +129,7 @@ impl Refusals {
 /// The requirements of a task that decide which nodes can run it and which of them are better.
 ///
 /// Tasks with equal requirements can run on the same nodes.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct Needs {
     /// The labels of the placement preferences.
     pub spread: Vec<Subject>,
@@ -143,6 +150,8 @@ pub(super) struct Needs {
     closed: Vec<NodeId>,
     /// Whether its slot or its data has chosen the node.
     is_pinned: bool,
+    /// Whether it avoids nodes whose disk is nearly full.
+    pub needs_room: bool,
 }
 
 impl Needs {
@@ -179,6 +188,7 @@ impl Needs {
                 .contains_key(executor::STOP_WHEN_ISOLATED),
             closed: Vec::new(),
             is_pinned: false,
+            needs_room: false,
         }
     }
 
@@ -280,6 +290,7 @@ impl Needs {
                 self.is_pinned || !info.engine.as_ref().is_some_and(|it| self.suits(it))
             }
             Filter::Affinity => self.label_rules.missing_affinity(info).is_none(),
+            Filter::Disk => !(self.needs_room && info.has_full_disk()),
         }
     }
 

@@ -14,7 +14,7 @@ use super::node_info::NodeInfo;
 use crate::{facts, ids::ServiceId};
 
 /// The placement rules for a task.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct LabelRules {
     pub strategy: Strategy,
     constraints: Vec<Rule<Subject>>,
@@ -22,7 +22,7 @@ pub(super) struct LabelRules {
 }
 
 /// A rule about the other services on a node.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 struct Affinity {
     rule: Rule<Target>,
     /// The IDs of the services that the rule is about.

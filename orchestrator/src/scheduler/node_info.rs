@@ -122,6 +122,10 @@ impl NodeInfo {
             && self.node.spec().availability() == Availability::Active
     }
 
+    pub fn has_full_disk(&self) -> bool {
+        skep_model::node::label(&self.node, skep_model::executor::DISK_FULL).is_some()
+    }
+
     /// Reserves the resources and ports of a task. It keeps them until it has ended, whatever its
     /// desired state is.
     pub fn add(&mut self, task: &Task) {

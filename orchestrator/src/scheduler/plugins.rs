@@ -16,7 +16,7 @@ const LOG: &str = "Log";
 pub(super) const BRIDGE: &str = "bridge";
 
 /// The names of needed plugins, by type.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct Needed {
     volumes: Vec<String>,
     networks: Vec<String>,

@@ -76,8 +76,11 @@ impl Scheduler {
                 .place(id)
                 .map(|place| (place, &self.nodes.infos()[place]))
         };
-        let is_reliable =
-            |info: &NodeInfo| Rank::of(info, group(task), &needs.label_rules).failures == 0;
+        let has_room = |info: &NodeInfo| !info.has_full_disk() && needs.obstacle(info).is_none();
+        let is_reliable = |info: &NodeInfo| {
+            Rank::of(info, group(task), &needs.label_rules).failures == 0
+                && !(info.has_full_disk() && self.nodes.infos().iter().any(has_room))
+        };
         if let Some(Anchor { copy, tie }) = site.anchors.first() {
             let (name, node_id) = (&copy.name, &copy.node_id);
             let wait = |node: &str, state: &str, more: &str| {

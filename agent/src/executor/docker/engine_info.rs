@@ -1,6 +1,9 @@
 //! Information about the engine and its machine, for the description of the node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use bollard::{
     models::{GenericResourcesInner, SystemInfo},
@@ -32,6 +35,7 @@ pub(super) struct EngineInfo {
     has_cdi: bool,
     architecture: String,
     os: String,
+    pub(super) root_dir: Option<PathBuf>,
 }
 
 impl EngineInfo {
@@ -88,6 +92,7 @@ impl EngineInfo {
             has_cdi: info.cdi_spec_dirs.is_some_and(|it| !it.is_empty()),
             architecture: info.architecture.unwrap_or_default(),
             os: info.os_type.unwrap_or_default(),
+            root_dir: info.docker_root_dir.map(PathBuf::from),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Monitors the engine: its properties, and whether it answers.
 
-use std::{future::pending, time::Duration};
+use std::{future::pending, path::PathBuf, time::Duration};
 
 use skep_model::executor;
 use skep_proto::v1;
@@ -56,6 +56,11 @@ impl Monitor {
             let label = executor::UNAVAILABLE.to_owned();
             engine.labels.insert(label, reason.clone());
         }
+    }
+
+    /// Returns the directory with the engine's images and containers.
+    pub(super) fn root_dir(&self) -> Option<PathBuf> {
+        self.state.borrow().info.root_dir.clone()
     }
 
     /// Waits until the properties or the availability of the engine have changed since this call.

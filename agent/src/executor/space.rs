@@ -1,0 +1,110 @@
+//! Notices that a disk of the node is nearly full, so that the managers prefer other nodes.
+
+use std::{
+    os::fd::OwnedFd,
+    path::{Path, PathBuf},
+};
+
+use parking_lot::Mutex;
+use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open, statvfs};
+use skep_model::{executor::DISK_FULL, labels::Labels};
+
+const MIB: u64 = 1 << 20;
+/// The space that the daemon holds until the disk has no other. With it, tasks that must run here can still start.
+const RESERVE: u64 = 16 * MIB;
+/// The number of files that a disk must be able to create.
+const MIN_FILES: u64 = 1000;
+
+/// The free space of a disk.
+#[derive(Clone, Copy, Debug)]
+struct Room {
+    total_bytes: u64,
+    free_bytes: u64,
+    /// `None` if the file system has no limit.
+    free_files: Option<u64>,
+}
+
+impl Room {
+    fn of(dir: &Path) -> Option<Self> {
+        let disk = statvfs(dir).ok()?;
+        Some(Self {
+            total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+            free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+            free_files: (disk.f_files > 0).then_some(disk.f_favail),
+        })
+    }
+
+    /// Whether new tasks are likely to fail. A disk that `was_full` needs more room, because each change of the answer
+    /// makes the node register again.
+    fn is_full(self, was_full: bool) -> bool {
+        let least = (64 * MIB).min(self.total_bytes / 10);
+        let needed = (self.total_bytes / 50).clamp(least, 2048 * MIB);
+        let is_below = |free, needed: u64| free < needed + if was_full { needed / 2 } else { 0 };
+        is_below(self.free_bytes, needed)
+            || self
+                .free_files
+                .is_some_and(|free| is_below(free, MIN_FILES))
+    }
+}
+
+/// Returns a check for [`Conditions`](super::conditions::Conditions). `images` is the directory of images and containers.
+pub(super) fn check(
+    state_dir: &Path,
+    images: Option<PathBuf>,
+) -> impl Fn(&Labels) -> Labels + Send + Sync + use<> {
+    let (worker, reserve) = (state_dir.join("worker"), Mutex::new(None));
+    move |old| {
+        let was_full = old.contains_key(DISK_FULL);
+        match (Room::of(&worker), &mut *reserve.lock()) {
+            (Some(room), held) if room.free_bytes < MIB => *held = None,
+            (Some(room), held @ None) if !room.is_full(true) => *held = hold(&worker, room),
+            _ => {}
+        }
+        let is_full = |dir: &&PathBuf| Room::of(dir).is_some_and(|room| room.is_full(was_full));
+        let full = [&worker].into_iter().chain(&images).find(is_full);
+        Labels::from_iter(full.map(|dir| (DISK_FULL.to_owned(), dir.display().to_string())))
+    }
+}
+
+/// Takes the reserve, as a file without a name. It also becomes free when the daemon ends.
+fn hold(dir: &Path, room: Room) -> Option<OwnedFd> {
+    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+    let file = open(dir, flags, Mode::RUSR).ok()?;
+    // On a file system that cannot do this, the node has no reserve.
+    let _ = fallocate(
+        &file,
+        FallocateFlags::empty(),
+        0,
+        RESERVE.min(room.total_bytes / 20),
+    );
+    Some(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_full_without_room_or_files_and_recovers_with_a_margin() {
+        for (total, free, free_files, becomes_full, stays_full) in [
+            (50_000, 999, None, true, true),
+            (50_000, 1200, None, false, true),
+            (50_000, 1500, None, false, false),
+            (4_000_000, 4000, None, false, false),
+            (1000, 60, None, true, true),
+            (100, 20, None, false, false),
+            (50_000, 40_000, Some(10), true, true),
+        ] {
+            let room = Room {
+                total_bytes: total * MIB,
+                free_bytes: free * MIB,
+                free_files,
+            };
+            assert_eq!(
+                [false, true].map(|was_full| room.is_full(was_full)),
+                [becomes_full, stays_full],
+                "{room:?}"
+            );
+        }
+    }
+}
