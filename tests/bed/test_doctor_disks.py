@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from cluster import Cluster
 from doctor import Doctor
-from servers import Bed
+from servers import REGISTRY, Bed
 from waiting import wait
 
 STATE = "/var/lib/swarmd"
@@ -45,3 +45,14 @@ def test_a_full_node_gets_only_the_tasks_that_must_run_there(cluster: Cluster, d
     assert wait("the new task", lambda: [task.node for task in cluster.tasks("db") if task.id != old.id]) == [full]
     full.run(f"rm {STATE}/filler")
     wait("the end of the label", lambda: "skep.disk-full" not in doctor.ctl("node inspect node2"))
+
+
+@pytest.mark.slow
+def test_an_unused_image_goes_when_data_fills_the_disk(cluster: Cluster, doctor: Doctor) -> None:
+    node, image = cluster.nodes[1], f"swarmd image --state-dir {STATE}"
+    doctor.ctl(f"service create -d --name cache --constraint node.hostname==node2 {REGISTRY}/redis:7-alpine")
+    cluster.tasks("cache")
+    doctor.ctl("service rm cache")
+    assert "redis" in node.run(f"{image} ls")
+    node.run(f"fallocate -l $(($(df -B1 --output=avail {STATE} | tail -1) - 4000000)) {STATE}/filler")
+    wait("the removal", lambda: "redis" not in node.run(f"{image} ls"))

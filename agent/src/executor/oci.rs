@@ -32,6 +32,7 @@ mod volumes;
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use futures_util::{FutureExt as _, future::BoxFuture, stream::BoxStream};
@@ -66,6 +67,9 @@ use super::{
     space,
 };
 use crate::{overlays, volumes::VolumeDriver};
+
+/// How long an image stays after its last use, however full the disk is. The next task of its service may need it.
+const IMAGE_GRACE: Duration = Duration::from_secs(20);
 
 /// The settings of the executor.
 #[derive(Clone, Debug)]
@@ -275,6 +279,13 @@ impl Executor for OciExecutor {
         self.conditions.reset();
         self.conditions
             .watch(space::check(state_dir, Some(state_dir.join("images"))));
+        let host = Arc::clone(&self.host);
+        self.conditions.watch(move |_| {
+            if let Err(error) = host.images.reclaim(IMAGE_GRACE, || host.residents.images()) {
+                tracing::debug!(%error, "cannot remove unused images");
+            }
+            Default::default()
+        });
         let named = volumes_dir(state_dir);
         let unfinished = named.clone();
         tokio::task::spawn_blocking(move || volumes::remove_unfinished(&unfinished));

@@ -1,9 +1,16 @@
 //! Removes images.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    time::{Duration, SystemTime},
+};
 
 use super::{Inner, Store, find};
-use crate::{Error, digest::Digest, directory::Catalogue};
+use crate::{
+    Error,
+    digest::Digest,
+    directory::{Catalogue, Record, Uses},
+};
 
 /// The result of removing an image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,6 +22,30 @@ pub struct Removed {
 }
 
 impl Store {
+    /// Removes unused images from registries while the disk has less than the configured free space. Images stay if they
+    /// were used within `grace`, or if `wanted` returns a reference to them. This call blocks.
+    pub fn reclaim(
+        &self,
+        grace: Duration,
+        wanted: impl FnOnce() -> Vec<String>,
+    ) -> Result<(), Error> {
+        let store = &self.inner;
+        if !store.is_short()? {
+            return Ok(());
+        }
+        let catalogue = store.directory.catalogue()?;
+        let wanted = wanted()
+            .into_iter()
+            .filter_map(|reference| find(&catalogue, &reference).ok()?);
+        let wanted: BTreeSet<Digest> = wanted.collect();
+        let may_go = |id: &Digest, image: &Record| {
+            let age = store.last_use(id).and_then(|used| used.elapsed().ok());
+            image.is_pulled && !wanted.contains(id) && age.is_none_or(|age| age >= grace)
+        };
+        while store.is_short()? && store.remove_oldest(&may_go)? {}
+        Ok(())
+    }
+
     /// Removes a name, and the image with it if that was its last name. An ID or a digest stands for all names.
     ///
     /// Refuses to remove an image that a container uses, unless `force` is set. With `force`, only the names of such an
@@ -80,11 +111,9 @@ impl Inner {
             if !is_full && !self.is_short()? {
                 return room;
             }
-            let Some(id) = self.remove_oldest(is_full)? else {
+            if !self.remove_oldest(&|_, image| image.is_pulled || is_full)? {
                 return room;
-            };
-            tracing::info!(image = %id, "removed an unused image, because the disk has little free space");
-            self.directory.clean(&[])?;
+            }
         }
     }
 
@@ -94,31 +123,53 @@ impl Inner {
         Ok(disk.f_bavail < wanted)
     }
 
-    /// Removes the least recently used image that neither a container nor its rollback needs. An image from an archive
-    /// cannot be pulled again, so it goes last, and only if the disk `is_full`.
-    fn remove_oldest(&self, is_full: bool) -> Result<Option<Digest>, Error> {
-        let used = |id: &Digest| {
-            let config = std::fs::metadata(self.directory.config(id));
-            config.and_then(|config| config.modified()).ok()
-        };
-        self.directory.change(|catalogue, uses| {
-            let mut needed: BTreeSet<Digest> = uses.pinned.iter().cloned().collect();
-            let running = uses.containers.values().map(|container| &container.image);
-            let running: BTreeSet<&Digest> = running.collect();
-            needed.extend(rollbacks(catalogue, &running, used));
-            let is_free = |id: &Digest| !needed.contains(id) && !running.contains(id);
-            let free = catalogue
-                .images
-                .iter()
-                .filter(|(id, image)| is_free(id) && (image.is_pulled || is_full));
-            let oldest = free.min_by_key(|(id, image)| (!image.is_pulled, used(id)));
-            let Some(id) = oldest.map(|(id, _)| id.clone()) else {
-                return Ok(None);
-            };
-            catalogue.images.remove(&id);
-            catalogue.names.retain(|_, image| *image != id);
-            Ok(Some(id))
-        })
+    /// Removes the least recently used image that `may_go`. Returns whether there was one.
+    fn remove_oldest(&self, may_go: &dyn Fn(&Digest, &Record) -> bool) -> Result<bool, Error> {
+        // A change writes the catalogue, even if it stays the same.
+        let found = self
+            .directory
+            .look(|catalogue, uses| self.oldest(catalogue, uses, may_go))?;
+        if found.is_none() {
+            return Ok(false);
+        }
+        let removed = self.directory.change(|catalogue, uses| {
+            let oldest = self.oldest(catalogue, uses, may_go);
+            Ok(oldest.inspect(|id| {
+                catalogue.images.remove(id);
+                catalogue.names.retain(|_, image| image != id);
+            }))
+        })?;
+        if let Some(id) = &removed {
+            tracing::info!(image = %id, "removed an unused image, because the disk has little free space");
+            self.directory.clean(&[])?;
+        }
+        Ok(removed.is_some())
+    }
+
+    /// Returns the least recently used image that `may_go`, and that neither a container nor its rollback needs. An image
+    /// from an archive cannot be pulled again, so it goes last.
+    fn oldest(
+        &self,
+        catalogue: &Catalogue,
+        uses: &Uses,
+        may_go: &dyn Fn(&Digest, &Record) -> bool,
+    ) -> Option<Digest> {
+        let mut needed: BTreeSet<Digest> = uses.pinned.iter().cloned().collect();
+        let running = uses.containers.values().map(|container| &container.image);
+        let running: BTreeSet<&Digest> = running.collect();
+        needed.extend(rollbacks(catalogue, &running, |id| self.last_use(id)));
+        let is_free = |id: &Digest| !needed.contains(id) && !running.contains(id);
+        let free = catalogue
+            .images
+            .iter()
+            .filter(|(id, image)| is_free(id) && may_go(id, image));
+        let oldest = free.min_by_key(|(id, image)| (!image.is_pulled, self.last_use(id)));
+        oldest.map(|(id, _)| id.clone())
+    }
+
+    fn last_use(&self, image: &Digest) -> Option<SystemTime> {
+        let config = std::fs::metadata(self.directory.config(image));
+        config.and_then(|config| config.modified()).ok()
     }
 }
 

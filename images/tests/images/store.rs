@@ -184,6 +184,24 @@ async fn a_crowded_disk_loses_only_unused_images_that_can_be_pulled_again() {
 }
 
 #[tokio::test]
+async fn unused_images_go_without_a_pull_unless_they_are_recent_or_wanted() {
+    let (directory, roomy) = store().await;
+    let registry = Registry::start(Login::None).await;
+    let wanted = pull(&roomy, &registry, "wanted", "1").await.id().to_owned();
+    pull(&roomy, &registry, "unused", "2").await;
+    load(&roomy, "loaded:1", &TestImage::with_file("a", "a")).await;
+    let store = crowded(directory.path()).await;
+    for (store, grace, left) in [(&roomy, 0, 3), (&store, 3600, 3), (&store, 0, 2)] {
+        let grace = std::time::Duration::from_secs(grace);
+        store.reclaim(grace, || vec![wanted.clone()]).unwrap();
+        assert_eq!(store.list().await.unwrap().len(), left);
+    }
+    for name in [&*wanted, "loaded:1"] {
+        assert!(store.get(name).await.unwrap().is_some(), "{name}");
+    }
+}
+
+#[tokio::test]
 async fn the_image_that_a_rollback_needs_stays() {
     let (directory, store) = store().await;
     let (registry, all) = (Registry::start(Login::None).await, ["1", "2", "3"]);

@@ -101,6 +101,16 @@ impl Residents {
         self.all.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
+    /// Returns the images of the tasks that have not ended.
+    pub fn images(&self) -> Vec<String> {
+        let live = self
+            .list()
+            .into_iter()
+            .filter(|resident| !resident.has_ended());
+        live.filter_map(|resident| Some(container(resident.task.spec())?.image.clone()))
+            .collect()
+    }
+
     /// Gives the volumes of a task that is about to start the data of earlier tasks.
     pub fn start<'a>(&self, resident: &'a Resident, images: &Store) -> io::Result<Starting<'a>> {
         *resident.stage.lock() = Stage::Starting;
