@@ -41,6 +41,7 @@ mod disk;
 mod error;
 pub mod executor;
 mod failure;
+mod host_paths;
 mod isolation;
 mod leftovers;
 mod logs;

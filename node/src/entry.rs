@@ -2,7 +2,7 @@
 //!
 //! It is in the library because the body of an async function is compiled again in each crate that polls it.
 
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
 
 use clap::{CommandFactory as _, FromArgMatches as _, parser::ValueSource};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -12,6 +12,9 @@ use crate::{
     args::{Cli, Command},
     dev, image, leave, log, restore, run,
 };
+
+/// How long the end of the program waits for blocked threads. One in a file system that hangs never returns.
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs `swarmd` with the arguments of this process. The process must not have other threads yet.
 pub fn main() -> ExitCode {
@@ -37,7 +40,7 @@ pub fn main() -> ExitCode {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()?;
-        runtime.block_on(async {
+        let done = runtime.block_on(async {
             match cli.command {
                 Some(Command::Dev(args)) => Box::pin(dev::run(args, &cli.log)).await,
                 Some(Command::Leave(args)) => Box::pin(leave::run(args)).await,
@@ -49,7 +52,9 @@ pub fn main() -> ExitCode {
                 )
                 | None => Box::pin(run::run(cli.run)).await,
             }
-        })
+        });
+        runtime.shutdown_timeout(BLOCKED_TIMEOUT);
+        done
     });
     match done {
         Ok(()) => ExitCode::SUCCESS,

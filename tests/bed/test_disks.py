@@ -90,3 +90,21 @@ def test_a_volume_that_a_command_has_removed_starts_empty(cluster: Cluster, doct
     wait("the removal", lambda: node.run(f"docker {engine} volume rm again"))
     doctor.create("again", f"{ON_WORKER} --mount src=again,dst=/data")
     cluster.tasks("again")[0].run("test ! -e /data/order")
+
+
+def test_a_file_system_that_hangs_is_named_and_stops_nothing_else(cluster: Cluster, doctor: Doctor) -> None:
+    node = cluster.nodes[1]
+    # This file system has a server that never reads a request.
+    mount = "mount --mkdir -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 silent /run/silent"
+    node.start("silent", f"sh -c 'exec 3<>/dev/fuse; {mount}; exec sleep 9999'")
+    wait("the mount", lambda: "/run/silent" in node.path("/proc/1/mounts").read_text())
+    for name in "stuck", "removed":
+        doctor.create(name, f"{ON_WORKER} --mount type=bind,src=/run/silent,dst=/data")
+    wait_for_reason(doctor, "removed", "run/silent does not answer")
+    doctor.ctl("service rm removed")
+    wait("the end of its task", lambda: len(cluster.api("tasks")) == 1)
+    node.kill("swarmd", "TERM")
+    node.run("umount --lazy --no-canonicalize /run/silent")
+    node.kill("silent")
+    node.start_swarmd()
+    cluster.tasks("stuck")

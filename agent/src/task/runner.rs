@@ -28,7 +28,10 @@ use crate::{
     access,
     checkpoint::{Checkpoints, Received},
     dependencies::Dependencies,
-    executor::{Adopted, Controller, Entrance, Executor, Failure, TaskContext, Withdrawal},
+    executor::{
+        Adopted, Controller, Entrance, Executor, Failure, TaskContext, Withdrawal, oci::volumes_dir,
+    },
+    host_paths,
     metrics::EXECUTOR_ERRORS,
     reporter::Reporter,
     task_sockets,
@@ -90,6 +93,7 @@ pub(crate) struct Runner {
     volumes: Option<Use>,
     /// The mounts of this daemon's sockets.
     sockets: Vec<v1::Mount>,
+    host_paths: Vec<PathBuf>,
     /// Set when the task has a controller with an entrance.
     pub(crate) entrance: Arc<OnceLock<Entrance>>,
 }
@@ -118,6 +122,7 @@ impl Runner {
                 id: task.id.clone(),
                 stored,
                 sockets: Vec::new(),
+                host_paths: Vec::new(),
                 entrance: Arc::default(),
                 status,
                 state,
@@ -311,6 +316,7 @@ impl Runner {
             Step::Prepare => {
                 let prepare = async {
                     self.dependencies.check()?;
+                    host_paths::check(&self.host_paths).await?;
                     if let Some(volumes) = &self.volumes {
                         volumes.check_content().await?;
                     }
@@ -324,6 +330,7 @@ impl Runner {
             }
             Step::Start => {
                 let start = async {
+                    host_paths::check(&self.host_paths).await?;
                     if let Some(volumes) = &self.volumes {
                         volumes.check_predecessors()?;
                         // The machine may have restarted since the task was prepared.
@@ -365,6 +372,10 @@ impl Runner {
                 return None;
             }
         };
+        self.host_paths = host_paths::of(&task);
+        if self.volumes.is_some() {
+            self.host_paths.push(volumes_dir(&self.shared.state_dir));
+        }
         self.sockets = task_sockets::mounts(&task, &self.shared.state_dir);
         self.dependencies = self
             .shared
