@@ -272,7 +272,7 @@ fn read(root: &Path, contents: Contents) -> io::Result<(Vec<StoredTask>, Records
         records.extend(record.map(|record| (id.clone(), record)));
         let task = decode(&id, task, status)
             .inspect_err(|error| {
-                tracing::error!(task_id = id, %error, "a stored task is damaged and will be removed");
+                tracing::error!(task_id = id, %error, "a stored task is damaged; a manager will send it again if it is wanted");
             })
             .ok();
         StoredTask { id, task }

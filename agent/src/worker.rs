@@ -141,6 +141,8 @@ pub(crate) struct Worker {
     ids: HashMap<Id, String>,
     /// Tasks that were refused because the node is full. They have a status but no runner.
     refused: BTreeSet<String>,
+    /// Tasks whose stored state is damaged. They may still run, so they stay until a manager has listed the wanted ones.
+    lost: BTreeSet<String>,
     count: watch::Sender<usize>,
     lists: watch::Sender<u64>,
     stopping: bool,
@@ -179,6 +181,7 @@ impl Worker {
             runners: JoinSet::new(),
             ids: HashMap::new(),
             refused: BTreeSet::new(),
+            lost: BTreeSet::new(),
             count,
             lists,
             stopping: false,
@@ -187,15 +190,7 @@ impl Worker {
         for StoredTask { id, task } in stored {
             match task {
                 Some(task) => worker.run_task(task, Origin::Disk, Teardown::No),
-                None => {
-                    // The stored task is damaged, but its process may still run. Removing the task ends it.
-                    let mut task = v1::Task {
-                        id,
-                        ..Default::default()
-                    };
-                    task.status_mut().state = TaskState::Starting as i32;
-                    worker.run_task(task, Origin::Disk, Teardown::Remove);
-                }
+                None => _ = worker.lost.insert(id),
             }
         }
         (worker, handle)
@@ -256,7 +251,20 @@ impl Worker {
             }
         }
         if changes.complete {
+            self.remove_lost();
             self.lists.send_modify(|lists| *lists += 1);
+        }
+    }
+
+    /// Removes the tasks that are still lost. That ends their processes.
+    fn remove_lost(&mut self) {
+        for id in std::mem::take(&mut self.lost) {
+            let mut task = v1::Task {
+                id,
+                ..Default::default()
+            };
+            task.status_mut().state = TaskState::Starting as i32;
+            self.run_task(task, Origin::Disk, Teardown::Remove);
         }
     }
 
@@ -298,7 +306,7 @@ impl Worker {
         }
     }
 
-    fn put(&mut self, task: v1::Task) {
+    fn put(&mut self, mut task: v1::Task) {
         if !is_safe(&task.id) {
             tracing::error!(
                 task_id = task.id,
@@ -332,6 +340,11 @@ impl Worker {
             self.refused.insert(task.id);
         } else {
             self.refused.remove(&task.id);
+            if self.lost.remove(&task.id) && task.desired_state() >= TaskState::Running {
+                // It may have started without the manager's knowledge. From this state, its runner looks for it first.
+                let state = task.status().state().max(TaskState::Starting);
+                task.status_mut().set_state(state);
+            }
             self.run_task(task, Origin::Manager, Teardown::No);
         }
     }
@@ -367,6 +380,7 @@ impl Worker {
 
     fn stop_all(&mut self) -> Vec<watch::Receiver<TaskState>> {
         self.stopping = true;
+        self.remove_lost();
         for slot in self.slots.values() {
             slot.desired
                 .send_modify(|desired| desired.teardown = desired.teardown.max(Teardown::Stop));

@@ -73,10 +73,12 @@ def test_a_node_starts_with_damaged_files(cluster: Cluster, doctor: Doctor, halv
     for name in "volumes.json", f"tasks/{task.id}/end.json":
         cut(node.path(f"{STATE}/worker/{name}"), halves)
     node.start_swarmd()
-    wait("a new task", lambda: cluster.tasks("db")[0].id != task.id)
+    [running] = wait("a new task", lambda: [new for new in cluster.tasks("db") if new.id != task.id])
     node.kill("swarmd", "TERM")
     cut(node.path(f"{STATE}/worker/tasks.db"), halves)
     node.start_swarmd()
+    order = wait("the task", lambda: doctor.ctl(f"exec {running.id} -- cat /data/order"))
+    assert order == "honey" and cluster.tasks("db") == [running]
     cluster.update("db")
     assert cluster.tasks("db")[0].run("cat /data/order") == "honey"
 

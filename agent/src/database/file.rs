@@ -119,7 +119,7 @@ fn open_or_replace(path: &Path) -> io::Result<(redb::Database, Contents)> {
         %error,
         moved_to = %Path::new(&damaged).display(),
         "the database of this node's tasks is damaged and was replaced by an empty one; \
-         tasks that ran are ended and started again if they are still wanted"
+         running tasks are taken over when a manager lists them"
     );
     open(path).map_err(into_io)
 }

@@ -437,7 +437,7 @@ async fn many_tasks_start_and_go() {
 }
 
 #[tokio::test]
-async fn after_damage_to_the_database_tasks_are_ended_and_run_again_if_wanted() {
+async fn after_damage_to_the_database_wanted_tasks_are_taken_over_and_others_ended() {
     let node = Node::new();
     let manager = node.cluster.manager("m1").await;
     let out = node.dir.path().join("pids");
@@ -447,16 +447,22 @@ async fn after_damage_to_the_database_tasks_are_ended_and_run_again_if_wanted() 
     let agent = node.agent(&[&manager]);
     manager.reported(&task, TaskState::Running).await;
     let first = numbers(&out, 1).await[0];
+    let unwanted = grace(shell(&line), 5000);
+    manager.put(&unwanted);
+    manager.reported(&unwanted, TaskState::Running).await;
+    let second = numbers(&out, 2).await[1];
     drop(agent);
     manager.end_session();
+    manager.remove(&unwanted);
     let garbage = node.dir.path().join("garbage");
     fs::write(&garbage, "not a database").unwrap();
     fs::rename(garbage, node.dir.path().join("worker/tasks.db")).unwrap();
     let _agent = node.agent(&[&manager]);
-    let second = numbers(&out, 2).await[1];
-    until("only the new task runs", || !alive(first) && alive(second)).await;
+    until("the unwanted task has ended", || !alive(second)).await;
+    assert!(alive(first));
     manager.remove(&task);
-    until("the task is removed", || !alive(second)).await;
+    until("the task is removed", || !alive(first)).await;
+    assert_eq!(numbers(&out, 2).await, [first, second]);
 }
 
 #[tokio::test]
