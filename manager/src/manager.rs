@@ -352,10 +352,10 @@ impl Parts {
 fn follow_members(
     mut status: watch::Receiver<RaftStatus>,
 ) -> (watch::Receiver<Vec<RaftMember>>, impl Future<Output = ()>) {
-    let (sender, members) = watch::channel(status.borrow().members.clone());
+    let (sender, members) = watch::channel(known_members(&status.borrow()));
     let follow = async move {
         while status.changed().await.is_ok() {
-            let members = status.borrow_and_update().members.clone();
+            let members = known_members(&status.borrow_and_update());
             sender.send_if_modified(|known| {
                 let changed = *known != members;
                 *known = members;
@@ -364,6 +364,17 @@ fn follow_members(
         }
     };
     (members, follow)
+}
+
+/// Returns the members, with a status only for voters. A silent learner does not cost the leader its majority.
+fn known_members(status: &RaftStatus) -> Vec<RaftMember> {
+    let mut members = status.members.clone();
+    for member in &mut members {
+        member
+            .status
+            .take_if(|_| status.learners.contains(&member.raft_id));
+    }
+    members
 }
 
 #[cfg(test)]
