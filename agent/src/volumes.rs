@@ -206,6 +206,27 @@ impl Volumes {
         Ok(found)
     }
 
+    /// Fails if this node has had the volume, and its data is missing now.
+    async fn check_present(&self, name: &str, copy: Option<LocalCopy>) -> Result<(), Status> {
+        let (known, own) = (Arc::clone(&self.known), name.to_owned());
+        let find = move || {
+            Ok(known
+                .get(&own)
+                .filter(|witness| witness.misses(copy.as_ref())))
+        };
+        let Some(Witness { path, .. }) = blocking(find).await? else {
+            return Ok(());
+        };
+        let place = match path.as_os_str().is_empty() {
+            true => "the volumes".into(),
+            false => path.to_string_lossy(),
+        };
+        Err(Status::failed_precondition(format!(
+            "the data of the volume {name} is missing on this node; mount the disk of {place}, restore the data with \
+             `swarmctl volume import`, or start empty with `swarmctl volume use {name} --empty --node NODE`"
+        )))
+    }
+
     async fn check_unused(&self, name: &str) -> Result<(), Status> {
         let task = self
             .users
@@ -273,23 +294,10 @@ impl Use {
                 .map(|found| LocalCopy::at(found.path));
             let may_be_new = is_external
                 || START_EMPTY.get(&self.task.service_annotations().labels) == Some(true);
-            let (known, own) = (Arc::clone(&self.volumes.known), name.clone());
-            let (lost, problem) = blocking(move || {
-                let witness = known.get(&own).filter(|_| !may_be_new);
-                let lost = witness.filter(|witness| witness.misses(copy.as_ref()));
-                Ok((lost, copy::problem(copy.as_ref(), wanted)?))
-            })
-            .await?;
-            if let Some(Witness { path, .. }) = lost {
-                let place = match path.as_os_str().is_empty() {
-                    true => "the volumes".into(),
-                    false => path.to_string_lossy(),
-                };
-                return Err(Status::failed_precondition(format!(
-                    "the data of the volume {name} is missing on this node; mount the disk of {place}, restore the data with \
-                     `swarmctl volume import`, or start empty with `swarmctl volume use {name} --empty --node NODE`"
-                )));
+            if !may_be_new {
+                self.volumes.check_present(&name, copy.clone()).await?;
             }
+            let problem = blocking(move || copy::problem(copy.as_ref(), wanted)).await?;
             if let Some(problem) = problem {
                 return Err(Status::failed_precondition(format!(
                     "the copy of the volume {name} on this node {problem}; see `swarmctl volume inspect {name}`, and choose a copy \

@@ -51,6 +51,10 @@ def test_tasks_wait_for_the_disk_of_their_volumes(cluster: Cluster, doctor: Doct
     node.start_swarmd()
     wait_for_reason(doctor, "kept", "volume kept is missing", "mount the disk")
     assert not node.path(f"{volumes}/kept").exists()
+    doctor.ctl("service update --detach --constraint-rm node.hostname==node2 kept")
+    for command in "move kept --to node1", "export kept /run/kept.tar":
+        output = cluster.manager.run(f"! swarmctl volume {command} 2>&1")
+        assert lines_with(output, "volume kept is missing"), output
     doctor.ctl("volume use dropped --empty --node node2 --yes")
     cluster.tasks("dropped")[0].run("test ! -e /data/order")
     node.run(mount)

@@ -38,7 +38,7 @@ pub(super) struct State {
 }
 
 /// The copy of a volume on this node.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct LocalCopy {
     pub dir: PathBuf,
 }

@@ -106,7 +106,10 @@ impl Transfers {
 
     pub async fn send(&self, call: SendVolumeCall) -> Result<(), Status> {
         let form = form(call.content)?;
-        let dir = local(self.volumes.find(&call.name).await?)?.dir;
+        let copy = local(self.volumes.find(&call.name).await?)?;
+        let dir = copy.dir.clone();
+        // The empty directory would become the present copy, or a backup.
+        self.volumes.check_present(&call.name, Some(copy)).await?;
         if matches!(form, VolumeContent::LastChanges | VolumeContent::Archive) {
             self.volumes.check_unused(&call.name).await?;
         }
