@@ -28,6 +28,7 @@ use skep_proto::v1::{self, port_config};
 pub use self::connection::{Connection, Namespace, Request, create_namespace, path};
 use crate::{
     RUN_DIR, files,
+    firewalls::{self, Firewalls},
     kernel::{
         netfilter::{Family, has_rules},
         netlink::Netlink,
@@ -48,6 +49,7 @@ pub struct BridgeDriver {
     subnet: Option<Ipv4Net>,
     /// The bridge, if this process has found or created it.
     bridge: Mutex<Option<Bridge>>,
+    firewalls: Mutex<Firewalls>,
 }
 
 /// A bridge that exists.
@@ -199,6 +201,7 @@ impl BridgeDriver {
             bundles: Path::new(RUN_DIR).join(identity),
             subnet: subnet.map(|subnet| subnet.trunc()),
             bridge: Mutex::default(),
+            firewalls: Mutex::default(),
         })
     }
 
@@ -281,8 +284,9 @@ impl BridgeDriver {
         }
         nft::apply(&rules)?;
         firewall::reset_flows(&ports);
-        firewall::accept_forwarded(&self.name);
         forwarding::IPV4.ensure()?;
+        // The containers may work all the same. The next call of `mend` reports the error.
+        let _ = self.firewalls.lock().mend(&self.name);
         Ok(bridge)
     }
 
@@ -303,6 +307,7 @@ impl BridgeDriver {
             && !kernel.links()?.keys().any(|it| self.is_container(it))
             && self.connections().next().is_none()
         {
+            self.firewalls.lock().offer_user_chain();
             return Ok(None);
         }
         let bridge = self.ensure()?;
@@ -324,6 +329,7 @@ impl BridgeDriver {
                 bridge.wire(it.address, &namespace, it.routed)?;
             }
         }
+        self.firewalls.lock().mend(&self.name)?;
         Ok(Some(bridge))
     }
 }
@@ -340,6 +346,7 @@ pub(crate) fn remove(name: &str) -> io::Result<()> {
         let _lock = lock()?;
         // The interface comes last. If the rules cannot be removed, the next call finds it again.
         firewall::remove(name)?;
+        firewalls::remove(name);
         let links = kernel.links()?;
         if !links.keys().any(|it| it != name && it.starts_with("skep-")) {
             // A Docker engine relies on the forwarding that it has found turned on. Few of them use IPv6.
@@ -349,10 +356,13 @@ pub(crate) fn remove(name: &str) -> io::Result<()> {
             };
             if !links.keys().any(is_docker) {
                 forwarding::IPV4.undo()?;
+                firewalls::remove_user_chain();
             }
             if !crate::kernel::own_addresses().iter().any(has_ipv6) {
                 forwarding::IPV6.undo()?;
             }
+            forwarding::IPV4.forget_iptables()?;
+            forwarding::IPV6.forget_iptables()?;
         }
         kernel.remove(name)?;
     }

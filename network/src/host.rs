@@ -11,6 +11,7 @@ use rustix::net::sockopt;
 
 use crate::{
     bridge::{Bridge, Protocol, forwarding, tag},
+    firewalls::MARK,
     kernel::{
         self,
         namespace::inside,
@@ -184,7 +185,7 @@ impl HostRules {
         let ipv6 = uplink
             .has_ipv6
             .then(|| format!("ip6 saddr != fe80::/10 {published} {direct} dnat ip6 to {v6}"));
-        let ipv6 = ipv6.unwrap_or_default();
+        let (ipv6, others) = (ipv6.unwrap_or_default(), !MARK);
         format!(
             "set published {{ type inet_proto . inet_service; elements = {ports}; }}
             chain received {{
@@ -195,6 +196,15 @@ impl HostRules {
             chain local {{
                 type nat hook output priority -100;
                 meta nfproto ipv4 {published} dnat ip to {v4}
+            }}
+            # The table mangle of ip6tables checks the marked packets. Its priority is -150.
+            chain relayed {{
+                type filter hook input priority -151;
+                meta nfproto ipv6 iif != lo meta l4proto . th dport @published meta mark set meta mark | {MARK:#x}
+            }}
+            chain checked {{
+                type filter hook input priority -148;
+                meta nfproto ipv6 meta l4proto . th dport @published meta mark set meta mark & {others:#x}
             }}
             # The ingress network would take these clients for its own tasks.
             chain source {{

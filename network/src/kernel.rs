@@ -4,6 +4,7 @@ pub(crate) mod namespace;
 pub(crate) mod netfilter;
 pub(crate) mod netlink;
 pub(crate) mod nft;
+pub(crate) mod program;
 pub(crate) mod routing;
 mod socket;
 pub(crate) mod wireguard;

@@ -11,6 +11,7 @@
 //! - A change costs work only for its own endpoint and service. After an error, the whole network is written again.
 //! - Rules contain only parsed numbers and addresses, never names that users chose.
 //! - A port that the host uses is never captured.
+//! - The denials in the host's firewall come before the rules that accept the packets of containers.
 //! - The packets of an encrypted network have no other way out than WireGuard.
 //!
 //! # Boundaries
@@ -19,6 +20,7 @@
 pub mod bridge;
 mod driver;
 mod files;
+mod firewalls;
 mod host;
 mod journal;
 mod kernel;

@@ -2,11 +2,7 @@
 //!
 //! The rules of one daemon are in a table of their own, so other tables are never changed.
 
-use std::{
-    io,
-    net::Ipv4Addr,
-    process::{Command, Stdio},
-};
+use std::{io, net::Ipv4Addr};
 
 use ipnet::Ipv4Net;
 
@@ -102,52 +98,9 @@ pub(super) fn check() -> io::Result<()> {
     nft::check(&rules("skep-check", subnet))
 }
 
-/// Lets packets from and to a bridge pass the rules of `iptables`, if this host has that program. A Docker engine sets
-/// these rules so that they drop all forwarded packets but its own. Blocks.
-pub(super) fn accept_forwarded(bridge: &str) {
-    for (program, direction, interface) in exceptions(bridge) {
-        let run = |action| iptables(program, action, direction, &interface);
-        // `None` means that there is no such program.
-        if run("-C") == Some(false) && run("-I") != Some(true) {
-            tracing::warn!(
-                bridge,
-                "iptables does not accept the packets of containers; they may have no network"
-            );
-        }
-    }
-}
-
-/// Removes everything that belongs to a bridge. Blocks.
+/// Removes the tables of a bridge. Blocks.
 pub(super) fn remove(bridge: &str) -> io::Result<()> {
-    for (program, direction, interface) in exceptions(bridge) {
-        iptables(program, "-D", direction, &interface);
-    }
     apply(&nft::deletion(&format!("ip {bridge}")))
-}
-
-fn exceptions(bridge: &str) -> impl Iterator<Item = (&'static str, &'static str, String)> {
-    let routed = format!("{}-+", tag(bridge));
-    let all = [
-        ("iptables", bridge.to_owned()),
-        ("iptables", routed.clone()),
-        ("ip6tables", routed),
-    ];
-    all.into_iter().flat_map(|(program, name)| {
-        ["-i", "-o"].map(|direction| (program, direction, name.clone()))
-    })
-}
-
-/// Changes or checks an exception. Returns whether that succeeded, or `None` if the program cannot be started.
-fn iptables(program: &str, action: &str, direction: &str, interface: &str) -> Option<bool> {
-    let mut command = Command::new(program);
-    command
-        .args([
-            "-w", "5", action, "FORWARD", direction, interface, "-j", "ACCEPT",
-        ])
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null());
-    command.status().ok().map(|status| status.success())
 }
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
 //! Turns on the forwarding of packets, without making the host a router between its other networks.
 //!
-//! If the administrator has turned it on, the policy is theirs. Otherwise a table drops what does not concern containers.
+//! If the administrator has turned it on, the policy is theirs. Otherwise a table drops what does not concern containers,
+//! unless a rule of iptables has accepted it. That works like the policy `DROP`, but leaves the real policy to its owner.
 //! All daemons of a host share that table, and a file that records why it exists.
 
 use std::{fs, io, os::unix::fs::MetadataExt as _, path::PathBuf};
 
 use crate::{
     RUN_DIR, files,
+    firewalls::MARK,
     kernel::{
         namespace,
         netfilter::{Family, has_rules},
@@ -15,14 +17,32 @@ use crate::{
 };
 
 const TABLE: &str = "skep-forward";
-/// The interfaces of a Docker engine are exempt, because it may start later. The `fib` rule spares frames within a
-/// bridge, which the module `br_netfilter` also passes through this hook.
-const RULES: &str = r#"chain forward {
-    type filter hook forward priority 0; policy drop;
-    iifname "sk*" accept; iifname "docker*" accept; iifname "br-*" accept
-    oifname "sk*" accept; oifname "docker*" accept; oifname "br-*" accept
-    meta iifkind "bridge" fib daddr . iif oif exists accept
-}"#;
+/// The chain that lets the packets pass which iptables has accepted. It is empty while iptables marks no others.
+const ACCEPTED: &str = "accepted";
+
+/// Returns the content of the table. It comes after iptables, whose priority is 0.
+fn rules() -> String {
+    format!(
+        r#"chain {ACCEPTED} {{}}
+        # These programs may start later, and need not use iptables.
+        chain guests {{
+            iifname "docker*" accept; oifname "docker*" accept; iifname "br-*" accept; oifname "br-*" accept
+            iifname "podman*" accept; iifname "cni-*" accept; iifname "virbr*" accept
+            iifname "lxcbr*" accept; iifname "lxdbr*" accept; iifname "incusbr*" accept
+        }}
+        chain forward {{
+            type filter hook forward priority 1; policy drop;
+            jump {ACCEPTED}
+            meta mark set meta mark & {others:#x}
+            iifname "sk*" accept; oifname "sk*" accept
+            ct state established,related accept; ct status dnat accept
+            jump guests
+            # The module br_netfilter also passes the frames within a bridge through this hook.
+            meta iifkind "bridge" fib daddr . iif oif exists accept
+        }}"#,
+        others = !MARK
+    )
+}
 
 /// The forwarding of one address family.
 pub(crate) struct Forwarding {
@@ -48,14 +68,39 @@ impl Forwarding {
         Ok(format!("{RUN_DIR}/forwarding-{}-{namespace}", self.name).into())
     }
 
+    /// Whether a daemon has turned forwarding on.
+    pub(crate) fn is_ours(&self) -> io::Result<bool> {
+        Ok(self.mark()?.exists())
+    }
+
+    /// Lets the packets pass that iptables has accepted. It must already mark all others.
+    pub(crate) fn yield_to_iptables(&self) -> io::Result<()> {
+        self.ensure()?;
+        if !has_rules(self.family, TABLE, ACCEPTED)? {
+            let family = self.name;
+            nft::apply(&format!(
+                "add rule {family} {TABLE} {ACCEPTED} meta mark & {MARK:#x} == 0 accept\n"
+            ))?;
+        }
+        Ok(())
+    }
+
+    /// Reverses [`Self::yield_to_iptables`].
+    pub(super) fn forget_iptables(&self) -> io::Result<()> {
+        if has_rules(self.family, TABLE, ACCEPTED)? {
+            nft::apply(&format!("flush chain {} {TABLE} {ACCEPTED}\n", self.name))?;
+        }
+        Ok(())
+    }
+
     /// Turns forwarding on, and restores the table if it was removed.
     pub(crate) fn ensure(&self) -> io::Result<()> {
         let is_off = sysctl_is(self.setting, "0");
         if is_off {
             fs::write(self.mark()?, "")?;
         }
-        if self.mark()?.exists() && !has_rules(self.family, TABLE, "forward")? {
-            nft::apply(&nft::table(&format!("{} {TABLE}", self.name), RULES))?;
+        if self.is_ours()? && !has_rules(self.family, TABLE, "guests")? {
+            nft::apply(&nft::table(&format!("{} {TABLE}", self.name), &rules()))?;
         }
         if is_off {
             if let Family::Ip6 = self.family {
@@ -68,7 +113,7 @@ impl Forwarding {
 
     /// Turns forwarding off if a daemon has turned it on.
     pub(super) fn undo(&self) -> io::Result<()> {
-        if self.mark()?.exists() {
+        if self.is_ours()? {
             sysctl(self.setting, "0")?;
             nft::apply(&nft::deletion(&format!("{} {TABLE}", self.name)))?;
             fs::remove_file(self.mark()?)?;

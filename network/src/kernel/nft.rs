@@ -1,15 +1,17 @@
 //! Loads rules with the program `nft`. Crates that could replace it need C libraries, or have another licence.
 
 use std::{
-    fs::File,
-    io::{self, ErrorKind, Seek as _, Write as _},
-    process::{Command, Stdio},
+    io::{self, ErrorKind},
+    process::Command,
 };
 
-use rustix::fs::{MemfdFlags, memfd_create};
+use netlink_sys::protocols::NETLINK_NETFILTER;
 
-/// The longest text of an error in bytes.
-const MAX_ERROR: usize = 500;
+use super::{program, socket};
+
+// The names are those of the kernel's headers.
+const NFT_MSG_GETGEN: u16 = 10 << 8 | 16;
+const NFTA_GEN_ID: u16 = 1;
 
 /// Runs commands. Either all or none of them take effect.
 pub(crate) fn apply(commands: &str) -> io::Result<()> {
@@ -31,27 +33,25 @@ pub(crate) fn table(table: &str, content: &str) -> String {
     format!("{}table {table} {{\n{content}\n}}\n", deletion(table))
 }
 
+/// Returns a number that changes with each change of any table.
+pub(crate) fn generation() -> io::Result<u32> {
+    let (socket, header) = (socket::open(NETLINK_NETFILTER)?, [0; 4]);
+    let mut found = None;
+    socket::request(&socket, NFT_MSG_GETGEN, 0, &header, |answer| {
+        let attributes = answer.get(header.len()..).unwrap_or_default();
+        found = socket::attribute(attributes, &[NFTA_GEN_ID]).and_then(|id| socket::number(id, 0));
+    })?;
+    found.ok_or_else(|| io::Error::other("the kernel does not tell the version of its rules"))
+}
+
 fn run(args: &[&str], commands: &str) -> io::Result<()> {
-    // From a pipe, nft would apply half of the commands if this process were killed while it writes.
-    let mut input = File::from(memfd_create("rules", MemfdFlags::CLOEXEC)?);
-    input.write_all(commands.as_bytes())?;
-    input.rewind()?;
-    let mut command = Command::new("nft");
-    command
-        .args(args)
-        .args(["--file", "-"])
-        .stdin(input)
-        .stdout(Stdio::null());
-    Err(io::Error::other(match command.output() {
-        Ok(output) if output.status.success() => return Ok(()),
-        Ok(output) => {
-            let mut why = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-            why.truncate(why.floor_char_boundary(MAX_ERROR));
-            format!("nft failed: {why}")
-        }
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            "the program nft does not exist; install the package nftables".to_owned()
-        }
-        Err(error) => format!("nft cannot be run: {error}"),
-    }))
+    match program::run(
+        Command::new("nft").args(args).args(["--file", "-"]),
+        commands,
+    ) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Err(io::Error::other(
+            "the program nft does not exist; install the package nftables",
+        )),
+        other => other.map(drop),
+    }
 }
