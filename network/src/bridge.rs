@@ -3,7 +3,7 @@
 //! Each daemon has a bridge of its own. The kernel translates addresses between it and other networks.
 //!
 //! A container with overlay networks also gets an address of this subnet as its way out. Its interface is *routed*: it is
-//! no port of the bridge, so it cannot reach containers of other networks.
+//! no port of the bridge, so it cannot reach containers of other networks. An isolated container has only that interface.
 
 mod connection;
 mod firewall;
@@ -323,7 +323,8 @@ impl BridgeDriver {
             if !link.is_some_and(|link| link.is_up && link.is_port != it.routed)
                 && let Ok(namespace) = File::open(path(&bundle))
             {
-                if link.is_none() {
+                if link.is_none_or(|link| link.is_port && it.routed) {
+                    kernel.remove(&bridge.interface(it.address))?;
                     bridge.create_pair(it.address, connection::INTERFACE, &namespace)?;
                 }
                 bridge.wire(it.address, &namespace, it.routed)?;

@@ -5,6 +5,7 @@ pub(crate) mod files;
 
 use std::collections::HashMap;
 
+use skep_model::labels::STACK;
 use skep_proto::v1;
 
 use super::local::resources;
@@ -38,6 +39,12 @@ pub(crate) fn labels(
         .map(|(key, value)| (key.clone(), value.clone()))
         .chain(system)
         .collect()
+}
+
+/// Whether a task must not share the bridge of its node with others. A stack can belong to a team, which is not allowed
+/// to ask for the network `bridge`.
+pub(crate) fn is_isolated(task: &v1::Task) -> bool {
+    task.networks.is_empty() && task.service_annotations().labels.contains_key(STACK)
 }
 
 /// Returns the environment of the task, with a variable for each kind of assigned generic resource.

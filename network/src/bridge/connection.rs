@@ -44,6 +44,9 @@ pub struct Request {
     pub hostname: String,
     /// Its addresses in overlay networks. If there are any, the daemon has called [`create_namespace`].
     pub overlays: Vec<Ipv4Addr>,
+    /// Whether it is kept apart from the containers on the bridge even without overlay networks.
+    #[serde(default)]
+    pub is_isolated: bool,
 }
 
 /// The network settings of a container. They are stored in its directory while it exists.
@@ -100,8 +103,9 @@ impl Request {
     pub fn create(&self, id: &str, bundle: &Path) -> Result<Namespace, String> {
         let failed =
             |error: io::Error| format!("cannot create the network of the container: {error}");
-        let routed = !self.overlays.is_empty();
-        let file = if routed {
+        let has_overlays = !self.overlays.is_empty();
+        let routed = has_overlays || self.is_isolated;
+        let file = if has_overlays {
             File::open(path(bundle))
         } else {
             namespace::create()
@@ -129,7 +133,7 @@ impl Request {
         }
         let on_bridge = connection
             .as_ref()
-            .filter(|_| !routed)
+            .filter(|_| !has_overlays)
             .map(|it| &it.address);
         for address in self.overlays.iter().chain(on_bridge) {
             let hosts = File::options()
@@ -168,6 +172,24 @@ impl Connection {
     /// Returns the connection of the container with this directory, if it has one.
     pub fn load(bundle: &Path) -> Option<Self> {
         files::load(&bundle.join(FILE))
+    }
+
+    /// Has the driver take a running container off the bridge, as if it had been started with
+    /// [`Request::is_isolated`]. Does nothing if there is none. Blocks.
+    ///
+    /// # Errors
+    /// When its file cannot be written.
+    pub fn isolate(bundle: &Path) -> io::Result<()> {
+        match Self::load(bundle).filter(|connection| !connection.routed) {
+            Some(connection) => files::save(
+                &bundle.join(FILE),
+                &Self {
+                    routed: true,
+                    ..connection
+                },
+            ),
+            None => Ok(()),
+        }
     }
 
     /// Ends the forwarding of ports to a container. Does nothing if there is none. Blocks.

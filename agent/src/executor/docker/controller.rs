@@ -140,6 +140,9 @@ impl DockerController {
                 )));
             }
         }
+        if request.is_isolated {
+            self.engine.ensure_gateway_network().await?;
+        }
         for network in request.overlays.clone() {
             let plugin = self
                 .plugin

@@ -7,7 +7,7 @@ use bollard::{
     errors::Error as Bollard,
     models::{
         ContainerCreateBody, ContainerSummary, EventMessage, HealthStatusEnum,
-        NetworkConnectRequest, SystemInfo,
+        NetworkConnectRequest, NetworkCreateRequest, SystemInfo,
     },
     query_parameters::{
         CreateContainerOptionsBuilder, CreateImageOptionsBuilder, EventsOptionsBuilder,
@@ -29,6 +29,8 @@ use crate::{
     },
 };
 
+/// The network through which an engine leads containers out of overlay networks. They cannot reach each other in it.
+pub(super) const GATEWAY_NETWORK: &str = "docker_gwbridge";
 /// The timeout of a call in seconds, until the first byte of the answer.
 const CALL_TIMEOUT: u64 = 120;
 /// The timeout for a pull in seconds. The engine answers only after the registry has answered.
@@ -160,6 +162,39 @@ impl Engine {
         };
         let attached = self.docker.connect_network(&to.network, request).await;
         attached.map_err(failure(&what))
+    }
+
+    /// Creates [`GATEWAY_NETWORK`] with the options that the engine would give it, unless it exists.
+    pub(super) async fn ensure_gateway_network(&self) -> Result<(), Failure> {
+        // Older engines accept a name twice.
+        static CREATING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let _lock = CREATING.lock().await;
+        if self.has_network(GATEWAY_NETWORK).await? {
+            return Ok(());
+        }
+        let options = [
+            ("name", GATEWAY_NETWORK),
+            ("enable_icc", "false"),
+            ("enable_ip_masquerade", "true"),
+        ];
+        let options = options.map(|(name, value)| {
+            (
+                format!("com.docker.network.bridge.{name}"),
+                value.to_owned(),
+            )
+        });
+        let request = NetworkCreateRequest {
+            name: GATEWAY_NETWORK.to_owned(),
+            options: Some(options.into()),
+            ..Default::default()
+        };
+        match self.docker.create_network(request).await {
+            // The engine may have created it for another container in the meantime.
+            Err(error) if !self.has_network(GATEWAY_NETWORK).await? => {
+                Err(failure("cannot create the network for isolated containers")(error))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Whether the engine has a network.

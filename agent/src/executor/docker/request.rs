@@ -26,7 +26,7 @@ use crate::{
     executor::container::{
         cdi, environment,
         files::{self, File},
-        labels,
+        is_isolated, labels,
     },
     overlays::{self, Joined},
 };
@@ -50,6 +50,8 @@ pub(super) struct ContainerRequest {
     pub(super) further: Vec<Attachment>,
     /// The overlay networks. They are [joined](Self::join) when the engine has them.
     pub(super) overlays: Vec<Joined>,
+    /// Whether its only network is the engine's way out, which may not exist yet.
+    pub(super) is_isolated: bool,
     /// Seconds between the stop signal and the kill.
     pub(super) grace: i32,
     /// The settings that older engines ignore.
@@ -150,6 +152,7 @@ impl ContainerRequest {
             files: files::convert(spec)?,
             further: networks.further,
             overlays: overlays::joined(task)?,
+            is_isolated: is_isolated(task),
             grace: grace(spec),
             requirements,
         })

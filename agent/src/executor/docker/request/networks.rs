@@ -14,7 +14,10 @@ use skep_proto::v1::{
 };
 
 use super::{map, some};
-use crate::overlays::is_overlay;
+use crate::{
+    executor::{container::is_isolated, docker::engine::GATEWAY_NETWORK},
+    overlays::is_overlay,
+};
 
 /// A network to attach after the container was created.
 #[derive(Clone, Debug, PartialEq)]
@@ -34,7 +37,10 @@ pub(super) struct Networks {
 }
 
 pub(super) fn convert(task: &v1::Task) -> Networks {
-    let mut converted = Networks::default();
+    let mut converted = Networks {
+        mode: is_isolated(task).then(|| GATEWAY_NETWORK.to_owned()),
+        ..Networks::default()
+    };
     for attachment in task.networks.iter().filter(|it| !is_overlay(it)) {
         let empty = v1::Network::default();
         let network = attachment.network.as_ref().unwrap_or(&empty);

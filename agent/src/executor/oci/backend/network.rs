@@ -11,6 +11,7 @@ use tokio::runtime::Handle;
 use super::OciBackend;
 use crate::executor::{
     Failure,
+    container::is_isolated,
     oci::{
         etc,
         setup::{ContainerSetup, Network},
@@ -85,6 +86,7 @@ impl OciBackend {
                 .take(named)
                 .map(|it| it.address.addr())
                 .collect(),
+            is_isolated: is_isolated(&setup.task),
         };
         let (Ok(networks), Network::Overlay) = (&self.networks, network) else {
             return Ok((Some(request), None));
