@@ -44,6 +44,9 @@ pub struct Request {
     pub hostname: String,
     /// Its addresses in overlay networks. If there are any, the daemon has called [`create_namespace`].
     pub overlays: Vec<Ipv4Addr>,
+    /// Whether the daemon has called [`create_namespace`] in any case, to run its name server there.
+    #[serde(default)]
+    pub has_resolver: bool,
     /// Whether it is kept apart from the containers on the bridge even without overlay networks.
     #[serde(default)]
     pub is_isolated: bool,
@@ -105,7 +108,7 @@ impl Request {
             |error: io::Error| format!("cannot create the network of the container: {error}");
         let has_overlays = !self.overlays.is_empty();
         let routed = has_overlays || self.is_isolated;
-        let file = if has_overlays {
+        let file = if has_overlays || self.has_resolver {
             File::open(path(bundle))
         } else {
             namespace::create()

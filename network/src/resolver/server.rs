@@ -2,7 +2,7 @@
 
 use std::{
     fs, io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6},
     os::fd::OwnedFd,
     sync::Arc,
     time::Duration,
@@ -21,10 +21,12 @@ use super::answer::{Answer, answer, is_failure, leads_to_ingress};
 use crate::{
     Sandbox, Table, Upstream,
     bridge::Protocol,
+    kernel::netlink::Netlink,
     relay::{self, Sockets},
     sandbox::{FORWARDER, RESOLVER},
 };
 
+const PORT: u16 = 53;
 const MAX_QUERY: usize = 4096;
 /// The queries of one container that wait for other servers.
 const MAX_FORWARDED: usize = 256;
@@ -151,6 +153,7 @@ impl Server {
                     .iter()
                     .copied()
                     .filter(|it| *it != RESOLVER)
+                    .map(|server| (server, PORT).into())
                     .collect(),
             ),
             Upstream::Engine => (
@@ -158,7 +161,7 @@ impl Server {
                     source: Some(FORWARDER.into()),
                     ..self.sockets.clone()
                 },
-                vec![RESOLVER.into()],
+                vec![(RESOLVER, PORT).into()],
             ),
         };
         let mut servers = servers.into_iter().take(MAX_SERVERS);
@@ -167,12 +170,7 @@ impl Server {
             if let Some(server) = servers.next() {
                 asked.spawn(timeout(
                     FORWARD_TIMEOUT,
-                    ask(
-                        sockets.clone(),
-                        (server, 53).into(),
-                        query.to_vec(),
-                        protocol,
-                    ),
+                    ask(sockets.clone(), server, query.to_vec(), protocol),
                 ));
             }
             match timeout(STAGGER, asked.join_next()).await {
@@ -186,16 +184,27 @@ impl Server {
 }
 
 /// Reads the name servers of the host. They can change at any time, for example on a laptop.
-fn host_servers() -> Vec<IpAddr> {
-    let text = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+fn host_servers() -> Vec<SocketAddr> {
+    let bytes = fs::read("/etc/resolv.conf").unwrap_or_default();
+    let index = |interface: &str| Netlink::open().ok()?.index(interface).ok();
+    servers(&String::from_utf8_lossy(&bytes), index)
+}
+
+/// Returns the servers that the C library takes from a `resolv.conf`. `index` looks up an interface.
+fn servers(resolv: &str, index: impl Fn(&str) -> Option<u32>) -> Vec<SocketAddr> {
     let server = |line: &str| {
-        line.strip_prefix("nameserver")?
-            .split_whitespace()
-            .next()?
-            .parse()
-            .ok()
+        let word = line.strip_prefix("nameserver")?.split_whitespace().next()?;
+        let Some((address, zone)) = word.split_once('%') else {
+            return Some(SocketAddr::new(word.parse::<IpAddr>().ok()?, PORT));
+        };
+        let scope = index(zone).or_else(|| zone.parse().ok()).unwrap_or(0);
+        Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, scope).into())
     };
-    text.lines().filter_map(server).collect()
+    let listed: Vec<_> = resolv.lines().filter_map(server).collect();
+    match listed.is_empty() {
+        true => vec![(Ipv4Addr::LOCALHOST, PORT).into()],
+        false => listed,
+    }
 }
 
 async fn ask(
@@ -235,4 +244,24 @@ async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     stream
         .write_all(&[&length.to_be_bytes(), message].concat())
         .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_servers_are_those_of_the_c_library() {
+        let found = |resolv| {
+            let servers = servers(resolv, |interface| (interface == "eth0").then_some(7));
+            Vec::from_iter(servers.iter().map(SocketAddr::to_string))
+        };
+        assert_eq!(
+            found("nameserver fe80::53%eth0\nnameserver\tfe80::53%3 # a\nnameserver 192.0.2.1"),
+            ["[fe80::53%7]:53", "[fe80::53%3]:53", "192.0.2.1:53"]
+        );
+        for without in ["", "search a\n# nameserver 192.0.2.1", "nameserver broken"] {
+            assert_eq!(found(without), ["127.0.0.1:53"]);
+        }
+    }
 }

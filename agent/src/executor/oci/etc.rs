@@ -45,8 +45,8 @@ pub(super) fn write(
         Network::Bridge => {
             let files = RESOLVERS.map(|name| read(name).map(|text| reachable(&text)));
             let files = files.into_iter().collect::<io::Result<Vec<_>>>()?;
-            let found = files.into_iter().find(|text| has_server(text));
-            (LOCAL.to_owned(), found.unwrap_or_default())
+            let found = files.iter().find(|text| has_server(text));
+            (LOCAL.to_owned(), found.unwrap_or(&files[0]).clone())
         }
         Network::Overlay => (LOCAL.to_owned(), read("resolv.conf")?),
         Network::None => (LOCAL.to_owned(), String::new()),
@@ -67,6 +67,19 @@ pub(super) fn write(
         fs::set_permissions(&path, Permissions::from_mode(0o644))?;
     }
     Ok(())
+}
+
+/// Gives a container the name server of the node if [`write`] has found no other one for it. Returns whether it did.
+pub(super) fn fall_back_to_resolver(dir: &Path) -> io::Result<bool> {
+    let path = dir.join("resolv.conf");
+    let resolv = fs::read_to_string(&path)?;
+    if !has_server(&resolv) {
+        fs::write(
+            path,
+            format!("nameserver {}\n{resolv}", skep_network::resolver::ADDRESS),
+        )?;
+    }
+    Ok(!has_server(&resolv))
 }
 
 /// Removes the name servers that a container on the bridge cannot reach: those on the loopback interface of the host,
@@ -217,11 +230,16 @@ mod tests {
             write(&setup, &host, &own, Ipv4Addr::LOCALHOST).unwrap();
             fs::read_to_string(own.join("resolv.conf")).unwrap()
         };
+        dns("search a\nnameserver 127.0.0.1\nnameserver fe80::1%eth0\n");
+        assert!(fall_back_to_resolver(&own).unwrap());
+        let resolv = fs::read_to_string(own.join("resolv.conf")).unwrap();
+        assert_eq!(resolv, "nameserver 127.0.0.11\nsearch a\n");
         let upstream = "nameserver 192.0.2.1\n";
         fs::write(resolved.join("resolv.conf"), upstream).unwrap();
         assert_eq!(dns("search a\nnameserver 127.0.0.53\n"), upstream);
         let both = "nameserver fe80::1\nnameserver 192.0.2.9\nsearch a\n";
         assert_eq!(dns(both), "nameserver 192.0.2.9\nsearch a\n");
+        assert!(!fall_back_to_resolver(&own).unwrap());
         let hosts = fs::read_to_string(own.join("hosts")).unwrap();
         assert_eq!(hosts, LOCAL, "the monitor adds the host name");
     }

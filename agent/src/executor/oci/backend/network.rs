@@ -77,6 +77,14 @@ impl OciBackend {
             .filter(|it| !it.is_ingress)
             .count()
             .max(1);
+        let has_resolver = match network {
+            Network::Overlay => true,
+            Network::Bridge if self.networks.is_ok() => {
+                etc::fall_back_to_resolver(&self.container.bundle.join("etc"))
+                    .map_err(|error| format!("cannot write the files for /etc: {error}"))?
+            }
+            _ => false,
+        };
         let request = Request {
             bridge: bridge.transpose()?,
             ports: setup.ports.iter().map(Port::of).collect::<Result<_, _>>()?,
@@ -86,9 +94,10 @@ impl OciBackend {
                 .take(named)
                 .map(|it| it.address.addr())
                 .collect(),
+            has_resolver,
             is_isolated: is_isolated(&setup.task),
         };
-        let (Ok(networks), Network::Overlay) = (&self.networks, network) else {
+        let (Ok(networks), true) = (&self.networks, has_resolver) else {
             return Ok((Some(request), None));
         };
         let upstream = match setup.servers.clone() {
