@@ -8,6 +8,7 @@
 mod connection;
 mod firewall;
 pub(crate) mod forwarding;
+mod relays;
 pub(crate) mod subnet;
 
 use std::{
@@ -63,6 +64,9 @@ pub struct Bridge {
     /// The MTU of the containers' interfaces.
     #[serde(default = "largest_mtu")]
     mtu: u32,
+    /// Whether the rules for IPv6 clients are loaded.
+    #[serde(default)]
+    serves_ipv6: bool,
 }
 
 fn largest_mtu() -> u32 {
@@ -131,6 +135,7 @@ impl Bridge {
             gateway: Ipv4Addr::from(u32::from(subnet.network()) + 1),
             prefix: subnet.prefix_len(),
             mtu: largest_mtu(),
+            serves_ipv6: false,
         }
     }
 
@@ -224,6 +229,7 @@ impl BridgeDriver {
         if let Some(bridge) = &*known
             && kernel.index(&self.name).is_ok()
             && has_rules(Family::Ip, &self.name, "forward")?
+            && (!bridge.serves_ipv6 || has_rules(Family::Ip6, &self.name, "relayed")?)
         {
             return Ok(bridge.clone());
         }
@@ -278,11 +284,16 @@ impl BridgeDriver {
         kernel.activate(index)?;
         accept_loopback(&self.name)?;
         let (mut rules, mut ports) = (firewall::rules(&self.name, subnet), Vec::new());
+        let mut relay_rules = firewall::relay_rules(&self.name);
         for (_, it) in self.connections().filter(|(_, it)| !it.ports.is_empty()) {
             rules += &firewall::forwarding(&self.name, &it.ports, it.address);
+            relay_rules += &firewall::relaying(&self.name, &it.relayed);
             ports.extend(it.ports);
         }
         nft::apply(&rules)?;
+        bridge.serves_ipv6 = nft::apply(&relay_rules)
+            .inspect_err(|error| tracing::warn!(%error, "ports with mode=host cannot serve IPv6"))
+            .is_ok();
         firewall::reset_flows(&ports);
         forwarding::IPV4.ensure()?;
         // The containers may work all the same. The next call of `mend` reports the error.

@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     fs::File,
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     os::fd::OwnedFd,
     sync::Arc,
     time::Duration,
@@ -68,11 +68,28 @@ impl Sockets {
     /// Opens a port. In a container, it is shared with the resolver of the previous daemon until that one ends.
     pub(crate) fn listen(&self, protocol: Protocol, address: SocketAddr) -> io::Result<OwnedFd> {
         let socket = self.create(protocol, address)?;
-        sockopt::set_socket_reuseport(&socket, self.namespace.is_some())?;
-        sockopt::set_socket_reuseaddr(&socket, protocol == Protocol::Tcp)?;
         if address.is_ipv6() {
             sockopt::set_ipv6_v6only(&socket, false)?;
         }
+        self.bind(socket, protocol, address)
+    }
+
+    /// Opens a port on all IPv6 addresses, and on no IPv4 address.
+    pub(crate) fn listen_on_ipv6(&self, protocol: Protocol, port: u16) -> io::Result<OwnedFd> {
+        let address = (Ipv6Addr::UNSPECIFIED, port).into();
+        let socket = self.create(protocol, address)?;
+        sockopt::set_ipv6_v6only(&socket, true)?;
+        self.bind(socket, protocol, address)
+    }
+
+    fn bind(
+        &self,
+        socket: OwnedFd,
+        protocol: Protocol,
+        address: SocketAddr,
+    ) -> io::Result<OwnedFd> {
+        sockopt::set_socket_reuseport(&socket, self.namespace.is_some())?;
+        sockopt::set_socket_reuseaddr(&socket, protocol == Protocol::Tcp)?;
         net::bind(&socket, &address)?;
         if protocol == Protocol::Tcp {
             // Connections inherit these.

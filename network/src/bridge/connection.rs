@@ -19,7 +19,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Bridge, Port, Protocol, accept_loopback, firewall, hash};
+use super::{
+    Bridge, Port, Protocol, accept_loopback, firewall, hash,
+    relays::{self, Relays},
+};
 use crate::{
     files,
     kernel::{
@@ -60,6 +63,9 @@ pub struct Connection {
     pub address: Ipv4Addr,
     /// The published ports with their chosen numbers.
     pub ports: Vec<Port>,
+    /// Those of the ports that also serve IPv6 clients.
+    #[serde(default)]
+    pub(super) relayed: Vec<Port>,
     #[serde(default)]
     pub(super) routed: bool,
 }
@@ -73,6 +79,8 @@ pub struct Namespace {
     /// Sockets that reserve the published ports. They receive no packets, because the kernel forwards those to the
     /// container.
     reserved: Vec<OwnedFd>,
+    serves_ipv6: bool,
+    relays: Option<Relays>,
 }
 
 /// Returns the path of a container's network namespace, as used in its configuration.
@@ -131,6 +139,7 @@ impl Request {
                 bridge: name,
                 address,
                 ports: self.ports.clone(),
+                relayed: Vec::new(),
                 routed,
             });
         }
@@ -150,24 +159,44 @@ impl Request {
             _file: file,
             connection,
             reserved: Vec::new(),
+            serves_ipv6: self
+                .bridge
+                .as_ref()
+                .is_some_and(|bridge| bridge.serves_ipv6),
+            relays: None,
         })
     }
 }
 
 impl Namespace {
-    /// Publishes the ports of the container with the directory `bundle`.
+    /// Publishes the ports of the container with the directory `bundle`. This can start a thread.
     pub fn publish(&mut self, bundle: &Path) -> Result<(), String> {
         let Some(connection) = &mut self.connection else {
             return Ok(());
         };
         (connection.ports, self.reserved) = reserve(&connection.ports)?;
+        let mut sockets = Vec::new();
+        if self.serves_ipv6 {
+            (connection.relayed, sockets) = relays::listen(&connection.ports);
+        }
         files::save(&bundle.join(FILE), connection)
             .map_err(|error| format!("cannot store the network of the container: {error}"))?;
         if connection.ports.is_empty() {
             return Ok(());
         }
-        firewall::forward(&connection.bridge, &connection.ports, connection.address)
-            .map_err(|why| format!("cannot publish ports: {why}"))
+        let failed = |why| format!("cannot publish ports: {why}");
+        let Connection {
+            bridge,
+            address,
+            ports,
+            relayed,
+            ..
+        } = &*connection;
+        if !relayed.is_empty() {
+            firewall::relay(bridge, relayed).map_err(failed)?;
+            self.relays = Some(Relays::start(relayed, sockets, *address).map_err(failed)?);
+        }
+        firewall::forward(bridge, ports, *address).map_err(failed)
     }
 }
 
@@ -203,6 +232,9 @@ impl Connection {
         if !connection.ports.is_empty() {
             // An error means that the administrator has removed the rules.
             let _ = firewall::unforward(&connection.bridge, &connection.ports);
+        }
+        if !connection.relayed.is_empty() {
+            let _ = firewall::unrelay(&connection.bridge, &connection.relayed);
         }
         let _ = fs::remove_file(bundle.join(FILE));
     }

@@ -7,9 +7,12 @@ use std::{io, net::Ipv4Addr};
 use ipnet::Ipv4Net;
 
 use super::{Port, Protocol, tag};
-use crate::kernel::{
-    netfilter::forget_flows_to,
-    nft::{self, apply},
+use crate::{
+    firewalls::MARK,
+    kernel::{
+        netfilter::forget_flows_to,
+        nft::{self, apply},
+    },
 };
 
 /// Returns the commands that create a table, or replace its rules. Forwarded ports stay.
@@ -52,6 +55,68 @@ table ip {table} {{
 }}
 "
     )
+}
+
+/// Returns the commands that create or replace the table for IPv6, whose clients are relayed.
+///
+/// The table `mangle` of ip6tables checks the marked packets, at the priority -150. Meanwhile they have the port of the
+/// container, like forwarded ones. So one rule of the administrator holds for both families.
+pub(super) fn relay_rules(table: &str) -> String {
+    let (marked, others) = (format!("meta mark & {MARK:#x} != 0"), !MARK);
+    format!(
+        "add table ip6 {table}
+flush table ip6 {table}
+table ip6 {table} {{
+    map ports {{ type inet_proto . inet_service : inet_service; }}
+    chain relayed {{
+        type filter hook input priority -151;
+        iif != lo ct direction original meta l4proto . th dport @ports goto translate
+    }}
+    chain translate {{
+        meta mark set meta mark | {MARK:#x}
+        tcp dport set meta l4proto . tcp dport map @ports
+        udp dport set meta l4proto . udp dport map @ports
+    }}
+    chain checked {{
+        type filter hook input priority -149;
+        {marked} ct direction original meta mark set meta mark & {others:#x} goto restore
+    }}
+    chain restore {{
+        meta l4proto tcp tcp dport set ct reply proto-src
+        meta l4proto udp udp dport set ct reply proto-src
+    }}
+}}
+"
+    )
+}
+
+/// Returns the commands that have the clients of relayed ports checked.
+pub(super) fn relaying(table: &str, ports: &[Port]) -> String {
+    let element = |port: &Port| {
+        format!(
+            "add element ip6 {table} ports {{ {} : {} }}\n",
+            key(port),
+            port.target
+        )
+    };
+    ports.iter().map(element).collect()
+}
+
+/// Starts to have the clients of relayed ports checked. Blocks.
+pub(super) fn relay(table: &str, ports: &[Port]) -> io::Result<()> {
+    apply(&relaying(table, ports)).or_else(|_| {
+        // A killed monitor leaves its ports in the table.
+        for port in ports {
+            let _ = unrelay(table, std::slice::from_ref(port));
+        }
+        apply(&relaying(table, ports))
+    })
+}
+
+/// Reverses [`relay`]. Blocks.
+pub(super) fn unrelay(table: &str, ports: &[Port]) -> io::Result<()> {
+    let keys = ports.iter().map(key).collect::<Vec<_>>().join(", ");
+    apply(&format!("delete element ip6 {table} ports {{ {keys} }}\n"))
 }
 
 /// Starts to forward published ports to a container. Blocks.
@@ -100,6 +165,8 @@ pub(super) fn check() -> io::Result<()> {
 
 /// Removes the tables of a bridge. Blocks.
 pub(super) fn remove(bridge: &str) -> io::Result<()> {
+    // An error means that the kernel has no tables for IPv6.
+    let _ = apply(&nft::deletion(&format!("ip6 {bridge}")));
     apply(&nft::deletion(&format!("ip {bridge}")))
 }
 
