@@ -3,6 +3,7 @@
 mod access;
 mod challenge;
 mod endpoints;
+mod no_proxy;
 mod pauses;
 mod tls;
 mod transport;

@@ -9,7 +9,7 @@ use reqwest::{
 };
 use rustls::ClientConfig;
 
-use super::endpoints::Endpoint;
+use super::{endpoints::Endpoint, no_proxy};
 use crate::{Error, error::invalid};
 
 /// The timeout for a connection, including the handshake of TLS.
@@ -25,10 +25,13 @@ pub(super) struct Transport {
     pub(super) endpoint: Endpoint,
     /// Whether the registry may have any certificate, or no TLS.
     pub(super) is_insecure: bool,
-    /// It observes `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
+    /// It observes `HTTPS_PROXY`, `HTTP_PROXY` and the plain forms of `NO_PROXY`.
     pub(super) client: Client,
-    /// The client for a registry on this machine, which a proxy could not reach.
-    local: Option<Client>,
+    /// The client without a proxy.
+    direct: Client,
+    /// Whether the registry is on this machine, where a proxy could not reach it.
+    is_local: bool,
+    no_proxy: String,
 }
 
 impl Transport {
@@ -53,16 +56,13 @@ impl Transport {
             let client = builder.build();
             client.map_err(|error| invalid!("cannot prepare requests to registries: {error}"))
         };
-        let is_local = addresses.iter().any(|it| it.ip().is_loopback());
-        let local = is_local
-            .then(|| build(Client::builder().no_proxy()))
-            .transpose()?;
-        let client = build(Client::builder())?;
         Ok(Self {
+            client: build(Client::builder())?,
+            direct: build(Client::builder().no_proxy())?,
+            is_local: addresses.iter().any(|it| it.ip().is_loopback()),
+            no_proxy: no_proxy::from_environment(),
             endpoint,
             is_insecure,
-            client,
-            local,
         })
     }
 
@@ -84,12 +84,15 @@ impl Transport {
             if !is_same {
                 request.headers_mut().remove(AUTHORIZATION);
             }
-            let local = self
-                .local
-                .as_ref()
-                .filter(|_| url.host() == self.endpoint.root.host());
+            let is_direct = (self.is_local && url.host() == self.endpoint.root.host())
+                || no_proxy::is_exempt(&self.no_proxy, &url);
+            let client = if is_direct {
+                &self.direct
+            } else {
+                &self.client
+            };
             *request.url_mut() = url;
-            let response = local.unwrap_or(&self.client).execute(request).await;
+            let response = client.execute(request).await;
             let response = response.map_err(|error| self.failed(error))?;
             let location = response.headers().get(LOCATION);
             let location = location.filter(|_| response.status().is_redirection());
