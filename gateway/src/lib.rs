@@ -30,6 +30,7 @@
 
 pub mod api;
 pub mod convert;
+mod departure;
 mod engine;
 mod error;
 mod gateway;

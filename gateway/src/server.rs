@@ -22,7 +22,7 @@ use tokio_rustls::{TlsAcceptor, rustls::ServerConfig};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
-use crate::{Gateway, peer::Peer, raw_targets::RawTargets, relay};
+use crate::{Gateway, departure::Departure, peer::Peer, raw_targets::RawTargets, relay};
 
 /// The maximum number of concurrent connections. Others wait in the kernel's backlog. Clients that follow logs or
 /// events keep their connections open.
@@ -95,8 +95,11 @@ impl Server {
                 serve_until(NAME, listener, slots, stop, connection).await;
             }
             Listener::Tcp(listener) => {
-                let connection =
-                    |stream, _, slot| self.clone().connection(prompt(stream), Peer(None), slot);
+                let connection = |stream, _, slot| {
+                    let departure = Departure::of(&stream);
+                    self.clone()
+                        .connection(prompt(stream), departure, Peer(None), slot)
+                };
                 serve_until(NAME, listener, slots, stop, connection).await;
             }
             // A TLS client takes a connection slot only after its handshake.
@@ -114,8 +117,9 @@ impl Server {
     /// Serves a client of a Unix socket. On one with limits, that can also be `swarmctl`.
     async fn local(self, stream: UnixStream, slot: OwnedSemaphorePermit) {
         let peer = Peer(stream.peer_cred().ok().and_then(|it| it.pid()));
+        let departure = Departure::of(&stream);
         let Some(relay) = self.gateway.relay.clone() else {
-            return self.connection(stream, peer, slot).await;
+            return self.connection(stream, departure, peer, slot).await;
         };
         let mut stream = BufReader::new(stream);
         let first = self
@@ -129,7 +133,7 @@ impl Server {
                     debug!(%error, "a connection of swarmctl to the docker API ended");
                 }
             }
-            Some(Ok(Ok(_))) => self.connection(stream, peer, slot).await,
+            Some(Ok(Ok(_))) => self.connection(stream, departure, peer, slot).await,
             _ => {}
         }
     }
@@ -156,13 +160,15 @@ impl Server {
         };
         drop(handshake);
         if let Ok(slot) = self.slots.clone().acquire_owned().await {
-            self.connection(stream, Peer(None), slot).await;
+            let departure = Departure::of(stream.get_ref().0);
+            self.connection(stream, departure, Peer(None), slot).await;
         }
     }
 
     async fn connection(
         self,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        departure: Departure,
         peer: Peer,
         _slot: OwnedSemaphorePermit,
     ) {
@@ -177,11 +183,13 @@ impl Server {
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEAD_TIMEOUT)
                 .max_buf_size(MAX_HEAD_BYTES)
+                .half_close(true)
                 .serve_connection(TokioIo::new(RawTargets::new(stream)), service)
                 .with_upgrades()
         );
         let ended = tokio::select! {
             ended = served.as_mut() => ended,
+            () = departure.wait() => return,
             () = self.stop.cancelled() => {
                 served.as_mut().graceful_shutdown();
                 served.await

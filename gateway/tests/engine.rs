@@ -168,6 +168,21 @@ async fn a_request_is_forwarded_in_a_version_that_the_engine_knows() {
 }
 
 #[tokio::test]
+async fn a_client_that_closes_its_sending_half_gets_its_answer() {
+    let fixture = Fixture::new();
+    let mut stream = fixture.connect().await;
+    let request = b"GET /containers/json HTTP/1.1\r\nHost: docker\r\n\r\n";
+    stream.write_all(request).await.unwrap();
+    stream.shutdown().await.unwrap();
+    let mut answer = String::new();
+    timeout(TIMEOUT, stream.read_to_string(&mut answer))
+        .await
+        .unwrap()
+        .unwrap();
+    assert!(answer.ends_with("engine"), "{answer}");
+}
+
+#[tokio::test]
 async fn a_terminal_is_connected_both_ways_until_both_sides_end() {
     let fixture = Fixture::new();
     let mut stream = fixture.connect().await;
