@@ -1,0 +1,342 @@
+"""A node shares its host with the administrator's firewall, and with other programs that forward packets."""
+
+import socket
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import firewalls
+import pytest
+from cluster import PROBE_IMAGE, Cluster, Node
+from firewalls import both, restore
+from host import PROBE, Host, exchange
+from registry import HERE
+from servers import REGISTRY, SWITCH, Bed, Server
+from stacks import create_probe
+from waiting import wait
+
+MESH, HOST = 8000, 8001
+LINK_LOCAL = "fe80::1"
+PRIVATE = "203.0.113.2"
+
+orders = pytest.mark.parametrize("is_first", [True, False], ids=["before", "after"])
+
+
+@dataclass(frozen=True)
+class Way:
+    """One way to a published port."""
+
+    address: str
+    port: int
+    protocol: str
+
+    def serves(self, client: Server) -> bool:
+        family = socket.AF_INET6 if ":" in self.address else socket.AF_INET
+        with client.open(self.protocol, family, timeout=0.3) as connection:
+            try:
+                if self.address == LINK_LOCAL:
+                    scope = int(client.path("/sys/class/net/eth0/ifindex").read_text())
+                    connection.connect((self.address, self.port, 0, scope))
+                else:
+                    connection.connect((self.address, self.port))
+                return bool(exchange(connection))
+            except OSError:
+                return False
+
+
+class Site:
+    """One node, with a port of the mesh and one of the host. The client is a stranger, and the switch is a friend."""
+
+    def __init__(self, bed: Bed, kind: str = "oci") -> None:
+        self.cluster = Cluster(bed, kind, size=1)
+        self.node, self.stranger, self.friend = self.cluster.manager, bed.client, bed.switch
+        self.node.run(f"ip address add {LINK_LOCAL}/64 dev eth0 nodad")
+        firewalls.install(self.node)
+        self.ways = [
+            Way(address, port, protocol)
+            for address in (self.node.address, self.node.address6, LINK_LOCAL)
+            for port in (MESH, HOST)
+            for protocol in ("tcp", "udp")
+            # A relay answers datagrams from the first link-local address, which is another one.
+            if (address, protocol) != (LINK_LOCAL, "udp")
+        ]
+        self.tasks: list[Host] = []
+
+    def publish(self) -> None:
+        for name, mode, port in ("mesh", "ingress", MESH), ("host", "host", HOST):
+            ports = [f"-p mode={mode},published={port},target={PROBE},protocol={it}" for it in ("tcp", "udp")]
+            create_probe(self.cluster, name, " ".join(ports))
+        self.tasks = [*self.cluster.tasks("mesh"), *self.cluster.tasks("host")]
+
+    def keep_forwarded_ways(self) -> None:
+        """Leaves out the relayed clients. The firewall's rules for incoming packets stop them."""
+        self.ways = [way for way in self.ways if way.address == self.node.address or way.port == MESH]
+        self.ways = [way for way in self.ways if way.address != LINK_LOCAL]
+
+    def wait_open(self, client: Server) -> None:
+        for way in self.ways:
+            wait(f"{way} for {client}", partial(way.serves, client))
+
+    def wait_way_out(self) -> None:
+        for task in self.tasks:
+            wait("the way out", partial(task.reaches, SWITCH))
+
+    def wait_closed(self) -> None:
+        """Waits until only the friend is served."""
+        for way in self.ways:
+
+            def is_closed(way: Way = way) -> bool:
+                return not way.serves(self.stranger) and way.serves(self.friend)
+
+            wait(f"the end of {way}", is_closed)
+
+    def sources(self, client: Server) -> list[str]:
+        [link_local] = client.run("ip -6 -brief address show dev eth0 scope link").split()[2:]
+        return [client.address, client.address6, link_local.split("/")[0]]
+
+    def for_each_source(self, client: Server, arguments: str) -> None:
+        for source in self.sources(client):
+            self.node.run(f"{'ip6tables' if ':' in source else 'iptables'} {arguments.format(source)}")
+
+
+@pytest.fixture(scope="module")
+def shared(programs: Path) -> Iterator[Site]:
+    with Bed(programs) as bed:
+        site = Site(bed)
+        site.cluster.start()
+        # The administrator can close a port before it is published.
+        wait("the chain", lambda: site.node.run("iptables -S DOCKER-USER; ip6tables -S DOCKER-USER"), seconds=20)
+        site.publish()
+        yield site
+
+
+@pytest.fixture
+def site(shared: Site) -> Site:
+    restore(shared.node, "", "ACCEPT")
+    wait("the chain", lambda: shared.node.run("iptables -S DOCKER-USER; ip6tables -S DOCKER-USER"))
+    shared.wait_open(shared.stranger)
+    return shared
+
+
+def test_the_manual_opens_a_port_to_some_addresses(site: Site) -> None:
+    manual = (HERE.parent.parent / "docs/networks.md").read_text()
+    [example] = [block.removeprefix("sh\n") for block in manual.split("```") if "-I DOCKER-USER" in block]
+    example = example.replace("203.0.113.7", site.friend.address)
+    example = example.replace("2001:db8::7", ",".join(site.sources(site.friend)[1:]))
+    for port in MESH, HOST:
+        for protocol in "tcp", "udp":
+            site.node.run(example.replace("5432", str(port)).replace("tcp", protocol))
+    site.wait_closed()
+    site.wait_way_out()
+
+
+def test_a_later_denial_comes_before_our_rules(site: Site) -> None:
+    site.for_each_source(site.stranger, "-A FORWARD -s {} -o sk+ -j REJECT")
+    site.wait_closed()
+
+
+def test_a_rule_for_the_port_of_a_container_holds_for_both_families(site: Site) -> None:
+    for protocol in "tcp", "udp":
+        both(site.node, f"-A DOCKER-USER -p {protocol} --dport {PROBE} -j DROP")
+    for way in site.ways:
+
+        def is_as_ruled(way: Way = way) -> bool:
+            # The mesh translates its ports later.
+            return way.serves(site.stranger) == (way.port == MESH)
+
+        wait(str(way), is_as_ruled)
+
+
+@pytest.mark.parametrize(
+    "rules",
+    ["", "-A FORWARD -j LOG\n-A FORWARD -j REJECT", ":site -\n-A FORWARD -j site\n-A site -i eth9 -j DROP\n-A site -j DROP"],
+    ids=["policy", "catch-all", "inner"],
+)
+def test_restored_defaults_close_nothing(site: Site, rules: str) -> None:
+    restore(site.node, rules)
+    site.wait_open(site.stranger)
+    site.wait_way_out()
+
+
+def test_rules_in_their_place_are_left_alone(site: Site) -> None:
+    site.for_each_source(site.stranger, "-A DOCKER-USER -s {} -m comment --comment 'a \"b\"' -j REJECT")
+    site.wait_closed()
+    listing = "nft --handle --stateless list ruleset"
+    before = site.node.run(listing)
+    # The node has inspected all rules when it has restored this table.
+    for _ in range(2):
+        site.node.run("nft flush chain ip skep-forward accepted")
+        wait("the rule", lambda: "mark" in site.node.run("nft list chain ip skep-forward accepted"))
+    assert [line for line in before.splitlines() if "accept #" not in line] == [
+        line for line in site.node.run(listing).splitlines() if "accept #" not in line
+    ]
+
+
+def add_private_network(bed: Bed, node: Node) -> None:
+    """Puts a server behind the node, and gives the client a route to it."""
+    private = Server(bed, "private", 50).boot()
+    node.wire("eth1", private, "eth1")
+    node.run("ip address add 203.0.113.1/24 dev eth1")
+    private.run(f"ip link delete eth0; ip address add {PRIVATE}/24 dev eth1; ip route add default via 203.0.113.1")
+    private.start_probe()
+    bed.client.run(f"ip route add {PRIVATE} via {node.address}")
+
+
+def test_a_later_program_can_accept_its_packets(site: Site) -> None:
+    add_private_network(site.cluster.bed, site.node)
+    wait("the default", lambda: not site.stranger.reaches(PRIVATE))
+    # wg-quick is often set up like this.
+    site.node.run("iptables -A FORWARD -i eth1 -j ACCEPT; iptables -A FORWARD -o eth1 -j ACCEPT")
+    wait("the route", lambda: site.stranger.reaches(PRIVATE))
+    restore(site.node, "", "ACCEPT")
+    wait("the default", lambda: not site.stranger.reaches(PRIVATE))
+
+
+@pytest.mark.slow
+@orders
+@pytest.mark.parametrize("backend", ["nft", "legacy"])
+def test_iptables_restore(bed: Bed, backend: str, is_first: bool) -> None:
+    site = Site(bed)
+    for program in "iptables", "iptables-restore", "ip6tables", "ip6tables-restore":
+        site.node.run(f"ln -sf /usr/sbin/xtables-{backend}-multi /etc/alternatives/{program}")
+
+    def load() -> None:
+        restore(site.node, ":DOCKER-USER -\n-A FORWARD -j REJECT")
+        site.for_each_source(site.stranger, "-A DOCKER-USER -s {} -j DROP")
+
+    if is_first:
+        load()
+    site.cluster.start()
+    site.publish()
+    if not is_first:
+        site.wait_open(site.stranger)
+        load()
+    site.wait_closed()
+    site.wait_way_out()
+
+
+@pytest.mark.slow
+@orders
+def test_ufw(bed: Bed, is_first: bool) -> None:
+    site = Site(bed)
+    # The relays receive their clients like any program of the host.
+    site.node.run(f"ufw allow {MESH}; ufw allow {HOST}")
+    for source in site.sources(site.stranger):
+        site.node.run(f"ufw route deny from {source}")
+    if is_first:
+        site.node.run("ufw --force enable")
+    site.cluster.start()
+    site.publish()
+    if not is_first:
+        site.wait_open(site.stranger)
+        site.node.run("ufw --force enable")
+    site.wait_closed()
+    site.wait_way_out()
+    site.node.run(f"ufw delete allow {MESH}; ufw delete allow {HOST}; ufw default reject routed; ufw reload")
+    site.keep_forwarded_ways()
+    site.wait_closed()
+    site.wait_way_out()
+
+
+@pytest.mark.slow
+@orders
+def test_firewalld(bed: Bed, is_first: bool) -> None:
+    site = Site(bed)
+    site.keep_forwarded_ways()
+    if is_first:
+        firewalls.start_firewalld(site.node)
+    site.cluster.start()
+    site.publish()
+    if not is_first:
+        firewalls.start_firewalld(site.node)
+    site.wait_way_out()
+    site.wait_open(site.stranger)
+    site.node.run("firewall-cmd --reload")
+    site.wait_way_out()
+    site.for_each_source(site.stranger, "-A DOCKER-USER -s {} -j DROP")
+    site.wait_closed()
+
+    site.node.run("""
+        cp /usr/bin/firewall-cmd /run; mount --bind /bin/false /usr/bin/firewall-cmd
+        /run/firewall-cmd --zone=trusted --remove-interface "$(ls /sys/class/net | grep skep-)"
+    """)
+    wait("the finding", lambda: site.cluster.findings("node1", "firewalld"), pause=1)
+    site.node.run("umount /usr/bin/firewall-cmd")
+    site.wait_way_out()
+    site.node.run("swarmd leave --force --state-dir /var/lib/swarmd")
+    wait("the empty zone", lambda: not site.node.run("firewall-cmd --zone=trusted --list-interfaces"), pause=0.5)
+
+
+@pytest.mark.slow
+@orders
+@pytest.mark.parametrize("program", ["docker", "podman"])
+def test_beside_other_containers(bed: Bed, program: str, is_first: bool) -> None:
+    site = Site(bed)
+    node = site.node
+    node.settings["SWARM_EXECUTOR"] = "oci"
+    add_private_network(bed, node)
+    run = f"run -d --name guest -p 9000:{PROBE}"
+
+    def start_guest() -> Host:
+        if program == "docker":
+            client = "docker -H unix:///run/docker.sock"
+            node.start("dockerd", f"dockerd --log-level warn --insecure-registry {REGISTRY}")
+            wait("the engine", lambda: node.run(f"{client} info"))
+            node.run(f"{client} {run} {PROBE_IMAGE}")
+        else:
+            client = "podman --cgroup-manager cgroupfs --events-backend none --runtime runc"
+            limits = "--ulimit nofile=1024 --ulimit nproc=1024"
+            node.run(f"{client} {run} {limits} --tls-verify=false {PROBE_IMAGE}")
+        return Host(node.path("/proc/" + node.run(f"{client} inspect --format '{{{{.State.Pid}}}}' guest")))
+
+    guest = start_guest() if is_first else None
+    site.cluster.start()
+    site.publish()
+    guest = guest or start_guest()
+    wait("the guest's port", lambda: site.stranger.ask(node.address, 9000, timeout=1))
+    wait("the guest's way out", partial(guest.reaches, SWITCH))
+    site.wait_open(site.stranger)
+    site.wait_way_out()
+    # By itself, podman makes its host a router.
+    wait("the policy", lambda: site.stranger.reaches(PRIVATE) == (program == "podman" and is_first))
+    site.for_each_source(site.stranger, "-I DOCKER-USER -s {} -j DROP")
+    site.wait_closed()
+
+
+@pytest.mark.slow
+def test_the_docker_executor_obeys_the_chain_of_its_engine(bed: Bed) -> None:
+    site = Site(bed, "docker")
+    # The engine's own proxy serves the IPv6 clients of its ports.
+    site.ways = [way for way in site.ways if way.address == site.node.address or way.port == MESH]
+    site.cluster.start()
+    site.publish()
+    site.wait_open(site.stranger)
+    site.for_each_source(site.stranger, "-I DOCKER-USER -s {} -j DROP")
+    site.wait_closed()
+    site.wait_way_out()
+
+
+@pytest.mark.releases
+def test_an_upgrade_moves_the_rules_of_a_running_host(bed: Bed) -> None:
+    site = Site(bed)
+    node, release = site.node, HERE.parent.parent / "target/releases/d850572a"
+    assert release.exists(), "run .ci/releases first"
+    # The running container of that release has no relay.
+    site.ways = [way for way in site.ways if way.address == node.address or way.port == MESH]
+    add_private_network(bed, node)
+    restore(node, "-A FORWARD -i eth1 -j ACCEPT\n-A FORWARD -o eth1 -j ACCEPT")
+    site.for_each_source(site.stranger, "-A FORWARD -s {} -j DROP")
+    node.settings["PATH"] = f"{release}:{bed.search_path}"
+    site.cluster.start()
+    site.publish()
+    site.wait_open(site.stranger)
+    assert not site.stranger.reaches(PRIVATE)
+
+    node.kill("swarmd", "TERM")
+    del node.settings["PATH"]
+    node.start_swarmd()
+    site.wait_closed()
+    site.wait_way_out()
+    wait("the route", lambda: site.stranger.reaches(PRIVATE))
+    assert "-A FORWARD -o sk" not in node.run("iptables -S; ip6tables -S")
