@@ -12,6 +12,7 @@ mod relays;
 pub(crate) mod subnet;
 
 use std::{
+    collections::BTreeMap,
     fmt,
     fs::File,
     io,
@@ -51,6 +52,8 @@ pub struct BridgeDriver {
     /// The bridge, if this process has found or created it.
     bridge: Mutex<Option<Bridge>>,
     firewalls: Mutex<Firewalls>,
+    /// The ports that a Docker engine has published for each task.
+    engine_ports: Mutex<BTreeMap<String, Vec<Port>>>,
 }
 
 /// A bridge that exists.
@@ -207,6 +210,7 @@ impl BridgeDriver {
             subnet: subnet.map(|subnet| subnet.trunc()),
             bridge: Mutex::default(),
             firewalls: Mutex::default(),
+            engine_ports: Mutex::default(),
         })
     }
 
@@ -284,7 +288,7 @@ impl BridgeDriver {
         kernel.activate(index)?;
         accept_loopback(&self.name)?;
         let (mut rules, mut ports) = (firewall::rules(&self.name, subnet), Vec::new());
-        let mut relay_rules = firewall::relay_rules(&self.name);
+        let mut relay_rules = firewall::relay_rules(&self.name) + &self.engine_relaying();
         for (_, it) in self.connections().filter(|(_, it)| !it.ports.is_empty()) {
             rules += &firewall::forwarding(&self.name, &it.ports, it.address);
             relay_rules += &firewall::relaying(&self.name, &it.relayed);
@@ -299,6 +303,38 @@ impl BridgeDriver {
         // The containers may work all the same. The next call of `mend` reports the error.
         let _ = self.firewalls.lock().mend(&self.name);
         Ok(bridge)
+    }
+
+    /// Records the ports that a Docker engine has published for a task. Returns whether they have changed, so that
+    /// [`Self::load_engine_ports`] must be called.
+    pub fn note_engine_ports(&self, task_id: &str, ports: Vec<Port>) -> bool {
+        let mut all = self.engine_ports.lock();
+        let old = match ports.is_empty() {
+            true => all.remove(task_id),
+            false => all.insert(task_id.to_owned(), ports.clone()),
+        };
+        old.unwrap_or_default() != ports
+    }
+
+    /// Applies the denials of the host's firewall to the IPv6 clients that the engine relays to those ports. Blocks.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub fn load_engine_ports(&self) -> io::Result<()> {
+        let serves_ipv6 = self.ensure()?.serves_ipv6;
+        // The last caller must also be the last to write.
+        let _lock = self.bridge.lock();
+        match serves_ipv6 {
+            true => nft::apply(&(firewall::unrelaying_all(&self.name) + &self.engine_relaying())),
+            false => Ok(()),
+        }
+    }
+
+    fn engine_relaying(&self) -> String {
+        let all = self.engine_ports.lock();
+        all.values()
+            .map(|ports| firewall::relaying(&self.name, ports))
+            .collect()
     }
 
     /// Returns the directories and connections of the running containers.
@@ -323,6 +359,7 @@ impl BridgeDriver {
         }
         let bridge = self.ensure()?;
         forwarding::IPV4.ensure()?;
+        let passes_firewalls = self.firewalls.lock().mend(&self.name);
         // A container that connects after this list must not look disconnected.
         let connections: Vec<_> = self.connections().collect();
         let links = kernel.links()?;
@@ -334,15 +371,17 @@ impl BridgeDriver {
             if !link.is_some_and(|link| link.is_up && link.is_port != it.routed)
                 && let Ok(namespace) = File::open(path(&bundle))
             {
-                if link.is_none_or(|link| link.is_port && it.routed) {
+                let leaves_bridge = it.routed && link.is_some_and(|link| link.is_port);
+                if leaves_bridge {
                     kernel.remove(&bridge.interface(it.address))?;
+                }
+                if link.is_none() || leaves_bridge {
                     bridge.create_pair(it.address, connection::INTERFACE, &namespace)?;
                 }
                 bridge.wire(it.address, &namespace, it.routed)?;
             }
         }
-        self.firewalls.lock().mend(&self.name)?;
-        Ok(Some(bridge))
+        passes_firewalls.map(|()| Some(bridge))
     }
 }
 

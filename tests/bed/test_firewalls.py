@@ -307,8 +307,6 @@ def test_beside_other_containers(bed: Bed, program: str, is_first: bool) -> None
 @pytest.mark.slow
 def test_the_docker_executor_obeys_the_chain_of_its_engine(bed: Bed) -> None:
     site = Site(bed, "docker")
-    # The engine's own proxy serves the IPv6 clients of its ports.
-    site.ways = [way for way in site.ways if way.address == site.node.address or way.port == MESH]
     site.cluster.start()
     site.publish()
     site.wait_open(site.stranger)

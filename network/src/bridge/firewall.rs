@@ -102,6 +102,11 @@ pub(super) fn relaying(table: &str, ports: &[Port]) -> String {
     ports.iter().map(element).collect()
 }
 
+/// Returns the command that ends the checks for all relayed ports.
+pub(super) fn unrelaying_all(table: &str) -> String {
+    format!("flush map ip6 {table} ports\n")
+}
+
 /// Starts to have the clients of relayed ports checked. Blocks.
 pub(super) fn relay(table: &str, ports: &[Port]) -> io::Result<()> {
     apply(&relaying(table, ports)).or_else(|_| {

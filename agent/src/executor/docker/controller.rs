@@ -325,6 +325,9 @@ impl DockerController {
                 self.engine.remove(&id).await?;
             }
         }
+        if let Ok(plugin) = &self.plugin {
+            plugin.note_ports(&self.task_id, &[]);
+        }
         files::remove(&self.task_id);
         Ok(())
     }
@@ -375,6 +378,9 @@ impl DockerController {
         self.ports = Some(v1::PortStatus {
             ports: state.ports.clone(),
         });
+        if let Ok(plugin) = &self.plugin {
+            plugin.note_ports(&self.task_id, &state.ports);
+        }
     }
 }
 

@@ -17,7 +17,11 @@ use std::{
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
-use skep_network::{Attachment, Networks, Sandbox, Upstream};
+use skep_network::{
+    Attachment, Networks, Sandbox, Upstream,
+    bridge::{BridgeDriver, Port},
+};
+use skep_proto::v1;
 use tokio::{
     sync::{Mutex, watch},
     task::spawn_blocking,
@@ -44,6 +48,7 @@ const NAMESPACE_INTERVAL: Duration = Duration::from_millis(2);
 /// The network driver. It serves the engine until it is dropped.
 pub struct Plugin {
     pub(super) networks: Networks,
+    bridge: Arc<BridgeDriver>,
     /// The connection to a manager.
     pub(super) channel: watch::Sender<Option<Channel>>,
     state: watch::Sender<State>,
@@ -102,8 +107,9 @@ impl Plugin {
         subnet: Option<Ipv4Net>,
         resolver: Launcher,
     ) -> Result<Arc<Self>, String> {
-        let networks =
-            overlays::networks(overlays::bridge(state_dir, subnet), state_dir, resolver)?;
+        let bridge = overlays::bridge(state_dir, subnet);
+        let networks = overlays::networks(bridge.clone(), state_dir, resolver)?;
+        let bridge = bridge?;
         let file = state_dir.join("docker-networks.json");
         let state = disk::read(&file, MAX_FILE)
             .and_then(|bytes| Ok(bytes.map(|it| serde_json::from_slice(&it)).transpose()?))
@@ -117,12 +123,26 @@ impl Plugin {
             .map_err(|error| format!("cannot serve the engine's network driver: {error}"))?;
         Ok(Arc::new_cyclic(|plugin| Self {
             networks,
+            bridge,
             channel: watch::Sender::default(),
             state: watch::Sender::new(state.unwrap_or_default()),
             file: Mutex::new(file),
             mirroring: Mutex::default(),
             _server: AbortOnDropHandle::new(tokio::spawn(server::serve(listener, plugin.clone()))),
         }))
+    }
+
+    /// Names the published ports of a task. The engine relays their IPv6 clients, which would bypass `DOCKER-USER`.
+    pub(super) fn note_ports(&self, task_id: &str, ports: &[v1::PortConfig]) {
+        let ports = ports.iter().flat_map(Port::of).collect();
+        if self.bridge.note_engine_ports(task_id, ports) {
+            let bridge = Arc::clone(&self.bridge);
+            spawn_blocking(move || {
+                if let Err(error) = bridge.load_engine_ports() {
+                    tracing::warn!(%error, "cannot apply the firewall to the IPv6 clients of a port");
+                }
+            });
+        }
     }
 
     async fn change(&self, change: impl FnOnce(&mut State)) -> io::Result<()> {
