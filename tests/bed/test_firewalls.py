@@ -150,7 +150,11 @@ def test_a_rule_for_the_port_of_a_container_holds_for_both_families(site: Site) 
 
 @pytest.mark.parametrize(
     "rules",
-    ["", "-A FORWARD -j LOG\n-A FORWARD -j REJECT", ":site -\n-A FORWARD -j site\n-A site -i eth9 -j DROP\n-A site -j DROP"],
+    [
+        "",
+        "-A FORWARD -j LOG\n-A FORWARD -j REJECT",
+        ":site -\n-A FORWARD -j site\n-A site -i eth9 -j DROP\n-A site -j DROP",
+    ],
     ids=["policy", "catch-all", "inner"],
 )
 def test_restored_defaults_close_nothing(site: Site, rules: str) -> None:
