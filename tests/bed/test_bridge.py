@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from cluster import Cluster, Task
 from host import PROBE, exchange
+from registry import HERE
 from servers import OUTSIDE, SWITCH, Bed
 from stacks import create_probe
 from waiting import wait
@@ -42,6 +43,24 @@ def test_a_stack_shares_the_bridge_with_nobody(cluster: Cluster) -> None:
     for caller in cluster.client, plain:
         assert caller.ask(shop.node.address, 8000).task == shop.id
     assert shop.reaches(SWITCH)
+
+
+@pytest.mark.releases
+def test_an_upgrade_takes_the_running_tasks_of_stacks_off_the_bridge(bed: Bed) -> None:
+    cluster, release = Cluster(bed, "oci", size=1), HERE.parent.parent / "target/releases/d850572a"
+    assert release.exists(), "run .ci/releases first"
+    node = cluster.manager
+    node.settings["PATH"] = f"{release}:{bed.search_path}"
+    shop = start(cluster.start(), "shop_web", f"{STACK}=shop -p mode=host,published=8000,target={PROBE}")
+    plain = start(cluster, "plain")
+    wait("the bridge", partial(reaches, shop, plain))
+    with cluster.client.connect(node.address, 8000) as connection:
+        node.kill("swarmd", "TERM")
+        del node.settings["PATH"]
+        node.start_swarmd()
+        wait("the isolation", lambda: not reaches(shop, plain) and not reaches(plain, shop))
+        assert exchange(connection).task == shop.id
+    wait("the way out", partial(shop.reaches, SWITCH))
 
 
 def test_a_host_port_serves_ipv6(cluster: Cluster) -> None:

@@ -324,6 +324,7 @@ impl Executor for OciExecutor {
             &context,
             has_init,
         );
+        backend.isolate(&context.task);
         let (id, dir) = (context.task.id.clone(), context.dir);
         Ok(Box::new(LocalController::new(backend, id, dir, setup)))
     }

@@ -4,8 +4,9 @@ use std::{fs::File, net::Ipv4Addr};
 
 use skep_network::{
     Attachment, Sandbox, Upstream,
-    bridge::{self, Port, Request},
+    bridge::{self, Connection, Port, Request},
 };
+use skep_proto::v1;
 use tokio::runtime::Handle;
 
 use super::OciBackend;
@@ -33,6 +34,15 @@ impl OciBackend {
             all.push(network.attachment(networks, &self.container.id).await?);
         }
         Ok(all)
+    }
+
+    /// Takes the running container of a task off the bridge, if an earlier version has put it there.
+    pub(in super::super) fn isolate(&self, task: &v1::Task) {
+        if is_isolated(task)
+            && let Err(error) = Connection::isolate(&self.container.bundle)
+        {
+            tracing::warn!(task_id = task.id, %error, "cannot isolate a container");
+        }
     }
 
     /// Returns the address at which a container reaches this host, if its extra hosts need it. Blocks.
