@@ -20,7 +20,7 @@ use skep_proto::{
     v1::{ca_client::CaClient, control_client::ControlClient, logs_client::LogsClient},
 };
 use tokio::{
-    io::Join,
+    io::{AsyncRead, AsyncWrite, Join},
     net::UnixStream,
     process::{ChildStdin, ChildStdout, Command},
 };
@@ -109,9 +109,25 @@ impl Client {
     /// # Errors
     /// [`Error::Unreachable`]
     pub async fn connect_through(name: &str, command: Vec<OsString>) -> Result<Self, Error> {
+        Self::connect_by(name, move || std::future::ready(start(&command))).await
+    }
+
+    /// Connects through the stream that `dial` returns, and calls it again for each later connection. `name` describes
+    /// the manager in errors.
+    ///
+    /// # Errors
+    /// [`Error::Unreachable`]
+    pub async fn connect_by<S, F>(
+        name: &str,
+        mut dial: impl FnMut() -> F + Send + 'static,
+    ) -> Result<Self, Error>
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        F: Future<Output = io::Result<S>> + Send + 'static,
+    {
         let dial = tower::service_fn(move |_| {
-            let started = start(&command);
-            async move { started.map(TokioIo::new) }
+            let stream = dial();
+            async move { stream.await.map(TokioIo::new) }
         });
         // ssh has a time limit of its own, and may ask the user for a password.
         let channel = Endpoint::from_static("http://localhost")

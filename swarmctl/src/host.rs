@@ -2,6 +2,7 @@
 
 mod certificates;
 mod contexts;
+mod failover;
 mod flags;
 
 use std::{ffi::OsString, path::PathBuf, str::FromStr};
@@ -11,6 +12,8 @@ use skep_client::Client;
 use crate::Error;
 pub(crate) use certificates::CertificateFiles;
 pub(crate) use contexts::{Context, Contexts, DEFAULT_CONTEXT, check_name};
+
+pub(crate) use failover::{Failover, Readiness};
 pub(crate) use flags::ManagerFlags;
 
 /// The error text for an invalid manager URL.
@@ -51,6 +54,8 @@ pub(crate) struct Manager {
     pub host: Host,
     /// The certificates for [`Host::Tcp`].
     pub files: CertificateFiles,
+    /// The servers that stand in for `host`.
+    pub failover: Option<Failover>,
 }
 
 impl FromStr for Host {
@@ -77,14 +82,25 @@ impl FromStr for Host {
 
 impl From<Host> for Manager {
     fn from(host: Host) -> Self {
-        let files = CertificateFiles::default();
-        Self { host, files }
+        Self {
+            host,
+            files: CertificateFiles::default(),
+            failover: None,
+        }
     }
 }
 
 impl Manager {
     /// Connects to the manager.
     pub(crate) async fn connect(&self) -> Result<Client, Error> {
+        self.connect_preferring(Readiness::WithLeader).await
+    }
+
+    /// Connects to the manager. Among the servers of a context, it prefers one in the state `wanted`.
+    pub(crate) async fn connect_preferring(&self, wanted: Readiness) -> Result<Client, Error> {
+        if let Some(failover) = &self.failover {
+            return Ok(Box::pin(failover.connect(wanted)).await?);
+        }
         Ok(match &self.host {
             Host::Sockets(sockets) => Client::connect_any(sockets).await,
             Host::Ssh(ssh) => Client::connect_through(&ssh.url, ssh.command(ssh_program())).await,
@@ -181,7 +197,12 @@ impl Ssh {
 
     /// Returns the command that connects to the control socket of the other machine.
     fn command(&self, program: OsString) -> Vec<OsString> {
-        let mut command = [vec![program], self.arguments()].concat();
+        [vec![program], self.dial_arguments()].concat()
+    }
+
+    /// Returns the arguments of that command.
+    fn dial_arguments(&self) -> Vec<OsString> {
+        let mut command = self.arguments();
         // The remote machine runs this command in a shell. The PATH of sudo can lack /usr/local/bin.
         let mut remote = match self.uses_sudo {
             true => r#"sh -c 'exec sudo -n "$(command -v swarmctl)" "$@"' -"#.to_owned(),

@@ -27,6 +27,12 @@ fn is_remote(sockets: &[PathBuf]) -> bool {
     sockets.iter().any(|socket| socket.starts_with("tcp:"))
 }
 
+/// Whether all servers of a context were tried.
+fn is_context(sockets: &[PathBuf]) -> bool {
+    let mut names = sockets.iter().map(|socket| socket.to_string_lossy());
+    names.any(|name| name.starts_with("context:"))
+}
+
 /// Returns the advice for a service that has not converged, as the end of a sentence.
 pub(super) fn for_tasks(reason: &NotConverged, service: &str) -> String {
     match reason {
@@ -48,6 +54,9 @@ pub(super) fn with_advice(error: &Error) -> String {
         Error::Unreachable { sockets, .. } if is_remote(sockets) => Some(
             "check the address, --tlscacert, --tlscert and --tlskey, and that a manager runs there with \
              --listen-control-tls",
+        ),
+        Error::Unreachable { sockets, .. } if is_context(sockets) => Some(
+            "`swarmctl --host URL node ls` shows the cause for one server, and lets ssh ask its questions",
         ),
         Error::Unreachable { .. } => Some(
             "check that swarmd runs and that this node is a manager, or name another socket with --socket or \

@@ -11,7 +11,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{CertificateFiles, Host, Manager};
+use super::{CertificateFiles, Failover, Host, Manager};
 use crate::{Error, json_file};
 
 /// The name for the control socket of this machine. No context can have it.
@@ -130,6 +130,7 @@ impl Context {
         Ok(Manager {
             host: host.map_err(|error| Error::Contexts(format!("{name}: {error}")))?,
             files: self.files.clone(),
+            failover: Failover::of(name, self),
         })
     }
 }

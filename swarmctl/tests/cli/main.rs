@@ -10,6 +10,7 @@ mod conflicts;
 mod contexts;
 mod events;
 mod exit_codes;
+mod failover;
 mod fake;
 mod host;
 mod inspect;
