@@ -145,6 +145,15 @@ impl Ssh {
         self.destination.rsplit('@').next().unwrap_or_default()
     }
 
+    pub(crate) fn port(&self) -> Option<u16> {
+        self.port
+    }
+
+    /// Whether both name the same host and port, with any user.
+    pub(crate) fn is_same_server(&self, other: &Self) -> bool {
+        (self.hostname(), self.port) == (other.hostname(), other.port)
+    }
+
     /// Returns the same server, with or without sudo.
     pub(crate) fn with_sudo(&self, uses_sudo: bool) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! Servers that `swarmctl cluster setup` and `upgrade` change through ssh.
+//! Servers that `swarmctl cluster setup`, `upgrade` and `remove` change through ssh.
 
 mod checks;
 mod facts;
@@ -31,7 +31,7 @@ const MAX_SERVERS: usize = 100;
 /// The number of servers that receive or install programs at the same time.
 pub(crate) const AT_ONCE: usize = 8;
 
-/// The options that both commands have.
+/// The options that setup and upgrade have.
 #[derive(Debug, Args)]
 pub(crate) struct ServerFlags {
     /// Debian package, or directory with swarmd and swarmctl [default: this swarmctl, and the swarmd beside it or on
@@ -46,7 +46,7 @@ pub(crate) struct ServerFlags {
     pub timeout: Duration,
 }
 
-fn time_limit(text: &str) -> Result<Duration, String> {
+pub(crate) fn time_limit(text: &str) -> Result<Duration, String> {
     let limit = humantime::parse_duration(text).ok();
     let limit = limit.filter(|it| (1..=24 * 3600).contains(&it.as_secs()));
     limit.ok_or_else(|| "expected a time from 1s to 24h, such as 5m".to_owned())

@@ -7,6 +7,7 @@ mod join_token;
 mod key;
 mod ls;
 mod members;
+mod remove;
 mod setup;
 mod unlock;
 mod unlock_key;
@@ -28,6 +29,8 @@ pub(crate) enum ClusterCommand {
     Ls(ls::Ls),
     /// Install swarmd on servers through ssh, and make them a cluster or add them to one
     Setup(setup::Setup),
+    /// Move the tasks and volumes from a server, and take it out of the cluster through ssh
+    Remove(remove::Remove),
     /// Replace swarmd on the servers through ssh, one after the other
     Upgrade(upgrade::Upgrade),
     /// Show the settings of the cluster and its join tokens
@@ -55,6 +58,7 @@ impl ClusterCommand {
         match self {
             Self::Ls(command) => command.run(session).await,
             Self::Setup(command) => Box::pin(command.run(session)).await,
+            Self::Remove(command) => Box::pin(command.run(session)).await,
             Self::Upgrade(command) => Box::pin(command.run(session)).await,
             Self::Inspect(command) => command.run(session).await,
             Self::JoinToken(command) => command.run(session).await,

@@ -98,6 +98,14 @@ impl Failover {
         })
     }
 
+    /// Keeps the servers whose node IDs pass `is_wanted`. Returns `None` if there is none.
+    pub(crate) fn among(mut self, is_wanted: impl Fn(&str) -> bool) -> Option<Self> {
+        self.servers.retain(|id, _| is_wanted(id));
+        let first = self.servers.values().max_by_key(|ssh| **ssh == self.first);
+        self.first = first?.clone();
+        Some(self)
+    }
+
     /// Connects to a manager, if possible to one in the state `wanted`. The next command tries that one first.
     pub(crate) async fn connect(&self, wanted: Readiness) -> Result<Client, Error> {
         let answer = self.choose(wanted).await?;

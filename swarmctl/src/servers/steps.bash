@@ -1,4 +1,4 @@
-# The steps of `swarmctl cluster setup` and `upgrade` on a server. bash runs this file as root, from standard input.
+# The steps of `swarmctl cluster setup`, `upgrade` and `remove` on a server. bash runs this file as root, from standard input.
 #
 # A request follows on the same input: the number of its words, then the name of a step and its arguments. Each of these
 # ends with a zero byte. No shell parses the arguments, and they appear on no command line.
@@ -221,6 +221,16 @@ step_replace() {
     if [ "$(unit InvocationID)" = "$before" ]; then
         systemctl restart swarmd.service || { step_log && return 1; }
     fi
+}
+
+# Stops the node for good. The certificate goes last, so that a repeated command still recognises the server.
+step_leave() {
+    systemctl disable --quiet --now swarmd.service
+    if [ -e $settings ]; then
+        sed -i -E '/^\s*SWARM_JOIN_(ADDR|TOKEN)=/d' $settings
+        sync $settings /etc/default
+    fi
+    [ ! -e "$(certificate)" ] || "$(program)" leave --force --state-dir "$(setting SWARM_STATE_DIR /var/lib/swarmd)"
 }
 
 manages() {
