@@ -4,6 +4,7 @@
 //! other input.
 
 mod advice;
+mod encryption;
 mod facts;
 mod finding;
 mod images;
@@ -25,6 +26,7 @@ use std::path::PathBuf;
 
 use self::facts::Facts;
 pub use self::{
+    encryption::{has_public_overlays, is_public},
     finding::{Finding, Severity},
     nodes::mixed_versions,
 };
@@ -62,6 +64,7 @@ fn findings(facts: &Facts) -> Vec<Finding> {
     nodes::check(facts, &mut findings);
     network::check(facts, &mut findings);
     overlays::check(facts, &mut findings);
+    encryption::check(facts, &mut findings);
     services::check(facts, &mut findings);
     sockets::check(facts, &mut findings);
     volumes::check(facts, &mut findings);

@@ -223,6 +223,22 @@ step_replace() {
     fi
 }
 
+# Asks the load balancers at the addresses after $2, inside of the network $2. Each returns a question about a task that
+# it does not have. Prints the addresses that stay silent for $1 seconds.
+# shellcheck disable=SC2016
+step_tunnel() {
+    local address end=$((SECONDS + $1))
+    has nsenter || fail "it has no nsenter; install util-linux"
+    for address in "${@:3}"; do
+        until nsenter --net="$(echo /run/skep/skep-*/"$2")" timeout 2 bash -c \
+            'exec 3<>"/dev/udp/$0/7947" && printf ping >&3 && [ "$(head -c 4 <&3)" = ping ]' "$address"; do
+            [ $SECONDS -lt $end ] || { echo "$address" && break; }
+            sleep 0.2
+        done 2>/dev/null &
+    done
+    wait
+}
+
 # Stops the node for good. The certificate goes last, so that a repeated command still recognises the server.
 step_leave() {
     systemctl disable --quiet --now swarmd.service

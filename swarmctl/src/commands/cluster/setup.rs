@@ -1,6 +1,7 @@
 //! `swarmctl cluster setup`.
 
 mod context;
+mod encryption;
 mod plan;
 mod ports;
 mod setting;
@@ -10,7 +11,10 @@ use std::net::SocketAddr;
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use ipnet::IpNet;
-use skep_client::{Client, doctor::mixed_versions};
+use skep_client::{
+    Client,
+    doctor::{is_public, mixed_versions},
+};
 
 use crate::{
     Error,
@@ -50,6 +54,10 @@ pub(crate) struct Setup {
     /// Setting of swarmd on the new servers, such as SWARM_EXECUTOR=oci. Can be repeated
     #[arg(short, long, value_name = "NAME=VALUE")]
     env: Vec<Setting>,
+    /// Leave the traffic between the nodes as plain text [default: a new cluster is encrypted if a server has a public
+    /// address]
+    #[arg(long)]
+    no_encryption: bool,
     #[command(flatten)]
     flags: ServerFlags,
 }
@@ -77,6 +85,13 @@ impl Setup {
             if self.flags.dry_run {
                 if plan.client.is_none() {
                     session.print_line("These servers would become a new cluster. To add them to one, name a member first.")?;
+                    let mut addresses = plan.parts.iter().filter_map(|part| part.address);
+                    session.print_line(match addresses.any(is_public) && !self.no_encryption {
+                        true => {
+                            "Their traffic would be encrypted, if the tunnel between them works."
+                        }
+                        false => "Their traffic would be plain text.",
+                    })?;
                 }
                 return print(session, &servers, &plan.parts, "would join");
             }
@@ -134,6 +149,10 @@ impl Setup {
                 "the new servers do not get its settings {missing}; repeat each with --env"
             );
             findings.warn(&facts[entrance].host, text);
+        }
+        if self.no_encryption && encryption::setting(&view) == Some(true) {
+            let text = "the cluster is encrypted; to change that: swarmctl cluster update --encrypt-networks=false";
+            findings.error("--no-encryption", text);
         }
         if !self.env.is_empty() && client.is_some() {
             let text = "members keep their settings; edit /etc/default/swarmd there";
@@ -202,6 +221,9 @@ impl Setup {
             joined?;
         }
 
+        let (is_declined, limit) = (self.no_encryption, self.flags.timeout);
+        let traffic = encryption::arrange(session, &client, servers, is_declined, limit);
+        let traffic = Box::pin(traffic).await?;
         let view = View::read(&client).await?;
         print(session, servers, &plan.parts, "joined")?;
         let mixed = mixed_versions(&view.nodes);
@@ -215,6 +237,7 @@ impl Setup {
         if view.members.len() < 3 && view.nodes.len() >= 3 {
             note += "\nIt needs three managers to survive the loss of one. `swarmctl node promote` adds managers.";
         }
+        note.extend(traffic.map(|sentence| format!("\n{sentence}")));
         session.print_note(Some(note))
     }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::plan::Part;
+use super::{encryption, plan::Part};
 use crate::servers::{Findings, QUICK, Server, View, votes};
 
 /// The port of managers.
@@ -58,10 +58,15 @@ impl Port {
 fn own(part: &Part, view: &View) -> Vec<Port> {
     let configured = u16::try_from(view.cluster.vxlanudp_port).ok();
     let overlay = configured.filter(|it| *it != 0).unwrap_or(OVERLAY_PORT);
+    // All overlay traffic of an encrypted cluster needs the tunnel.
+    let tunnel = match encryption::setting(view) {
+        Some(true) => Purpose::Overlay,
+        _ => Purpose::Encryption,
+    };
     let all = [
         (Purpose::Manager, CLUSTER_PORT),
         (Purpose::Overlay, overlay),
-        (Purpose::Encryption, overlay.saturating_add(1)),
+        (tunnel, overlay.saturating_add(1)),
     ];
     let needed = all.into_iter().skip(usize::from(!part.is_manager));
     let ports = needed.filter_map(|(purpose, number)| {
@@ -220,5 +225,24 @@ mod tests {
         assert_eq!(reached(0), format!("{manager} {worker}"));
         assert_eq!(reached(1), format!("{worker} 192.0.2.1:4242/tcp"));
         assert_eq!(reached(2), format!("{manager} 192.0.2.1:4242/tcp"));
+    }
+
+    #[test]
+    fn a_closed_port_of_the_tunnel_stops_only_an_encrypted_cluster() {
+        let part = Part {
+            is_new: true,
+            is_manager: false,
+            address: Some([10, 0, 0, 2].into()),
+        };
+        for (setting, errors) in [("false", 0), ("true", 1)] {
+            let (mut view, mut findings) = (View::of("L"), Findings::default());
+            let labels = &mut view.cluster.spec_mut().annotations_mut().labels;
+            labels.insert(
+                skep_model::labels::ENCRYPT.name.to_owned(),
+                setting.to_owned(),
+            );
+            own(&part, &view)[1].report(&mut findings, "closed");
+            assert_eq!(findings.errors.len(), errors);
+        }
     }
 }
