@@ -23,6 +23,14 @@ const EXPECTED: &str =
 /// The end of an ssh URL whose user needs sudo.
 const SUDO: &str = "?sudo";
 
+/// Overrides the parts of the user's configuration of ssh that are meant for logins by hand. They would replace the remote
+/// command, write into its output, or make a second connection fail. scp overrides them too.
+pub(crate) const SSH_OPTIONS: [&str; 3] = [
+    "-oRemoteCommand=none",
+    "-oPermitLocalCommand=no",
+    "-oClearAllForwardings=yes",
+];
+
 /// The address of a manager.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Host {
@@ -103,7 +111,11 @@ impl Manager {
         }
         Ok(match &self.host {
             Host::Sockets(sockets) => Client::connect_any(sockets).await,
-            Host::Ssh(ssh) => Client::connect_through(&ssh.url, ssh.command(ssh_program())).await,
+            Host::Ssh(ssh) => {
+                let mut command = ssh.command(ssh_program());
+                command.splice(1..1, SSH_OPTIONS.map(OsString::from));
+                Client::connect_through(&ssh.url, command).await
+            }
             Host::Tcp(addr) => Client::connect_tls(addr, &self.files.read()?).await,
         }?)
     }

@@ -255,3 +255,25 @@ def test_a_cluster_of_the_last_release_is_upgraded_and_not_downgraded(user: User
     assert [it["result"] for it in user.rows("cluster upgrade")] == ["upgraded"] * 4
     assert processes() == before
     assert "newer programs" in user.refused(f"cluster upgrade --from {RELEASE}")
+
+
+@pytest.mark.slow
+def test_other_layouts_of_servers_and_a_customised_ssh_work(user: User) -> None:
+    servers = fedora, hardened = user.servers(2)
+    fedora.run(
+        "mkdir -p /etc/pki/ca-trust/extracted/pem /usr/libexec/podman;"
+        "mv /etc/ssl/certs/ca-certificates.crt /etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem;"
+        "mv /usr/bin/tini-static /usr/libexec/podman/catatonit;"
+        "rm -rf /usr/bin/apt-get /usr/bin/tini /usr/bin/catatonit /usr/bin/docker-init /etc/ssl/certs"
+    )
+    hardened.run("mount -o remount,bind,noexec /var/lib; mount --bind -o noexec /usr/local/bin /usr/local/bin")
+    with user.machine.path("/etc/ssh/ssh_config").open("a") as config:
+        config.write("RemoteCommand tmux attach\nRequestTTY force\nPermitLocalCommand yes\nLocalCommand echo hello\n")
+        config.write("LocalForward 8420 localhost:8420\nExitOnForwardFailure yes\n")
+    assert lines_with(user.refused(f"{SETUP} node1 node2"), "node2", "usr/local/bin is mounted with noexec")
+    hardened.run("umount /usr/local/bin")
+
+    user.swarmctl(f"{SETUP} node1 node2")
+    serve(user, servers)
+    assert len(user.rows("--host ssh://node1 node ls")) == 2
+    assert not hardened.run("find /usr/local/lib -name 'skep-*'")

@@ -24,7 +24,7 @@ use tokio::{
 };
 use tonic::Code;
 
-use super::{Context, Contexts, Host, Ssh, ssh_program};
+use super::{Context, Contexts, Host, SSH_OPTIONS, Ssh, ssh_program};
 
 /// The time for which only the first server is tried. Most commands thus log in once.
 const HEAD_START: Duration = Duration::from_secs(2);
@@ -257,7 +257,7 @@ impl Login {
         if terminal == Terminal::Forbidden {
             command.args(["-o", "BatchMode=yes"]).stderr(Stdio::null());
         }
-        command.args(ssh.dial_arguments());
+        command.args(SSH_OPTIONS).args(ssh.dial_arguments());
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

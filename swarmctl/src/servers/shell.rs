@@ -9,7 +9,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::host::{Ssh, ssh_program};
+use crate::host::{SSH_OPTIONS, Ssh, ssh_program};
 
 /// The last line ends bash, so that it never reads a request as a command.
 const STEPS: &str = concat!(include_str!("steps.bash"), "serve; exit\n");
@@ -45,6 +45,7 @@ impl Shell {
         let program = ssh_program();
         let mut child = Command::new(&program)
             .args(["-o", "ConnectTimeout=20", "-o", "ServerAliveInterval=15"])
+            .args(SSH_OPTIONS)
             .args(ssh.arguments())
             .arg(LOGIN)
             .stdin(Stdio::piped())
@@ -122,7 +123,7 @@ impl Shell {
         };
         let sent = within(SLOW, sending).await;
         sent.map(drop)
-            .map_err(|error| format!("cannot copy {name} to /var/lib: {error}"))
+            .map_err(|error| format!("cannot copy {name}: {error}"))
     }
 
     /// Ends the connection, and waits until the server has removed its temporary files.

@@ -10,15 +10,26 @@ shopt -s inherit_errexit
 umask 022
 cd / || exit
 settings=/etc/default/swarmd
-# Many servers forbid programs in /tmp.
-work=/var/lib/skep-setup.$$
 
 fail() {
     echo "$*"
     exit 1
 }
 
-has() { command -v "$1" >/dev/null; }
+# swarmd also looks in the directories of Docker and podman.
+has() { PATH=$PATH:/usr/libexec/docker:/usr/libexec/podman command -v "$1" >/dev/null; }
+
+forbids_programs() { findmnt --noheadings --output OPTIONS --target "$1" 2>/dev/null | tail -n 1 | grep -qw noexec; }
+
+# Many servers forbid programs in /tmp, and some in /var.
+work=/var/lib/skep-setup.$$
+! forbids_programs /var/lib || work=/usr/local/lib/skep-setup.$$
+
+# Whether one of the files exists in which swarmd looks for root certificates.
+has_roots() {
+    grep -qs CERTIFICATE /etc/ssl/{certs/ca-certificates.crt,ca-bundle.pem,cert.pem} \
+        /etc/pki/{ca-trust/extracted/pem/tls-ca-bundle.pem,tls/certs/ca-bundle.crt}
+}
 
 unit() { systemctl show --value --property "$1" swarmd.service 2>/dev/null || true; }
 
@@ -37,8 +48,8 @@ certificate() { echo "$(setting SWARM_STATE_DIR /var/lib/swarmd)/certificates/sw
 missing() {
     has crun || has runc || echo crun
     has nft || echo nftables
-    has tini || has tini-static || has catatonit || echo tini
-    [ -s /etc/ssl/certs/ca-certificates.crt ] || [ -s /etc/pki/tls/certs/ca-bundle.crt ] || echo ca-certificates
+    has tini || has tini-static || has catatonit || has docker-init || echo tini
+    has_roots || echo ca-certificates
     has apparmor_parser || ! grep -qs Y /sys/module/apparmor/parameters/enabled || echo apparmor
 }
 
@@ -91,7 +102,7 @@ step_facts() {
 # Stores the next $2 bytes of the input as the file $1.
 step_receive() {
     mkdir -p $work
-    head -c "$2" >"$work/$1"
+    head -c "$2" >"$work/$1" || fail "It needs room in ${work%/*}."
     [ "$(stat -c %s "$work/$1")" = "$2" ]
     chmod 755 "$work/$1"
 }
@@ -102,10 +113,13 @@ processor() { od -An -j 18 -N 2 -t u2 "$1"; }
 # Runs the received programs, and compares them with the installed ones.
 step_try() {
     local programs=$work name pid installed
+    ! forbids_programs $work || fail "/var/lib and /usr/local are mounted with noexec; allow programs in one of them"
     if [ -e $work/skep.deb ]; then
         [ "$(dpkg-deb --field $work/skep.deb Package)" = skep ] || fail "this is no package of Skep"
         dpkg-deb --extract $work/skep.deb $work/package
         programs=$work/package/usr/bin
+    elif forbids_programs /usr/local/bin; then
+        fail "/usr/local/bin is mounted with noexec; allow programs there, or give --from a Debian package"
     fi
     echo "processor=$(uname -m)"
     for name in swarmd swarmctl; do
