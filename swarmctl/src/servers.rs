@@ -20,7 +20,7 @@ use crate::{
 };
 pub(crate) use checks::Findings;
 pub(crate) use facts::{Facts, Member, Trial};
-pub(crate) use programs::{Method, Programs, UNIT};
+pub(crate) use programs::{Method, NEEDRESTART, Programs, UNIT};
 use shell::Shell;
 pub(crate) use shell::{QUICK, SLOW};
 pub(crate) use view::{View, votes};

@@ -51,6 +51,16 @@ def answers(user: User, server: Bare) -> set[str]:
     return {user.machine.ask(server.address, PUBLISHED, timeout=2).task for _ in range(100)}
 
 
+def exempt_units(server: Bare) -> list[str]:
+    """Evaluates the settings as needrestart does. Returns those of some units that it would not restart."""
+    script = """
+        my %nrconf = (override_rc => {qr(^dbus) => 0});
+        for my $file (</etc/needrestart/conf.d/*.conf>) { eval `cat $file`; die $@ if $@ }
+        for my $unit (@ARGV) { print "$unit " if grep { $unit =~ $_ && !$nrconf{override_rc}{$_} } keys %{$nrconf{override_rc}} }
+    """
+    return server.run(f"perl -e {shlex.quote(script)} dbus.service ssh.service swarmd.service").split()
+
+
 def leader(user: User) -> str:
     return next(
         str(it["description"]["hostname"]) for it in user.rows("node ls") if it.get("managerStatus", {}).get("leader")
@@ -84,6 +94,7 @@ def test_bare_servers_become_a_cluster_that_grows_and_is_upgraded(user: User, ne
     assert servers[1].run("stat -c %a /etc/default/swarmd; systemctl is-enabled swarmd").split() == ["600", "enabled"]
     assert f"NOTE={text}" in servers[1].path(f"/proc/{servers[1].daemon()}/environ").read_text().split("\0")
     assert not servers[1].path("/run/ran").exists()
+    assert exempt_units(servers[1]) == ["dbus.service", "swarmd.service"]
     assert user.swarmctl("context show") == "node1"
     assert user.swarmctl("cluster members --format '{{.Status}}'").count("voter") == 3
 
@@ -95,12 +106,14 @@ def test_bare_servers_become_a_cluster_that_grows_and_is_upgraded(user: User, ne
     tasks = serve(user, servers)
 
     assert leader(user) == "node1"
+    servers[3].run("rm /etc/needrestart/conf.d/swarmd.conf")
     with Load(lambda: user.machine.ask(servers[3].address, PUBLISHED)):
         upgraded = outcome(user, f"cluster upgrade --from {newer}")
     assert (upgraded[0], upgraded[3]) == ("node4 worker upgraded", "node1 manager upgraded")
     for server in servers:
         server.run(f"cmp {newer}/swarmd /proc/{server.daemon()}/exe; cmp {newer}/swarmctl /usr/local/bin/swarmctl")
         assert "skep-setup" not in server.traces()
+        assert "swarmd.service" in exempt_units(server)
     assert answers(user, servers[0]) == tasks
     assert {it["id"] for it in user.rows("task ls")} == tasks
 
@@ -237,6 +250,7 @@ def test_the_package_is_installed_and_upgraded(user: User, programs: Path, newer
     for server in servers:
         server.run(f"cmp {newer}/swarmd /proc/{server.daemon()}/exe")
         assert server.run("dpkg-query --show skep").split() == ["skep", "2"]
+        assert "swarmd.service" in exempt_units(server)
     assert answers(user, servers[0]) == tasks
     assert outcome(user, upgrade) == ["node2 worker unchanged", "node1 manager unchanged"]
 

@@ -12,6 +12,9 @@ use crate::Error;
 /// The unit for programs in /usr/local/bin. The package contains its own.
 pub(crate) const UNIT: &str = include_str!("../../../deploy/systemd/swarmd.service");
 
+/// The file that keeps needrestart from restarting that unit.
+pub(crate) const NEEDRESTART: &str = include_str!("../../../deploy/needrestart/swarmd.conf");
+
 /// The way in which Skep is installed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Method {

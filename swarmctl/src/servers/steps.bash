@@ -182,7 +182,8 @@ step_unlisten() {
     rm $work/listeners
 }
 
-# Installs the received package, or the received programs with the unit $1. A package restarts a running swarmd.
+# Installs the received package, or the received programs with the unit $1 and the settings $2 for needrestart.
+# A package restarts a running swarmd.
 step_install() {
     local packages name
     export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
@@ -203,6 +204,12 @@ step_install() {
     mkdir -p /usr/local/lib/systemd/system
     printf %s "$1" >/usr/local/lib/systemd/system/swarmd.service
     sync /usr/local/lib/systemd/system/swarmd.service
+    # needrestart may be installed later. The administrator may have changed the file.
+    if [ ! -s /etc/needrestart/conf.d/swarmd.conf ]; then
+        mkdir -p /etc/needrestart/conf.d
+        printf %s "$2" >/etc/needrestart/conf.d/swarmd.conf
+        sync /etc/needrestart/conf.d/swarmd.conf
+    fi
     systemctl daemon-reload
 }
 
@@ -231,7 +238,7 @@ step_replace() {
     local before
     before=$(unit InvocationID)
     systemctl reset-failed swarmd.service 2>/dev/null || true
-    step_install "$1"
+    step_install "$@"
     if [ "$(unit InvocationID)" = "$before" ]; then
         systemctl restart swarmd.service || { step_log && return 1; }
     fi

@@ -21,7 +21,8 @@ use crate::{
     commands::Session,
     host::{Contexts, Host, Manager, Ssh},
     servers::{
-        self, AT_ONCE, Facts, Findings, Member, Programs, SLOW, Server, ServerFlags, UNIT, View,
+        self, AT_ONCE, Facts, Findings, Member, NEEDRESTART, Programs, SLOW, Server, ServerFlags,
+        UNIT, View,
     },
 };
 use plan::Part;
@@ -193,7 +194,10 @@ impl Setup {
         for server in new(servers) {
             session.print_line(&format!("{}: installing", server.facts.host))?;
             installations.push(async move {
-                let installed = server.shell.run(&["install", UNIT], SLOW).await;
+                let installed = server
+                    .shell
+                    .run(&["install", UNIT, NEEDRESTART], SLOW)
+                    .await;
                 installed.map_err(|error| stopped(&server.facts, "installation", &error))
             });
         }

@@ -11,7 +11,7 @@ use crate::{
     Error,
     commands::Session,
     host::{Contexts, Ssh},
-    servers::{self, Findings, Programs, SLOW, Server, ServerFlags, UNIT, View},
+    servers::{self, Findings, NEEDRESTART, Programs, SLOW, Server, ServerFlags, UNIT, View},
 };
 
 /// Replaces swarmd on the servers of a cluster through ssh, one after the other. Tasks keep running.
@@ -93,7 +93,10 @@ impl Upgrade {
         if is_manager && before.cluster.spec().encryption_config().auto_lock_managers {
             unlock_key = key::current(client).await.map_err(|it| it.to_string())?;
         }
-        server.shell.run(&["replace", UNIT], SLOW).await?;
+        server
+            .shell
+            .run(&["replace", UNIT, NEEDRESTART], SLOW)
+            .await?;
         if is_manager {
             server
                 .wait("manage", limit, &[&unlock_key.unwrap_or_default()])
