@@ -53,11 +53,11 @@ missing() {
     has apparmor_parser || ! grep -qs Y /sys/module/apparmor/parameters/enabled || echo apparmor
 }
 
-# Runs the command until it succeeds. Fails with the log of swarmd after $1 seconds, or if systemd gives up.
+# Runs the command until it succeeds. Fails with the log of swarmd after $1 seconds, or if swarmd keeps failing.
 await() {
-    local end=$((SECONDS + $1))
+    local end=$((SECONDS + $1)) restarts=$(($(unit NRestarts) + 3))
     until "${@:2}" >/dev/null 2>&1; do
-        if [ $SECONDS -ge $end ] || [ "$(unit ActiveState)" = failed ]; then
+        if [ $SECONDS -ge $end ] || [ "$(unit ActiveState)" = failed ] || [ "$(unit NRestarts)" -ge $restarts ]; then
             step_log
             return 1
         fi
@@ -223,6 +223,8 @@ step_start() {
     { grep -svE "^\s*($names)=" $settings || true; printf '%s\n' "${@:2}"; } >$settings.new
     sync $settings.new
     mv $settings.new $settings
+    # This file keeps a node that has left its cluster from joining with the same token.
+    rm -f "$(setting SWARM_STATE_DIR /var/lib/swarmd)/joined"
     systemctl reset-failed swarmd.service 2>/dev/null || true
     systemctl enable --quiet --now swarmd.service
     if ! await "$1" test -e "$(certificate)"; then
