@@ -33,8 +33,8 @@ def test_plain_text_on_public_addresses_is_named_with_its_cause(user: User) -> N
     _, second = public_servers(user, 2)
     assert "would be encrypted" in user.swarmctl(f"{SETUP} --dry-run node1 node2 2>&1")
     assert lines_with(user.swarmctl(f"{SETUP} --no-encryption node1 node2 2>&1"), "plain text", "no-encryption")
-    # Whatever the kernel has, the node cannot read a key from a directory.
-    second.run("cd /run/skep; for it in skep-*/tunnel.key; do rm -f $it; [ ! -d ${it%/*} ] || mkdir $it; done")
+    # Only a kernel with WireGuard leads to a key. The node cannot read one from a directory.
+    second.run("for key in /run/skep/skep-*/tunnel.key; do [ ! -f $key ] || { rm $key; mkdir $key; }; done")
     second.run("systemctl restart swarmd")
     wait("the label", lambda: "skep.no-encryption" in user.swarmctl("node inspect --format json node2"))
     assert lines_with(user.swarmctl(f"{SETUP} node1 node2 2>&1"), "plain text", "cannot encrypt")
