@@ -100,6 +100,25 @@ pub(crate) async fn check(given: &str) -> Result<(), String> {
     resolve(given, 1).await.map(drop)
 }
 
+/// Checks only the form of an address to advertise.
+///
+/// # Errors
+/// Returns a text that says what is wrong with it.
+pub(crate) fn check_form(given: &str) -> Result<(), String> {
+    with_port(given, 1).map(drop)
+}
+
+/// Whether an address to advertise has a name for which neither an interface nor DNS has an address.
+pub(crate) async fn is_unknown(given: &str) -> bool {
+    let Ok(addr) = with_port(given, 1) else {
+        return false;
+    };
+    match listening(&addr) {
+        Ok(addr) => lookup_host(addr).await.is_err(),
+        Err(_) => false,
+    }
+}
+
 /// Returns the `host:port` to advertise for a manager that listens at `listening`, without the
 /// option `--advertise-addr`. `peer` is the address of another manager.
 ///

@@ -27,7 +27,7 @@ pub(crate) use self::{
     memory::{Automatic, save},
 };
 use crate::{
-    args,
+    args, late,
     state_dir::{self, StateDir},
 };
 
@@ -59,7 +59,14 @@ pub(crate) async fn choose(args: &args::Run) -> anyhow::Result<Chosen> {
     let needs_plugin =
         args.executor == args::Executor::Docker || earlier == Some(Automatic::Docker);
     let early = needs_plugin.then(|| plugin(args)).transpose()?;
-    let survivors = find_survivors(args).await?;
+    let mut survivors = find_survivors(args).await?;
+    let needs_engine = match is_automatic {
+        true => in_use(earlier, &survivors) == Some(Automatic::Docker),
+        false => args.executor == args::Executor::Docker && !args.join_engine,
+    };
+    if needs_engine && wait_for_engine(args).await? {
+        survivors = find_survivors(args).await?;
+    }
     let (choice, engine) = match args.executor {
         args::Executor::Null => {
             check_survivors(&survivors, &[])?;
@@ -110,6 +117,15 @@ pub(crate) async fn choose(args: &args::Run) -> anyhow::Result<Chosen> {
         executor,
         automatic: is_automatic.then_some(choice),
     })
+}
+
+/// Waits for the engine of a member of a cluster. Returns whether it had to wait.
+async fn wait_for_engine(args: &args::Run) -> anyhow::Result<bool> {
+    if !state_dir::is_member(&args.state_dir) {
+        return Ok(false);
+    }
+    let _locked = StateDir::open(&args.state_dir)?;
+    Ok(late::wait(|| late::engine(&args.docker_host)).await)
 }
 
 async fn find_survivors(args: &args::Run) -> anyhow::Result<Survivors> {

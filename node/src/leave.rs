@@ -60,7 +60,7 @@ async fn tell(path: &Path, force: bool) -> anyhow::Result<()> {
         .connect_with_connector(dial)
         .await
         .context(
-            "the node runs but cannot be told to leave; if it is locked, stop it and leave with --force",
+            "the node runs but cannot be told to leave; if it is locked or waits, stop it and leave with --force",
         )?;
     // There is no time limit, because tasks may take as long as their grace periods to stop.
     let left = LocalClient::new(channel)

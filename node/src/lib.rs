@@ -20,6 +20,7 @@ mod executor;
 mod find_node;
 mod generic_resource;
 pub mod image;
+mod late;
 pub mod leave;
 mod listeners;
 mod local_engine;

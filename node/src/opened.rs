@@ -1,16 +1,18 @@
 //! A node that has opened its state directory but has not started yet.
 
-use std::{fs, io};
+use std::{fs, io, time::SystemTime};
 
 use serde::{Deserialize, Serialize};
 use skep_gateway::{Found, Reach};
 use skep_manager::leader::NetworkSettings;
-use skep_security::Credentials;
+use skep_security::{Credentials, Role};
+use tokio::time::Instant;
 
 use crate::{
     Node,
     config::{Config, Join},
     error::Error,
+    late::{self, Awaited},
     listeners::{ListenAddrs, Listeners},
     locked,
     membership::Stored,
@@ -127,6 +129,8 @@ impl Opened {
     /// Fails if the control socket cannot be opened.
     pub(crate) async fn unlocked(mut self) -> Result<Self, Error> {
         if self.is_locked() {
+            let since = Instant::now();
+            late::wait(|| late::manager(&self.config, since)).await;
             let mut listeners = ListenAddrs::new(&self.config).open().await?;
             let control = &mut listeners.control_socket;
             let stored = locked::until_unlocked(control, &self.state_dir.certificates()).await?;
@@ -135,8 +139,32 @@ impl Opened {
         Ok(self)
     }
 
+    /// Waits until a member has the time, and a manager its addresses.
+    async fn wait_for_host(&self) {
+        let (Certificate::Loaded(stored) | Certificate::Unlocked(stored, _)) = &self.certificate
+        else {
+            return;
+        };
+        let (credentials, _) = &**stored;
+        let earliest = credentials.valid_from();
+        late::wait(|| async {
+            (SystemTime::now() < earliest).then(|| Awaited::Clock(earliest.into()))
+        })
+        .await;
+        // A manager that was locked has its listeners already.
+        let is_loaded = matches!(self.certificate, Certificate::Loaded(_));
+        if is_loaded
+            && credentials.identity().role == Role::Manager
+            && !self.state_dir.removed_mark().exists()
+        {
+            let since = Instant::now();
+            late::wait(|| late::manager(&self.config, since)).await;
+        }
+    }
+
     /// Creates, joins or resumes a cluster.
     pub(crate) async fn start(self) -> Result<Node, Error> {
+        Box::pin(self.wait_for_host()).await;
         let (stored, listeners) = match self.certificate {
             Certificate::Unlocked(stored, listeners) => (Some(*stored), Ok(*listeners)),
             certificate => {

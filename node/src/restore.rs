@@ -19,7 +19,7 @@ use crate::{
     address,
     args::{Reconnect, Restore},
     find_node,
-    state_dir::{self, ASIDE, RESTORING, StateDir},
+    state_dir::{self, ADVERTISED, ASIDE, RESTORING, StateDir},
 };
 
 /// The largest key file and backup in bytes.
@@ -109,7 +109,14 @@ pub(crate) fn restore(args: Restore) -> anyhow::Result<()> {
         set_aside(&dir, name)?;
         fs::rename(new.join(name), dir.path().join(name))?;
     }
-    for name in ["state.json", "joining", "founding", "removed", "reconnect"] {
+    for name in [
+        "state.json",
+        ADVERTISED,
+        "joining",
+        "founding",
+        "removed",
+        "reconnect",
+    ] {
         set_aside(&dir, name)?;
     }
     fs::remove_dir(new)?;

@@ -1,6 +1,6 @@
 //! Runs a node until it is told to stop.
 
-use std::{path::Path, sync::Arc};
+use std::{net::SocketAddr, path::Path, sync::Arc};
 
 use anyhow::{Context as _, bail};
 use skep_agent::{OnStop, executor::Executor};
@@ -15,11 +15,11 @@ use crate::{
     control_port::ControlPort,
     daemon::{Daemon, Status, Stop},
     docker_api::{DockerApi, LocalNode},
-    executor, generic_resource,
+    executor, generic_resource, late,
     local_engine::LocalEngine,
     monitoring::Endpoint,
     pairing::{self, Pairing},
-    state_dir,
+    state_dir::{self, StateDir},
     web_page::WebPage,
 };
 
@@ -35,8 +35,19 @@ pub async fn run(mut args: Run) -> anyhow::Result<()> {
     state_dir::check_format(&args.state_dir)?;
     let mut stop = Stop::new()?;
     // This check comes before the node contacts a cluster.
+    let is_member = state_dir::is_member(&args.state_dir);
     if let Some(addr) = &args.advertise_addr {
-        address::check(addr).await.map_err(anyhow::Error::msg)?;
+        let checked = match is_member {
+            true => address::check_form(addr),
+            false => address::check(addr).await,
+        };
+        checked.map_err(anyhow::Error::msg)?;
+    }
+    if is_member {
+        tokio::select! {
+            waited = wait_for_ports(&args) => waited?,
+            _ = stop.wanted() => return Ok(()),
+        }
     }
     // A configuration file may contain the option with an empty value.
     let metrics = args.listen_metrics.clone().filter(|addr| !addr.is_empty());
@@ -121,6 +132,29 @@ pub async fn run(mut args: Run) -> anyhow::Result<()> {
     // A client that has told the node to leave waits for the answer.
     docker_api.close().await;
     ended
+}
+
+/// Waits for the addresses of the servers that run beside a node of any role.
+async fn wait_for_ports(args: &Run) -> anyhow::Result<()> {
+    let docker_api = args.docker_api.listen_docker_api.iter();
+    let docker_api = docker_api.filter_map(|addr| addr.trim().strip_prefix("tcp://"));
+    let others = [
+        ("--listen-metrics", args.listen_metrics.as_deref()),
+        ("--listen-web", args.listen_web.as_deref()),
+        ("--listen-control-tls", args.control_port()),
+    ];
+    let all = docker_api.map(|addr| ("--listen-docker-api", Some(addr)));
+    // Without the lock, `swarmd leave` would not notice this daemon.
+    let _locked = StateDir::open(&args.state_dir)?;
+    for (option, addr) in all.chain(others) {
+        // Only the server for metrics accepts names.
+        let is_valid =
+            |addr: &&str| option == "--listen-metrics" || addr.parse::<SocketAddr>().is_ok();
+        if let Some(addr) = addr.filter(is_valid) {
+            late::wait(|| late::listen_addr(option, addr)).await;
+        }
+    }
+    Ok(())
 }
 
 fn config(args: Run, executor: Arc<dyn Executor>) -> anyhow::Result<Config> {

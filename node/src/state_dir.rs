@@ -19,9 +19,12 @@ const FORMAT_FILE: &str = "format";
 pub(crate) const RESTORING: &str = "restoring";
 pub(crate) const ASIDE: &str = "before-restore";
 
+/// The name of the file with the address that the manager has last advertised.
+pub(crate) const ADVERTISED: &str = "advertised";
+
 /// The files and directories that belong to the membership of a node, in the order in which they are deleted. The Raft
 /// log goes before the certificate that it needs. If that is interrupted, the next start reports the problem.
-const MEMBERSHIP: [&str; 17] = [
+const MEMBERSHIP: [&str; 18] = [
     RESTORING,
     ASIDE,
     "reconnect",
@@ -29,6 +32,7 @@ const MEMBERSHIP: [&str; 17] = [
     "certificates",
     "state.json",
     "addresses.json",
+    ADVERTISED,
     "joining",
     "founding",
     "removed",
@@ -151,20 +155,11 @@ impl StateDir {
 
     /// Records the format of this program, so that an older one refuses the directory from now on.
     pub fn claim(&self) -> Result<(), Error> {
-        let (file, new) = (self.path.join(FORMAT_FILE), self.path.join("format.new"));
-        let text = format!("{FORMAT}\n");
-        let write = || {
-            if fs::read_to_string(&file).is_ok_and(|it| it == text) {
-                return Ok(());
+        write(&self.path.join(FORMAT_FILE), format!("{FORMAT}\n")).map_err(|source| {
+            Error::Unusable {
+                path: self.path.clone(),
+                source,
             }
-            fs::write(&new, &text)?;
-            File::open(&new)?.sync_all()?;
-            fs::rename(&new, &file)?;
-            File::open(&self.path)?.sync_all()
-        };
-        write().map_err(|source| Error::Unusable {
-            path: self.path.clone(),
-            source,
         })
     }
 
@@ -228,6 +223,23 @@ pub(crate) fn create(path: &Path) -> io::Result<PathBuf> {
         .mode(0o700)
         .create(path)?;
     path.canonicalize()
+}
+
+/// Replaces a file in a state directory durably, unless it has this content. A power cut leaves the old or the new one.
+pub(crate) fn write(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
+    if fs::read(path).is_ok_and(|present| present == content.as_ref()) {
+        return Ok(());
+    }
+    let new = path.with_extension("new");
+    fs::write(&new, content)?;
+    sync(&new)?;
+    fs::rename(&new, path)?;
+    path.parent().map_or(Ok(()), sync)
+}
+
+/// Makes the content of a file, or the names in a directory, durable.
+pub(crate) fn sync(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
 }
 
 /// Fails if a newer program has written the state directory at `path`. Changes nothing.

@@ -214,6 +214,9 @@ impl Supervisor {
             startup,
         });
         let started = Box::pin(started).await?;
+        if let Err(error) = state_dir::write(&self.state_dir.join(state_dir::ADVERTISED), &addr) {
+            warn!(%error, "cannot record the address of this manager for the next start");
+        }
         self.advertise_addr = Some(addr);
         self.observer.send_replace(Some(started.observer()));
         self.manager = Some(started);

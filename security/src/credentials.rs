@@ -51,11 +51,11 @@ struct Issuer {
     public_key: Bytes,
 }
 
-/// Whether an expired certificate is accepted.
+/// The time at which a certificate must be valid.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Expired {
-    Refuse,
-    Accept,
+enum Valid {
+    Now,
+    AtAnyTime,
 }
 
 impl Credentials {
@@ -67,7 +67,7 @@ impl Credentials {
     /// both servers and clients, if the key does not belong to the certificate, or if the subject
     /// has no O, OU or CN.
     pub fn from_pem(root_pem: &[u8], cert_pem: &[u8], key_pem: &[u8]) -> Result<Self, Error> {
-        Self::build(root_pem, cert_pem, key_pem, Expired::Refuse)
+        Self::build(root_pem, cert_pem, key_pem, Valid::Now)
     }
 
     /// Creates a key and a certificate signed by `ca`. The first manager of a cluster uses this.
@@ -92,7 +92,7 @@ impl Credentials {
     /// Loads the credentials in `dir`, and the owner of their key file. Returns `None` if there is
     /// no certificate and no key.
     ///
-    /// `unlock` decrypts the key if it is locked. An expired certificate is loaded too, with a
+    /// `unlock` decrypts the key if it is locked. A certificate that is not valid yet is loaded too. So is an expired one, with a
     /// warning: a manager with the key of the CA can renew it, and all other nodes must join again.
     ///
     /// This function reads files, so do not call it on an async thread.
@@ -202,7 +202,7 @@ impl Credentials {
         root_pem: &[u8],
         cert_pem: &[u8],
         key_pem: &[u8],
-        expired: Expired,
+        valid: Valid,
     ) -> Result<Self, Error> {
         let root = RootCa::from_pem(root_pem, None)?;
         let root_certs = certificates("root certificate", root_pem)?;
@@ -217,8 +217,10 @@ impl Credentials {
 
         let roots = config::roots(&root_certs)?;
         let mut now = SystemTime::now();
-        if expired == Expired::Accept {
-            now = now.min(expires_at);
+        if valid == Valid::AtAnyTime {
+            // An intermediate certificate can begin later than that of the node.
+            let begins = chain.iter().filter_map(begin_of).max();
+            now = now.max(begins.unwrap_or(now)).min(expires_at);
         }
         config::verify_chain(&chain, &roots, now)
             .map_err(|error| Error::unusable(WHAT, explain(error)))?;
@@ -280,6 +282,12 @@ fn issuer<'a>(
             })
         })
         .ok_or_else(|| Error::unusable(WHAT, "its issuer is not in the chain"))
+}
+
+/// Returns the time from which a certificate is valid.
+fn begin_of(cert: &CertificateDer<'_>) -> Option<SystemTime> {
+    let (_, cert) = X509Certificate::from_der(cert).ok()?;
+    system_time(cert.validity().not_before).ok()
 }
 
 fn system_time(time: ASN1Time) -> Result<SystemTime, Error> {

@@ -1,6 +1,6 @@
 """A node's tasks and volumes when it starts with other options, or leaves."""
 
-from cluster import ENGINE, PROBE_IMAGE, Cluster, Node, Task
+from cluster import ENGINE, PROBE_IMAGE, Cluster, Node, Task, lines_with
 from servers import Bed
 from stacks import create_probe
 from waiting import wait
@@ -67,9 +67,9 @@ def test_a_node_that_has_not_stored_its_executor_waits_for_its_engine(bed: Bed) 
     cluster, node, task = start(bed, "docker")
     node.kill("swarmd")
     node.run(f"rm {STATE}/executor; mv {ENGINE} /run/away.sock")
-    assert "docker.sock" in refusal(node, "")
+    node.start("swarmd", f"swarmd --state-dir {STATE}")
+    wait("the reason", lambda: lines_with((node.directory / "swarmd.log").read_text(), "waiting", "docker.sock"))
     node.run(f"mv /run/away.sock {ENGINE}")
-    node.start_swarmd()
     assert_in_control(cluster, task)
 
 

@@ -12,7 +12,7 @@ use std::{
     path::Path,
 };
 
-use super::{Credentials, Expired};
+use super::{Credentials, Valid};
 use crate::{Error, UnlockKey, crypto::MAX_PEM_BYTES, key_file::KeyFile};
 
 const ROOT: &str = "swarm-root-ca.crt";
@@ -113,7 +113,7 @@ fn build(
         present(key, KEY)?,
     );
     let key = KeyFile::parse(&key, unlock)?;
-    let credentials = Credentials::build(&root, &cert, &key.key_pem(), Expired::Accept)?;
+    let credentials = Credentials::build(&root, &cert, &key.key_pem(), Valid::AtAnyTime)?;
     Ok((credentials, key))
 }
 
