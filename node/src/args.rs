@@ -98,6 +98,10 @@ pub struct Run {
         requires = "join_addr"
     )]
     pub join_token: Option<String>,
+    /// After this node has left its cluster, do not join with the same token again, and do not create a cluster. Deleting
+    /// the file `joined` in the state directory allows both again. The systemd unit sets this.
+    #[arg(long, env = "SWARM_JOIN_ONCE", value_parser = FalseyValueParser::new())]
+    pub join_once: bool,
     /// Wait for `docker swarm init` or `docker swarm join` on the Docker API, as a new Docker engine does. Do not
     /// create a cluster at the start. After `docker swarm leave`, the node waits again.
     #[arg(long, env = "SWARM_IDLE", value_parser = FalseyValueParser::new())]

@@ -33,6 +33,7 @@ use crate::{
     Config, Join, Node, NodeExit, address, control_socket,
     error::Error,
     executor::{self, Automatic},
+    join_once::JoinOnce,
     leave,
     local_engine::{self, LocalEngine},
     monitoring::{Endpoint, Observer},
@@ -73,6 +74,7 @@ pub(crate) struct Daemon {
     pub(crate) automatic_executor: Option<Automatic>,
     /// Whether the daemon waits for requests while the node is not a member of a cluster.
     pub(crate) can_be_idle: bool,
+    pub(crate) join_once: Option<JoinOnce>,
     /// The Docker engine of this host, if it becomes a member together with this node.
     pub(crate) local_engine: Option<LocalEngine>,
     pub(crate) pairing: Pairing,
@@ -253,6 +255,9 @@ impl Daemon {
         if node.manager().is_none() {
             // A worker has no control socket.
             control_socket::remove(&self.config.listen_control_api);
+        }
+        if let Some(join_once) = &self.join_once {
+            join_once.record();
         }
         if let Some(choice) = self.automatic_executor
             && let Err(error) = executor::save(&self.config.state_dir, choice)

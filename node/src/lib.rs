@@ -20,6 +20,7 @@ mod executor;
 mod find_node;
 mod generic_resource;
 pub mod image;
+mod join_once;
 mod late;
 pub mod leave;
 mod listeners;

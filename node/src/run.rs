@@ -15,7 +15,9 @@ use crate::{
     control_port::ControlPort,
     daemon::{Daemon, Status, Stop},
     docker_api::{DockerApi, LocalNode},
-    executor, generic_resource, late,
+    executor, generic_resource,
+    join_once::JoinOnce,
+    late,
     local_engine::LocalEngine,
     monitoring::Endpoint,
     pairing::{self, Pairing},
@@ -34,8 +36,20 @@ pub async fn run(mut args: Run) -> anyhow::Result<()> {
     }
     state_dir::check_format(&args.state_dir)?;
     let mut stop = Stop::new()?;
-    // This check comes before the node contacts a cluster.
     let is_member = state_dir::is_member(&args.state_dir);
+    let join_once = JoinOnce::new(&args);
+    match &join_once {
+        // A member of an earlier version may leave before its start is complete.
+        Some(join_once) if is_member => join_once.record(),
+        Some(join_once) if join_once.stays_out() => {
+            if !args.idle {
+                return Ok(());
+            }
+            (args.join_addr, args.join_token) = (None, None);
+        }
+        _ => {}
+    }
+    // This check comes before the node contacts a cluster.
     if let Some(addr) = &args.advertise_addr {
         let checked = match is_member {
             true => address::check_form(addr),
@@ -122,6 +136,7 @@ pub async fn run(mut args: Run) -> anyhow::Result<()> {
         config,
         automatic_executor: chosen.automatic,
         can_be_idle,
+        join_once,
         local_engine,
         pairing,
         requests,

@@ -176,9 +176,11 @@ impl StateDir {
                 (None, worker) => remove(&worker)?,
             }
             match volumes.is_some() || self.path.join("images").exists() {
-                true => Ok(()),
-                false => remove(&self.path.join(FORMAT_FILE)),
+                true => {}
+                false => remove(&self.path.join(FORMAT_FILE))?,
             }
+            // Otherwise a power cut could make the node a member again.
+            sync(&self.path)
         };
         wiped().map_err(|source| Error::Unusable {
             path: self.path.clone(),

@@ -1,4 +1,4 @@
-"""A boot brings addresses, routes, names and the time late. A member waits for them."""
+"""A boot brings addresses, routes, names and the time late. A member waits for them, and a former one stays out."""
 
 from collections.abc import Callable
 
@@ -92,3 +92,36 @@ def test_the_unit_never_gives_up(bed: Bed) -> None:
     wait("more restarts than systemd allows by default", lambda: restarts(server) > 6)
     server.kill("probe-4242")
     wait("the manager", lambda: user.rows("node ls"))
+
+
+def reboot(server: Bare) -> None:
+    server.cut_power()
+    server.boot()
+    wait("systemd", lambda: server.run("systemctl is-active multi-user.target"))
+
+
+def check_stays_out(server: Bare) -> None:
+    wait("the end of swarmd", lambda: server.run("systemctl is-active swarmd", check=False) == "inactive")
+    assert "stays out" in wait("the log", lambda: server.run("journalctl --unit swarmd --lines 5 | grep swarmctl"))
+    assert not server.path("/var/lib/swarmd/certificates").exists()
+
+
+@pytest.mark.slow
+def test_a_server_that_has_left_stays_out_until_it_is_told_to_join(bed: Bed) -> None:
+    user = User(bed)
+    founder, other = user.servers(2)
+    user.swarmctl("cluster setup node1 node2")
+    other.run("swarmd leave")
+    user.swarmctl("node rm --force node2")
+    reboot(other)
+    check_stays_out(other)
+    other.run("systemctl restart swarmd")
+    check_stays_out(other)
+    assert len(user.rows("node ls")) == 1
+
+    other.run("rm /var/lib/swarmd/joined; systemctl start swarmd")
+    wait("the node", lambda: len(user.rows("node ls")) == 2)
+
+    founder.run("systemctl stop swarmd; swarmd leave --force")
+    reboot(founder)
+    check_stays_out(founder)
