@@ -55,7 +55,7 @@ pub enum Command {
     Leave(Leave),
     /// Make this node the only manager of a cluster from a backup. Stop swarmd first, and start it afterwards.
     Restore(Restore),
-    /// Tell this node the address of a manager, for example of a restored one. Its tasks keep running.
+    /// Tell this node the address of a manager, for example of a restored one, or replace its expired certificate. Its tasks keep running.
     Reconnect(Reconnect),
     /// Manage the images of the executor `oci` on this machine. This works while the node runs.
     Image(Image),

@@ -39,6 +39,7 @@ use crate::{
     monitoring::{Endpoint, Observer},
     opened::Opened,
     pairing::Pairing,
+    readmission,
 };
 
 /// The time limit for stopping. If it takes longer, something is stuck.
@@ -315,6 +316,7 @@ impl Daemon {
                 .clone()
                 .run(node.observer(), node.agent().labels()),
         );
+        joining.spawn(readmission::run(self.config.clone(), node.tls().clone()));
         if let Some(engine) = self.local_engine.clone() {
             joining.spawn(engine.join(node.identity().node_id));
         }

@@ -34,6 +34,7 @@ pub mod monitoring;
 mod node;
 mod opened;
 mod pairing;
+mod readmission;
 mod renewal;
 mod restore;
 pub mod run;

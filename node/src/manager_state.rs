@@ -2,6 +2,7 @@
 
 use std::{fs, io, path::PathBuf, sync::Arc};
 
+use skep_store::{Snapshot, Store};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -17,6 +18,8 @@ struct Inner {
     /// A file that exists while `is_removed` is set.
     mark: PathBuf,
     state: watch::Sender<State>,
+    /// The store of the manager while it runs.
+    store: watch::Sender<Option<Store>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +40,11 @@ impl ManagerState {
         };
         let state = watch::Sender::new(state);
         Self {
-            inner: Arc::new(Inner { mark, state }),
+            inner: Arc::new(Inner {
+                mark,
+                state,
+                store: watch::Sender::new(None),
+            }),
         }
     }
 
@@ -51,6 +58,15 @@ impl ManagerState {
 
     pub(crate) fn is_removed(&self) -> bool {
         self.inner.state.borrow().is_removed
+    }
+
+    /// Returns the objects that the manager has. They are there even if the cluster has no leader.
+    pub(crate) fn snapshot(&self) -> Option<Snapshot> {
+        self.inner.store.borrow().as_ref().map(Store::snapshot)
+    }
+
+    pub(crate) fn set_store(&self, store: Option<Store>) {
+        self.inner.store.send_replace(store);
     }
 
     pub(crate) fn set_running(&self, is_running: bool) {

@@ -42,12 +42,24 @@ pub(crate) async fn enter(
     networks: NetworkSettings,
 ) -> Result<Member, Error> {
     match (stored, &config.join) {
-        (Some((credentials, key)), join) => match join {
-            Some(join) if must_join_again(join, &credentials)? => {
-                join_cluster(config, state_dir, join).await
+        (Some((mut credentials, key)), join) => {
+            if let Some(join) = join
+                && let Some(token) = token_of_expired_worker(join, &credentials)?
+            {
+                match join::readmit(config.dialer.clone(), &join.addr, &token, &credentials).await {
+                    Ok(readmitted) => {
+                        key.save(&readmitted)?;
+                        credentials = readmitted;
+                    }
+                    // An older leader can only add a new node.
+                    Err(skep_security::Error::TokenRefused { .. }) => {
+                        return join_cluster(config, state_dir, join).await;
+                    }
+                    Err(error) => warn!(%error, "cannot replace the expired certificate yet"),
+                }
             }
-            _ => resume(config, state_dir, credentials, key).await,
-        },
+            resume(config, state_dir, credentials, key).await
+        }
         (None, _) if config.force_new_cluster => Err(Error::NothingToForce {
             path: state_dir.path().to_owned(),
         }),
@@ -56,15 +68,19 @@ pub(crate) async fn enter(
     }
 }
 
-/// Whether a worker must join again because its certificate has expired. Managers refuse that certificate.
-fn must_join_again(join: &Join, credentials: &Credentials) -> Result<bool, Error> {
+/// Returns the join token of a worker whose certificate has expired. Managers refuse that certificate.
+fn token_of_expired_worker(
+    join: &Join,
+    credentials: &Credentials,
+) -> Result<Option<JoinToken>, Error> {
     let has_expired = credentials.expires_at() < SystemTime::now();
     match &join.token {
         Some(token) if has_expired && credentials.identity().role == Role::Worker => {
+            let token: JoinToken = token.parse()?;
             // If the token is of another cluster, `resume` handles it.
-            Ok(token.parse::<JoinToken>()?.pins(credentials.root_pem()))
+            Ok(token.pins(credentials.root_pem()).then_some(token))
         }
-        _ => Ok(false),
+        _ => Ok(None),
     }
 }
 

@@ -146,7 +146,8 @@ impl Opened {
             return;
         };
         let (credentials, _) = &**stored;
-        let earliest = credentials.valid_from();
+        // With a later date, the certificate may be the one that is wrong. The running node replaces it then.
+        let earliest = credentials.valid_from().min(credentials.root_valid_from());
         late::wait(|| async {
             (SystemTime::now() < earliest).then(|| Awaited::Clock(earliest.into()))
         })

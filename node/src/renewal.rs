@@ -5,6 +5,7 @@
 //! credentials. It always writes them to disk before it uses them.
 
 mod decide;
+mod stand_in;
 
 use std::{
     path::{Path, PathBuf},
@@ -15,18 +16,22 @@ use std::{
 use bytes::Bytes;
 use rand::seq::SliceRandom as _;
 use skep_client::Client;
-use skep_proto::v1::SessionMessage;
+use skep_manager::ca::own_ca;
+use skep_proto::{
+    Timestamp,
+    v1::{Cluster, SessionMessage},
+};
 use skep_security::{
     Credentials, Dial, Error as SecurityError, Identity, Kek, NodeKey, Role, ServerName, Tls, join,
     renew,
 };
 use tokio::{
     sync::watch,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tracing::{debug, info, warn};
 
-use crate::manager_state::ManagerState;
+use crate::{manager_state::ManagerState, state_dir};
 use decide::{Cause, NodeInfo, RenewalFacts, backoff, next};
 
 /// The number of managers that are asked before a renewal fails. SwarmKit uses the same value.
@@ -40,6 +45,9 @@ const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
 /// The minimum time between two age-based renewals. If a clock is wrong, even a new certificate can seem to be old.
 const MIN_AGE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The time between two checks whether the certificate is valid. The clock may jump at any time.
+const VALIDITY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The owner of the node's credentials.
 pub(crate) struct Renewal {
@@ -70,6 +78,8 @@ struct RenewalProgress {
     earliest_for_age: Instant,
     /// The last root that was refused. It is logged only once.
     refused_root: Bytes,
+    /// Whether the log says already that the certificate is not valid.
+    has_warned: bool,
 }
 
 /// The reason why a renewal has failed.
@@ -110,8 +120,10 @@ impl Renewal {
             earliest: Instant::now(),
             earliest_for_age: Instant::now(),
             refused_root: Bytes::new(),
+            has_warned: false,
         };
         loop {
+            self.replace_invalid(&mut progress).await;
             let message = self.session.borrow_and_update().clone();
             if let Some(message) = message {
                 self.process_message(&mut progress, &message).await;
@@ -135,11 +147,58 @@ impl Renewal {
                 changed = self.session.changed() => if changed.is_err() { return },
                 _ = manager_state.changed() => {}
                 _ = exposed.changed() => {}
+                () = until_invalid(&self.tls) => {}
                 () = tokio::time::sleep_until(at) => if after <= MAX_SLEEP {
                     self.attempt(&mut progress, cause).await;
                 },
             }
         }
+    }
+
+    /// Replaces a certificate that is not valid now, or logs what the user can do.
+    async fn replace_invalid(&self, progress: &mut RenewalProgress) {
+        let current = self.tls.current();
+        if current.is_valid_at(SystemTime::now()) {
+            progress.has_warned = false;
+            return;
+        }
+        let (from, until) = (
+            Timestamp::from(current.valid_from()),
+            Timestamp::from(current.expires_at()),
+        );
+        match self.try_replace_invalid(current).await {
+            Ok(true) => {
+                warn!(%from, %until, "the certificate was not valid at this time and is replaced");
+                (progress.failed, progress.failures) = (None, 0);
+                progress.earliest = Instant::now();
+            }
+            _ if progress.has_warned => {}
+            Ok(false) => warn!(
+                %from, %until,
+                "the certificate has expired or is not valid yet; waiting for the clock or for another certificate. If the \
+                 clock is right, run on this worker: swarmd reconnect --join-token TOKEN MANAGER"
+            ),
+            Err(error) => {
+                warn!(%error, %from, %until, "cannot replace a certificate that is not valid; trying again")
+            }
+        }
+        progress.has_warned = true;
+    }
+
+    /// Returns whether there was a replacement.
+    async fn try_replace_invalid(&self, current: Arc<Credentials>) -> Result<bool, Error> {
+        let ca = self
+            .manager_state
+            .snapshot()
+            .and_then(|snapshot| own_ca(snapshot.get::<Cluster>(&current.identity().cluster_id)?));
+        let dir = state_dir::certificates(&self.state_dir);
+        let find = move || stand_in::find(&current, &dir, ca.as_ref(), SystemTime::now());
+        let found = tokio::task::spawn_blocking(find).await;
+        let Some(credentials) = found.map_err(|_| Error::Panicked)?? else {
+            return Ok(false);
+        };
+        self.replace_credentials(credentials, None).await?;
+        Ok(true)
     }
 
     fn facts(&self, progress: &RenewalProgress, removed: bool, exposed: bool) -> RenewalFacts {
@@ -295,6 +354,14 @@ impl Renewal {
             .chain(others.into_iter().map(Manager::Other));
         all.take(MAX_MANAGERS)
     }
+}
+
+/// Waits until the certificate is not valid, and then for one pause.
+async fn until_invalid(tls: &Tls) {
+    while tls.current().is_valid_at(SystemTime::now()) {
+        sleep(VALIDITY_PAUSE).await;
+    }
+    sleep(VALIDITY_PAUSE).await;
 }
 
 /// Returns the addresses of the managers that the agent knows, without this node's own one. The

@@ -5,14 +5,17 @@ use std::{
     io::{self, Read, Write as _},
     path::Path,
     sync::Arc,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use skep_manager::backup::Backup;
 use skep_proto::id;
 use skep_raft::{LogKind, SealedLog};
-use skep_security::{BackupKey, Credentials, DEFAULT_NODE_CERT_EXPIRY, Identity, NodeKey, Role};
+use skep_security::{
+    BackupKey, Credentials, DEFAULT_NODE_CERT_EXPIRY, Identity, JoinToken, NodeKey, Role, TcpDial,
+    join,
+};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -147,6 +150,17 @@ fn set_aside(dir: &StateDir, name: &str) -> io::Result<()> {
     fs::rename(path, free.next().unwrap_or_default())
 }
 
+/// Gets a spare certificate for a node whose own is not valid. The node changes to it when it runs.
+async fn readmit(state_dir: &Path, addr: &str, token: &JoinToken) -> anyhow::Result<()> {
+    let dir = state_dir::certificates(state_dir);
+    let (current, _) = Credentials::load(&dir, None)?.context("this node has no certificate")?;
+    if !current.is_valid_at(SystemTime::now()) {
+        let readmitted = join::readmit(Arc::new(TcpDial), addr, token, &current).await?;
+        readmitted.save_as_spare(&dir)?;
+    }
+    Ok(())
+}
+
 /// Tells a node the address of a manager, and waits until a running one has a session there.
 pub(crate) async fn reconnect(args: Reconnect) -> anyhow::Result<()> {
     let path = find_node::state_dir(args.state_dir)?;
@@ -166,6 +180,9 @@ pub(crate) async fn reconnect(args: Reconnect) -> anyhow::Result<()> {
         let dir = StateDir::open(&path)?;
         fs::write(dir.removed_mark(), "")?;
         set_aside(&dir, "raft")?;
+    }
+    if let Some(token) = args.join_token.filter(|token| !token.is_empty()) {
+        readmit(&path, &addr, &token.parse()?).await?;
     }
     let request = skep_agent::request_manager(&path, &addr)?;
     if state_dir::owner(&path).is_none() {

@@ -145,7 +145,7 @@ impl StateDir {
 
     /// Returns the directory of the node's certificate, key and root certificate.
     pub fn certificates(&self) -> PathBuf {
-        self.path.join("certificates")
+        certificates(&self.path)
     }
 
     /// Returns the path of the socket for `swarmd leave`.
@@ -273,7 +273,12 @@ pub fn owner(path: &Path) -> Option<i32> {
 
 /// Whether the state directory at `path` has the certificate of a member of a cluster.
 pub fn is_member(path: &Path) -> bool {
-    path.join("certificates").exists()
+    certificates(path).exists()
+}
+
+/// Returns the directory of the certificates in the state directory at `path`.
+pub(crate) fn certificates(path: &Path) -> PathBuf {
+    path.join("certificates")
 }
 
 /// Returns the path of the socket for `swarmd leave` in the state directory at `path`.

@@ -219,6 +219,7 @@ impl Supervisor {
         }
         self.advertise_addr = Some(addr);
         self.observer.send_replace(Some(started.observer()));
+        self.state.set_store(Some(started.store().clone()));
         self.manager = Some(started);
         self.state.set_running(true);
         Ok(())
@@ -270,6 +271,7 @@ impl Supervisor {
         }
         if let Some(manager) = self.manager.take() {
             self.observer.send_replace(None);
+            self.state.set_store(None);
             self.state.set_running(false);
             Box::pin(manager.stop()).await;
         }

@@ -5,6 +5,7 @@ mod request;
 
 use std::{
     fmt,
+    ops::Range,
     path::Path,
     sync::Arc,
     time::{Duration, SystemTime},
@@ -22,7 +23,7 @@ use x509_parser::{certificate::X509Certificate, prelude::FromDer as _, time::ASN
 pub use request::CertificateRequest;
 
 use crate::{
-    Error, Identity, Kek, NodeKey, Role, RootCa, UnlockKey,
+    Error, Identity, Kek, NodeKey, RootCa, UnlockKey,
     crypto::{MAX_PEM_BYTES, certificates, provider},
     tls::config,
 };
@@ -80,6 +81,37 @@ impl Credentials {
         request.finish(ca.cert_pem(), &cert)
     }
 
+    /// Returns a certificate for the same identity and key, which `ca` signs as if the time was `issued_at`.
+    ///
+    /// # Errors
+    /// See [`RootCa::issue`] and [`Self::from_pem`].
+    pub fn reissue(
+        &self,
+        ca: &RootCa,
+        validity: Duration,
+        issued_at: SystemTime,
+    ) -> Result<Self, Error> {
+        let request = CertificateRequest::for_key_of(self)?;
+        let cert = ca.issue(request.csr_pem(), &self.identity, validity, issued_at)?;
+        request.finish(&self.root_pem, &cert)
+    }
+
+    /// Returns the credentials with the spare certificate in `dir`, if there is one for this node and key. It may not be
+    /// valid now.
+    pub fn spare(&self, dir: &Path) -> Option<Self> {
+        let cert = files::read_spare(dir)?;
+        let spare = Self::build(&self.root_pem, &cert, &self.key_pem, Valid::AtAnyTime).ok()?;
+        (spare.identity.node_id == self.identity.node_id).then_some(spare)
+    }
+
+    /// Saves the certificate in `dir` as the spare one. The node uses it when its own is not valid.
+    ///
+    /// # Errors
+    /// [`Error::File`]
+    pub fn save_as_spare(&self, dir: &Path) -> Result<(), Error> {
+        files::save_spare(&self.cert_pem, dir)
+    }
+
     /// Returns the same certificate and key with another root, which must have signed the
     /// certificate too.
     ///
@@ -92,8 +124,8 @@ impl Credentials {
     /// Loads the credentials in `dir`, and the owner of their key file. Returns `None` if there is
     /// no certificate and no key.
     ///
-    /// `unlock` decrypts the key if it is locked. A certificate that is not valid yet is loaded too. So is an expired one, with a
-    /// warning: a manager with the key of the CA can renew it, and all other nodes must join again.
+    /// `unlock` decrypts the key if it is locked. A certificate that has expired or is not valid yet is
+    /// loaded too, because the clock may be wrong, and because it can be replaced.
     ///
     /// This function reads files, so do not call it on an async thread.
     ///
@@ -102,23 +134,6 @@ impl Credentials {
     /// read, are incomplete, or do not belong together.
     pub fn load(dir: &Path, unlock: Option<&UnlockKey>) -> Result<Option<(Self, NodeKey)>, Error> {
         let loaded = files::load(dir, unlock)?;
-        if let Some((credentials, _)) = loaded.as_ref()
-            && credentials.expires_at < SystemTime::now()
-        {
-            match credentials.identity.role {
-                Role::Worker => tracing::warn!(
-                    node_id = credentials.identity.node_id,
-                    "the certificate of this node has expired and managers will refuse it; check this \
-                     machine's clock, or start once with --join-addr and --join-token to join again"
-                ),
-                Role::Manager => tracing::warn!(
-                    node_id = credentials.identity.node_id,
-                    "the certificate of this manager has expired and others will refuse it; check this \
-                     machine's clock. If all managers are like this, start one with \
-                     --force-new-cluster: it renews its own, and the others join it again"
-                ),
-            }
-        }
         Ok(loaded.map(|(credentials, file)| {
             let key = NodeKey::loaded(dir, file, credentials.identity.role);
             (credentials, key)
@@ -156,6 +171,21 @@ impl Credentials {
     /// Returns the time at which the certificate expires.
     pub fn expires_at(&self) -> SystemTime {
         self.expires_at
+    }
+
+    /// Whether the certificate is valid at this time.
+    pub fn is_valid_at(&self, time: SystemTime) -> bool {
+        (self.valid_from..=self.expires_at).contains(&time)
+    }
+
+    /// Returns the time from which the root certificate is valid. A clock that shows an earlier time is wrong.
+    pub fn root_valid_from(&self) -> SystemTime {
+        let begins = self
+            .roots
+            .iter()
+            .filter_map(validity)
+            .map(|period| period.start);
+        begins.min().unwrap_or(self.valid_from)
     }
 
     /// Returns the information that a node reports about its certificate: its root bundle, and the
@@ -216,12 +246,10 @@ impl Credentials {
         );
 
         let roots = config::roots(&root_certs)?;
-        let mut now = SystemTime::now();
-        if valid == Valid::AtAnyTime {
-            // An intermediate certificate can begin later than that of the node.
-            let begins = chain.iter().filter_map(begin_of).max();
-            now = now.max(begins.unwrap_or(now)).min(expires_at);
-        }
+        let now = match valid {
+            Valid::Now => SystemTime::now(),
+            Valid::AtAnyTime => nearest_valid_time(&chain),
+        };
         config::verify_chain(&chain, &roots, now)
             .map_err(|error| Error::unusable(WHAT, explain(error)))?;
         let identity = Identity::from_der(&chain[0])?;
@@ -284,10 +312,19 @@ fn issuer<'a>(
         .ok_or_else(|| Error::unusable(WHAT, "its issuer is not in the chain"))
 }
 
-/// Returns the time from which a certificate is valid.
-fn begin_of(cert: &CertificateDer<'_>) -> Option<SystemTime> {
+/// Returns the time in which a certificate is valid.
+fn validity(cert: &CertificateDer<'_>) -> Option<Range<SystemTime>> {
     let (_, cert) = X509Certificate::from_der(cert).ok()?;
-    system_time(cert.validity().not_before).ok()
+    let validity = cert.validity();
+    Some(system_time(validity.not_before).ok()?..system_time(validity.not_after).ok()?)
+}
+
+/// Returns the time nearest to the present at which all certificates of a chain are valid.
+pub(crate) fn nearest_valid_time(chain: &[CertificateDer<'_>]) -> SystemTime {
+    let periods = chain.iter().filter_map(validity);
+    periods.fold(SystemTime::now(), |time, period| {
+        time.max(period.start).min(period.end)
+    })
 }
 
 fn system_time(time: ASN1Time) -> Result<SystemTime, Error> {

@@ -40,6 +40,15 @@ pub enum Error {
         message: String,
     },
 
+    /// The manager does not replace a certificate that is not valid any more.
+    #[error("the manager at {addr} does not take this node back: {message}")]
+    NotReadmitted {
+        /// The address of the manager.
+        addr: String,
+        /// The message of the manager, with the remedy.
+        message: String,
+    },
+
     /// No connection could be opened.
     #[error(
         "cannot reach a manager at {addr} ({source}): check the address and port, that the manager runs, and that no firewall is in between"

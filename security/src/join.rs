@@ -19,7 +19,8 @@ use tokio::time::timeout;
 use tonic::{Code, Response};
 
 use crate::{
-    Credentials, Dial, Error, JoinToken, Kek, RootCa, ServerName, UnlockKey,
+    CertificateRequest, Credentials, Dial, Error, JoinToken, Kek, Readmission, RootCa, ServerName,
+    UnlockKey,
     crypto::{hex, sha256},
     tls::{check_address, config},
 };
@@ -33,6 +34,9 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The time limit of a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time limit for replacing a certificate that is not valid.
+const READMISSION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Joins the cluster of `token` through the manager at `addr` (`host:port`). Returns the
 /// credentials, which are not saved yet.
@@ -65,6 +69,45 @@ pub async fn join(
         enroll::enroll(&manager, &root, token, availability)
     })
     .await
+}
+
+/// Asks the manager at `addr` once for a certificate with the identity and key of `current`, which is not valid now.
+/// Returns the credentials, which are not saved yet.
+///
+/// # Errors
+/// [`Error::NotReadmitted`] if the manager refuses, and [`Error::TokenRefused`] if the leader does not know such
+/// requests. See [`join`] for the others.
+pub async fn readmit(
+    dialer: Arc<dyn Dial>,
+    addr: &str,
+    token: &JoinToken,
+    current: &Credentials,
+) -> Result<Credentials, Error> {
+    check_address(addr)?;
+    let manager = channel::Manager {
+        dialer,
+        addr: addr.to_owned(),
+    };
+    let root = RootCa::from_pem(current.root_pem(), None)?;
+    let request = CertificateRequest::for_key_of(current)?;
+    let field = Readmission {
+        token: &token.to_string(),
+        chain: &String::from_utf8_lossy(current.cert_pem()),
+    }
+    .to_field();
+    let obtained = enroll::obtain(&manager, &root, &request, field, Default::default());
+    match timeout(READMISSION_TIMEOUT, Box::pin(obtained)).await {
+        Ok(Err(Error::Rpc {
+            addr,
+            code: Code::PermissionDenied,
+            message,
+            ..
+        })) => Err(Error::NotReadmitted { addr, message }),
+        Ok(result) => result,
+        Err(_) => Err(Error::Renewal(
+            "the leader does not sign it; see its log".to_owned(),
+        )),
+    }
 }
 
 /// Gets the unlock key of the cluster from the manager at `addr`, for a new manager with these

@@ -5,6 +5,7 @@
 //!
 //! - [`RootCa`] signs certificates, and [`Credentials`] holds the certificate and key of a node.
 //! - [`join`] gets the first certificate from a running cluster, [`renew()`] gets the next ones.
+//!   [`Readmission`] replaces one that has expired.
 //! - [`Tls`] opens mutually authenticated connections, [`tls_incoming`] and [`control_incoming`]
 //!   accept them.
 //! - [`Rpc`] is the table of all RPCs, and [`authorize()`] applies its permissions.
@@ -42,6 +43,7 @@ mod key_file;
 mod node_key;
 mod plugin;
 mod post;
+mod readmission;
 mod renew;
 mod reserved_port;
 mod role;
@@ -67,6 +69,7 @@ pub use incoming::{Activity, ControlStream, PeerStream, Source, control_incoming
 pub use key_file::{DataKeys, Kek};
 pub use node_key::{KekChange, NodeKey};
 pub use plugin::{PLUGIN_DIRS, Plugin};
+pub use readmission::Readmission;
 pub use renew::renew;
 pub use reserved_port::ReservedPort;
 pub use role::Role;

@@ -9,7 +9,7 @@ use skep_model::{
 };
 use skep_proto::{
     Timestamp,
-    v1::{Node, TaskState, issuance_status::State as Issuance, node_status::State},
+    v1::{Node, NodeRole, TaskState, issuance_status::State as Issuance, node_status::State},
 };
 
 use super::{
@@ -122,11 +122,27 @@ fn state(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
                     consequence: "The name is ambiguous, so commands need the ID.".to_owned(),
                     remedy: format!("swarmctl node rm {id}"),
                 },
-                false => down(facts, &[node]),
+                false => expired(facts, node).unwrap_or_else(|| down(facts, &[node])),
             });
         }
         _ => {}
     }
+}
+
+/// Reports a worker that is down and cannot return without a join token.
+fn expired(facts: &Facts, node: &Node) -> Option<Finding> {
+    let (_, end) = validity(&node.certificate().certificate)?;
+    let name = node::name(node);
+    (end < facts.now && node.role() == NodeRole::Worker && !is_engine(node)).then(|| Finding {
+        problem: format!("{name} is down, and its certificate has expired"),
+        remedy: format!(
+            "start it ({}), get a token (swarmctl cluster join-token worker), and bring it back (on {name}: swarmd \
+             reconnect --join-token TOKEN MANAGER). If it is lost: {}",
+            advice::start(node),
+            advice::remove(&[node])
+        ),
+        ..down(facts, &[node])
+    })
 }
 
 /// Reports a machine whose nodes are all down.
@@ -198,7 +214,7 @@ fn certificate(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
                 left / 3600
             ),
         },
-        consequence: "Then the node cannot connect to the managers any more, and must join again."
+        consequence: "Then the node cannot connect to the managers any more without a join token."
             .to_owned(),
         remedy: format!(
             "check its clock and its log (on {name}: journalctl -u swarmd), and try again (on {name}: systemctl \

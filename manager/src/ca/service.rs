@@ -13,11 +13,15 @@ use skep_proto::{
         issuance_status::State, node_ca_server, node_spec::Membership,
     },
 };
-use skep_security::{Caller, JoinToken, Tls, check_csr};
+use skep_security::{Caller, JoinToken, Readmission, Tls, check_csr};
 use skep_store::{Error as StoreError, Event, Route, Store};
 use tonic::{Request, Response, Status};
+use tracing::info;
 
-use super::pacing::Pacing;
+use super::{
+    pacing::Pacing,
+    readmission::{self, Refusal},
+};
 use crate::{dispatcher::ip, gossip_relay::joining_message, keys};
 
 /// The largest request of `NodeCA` in bytes. Anyone can send one, so there is room for a
@@ -124,6 +128,41 @@ impl Ca {
         Err(Status::internal("no free node ID found in three tries"))
     }
 
+    /// Requests a certificate for a member whose own is not valid any more. Returns the ID of its node.
+    ///
+    /// No refusal has the code `InvalidArgument`. That code tells the node that the leader does not know such requests.
+    async fn readmit(
+        &self,
+        asked: Readmission<'_>,
+        csr: Bytes,
+        addr: &str,
+    ) -> Result<String, Status> {
+        let refused = |refusal: Refusal| Status::permission_denied(refusal.to_string());
+        let token_role = self
+            .role_of(asked.token)
+            .ok_or(Refusal::Token)
+            .map_err(refused)?;
+        self.joins.wait(addr).await;
+        let node_id = {
+            let snapshot = self.store.snapshot();
+            let cluster = snapshot.get::<Cluster>(&self.cluster_id);
+            let root = cluster.map_or(&[][..], |cluster| &cluster.root_ca().ca_cert);
+            let who = asked
+                .identity(root, &csr)
+                .map_err(|error| Status::permission_denied(error.to_string()))?;
+            let node = snapshot.get::<Node>(&who.node_id);
+            let node = node.filter(|_| who.cluster_id == self.cluster_id);
+            readmission::check(node.map(|node| &**node), token_role).map_err(refused)?;
+            who.node_id
+        };
+        self.renew(&node_id, csr).await?;
+        info!(
+            node = node_id,
+            addr, "a node without a valid certificate has returned with a join token"
+        );
+        Ok(node_id)
+    }
+
     async fn renew(&self, node_id: &str, csr: Bytes) -> Result<(), Status> {
         self.store
             .update(|tx| {
@@ -214,13 +253,18 @@ impl node_ca_server::NodeCa for Ca {
             return Err(Status::invalid_argument("InvalidArgument"));
         }
         let addr = caller.as_ref().map(|caller| caller.remote_addr.clone());
-        let node_id = match caller.and_then(|caller| caller.identity) {
-            Some(member) => {
+        let member = caller.and_then(|caller| caller.identity);
+        let node_id = match (member, Readmission::parse(&request.token)) {
+            (Some(member), _) => {
                 check(&request.csr)?;
                 self.renew(&member.node_id, request.csr).await?;
                 member.node_id
             }
-            None => {
+            (None, Some(asked)) => {
+                let addr = addr.unwrap_or_default();
+                self.readmit(asked, request.csr, &addr).await?
+            }
+            (None, None) => {
                 let role = self.role_of(&request.token).ok_or_else(|| {
                     Status::invalid_argument("A valid join token is necessary to join this cluster")
                 })?;

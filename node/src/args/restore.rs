@@ -38,6 +38,14 @@ pub struct Reconnect {
     /// Make a former manager a worker. It must be stopped. Its Raft log is set aside.
     #[arg(long)]
     pub demote: bool,
+    /// Join token, for a node whose certificate has expired. The node keeps its identity and its volumes.
+    #[arg(
+        long,
+        value_name = "SWMTKN-…",
+        env = "SWARM_JOIN_TOKEN",
+        hide_env_values = true
+    )]
+    pub join_token: Option<String>,
     /// Address of a manager.
     #[arg(value_name = "HOST[:PORT]")]
     pub addr: String,

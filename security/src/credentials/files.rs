@@ -18,6 +18,8 @@ use crate::{Error, UnlockKey, crypto::MAX_PEM_BYTES, key_file::KeyFile};
 const ROOT: &str = "swarm-root-ca.crt";
 const CERT: &str = "swarm-node.crt";
 const KEY: &str = "swarm-node.key";
+/// Another certificate for the same key. SwarmKit has no such file.
+const SPARE: &str = "swarm-node.spare.crt";
 
 const PUBLIC: u32 = 0o644;
 const SECRET: u32 = 0o600;
@@ -47,9 +49,21 @@ pub(crate) fn save(credentials: &Credentials, key: &[u8], dir: &Path) -> Result<
 
 /// Replaces the key file. The private key in it must be the same as before.
 pub(crate) fn save_key(key: &[u8], dir: &Path) -> Result<(), Error> {
-    let path = dir.join(temporary(KEY));
-    write(&path, SECRET, key).map_err(failed("write", &path))?;
-    commit(dir, KEY)?;
+    replace(dir, KEY, SECRET, key)
+}
+
+pub(super) fn save_spare(cert: &[u8], dir: &Path) -> Result<(), Error> {
+    replace(dir, SPARE, PUBLIC, cert)
+}
+
+pub(super) fn read_spare(dir: &Path) -> Option<Vec<u8>> {
+    read(dir, SPARE).ok()?
+}
+
+fn replace(dir: &Path, name: &str, mode: u32, contents: &[u8]) -> Result<(), Error> {
+    let path = dir.join(temporary(name));
+    write(&path, mode, contents).map_err(failed("write", &path))?;
+    commit(dir, name)?;
     sync(dir)
 }
 

@@ -17,8 +17,19 @@ impl CertificateRequest {
     /// # Errors
     /// If the system provides no random numbers.
     pub fn generate() -> Result<Self, Error> {
+        Self::of(KeyPair::generate())
+    }
+
+    /// Creates a request for the key of existing credentials.
+    pub(crate) fn for_key_of(credentials: &Credentials) -> Result<Self, Error> {
+        Self::of(KeyPair::from_pem(&String::from_utf8_lossy(
+            credentials.key_pem(),
+        )))
+    }
+
+    fn of(key: Result<KeyPair, rcgen::Error>) -> Result<Self, Error> {
         let unusable = |error| Error::unusable("node key", error);
-        let key = KeyPair::generate().map_err(unusable)?;
+        let key = key.map_err(unusable)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         let csr = params.serialize_request(&key).map_err(unusable)?;

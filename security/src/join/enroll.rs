@@ -33,6 +33,17 @@ pub(super) async fn enroll(
     availability: Availability,
 ) -> Result<Credentials, Error> {
     let request = CertificateRequest::generate()?;
+    obtain(manager, root, &request, token.to_string(), availability).await
+}
+
+/// Sends a certificate request with a token, waits for the certificate, and validates it.
+pub(super) async fn obtain(
+    manager: &Manager,
+    root: &RootCa,
+    request: &CertificateRequest,
+    token: String,
+    availability: Availability,
+) -> Result<Credentials, Error> {
     let csr = Bytes::copy_from_slice(request.csr_pem());
     let roots = config::roots(&certificates("root certificate", root.cert_pem())?)?;
     let config = config::client(roots, None)?;
@@ -51,12 +62,12 @@ async fn issue(
     manager: &Manager,
     client: &mut Client,
     csr: Bytes,
-    token: &JoinToken,
+    token: String,
     availability: Availability,
 ) -> Result<String, Error> {
     let request = IssueNodeCertificateRequest {
         csr,
-        token: token.to_string(),
+        token,
         availability: availability.into(),
         ..Default::default()
     };

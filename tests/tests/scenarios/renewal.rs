@@ -103,7 +103,7 @@ async fn r35_after_all_certificates_have_expired_one_manager_forms_a_new_cluster
     for (name, who) in names.iter().zip(&identities) {
         expire(&cluster, name, who, &ca);
     }
-    // The manager starts, but no other one accepts it. Its log says what to do.
+    // The manager starts, but has no quorum.
     cluster.restart("manager-2").await;
     cluster.kill("manager-2").await;
     cluster.force("manager-2").await;
@@ -113,7 +113,7 @@ async fn r35_after_all_certificates_have_expired_one_manager_forms_a_new_cluster
     })
     .await;
     cluster.node_is("manager-2", State::Ready).await;
-    // The worker joins again as a new node if it has a token.
+    // The worker returns with its identity if it has a token.
     cluster.restart("worker-1").await;
     cluster.stop("worker-1").await;
     let token = cluster
@@ -128,8 +128,8 @@ async fn r35_after_all_certificates_have_expired_one_manager_forms_a_new_cluster
         .await
         .unwrap();
     let id = cluster.id("worker-1");
-    assert_ne!(id, identities[0].node_id);
-    eventually("the new node to be ready", async || {
+    assert_eq!(id, identities[0].node_id);
+    eventually("the node to be ready", async || {
         let nodes = cluster.node_objects().await.ok()?;
         let node = nodes.into_iter().find(|node| node.id == id)?;
         (node.status().state() == State::Ready).then_some(())
