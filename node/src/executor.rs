@@ -353,6 +353,15 @@ mod tests {
         save(dir.path(), Automatic::Process).unwrap();
         assert_eq!(chosen().await, Automatic::Process);
 
+        let empty_choice = || {
+            std::fs::write(dir.path().join("executor"), "").unwrap();
+            memory::load(dir.path()).unwrap()
+        };
+        std::fs::write(dir.path().join(runtime::FILE), "builtin\n").unwrap();
+        assert_eq!(empty_choice(), Some(Automatic::Oci));
+        std::fs::remove_file(dir.path().join(runtime::FILE)).unwrap();
+        assert_eq!(empty_choice(), Some(Automatic::Unknown));
+
         save(dir.path(), Automatic::Docker).unwrap();
         let why = refused(&args).await;
         assert!(

@@ -24,7 +24,7 @@ use skep_proto::v1::{GetNodeRequest, ListClustersRequest, Peer};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::args::Run;
+use crate::{args::Run, state_dir};
 
 /// The pause between two attempts. The engine may be starting, or this node may not be a manager yet.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -137,8 +137,11 @@ impl LocalEngine {
             host: self.host.clone(),
             node_id: membership.node_id.clone(),
         };
-        fs::write(self.state_dir.join(RECORD), serde_json::to_string(&record)?)
-            .context("cannot record the engine in the state directory")?;
+        state_dir::write(
+            &self.state_dir.join(RECORD),
+            serde_json::to_string(&record)?,
+        )
+        .context("cannot record the engine in the state directory")?;
         Ok(membership.node_id)
     }
 

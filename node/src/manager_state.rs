@@ -6,6 +6,8 @@ use skep_store::{Snapshot, Store};
 use tokio::sync::watch;
 use tracing::warn;
 
+use crate::state_dir;
+
 /// The state of this node's manager. The supervisor of the manager and the renewal of the certificate share
 /// it.
 #[derive(Clone, Debug)]
@@ -78,7 +80,7 @@ impl ManagerState {
 
     /// Records that the cluster has removed the manager. The record survives a restart of the node.
     pub(crate) fn set_removed(&self) -> io::Result<()> {
-        fs::write(&self.inner.mark, "")?;
+        state_dir::write(&self.inner.mark, "")?;
         self.inner
             .state
             .send_modify(|state| state.is_removed = true);

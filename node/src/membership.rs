@@ -15,6 +15,7 @@ use skep_store::{Kind, Route};
 use tracing::{info, warn};
 
 use crate::{
+    address,
     config::{Config, Join},
     error::Error,
     state_dir::{self, StateDir},
@@ -91,7 +92,8 @@ fn found(
     networks: NetworkSettings,
 ) -> Result<Member, Error> {
     discard_unfinished(state_dir)?;
-    fs::write(state_dir.founding_mark(), "").map_err(|source| unusable(state_dir, source))?;
+    state_dir::write(&state_dir.founding_mark(), "")
+        .map_err(|source| unusable(state_dir, source))?;
     let ca = RootCa::generate()?;
     let identity = Identity {
         node_id: id::random(),
@@ -199,7 +201,7 @@ async fn join_cluster(config: &Config, state_dir: &StateDir, to: &Join) -> Resul
     if credentials.identity().role == Role::Manager {
         // Write the address before the certificate. A node with a certificate skips this step, so a crash between the
         // two writes would otherwise lose the address.
-        fs::write(state_dir.joining_mark(), &to.addr)
+        state_dir::write(&state_dir.joining_mark(), &to.addr)
             .map_err(|source| unusable(state_dir, source))?;
     }
     let key = NodeKey::new(&state_dir.certificates(), &credentials, kek)?;
@@ -230,7 +232,11 @@ async fn resume(
         Some(join) => Startup::Join(vec![join.addr.clone()]),
         // The last start may have been interrupted before the other managers accepted this one.
         None => match fs::read_to_string(state_dir.joining_mark()) {
-            Ok(addr) => Startup::Join(vec![addr]),
+            Ok(addr) if addr.contains(':') && address::check_form(&addr).is_ok() => {
+                Startup::Join(vec![addr])
+            }
+            // The file is damaged. A manager that needs the address asks for --join-addr.
+            Ok(_) => Startup::Resume,
             Err(err) if err.kind() == io::ErrorKind::NotFound => Startup::Resume,
             Err(source) => return Err(unusable(state_dir, source).into()),
         },

@@ -111,13 +111,9 @@ impl Opened {
             listen: reach.listen_addr,
             advertise: reach.advertise_addr,
         };
-        let path = self.state_dir.addresses();
-        // A crash must not leave half a file.
-        let new = path.with_extension("new");
         let saved = serde_json::to_vec(&addresses).map_err(io::Error::other);
         saved
-            .and_then(|text| fs::write(&new, text))
-            .and_then(|()| fs::rename(&new, &path))
+            .and_then(|text| state_dir::write(&self.state_dir.addresses(), text))
             .map_err(|source| unusable(&self.state_dir, source))?;
         addresses.replace(&mut self.config);
         Ok(())
@@ -208,12 +204,13 @@ impl Addresses {
 }
 
 fn load_addresses(state_dir: &StateDir) -> Result<Addresses, state_dir::Error> {
-    let loaded = match fs::read(state_dir.addresses()) {
-        Ok(text) => serde_json::from_slice(&text).map_err(io::Error::other),
+    let path = state_dir.addresses();
+    match fs::read(&path) {
+        Ok(text) => serde_json::from_slice(&text)
+            .map_err(|source| state_dir::Error::DamagedAddresses { path, source }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Addresses::default()),
-        Err(error) => Err(error),
-    };
-    loaded.map_err(|source| unusable(state_dir, source))
+        Err(source) => Err(unusable(state_dir, source)),
+    }
 }
 
 fn unusable(state_dir: &StateDir, source: io::Error) -> state_dir::Error {

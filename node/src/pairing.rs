@@ -31,7 +31,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::monitoring::Observer;
+use crate::{monitoring::Observer, state_dir};
 
 /// The file with the labels that name the engine. With it, the pair lasts while the engine is down.
 const FILE: &str = "paired-engine.json";
@@ -143,10 +143,7 @@ impl Pairing {
             new.insert(ENGINE_SOCKET.to_owned(), socket.to_owned());
         }
         if new != old {
-            let file = tempfile::NamedTempFile::new_in(&self.state_dir)?;
-            serde_json::to_writer(&file, &new)?;
-            file.as_file().sync_all()?;
-            file.persist(self.state_dir.join(FILE))?;
+            state_dir::write(&self.state_dir.join(FILE), serde_json::to_vec(&new)?)?;
             info!(
                 node = new.get(ENGINE),
                 "recorded the docker engine of this host"

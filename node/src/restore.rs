@@ -178,7 +178,7 @@ pub(crate) async fn reconnect(args: Reconnect) -> anyhow::Result<()> {
              of the others have changed, start it with --join-addr"
         );
         let dir = StateDir::open(&path)?;
-        fs::write(dir.removed_mark(), "")?;
+        state_dir::write(&dir.removed_mark(), "")?;
         set_aside(&dir, "raft")?;
     }
     if let Some(token) = args.join_token.filter(|token| !token.is_empty()) {

@@ -89,6 +89,17 @@ pub enum Error {
         /// The content of its file `format`.
         format: String,
     },
+    /// Its file with the addresses of the node is damaged.
+    #[error(
+        "{} is damaged: {source}; delete it, and set the addresses of this node with --listen-remote-api and \
+         --advertise-addr", path.display()
+    )]
+    DamagedAddresses {
+        /// The file.
+        path: PathBuf,
+        /// The error of the parser.
+        source: serde_json::Error,
+    },
     /// It contains a Raft log but no certificate.
     #[error(
         "state directory {} has a raft log but no certificate to use it with; restore its \
@@ -155,6 +166,8 @@ impl StateDir {
 
     /// Records the format of this program, so that an older one refuses the directory from now on.
     pub fn claim(&self) -> Result<(), Error> {
+        // The directory itself may be new. Its owner may lack the right to read the parent.
+        let _ = self.path.parent().map(sync);
         write(&self.path.join(FORMAT_FILE), format!("{FORMAT}\n")).map_err(|source| {
             Error::Unusable {
                 path: self.path.clone(),

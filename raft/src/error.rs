@@ -112,8 +112,8 @@ pub enum Error {
     },
     /// The newest snapshot cannot be read.
     #[error(
-        "raft snapshot {} cannot be used: {reason}; remove this member from the cluster and join it \
-         again", .path.display()
+        "raft snapshot {} cannot be used: {reason}; if other managers are running, remove this member from the \
+         cluster and join it again; otherwise restore a copy of the whole state directory", .path.display()
     )]
     Snapshot {
         /// The file.

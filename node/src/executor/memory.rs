@@ -5,6 +5,9 @@ use std::{fs, io, os::unix::fs::DirBuilderExt as _, path::Path};
 
 use anyhow::{Context as _, bail};
 
+use super::runtime;
+use crate::state_dir;
+
 /// An executor that was chosen automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Automatic {
@@ -25,9 +28,12 @@ pub(super) fn load(state_dir: &Path) -> anyhow::Result<Option<Automatic>> {
     let path = state_dir.join(FILE);
     match fs::read_to_string(&path) {
         Ok(text) => match text.trim() {
-            "docker" => Ok(Some(Automatic::Docker)),
-            "oci" => Ok(Some(Automatic::Oci)),
-            "process" => Ok(Some(Automatic::Process)),
+            // After a power cut, an earlier version may have left an empty file. Only `oci` stores a runtime.
+            "" if state_dir.join(runtime::FILE).exists() => Ok(Some(Automatic::Oci)),
+            "" => Ok(Some(Automatic::Unknown)),
+            start if "docker".starts_with(start) => Ok(Some(Automatic::Docker)),
+            start if "oci".starts_with(start) => Ok(Some(Automatic::Oci)),
+            start if "process".starts_with(start) => Ok(Some(Automatic::Process)),
             _ => bail!(
                 "{} names an executor that this version does not know; choose one with --executor",
                 path.display()
@@ -50,7 +56,7 @@ pub(crate) fn save(state_dir: &Path, choice: Automatic) -> anyhow::Result<()> {
         Automatic::Unknown => return Ok(()),
     };
     let path = state_dir.join(FILE);
-    fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
+    state_dir::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// Returns the address of the engine that has last run the tasks of this node.
@@ -64,7 +70,7 @@ pub(super) fn save_engine(state_dir: &Path, host: Option<&str>) -> anyhow::Resul
     let saved = match host {
         Some(host) => (fs::DirBuilder::new().recursive(true).mode(0o700))
             .create(state_dir)
-            .and_then(|()| fs::write(&path, host)),
+            .and_then(|()| state_dir::write(&path, host)),
         None if path.exists() => fs::remove_file(&path),
         None => Ok(()),
     };

@@ -10,9 +10,11 @@ use anyhow::Context as _;
 use skep_agent::executor::oci::{find_program, installed_runtime};
 use tracing::{info, warn};
 
+use crate::state_dir;
+
 const BUILT_IN: &str = "builtin";
 /// The name of the file with the choice.
-const FILE: &str = "runtime";
+pub(super) const FILE: &str = "runtime";
 
 /// Returns the program of the runtime, or `None` for the built-in one. `option` is the value of `--runtime`.
 pub(super) fn choose(option: Option<&Path>, state_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
@@ -41,7 +43,10 @@ fn remembered(
         .iter()
         .all(|it| state_dir.join(it).exists());
     let name = match fs::read_to_string(&path).as_deref().map(str::trim) {
-        Ok(name) if name == BUILT_IN || find_program(name).is_some() => return Ok(name.to_owned()),
+        // The file may be cut short.
+        Ok("") => installed(),
+        Ok(start) if BUILT_IN.starts_with(start) => None,
+        Ok(name) if find_program(name).is_some() => return Ok(name.to_owned()),
         Ok(runtime) => {
             warn!(
                 runtime,
@@ -53,7 +58,7 @@ fn remembered(
         Err(error) => anyhow::bail!("cannot read {}: {error}", path.display()),
     };
     let name = name.unwrap_or(BUILT_IN);
-    fs::write(&path, format!("{name}\n"))
+    state_dir::write(&path, format!("{name}\n"))
         .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(name.to_owned())
 }
@@ -73,6 +78,10 @@ mod tests {
         assert_eq!(remembered(bare.path(), || None).unwrap(), BUILT_IN);
         for (dir, expected) in [(&new, "sh"), (&bare, BUILT_IN), (&upgraded, BUILT_IN)] {
             assert_eq!(remembered(dir.path(), || Some("env")).unwrap(), expected);
+        }
+        for (damaged, expected) in [("", "env"), ("buil", BUILT_IN), ("cr", "env")] {
+            fs::write(bare.path().join(FILE), damaged).unwrap();
+            assert_eq!(remembered(bare.path(), || Some("env")).unwrap(), expected);
         }
         fs::write(new.path().join(FILE), "removed-runtime\n").unwrap();
         assert_eq!(remembered(new.path(), || Some("env")).unwrap(), "env");

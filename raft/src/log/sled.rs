@@ -84,6 +84,11 @@ impl SledLog {
     pub(super) fn open(mut dir: LogDir) -> Result<Self, Error> {
         let path = dir.path.join("db");
         let seen = Head::highest(&path, 0, dir.format.id).map_err(Error::log("read"))?;
+        let snapshots = SnapshotDir::new(dir.path.clone(), dir.lock.clone());
+        // A log has records before its first snapshot. sled would begin a new one, whose start removes the snapshots.
+        if seen.is_none() && snapshots.has_any()? {
+            return Err(Error::damaged(&dir.path, 1, "its file `db` has no records"));
+        }
         let seen = dir.format.note(seen)?;
         let (db, log) = open_db(&dir.path)?;
         let file = File::open(path).map_err(Error::log("open"))?;
@@ -95,7 +100,7 @@ impl SledLog {
             records: Records::default(),
             last: 0,
             hard_state: HardState::default(),
-            snapshots: SnapshotDir::new(dir.path.clone(), dir.lock.clone()),
+            snapshots,
             snapshot_index: 0,
             dir,
         };
@@ -187,7 +192,10 @@ impl LogStore for SledLog {
         });
         // sled panics on some kinds of damage.
         let loaded = match catch_unwind(load) {
-            Ok(Err(Error::Hole(index))) => Err(self.dir.damaged(index)),
+            Ok(Err(Error::Hole(index))) => {
+                let reason = "its file `db` has lost it, as later entries or the commit index show";
+                Err(Error::damaged(&self.dir.path, index, reason))
+            }
             Ok(loaded) => loaded,
             Err(_) => Err(Error::damaged(
                 &self.dir.path,
@@ -287,7 +295,11 @@ pub(super) fn open_db(dir: &Path) -> Result<(sled::Db, sled::Tree), Error> {
                 thread::sleep(Duration::from_millis(10));
             }
             Ok(Err(sled::Error::Corruption { .. })) | Err(_) => {
-                return Err(Error::damaged(dir, 1, "sled cannot read its file"));
+                return Err(Error::damaged(
+                    dir,
+                    1,
+                    "sled cannot read one of its files `db`, `conf` and `snap.*`",
+                ));
             }
             Ok(Err(error)) => return Err(Error::log("open")(error)),
         }

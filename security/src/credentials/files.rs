@@ -13,13 +13,18 @@ use std::{
 };
 
 use super::{Credentials, Valid};
-use crate::{Error, UnlockKey, crypto::MAX_PEM_BYTES, key_file::KeyFile};
+use crate::{Error, RootCa, UnlockKey, crypto::MAX_PEM_BYTES, key_file::KeyFile};
 
 const ROOT: &str = "swarm-root-ca.crt";
 const CERT: &str = "swarm-node.crt";
 const KEY: &str = "swarm-node.key";
 /// Another certificate for the same key. SwarmKit has no such file.
 const SPARE: &str = "swarm-node.spare.crt";
+
+/// The remedies for a damaged file.
+const COPY: &str = "copy this file from another node of the cluster";
+const RESTORE: &str = "restore this directory from a copy. Without one, run `swarmd leave --force` and join again if \
+                       other managers are running, and else restore a backup with `swarmd restore`";
 
 const PUBLIC: u32 = 0o644;
 const SECRET: u32 = 0o600;
@@ -31,6 +36,10 @@ pub(crate) fn save(credentials: &Credentials, key: &[u8], dir: &Path) -> Result<
         .mode(0o700)
         .create(dir)
         .map_err(failed("make", dir))?;
+    // A relative path of one part has the empty path as parent.
+    if let Some(parent) = dir.parent().filter(|parent| parent.is_dir()) {
+        sync(parent)?;
+    }
     let files = [
         (ROOT, PUBLIC, credentials.root_pem.as_ref()),
         (CERT, PUBLIC, credentials.cert_pem.as_ref()),
@@ -126,9 +135,21 @@ fn build(
         present(cert, CERT)?,
         present(key, KEY)?,
     );
-    let key = KeyFile::parse(&key, unlock)?;
-    let credentials = Credentials::build(&root, &cert, &key.key_pem(), Valid::AtAnyTime)?;
+    RootCa::from_pem(&root, None).map_err(damaged(&dir.join(ROOT), COPY))?;
+    let key = KeyFile::parse(&key, unlock).map_err(damaged(&dir.join(KEY), RESTORE))?;
+    let credentials = Credentials::build(&root, &cert, &key.key_pem(), Valid::AtAnyTime)
+        .map_err(damaged(&dir.join(CERT), RESTORE))?;
     Ok((credentials, key))
+}
+
+/// Adds the file and the remedy to an error about its content.
+fn damaged(path: &Path, remedy: &'static str) -> impl FnOnce(Error) -> Error {
+    move |error| match error {
+        Error::Unusable { what, reason } => {
+            Error::unusable(what, format!("{}: {reason}; {remedy}", path.display()))
+        }
+        other => other,
+    }
 }
 
 fn temporary(name: &str) -> String {
