@@ -10,6 +10,8 @@ mod wait;
 mod audit;
 #[path = "cli/checkpoints.rs"]
 mod checkpoints;
+#[path = "cli/damage.rs"]
+mod damage;
 #[path = "cli/examples.rs"]
 mod examples;
 #[path = "cli/founding.rs"]
