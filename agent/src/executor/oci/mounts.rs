@@ -143,7 +143,12 @@ fn convert(mount: &v1::Mount, volumes: &Path, own: PathBuf) -> Result<(Mount, So
         Ok(Type::Volume) => {
             let volume = volume(mount, &target, volumes, own)?;
             let options = bind_options(mount.readonly, &Default::default())?;
-            ("bind", volume.dir.clone(), options, Source::Volume(volume))
+            (
+                "bind",
+                volume.dir.clone(),
+                options,
+                Source::Volume(Box::new(volume)),
+            )
         }
         Ok(Type::Tmpfs) => {
             let options = memory_options(mount.tmpfs_options.as_ref(), mount.readonly)?;

@@ -53,7 +53,7 @@ pub(super) enum Source {
         /// Whether it must be on a shared mount.
         shared: bool,
     },
-    Volume(Volume),
+    Volume(Box<Volume>),
     Memory,
 }
 

@@ -11,11 +11,11 @@ fn create(volume: &Path, filled_from: &str, root: &Path) {
 }
 
 fn try_create(volume: &Path, filled_from: &str, root: &Path) -> Result<Vec<Mount>, String> {
-    let source = Source::Volume(Volume {
+    let source = Source::Volume(Box::new(Volume {
         dir: volume.to_owned(),
         filled_from: Some(filled_from.into()),
         ..Default::default()
-    });
+    }));
     provide(
         &[(Mount::default(), source)],
         root,

@@ -68,8 +68,8 @@ pub(super) fn steps(situation: &Situation, host: &str, findings: &mut Findings) 
             steps.extend(drain(situation, node, host, findings));
         }
         let last = last_images(view, images, &node.id);
-        let has_keeper = keepers(view).any(|other| other.id != node.id);
-        if !last.is_empty() && !(is_ready(node) && has_keeper) {
+        let can_save = is_ready(node) && keepers(view).any(|other| other.id != node.id);
+        if !last.is_empty() && !can_save {
             let text = format!(
                 "no other node can get the images {}; start a node that has them and one that can store them, \
                  push them again, or remove them with `swarmctl image rm`",
