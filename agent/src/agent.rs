@@ -234,15 +234,26 @@ impl Agent {
     /// longest grace period.
     pub async fn stop(mut self) {
         match self.on_stop {
-            OnStop::Stop => {
-                self.worker.stop_all().await;
-                // If no manager answers, the next agent reports the states, because they are on disk.
-                let _ = timeout(FINAL_REPORT_TIMEOUT, self.reporter.idle()).await;
-            }
+            OnStop::Stop => self.stop_tasks().await,
             OnStop::Keep => self.log_running_tasks().await,
         }
         self.stop.cancel();
         while self.parts.join_next().await.is_some() {}
+    }
+
+    /// Stops all tasks because the machine shuts down. Their successors go to other nodes, or wait for the next agent.
+    pub async fn shut_down(&self) {
+        self.labels.send_modify(|labels| {
+            let reason = "the server shuts down".to_owned();
+            labels.insert(skep_model::executor::UNAVAILABLE.to_owned(), reason);
+        });
+        self.stop_tasks().await;
+    }
+
+    async fn stop_tasks(&self) {
+        self.worker.stop_all().await;
+        // If no manager answers, the next agent reports the states, because they are on disk.
+        let _ = timeout(FINAL_REPORT_TIMEOUT, self.reporter.idle()).await;
     }
 
     /// Logs how many tasks continue to run without the agent.

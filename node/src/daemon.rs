@@ -39,7 +39,7 @@ use crate::{
     monitoring::{Endpoint, Observer},
     opened::Opened,
     pairing::Pairing,
-    readmission,
+    readmission, shutdown,
 };
 
 /// The time limit for stopping. If it takes longer, something is stuck.
@@ -379,6 +379,14 @@ impl Daemon {
         match &reason {
             Some(reason) => error!(reason, "this node cannot continue; stopping"),
             None => info!("stopping"),
+        }
+        if reason.is_none() && shutdown::is_under_way().await {
+            info!("the machine shuts down; stopping all tasks");
+            // Tasks may take as long as their grace periods to stop. A second signal ends the wait.
+            tokio::select! {
+                () = node.agent().shut_down() => {}
+                _ = self.stop.wanted() => {}
+            }
         }
         stop(node).await?;
         Self::end(reason)

@@ -49,7 +49,7 @@ class Rented(Bare):
         self.halt()
 
     def shut_down(self) -> None:
-        """Does what systemd does at a shutdown. A real one needs the emulated machine: see test_package.py."""
+        """Does what systemd does at a shutdown. A real one needs the emulated machine: see test_shutdown.py."""
         self.path("/usr/local/bin/systemctl").write_text(STOPPING)
         self.run("chmod +x /usr/local/bin/systemctl; systemctl stop swarmd; rm /usr/local/bin/systemctl")
         self.run("sync --file-system /var/lib")
