@@ -98,6 +98,9 @@ def test_the_leader_leaves_with_its_data_moved_and_joins_again(user: User) -> No
     assert user.rows(f"{SETUP} node2 node1")[1]["result"] == "joined"
     user.swarmctl("exec db -- sh -c 'echo wax >>/data/order'")
     wait("three managers", lambda: "3 of 3" in user.swarmctl("cluster members 2>&1"))
+    # The copy of its earlier membership is unknown to the cluster, so no move replaces it.
+    assert "other data" in user.refused("volume move orders --to node1")
+    user.swarmctl("volume rm orders --node node1 --yes")
     user.swarmctl("volume move orders --to node1")
     assert user.swarmctl("exec db -- cat /data/order").split() == ["honey", "wax"]
 
