@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt as _;
 use skep_proto::v1::{Node, TaskState, node_status::State, raft_member_status::Reachability};
-use tokio::time::{Instant, advance, sleep};
+use tokio::time::{Instant, advance, pause, sleep};
 use tonic::Code;
 
 use crate::dispatcher::testing::{World, last, member, next, node, task, told};
@@ -37,7 +37,8 @@ async fn the_end_of_a_term_ends_all_streams() {
 #[tokio::test]
 async fn r43_a_term_with_a_thousand_sessions_ends_within_a_second_and_nothing_is_left_of_it() {
     let names: Vec<_> = (0..1000).map(|n| format!("n{n}")).collect();
-    let mut world = World::start(Duration::ZERO, |tx| {
+    // These nodes send no heartbeats. On a busy machine, the first would be down before the last has registered.
+    let mut world = World::start(Duration::from_secs(3600), |tx| {
         for name in &names {
             tx.create(node(name, State::Unknown)).unwrap();
         }
@@ -134,20 +135,22 @@ async fn reports_that_wait_when_the_term_ends_are_refused() {
     world.end_term().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn a_leader_that_was_frozen_declares_only_the_nodes_down_that_stay_silent() {
     let world = World::two_nodes().await;
     let (id, _session) = world.register("n1").await;
-    let _silent = world.register("n2").await;
+    let (silent_id, _silent) = world.register("n2").await;
+    pause();
     advance(Duration::from_secs(60)).await;
     for _ in 0..4 {
         sleep(Duration::from_secs(10)).await;
         world.heartbeat("n1", &id).await.unwrap();
     }
-    assert_eq!(world.get::<Node>("n2").status().state(), State::Down);
+    let refused = world.heartbeat("n2", &silent_id).await.unwrap_err();
+    assert_eq!(refused.code(), Code::NotFound);
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn a_leader_that_is_cut_off_declares_no_node_down() {
     let world = World::two_nodes().await;
     let (id, _session) = world.register("n1").await;
@@ -160,10 +163,12 @@ async fn a_leader_that_is_cut_off_declares_no_node_down() {
         }
         world.members.send_replace(members.into());
     };
+    pause();
     lose(2);
     sleep(Duration::from_secs(60)).await;
     world.heartbeat("n1", &id).await.unwrap();
     lose(1);
     sleep(Duration::from_secs(60)).await;
-    assert_eq!(world.get::<Node>("n1").status().state(), State::Down);
+    let refused = world.heartbeat("n1", &id).await.unwrap_err();
+    assert_eq!(refused.code(), Code::NotFound);
 }
