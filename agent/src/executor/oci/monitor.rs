@@ -362,6 +362,7 @@ mod tests {
         assert_eq!(exit.code, Some(137));
         assert!(exit.reason.contains("SIGKILL") && exit.reason.contains("memory"));
         fs::write(&path, "damaged").unwrap();
-        assert!(ContainerExit::load(&path).is_err());
+        let exit = ContainerExit::load(&path).unwrap().unwrap().exit();
+        assert!(!exit.is_success(), "{exit:?}");
     }
 }
