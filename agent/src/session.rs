@@ -413,7 +413,9 @@ async fn heartbeats(
     last_period: &mut Duration,
     detours: &Detours,
 ) -> Result<Connection, Error> {
+    let mut messages = detours.latest.clone();
     loop {
+        messages.mark_unchanged();
         // The manager's timer for this node starts when it receives the heartbeat, which is not earlier than this.
         let sent = Instant::now();
         let request = v1::HeartbeatRequest {
@@ -426,7 +428,11 @@ async fn heartbeats(
         };
         contact.send_replace(sent);
         *last_period = period(response.into_inner().period);
-        sleep(*last_period).await;
+        // A message follows each change of the cluster. The next leader would expect its new period at once.
+        tokio::select! {
+            () = sleep(*last_period) => {}
+            Ok(()) = messages.changed() => {}
+        }
     }
 }
 

@@ -33,7 +33,6 @@ async fn the_tasks_of_a_dead_worker_move_and_it_restarts_without_them() {
         .map(pid)
         .collect();
     assert_eq!(left.len(), 2, "tasks are spread");
-    // A session uses the new heartbeat period only after its next heartbeat.
     cluster.kill("worker-1").await;
     cluster.node_is("worker-1", State::Down).await;
     let survivor = cluster.id("worker-2");
