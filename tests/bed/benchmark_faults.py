@@ -52,7 +52,8 @@ def place(cluster: RentedCluster, victim: Rented) -> None:
     rest = " ".join(server.name for server in cluster.servers if server not in (victim, other))
     manager.run(f"for node in {rest}; do swarmctl node pause $node; done")
     options = f"--replicas 2 --publish {PUBLISHED}:{PROBE} --env 'TASK={{{{.Task.ID}}}}'"
-    health = f"--health-cmd 'busybox nc -z 127.0.0.1 {PROBE} </dev/null' --health-interval 1s --health-start-period 1m"
+    listens = f"busybox grep -q :{PROBE:04X} /proc/net/tcp6"
+    health = f"--health-cmd '{listens}' --health-interval 1s --health-start-period 1m"
     wait("the service", lambda: manager.run(f"swarmctl service create --name web {options} {health} {PROBE_IMAGE}"))
     manager.run(f"for node in {rest}; do swarmctl node activate $node; done")
     assert {process.server for process in cluster.processes(2)} == {victim, other}
