@@ -86,8 +86,10 @@ class RentedCluster:
         self.bed, self.user = bed, User(bed)
         self.servers = [Rented(self.user, number) for number in (1, 2, 3, 4)]
         self.managers, self.worker = self.servers[:3], self.servers[3]
-        hosts = " ".join(server.name for server in self.servers)
-        self.user.swarmctl(f"cluster setup --env SWARM_INSECURE_REGISTRY={REGISTRY} {hosts}")
+        # Each command has a time limit, and copying the programs takes long on a busy machine.
+        for count in 3, 4:
+            hosts = " ".join(server.name for server in self.servers[:count])
+            self.user.swarmctl(f"cluster setup --env SWARM_INSECURE_REGISTRY={REGISTRY} {hosts}")
 
     def nodes(self, through: Rented) -> dict[Rented, Any]:
         rows = {row["description"]["hostname"]: row for row in through.rows("node ls")}
