@@ -39,7 +39,7 @@ const MAX_ANSWERS: usize = 1024;
 /// An echo request. The kernel fills in the checksum and the identifier.
 const ECHO: [u8; 8] = [8, 0, 0, 0, 0, 0, 0, 0];
 
-/// What the driver knows about a network.
+/// The state of a network in the driver.
 struct Facts {
     namespace: Arc<File>,
     has_ipv6: bool,

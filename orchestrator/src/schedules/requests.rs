@@ -24,7 +24,7 @@ fn stored(tx: &Tx, service: &Service) -> Stored {
 
 /// Stores a service with `write`, together with the record of its schedule, if it has one. So the schedule counts from
 /// `now`, even if the leader fails next. With `is_requested`, a run of a scheduled job starts and replaces the open one.
-/// That needs [`check_writable`] first.
+/// The caller must run [`check_writable`] first.
 ///
 /// # Errors
 /// Those of the store. The transaction must then be given up.

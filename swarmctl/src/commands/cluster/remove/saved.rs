@@ -7,7 +7,7 @@ use crate::{
     servers::View,
 };
 
-/// What is known about a server before the login.
+/// The facts about a server that are known before the login.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Found {
     pub login: Ssh,

@@ -25,7 +25,7 @@ use crate::{
 /// load balancers answer each other. If it is left over, the proof was interrupted.
 const PROBE: &str = "skep-setup-tunnel";
 
-/// What becomes of the traffic between the nodes.
+/// The decision about encrypting the traffic between the nodes.
 #[derive(Debug, PartialEq, Eq)]
 enum Choice {
     Encrypted,
