@@ -1,6 +1,6 @@
 //! Decides where the chain `FORWARD` of iptables accepts the packets of containers.
 //!
-//! That place is after all rules of others, so that their denials count. But it is before a final catch-all, which
+//! Our rules stand after all rules of others, so that their denials count. But they stand before a final catch-all, which
 //! stands for a default policy and says nothing about containers.
 
 use super::{
