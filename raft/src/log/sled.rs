@@ -8,6 +8,9 @@
 //! disk. So every flush is followed by an fdatasync of the database file. When that file is created,
 //! the directories are synced too.
 //!
+//! sled takes a file that was cut short for a shorter log. So the file `durable` has the header of the next
+//! record. It is written after each sync and not synced itself: an old or damaged one only proves less.
+//!
 //! An append writes as few keys as possible, because sled spends most of its time on them. The
 //! commit index is stored with the entries, and the term and vote are written only when they
 //! change.
@@ -17,6 +20,7 @@ mod writes;
 
 use std::{
     fs::File,
+    os::unix::fs::FileExt as _,
     panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
     sync::Arc,
@@ -61,8 +65,10 @@ pub(super) struct SledLog {
     log: sled::Tree,
     /// The database file, opened a second time to sync it.
     file: File,
-    /// The highest number of a record's first piece that was found in the file before sled opened
-    /// it.
+    /// The file `durable`.
+    durable: File,
+    /// The highest number of a record's first piece that was found in the two files before sled opened
+    /// the database.
     seen: Option<u64>,
     records: Records,
     /// The index of the last entry, or of the snapshot.
@@ -89,13 +95,19 @@ impl SledLog {
         if seen.is_none() && snapshots.has_any()? {
             return Err(Error::damaged(&dir.path, 1, "its file `db` has no records"));
         }
-        let seen = dir.format.note(seen)?;
+        let durable = dir.path.join("durable");
+        let next = Head::highest(&durable, 0, dir.format.id).map_err(Error::log("read"))?;
+        let seen = dir.format.note(seen.max(next))?;
+        let mut options = File::options();
+        let durable = options.write(true).create(true).open(durable);
+        let durable = durable.map_err(Error::log("open"))?;
         let (db, log) = open_db(&dir.path)?;
         let file = File::open(path).map_err(Error::log("open"))?;
         let mut opened = Self {
             db,
             log,
             file,
+            durable,
             seen,
             records: Records::default(),
             last: 0,
@@ -124,7 +136,11 @@ impl SledLog {
         let (commit, id) = (self.hard_state.commit, self.dir.format.id);
         self.records.append(entries, commit, id, &mut writes)?;
         writes.apply(&self.log)?;
-        self.sync()
+        self.sync()?;
+        let number = self.records.next_piece();
+        let next = Head { id, number, commit }.to_bytes();
+        let written = self.durable.write_all_at(&next, 0);
+        written.map_err(Error::log("write"))
     }
 
     fn read(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
@@ -193,7 +209,7 @@ impl LogStore for SledLog {
         // sled panics on some kinds of damage.
         let loaded = match catch_unwind(load) {
             Ok(Err(Error::Hole(index))) => {
-                let reason = "its file `db` has lost it, as later entries or the commit index show";
+                let reason = "its file `db` has lost it, as later entries, the commit index or the file `durable` show";
                 Err(Error::damaged(&self.dir.path, index, reason))
             }
             Ok(loaded) => loaded,

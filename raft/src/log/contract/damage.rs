@@ -23,6 +23,7 @@ super::of_each_kind!(
     r02_a_torn_tail_is_dropped_wherever_it_is_torn,
     r02_a_large_torn_append_is_dropped_as_a_whole,
     r02_damage_in_the_middle_is_refused_each_time,
+    a_file_that_is_cut_short_is_refused_or_complete,
     a_log_of_a_newer_version_is_left_alone,
     a_log_without_a_usable_format_is_refused,
     what_was_torn_or_cleared_is_not_taken_for_damage_later,
@@ -78,7 +79,13 @@ fn before_and_after(kind: LogKind, last: &Batch) -> (TempDir, TempDir) {
     log.append(&vote(2)).unwrap();
     let before = copy(dir.path());
     log.append(last).unwrap();
-    (before, copy(dir.path()))
+    let after = copy(dir.path());
+    // A power cut during the append comes before this file changes.
+    let durable = before.path().join("durable");
+    if durable.exists() {
+        fs::copy(durable, after.path().join("durable")).unwrap();
+    }
+    (before, after)
 }
 
 /// Returns the positions of the bytes that differ.
@@ -225,6 +232,24 @@ fn r02_damage_in_the_middle_is_refused_each_time(kind: LogKind) {
         }
     }
     assert!(seen > 20, "{seen}");
+}
+
+fn a_file_that_is_cut_short_is_refused_or_complete(kind: LogKind) {
+    let dir = tempdir();
+    let mut log = open_log(dir.path(), kind).unwrap();
+    log.set_member(&LocalMember::default()).unwrap();
+    log.append(&vote(40)).unwrap();
+    for index in 1..=200 {
+        log.append(&entries(index..=index, 1)).unwrap();
+    }
+    let whole = copy(dir.path());
+    let bytes = fs::read(db(&whole)).unwrap();
+    let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+    for length in (0..used).step_by(211).chain([used - 1]) {
+        let dir = copy(whole.path());
+        fs::write(db(&dir), &bytes[..length]).unwrap();
+        assert_eq!(refused(kind, &dir), refused(kind, &dir), "{length}");
+    }
 }
 
 fn a_log_of_a_newer_version_is_left_alone(kind: LogKind) {
