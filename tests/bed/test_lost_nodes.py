@@ -9,7 +9,8 @@ from functools import partial
 import pytest
 from cluster import Cluster, Node
 from host import PROBE, Host, exchange
-from stacks import ECHO, SINGLE, Lab, responders, wait_served
+from servers import Bed
+from stacks import ECHO, SINGLE, Lab, probe, responders, wait_served
 from waiting import wait
 
 KINDS = "oci"
@@ -35,9 +36,9 @@ def cut_off(cluster: Cluster, node: Node) -> Iterator[None]:
         cluster.bed.switch.run(f"ip link set {node} up")
 
 
-def state(cluster: Cluster, node: Node) -> str:
+def state(witness: Cluster | Node, node: Node) -> str:
     return next(
-        str(row["Status"]["State"]) for row in cluster.api("nodes") if row["Description"]["Hostname"] == node.name
+        str(row["Status"]["State"]) for row in witness.api("nodes") if row["Description"]["Hostname"] == node.name
     )
 
 
@@ -118,3 +119,36 @@ def test_connections_are_reset_only_when_their_node_is_down_and_silent(cluster: 
             # The client only waits, and sends nothing that could be refused.
             with pytest.raises(ConnectionResetError):
                 connection.recv(1)
+
+
+@pytest.mark.emulated
+@pytest.mark.parametrize(
+    ("kinds", "network"), [("oci+oci", {"driver_opts": {"encrypted": ""}}), ("oci+stock", {})], ids=["tunnel", "engine"]
+)
+def test_a_node_is_withdrawn_behind_a_tunnel_and_as_an_engine(bed: Bed, kinds: str, network: dict[str, object]) -> None:
+    cluster = Cluster(bed, kinds).start()
+    cluster.manager.run("swarmctl cluster update --dispatcher-heartbeat 10m")
+    cluster.deploy("two", {"echo": probe(networks=["front"])}, {"front": network})
+    near, far = tasks = cluster.tasks("two_echo")
+    ask = partial(near.ask, cluster.virtual_ip("two_echo", "two_front"))
+    wait_served(ask, tasks)
+    with cut_off(cluster, far.node):
+        wait_served(ask, [near])
+        assert state(cluster, far.node) == "ready"
+    wait_served(ask, tasks)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("period", ["1s", "5s"])
+def test_an_engine_keeps_its_task_whichever_manager_is_cut_off(bed: Bed, period: str) -> None:
+    cluster = Cluster(bed, "oci+oci+oci+stock").start(managers=3)
+    *managers, engine = cluster.nodes
+    cluster.manager.run(f"swarmctl cluster update --dispatcher-heartbeat {period}")
+    cluster.deploy("one", {"echo": probe(engine.name)})
+    before = cluster.tasks("one_echo")
+    # The engine is connected to one of them, and may move to one that was cut off before.
+    for lost, witness in zip(managers * 2, (managers[1:] + managers[:1]) * 2, strict=True):
+        with cut_off(cluster, lost):
+            wait("the verdict", lambda: state(witness, lost) == "down", pause=1)  # noqa: B023 (it is called at once)
+        cluster.wait_ready()
+        assert cluster.tasks("one_echo") == before
