@@ -191,6 +191,20 @@ fn a_task_waits_for_a_node_that_is_down_and_for_its_predecessor_there() {
 }
 
 #[test]
+fn a_task_names_the_way_to_its_data_on_a_machine_that_has_joined_again() {
+    let mut world = world(1, &["data"]);
+    world.node_state("n0", State::Down);
+    world.pass(600 * SECOND);
+    let mut again = node("n0");
+    again.id = "n9".to_owned();
+    world.create(again);
+    world.rest();
+    assert!(nodes(&world).is_empty());
+    let reason = reason(&world);
+    assert!(reason.contains("volume use data --node n9`"), "{reason}");
+}
+
+#[test]
 fn a_successor_waits_for_a_predecessor_that_needs_minutes_to_stop() {
     let mut world = world(1, &["data"]);
     world.update_service(|it| it.spec_mut().task_mut().force_update += 1);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use skep_model::volume::is_aware;
 use skep_proto::v1::{TaskState, node_spec::Availability, node_status::State};
 use skep_store::{Snapshot, Task};
 
@@ -67,6 +68,18 @@ impl Scheduler {
         waiting.is_anchored
     }
 
+    /// Returns the node that has taken the name of one that is down. An engine shares its name with a `swarmd` beside it.
+    fn joined_again(&self, old: &NodeInfo) -> Option<&NodeInfo> {
+        if !is_down(Some(&old.node)) {
+            return None;
+        }
+        self.nodes.infos().iter().find(|other| {
+            !is_down(Some(&other.node))
+                && other.name() == old.name()
+                && is_aware(&other.node) == is_aware(&old.node)
+        })
+    }
+
     fn decide(&self, task: &Task, site: &Site, needs: &Needs, snapshot: &Snapshot) -> Decision {
         if let Some(reason) = site.obstacle(snapshot) {
             return Decision::Wait(reason);
@@ -121,7 +134,13 @@ impl Scheduler {
                 }
                 // After an election or a restart of the node, it needs a moment to connect again.
                 Some(Filter::Available | Filter::Ready) if *tie == Tie::Bound || !is_gone => {
-                    return wait(info.name(), state(info), "");
+                    let hint = self.joined_again(info).map(|again| {
+                        format!(
+                            "; if that machine has joined again, run `swarmctl volume use {name} --node {}`",
+                            again.node.id
+                        )
+                    });
+                    return wait(info.name(), state(info), &hint.unwrap_or_default());
                 }
                 Some(filter) if *tie == Tie::Bound || *tie == Tie::Earlier && is_full => {
                     let mut more = advice::explain(
