@@ -131,7 +131,7 @@ fn quorum(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Findin
             ),
             remedy: advice::takeover(facts).unwrap_or_else(|| {
                 format!(
-                    "add a manager (swarmctl cluster join-token manager), or demote {} (swarmctl node demote {})",
+                    "add a manager (swarmctl node promote WORKER, or swarmctl cluster join-token manager), or demote {} (swarmctl node demote {})",
                     facts.node_name(&spare.node_id),
                     spare.node_id
                 )

@@ -120,7 +120,7 @@ fn state(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
                         "{name} has joined again, and its old entry {id} is still there"
                     ),
                     consequence: "The name is ambiguous, so commands need the ID.".to_owned(),
-                    remedy: format!("swarmctl node rm {id}"),
+                    remedy: advice::remove(&[node]),
                 },
                 false => expired(facts, node).unwrap_or_else(|| down(facts, &[node])),
             });

@@ -308,13 +308,15 @@ fn two_nodes_with_one_identity_are_found() {
     let joined_again = |facts: &mut Facts| {
         let mut old = node("old", "host-2");
         old.status_mut().set_state(State::Down);
+        old.spec_mut()
+            .set_desired_role(skep_proto::v1::NodeRole::Manager);
         facts.nodes.push(old);
     };
     check(
         joined_again,
         Severity::Warning,
         "host-2 has joined again",
-        "node rm old",
+        "node demote old && swarmctl node rm old",
     );
 }
 
