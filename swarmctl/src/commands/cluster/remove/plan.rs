@@ -3,7 +3,11 @@
 use std::fmt;
 
 use skep_model::{
-    ability::Ability, cluster_image, machine, node::label, task::slot_name, volume::is_aware,
+    ability::Ability,
+    cluster_image, machine,
+    node::label,
+    task::slot_name,
+    volume::{is_ancestor, is_aware},
 };
 use skep_proto::{
     skep::{ClusterImage, LocalVolume, StoredVolume},
@@ -183,7 +187,26 @@ fn volumes(situation: &Situation, node: &Node, host: &str, findings: &mut Findin
         );
         findings.warn(host, text);
     }
+    for copy in copies.iter().filter(|copy| copy.node_id == node.id) {
+        if has_diverged(copy, copies) {
+            let name = &copy.name;
+            let text = format!(
+                "its outdated copy of {name} can have data that no other node has, and stays on its disk; \
+                 to keep that, first run `swarmctl volume export {name} FILE --node {}`",
+                node.id
+            );
+            findings.warn(host, text);
+        }
+    }
     moving
+}
+
+/// Whether a copy is outdated, although no move has carried its data on.
+fn has_diverged(old: &LocalVolume, copies: &[LocalVolume]) -> bool {
+    let mut others = copies.iter().filter_map(|copy| copy.record.as_ref());
+    old.record.as_ref().is_some_and(|record| {
+        record.outdated && !others.any(|present| is_ancestor(record, old.stored.as_ref(), present))
+    })
 }
 
 /// Returns the names of the volumes whose data the cluster would lose with a node.

@@ -166,14 +166,15 @@ fn tasks_need_another_node_and_a_finished_drain_is_left_out() {
 }
 
 /// Returns copies of the volume `db`. Each word is a node and a letter: `m` for the main copy, `c` for another current
-/// one, `o` for an outdated one, and `u` for one without a record.
+/// one, `o` for one that a move has left, `x` for another outdated one, and `u` for one without a record.
 fn copies(words: &str) -> Vec<LocalVolume> {
     let copy = |word: &str| LocalVolume {
         name: "db".to_owned(),
         node_id: word[..2].to_owned(),
         main: word.ends_with('m'),
         record: (!word.ends_with('u')).then(|| VolumeRecord {
-            outdated: word.ends_with('o'),
+            outdated: word.ends_with(['o', 'x']),
+            lineage: if word.ends_with('x') { "" } else { "moved" }.to_owned(),
             ..VolumeRecord::default()
         }),
         stored: Some(StoredVolume::default()),
@@ -213,6 +214,16 @@ fn the_last_copy_of_a_volume_moves_or_stops_the_removal() {
     check(&situation, Err("no other node is ready and active"));
     situation.view.nodes[1].description = None;
     check(&situation, Err("too old"));
+}
+
+#[test]
+fn an_outdated_copy_with_data_of_its_own_is_named() {
+    for (words, is_named) in [("n1m n2x", true), ("n1m n2o", false), ("n1x n2m", false)] {
+        let mut situation = situation("LW");
+        situation.copies = copies(words);
+        let warnings = warnings(&situation);
+        assert_eq!(warnings.contains("volume export db"), is_named, "{words}");
+    }
 }
 
 #[test]
