@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::servers::{Facts, Findings, View};
+use crate::servers::{Facts, Findings, View, votes};
 
 /// The number of managers, unless the user asks for another one. Such a cluster survives the loss of any server.
 const MANAGERS: usize = 3;
@@ -106,6 +106,16 @@ pub(super) fn parts(
             address: address.ok(),
         });
         vacant = vacant.saturating_sub(1);
+    }
+    if parts.iter().any(|part| part.is_new && !part.is_manager) {
+        for absent in view.members.iter().filter(|member| !votes(member)) {
+            let id = &absent.node_id;
+            let text = format!(
+                "it does not answer, but keeps its place as a manager; if it is lost, give that to a new worker: \
+                 swarmctl node demote {id} && swarmctl node rm {id} && swarmctl node promote WORKER"
+            );
+            findings.warn(view.name(id), text);
+        }
     }
     parts
 }
@@ -224,12 +234,18 @@ mod tests {
             ("LW", 1, "W"),
             ("LW", 3, "MMW"),
             ("LM", 2, "MW"),
-            ("LMm", 1, "W"),
             ("LMMMM", 1, "W"),
         ] {
             let expected = (expected.to_owned(), Findings::default());
             assert_eq!(roles(cluster, new, None), expected, "{cluster} and {new}");
         }
+    }
+
+    #[test]
+    fn a_manager_that_does_not_answer_keeps_its_place_with_a_warning() {
+        let (roles, findings) = roles("LMm", 1, None);
+        assert_eq!(roles, "W");
+        assert!(findings.warnings.concat().contains("node demote n3"));
     }
 
     #[test]
