@@ -35,6 +35,7 @@ def test_the_data_of_a_node_that_returns_outlasts_moves_and_pruning(cluster: Clu
     for command in "volume prune --yes", "volume prune --yes --all":
         assert lines_with(ctl(cluster, command), "orders on node2", "stays", "volume rm orders --node node2")
     assert order.read_text() == "honey\n"
+    assert "honey" in cluster.manager.run("swarmctl volume export orders --node node2 | tar --extract --to-stdout")
 
     ctl(cluster, "volume use orders --yes --node node2")
     ctl(cluster, "volume rm orders --yes --node node3")
@@ -58,3 +59,16 @@ def test_a_move_keeps_a_copy_whose_record_was_removed(cluster: Cluster) -> None:
     assert "other data" in ctl(cluster, "volume move photos --to node2", check=False)
     ctl(cluster, "volume prune --yes")
     assert photo.read_text() == "bees"
+
+
+def test_the_record_of_a_copy_on_a_removed_node_can_be_deleted(cluster: Cluster) -> None:
+    _, gone, _ = cluster.nodes
+    node_id = cluster.api("nodes/node2")["ID"]
+    ctl(cluster, "volume create --node node2 letters")
+    ctl(cluster, "volume use letters --yes --empty --node node3")
+    gone.kill("swarmd")
+    ctl(cluster, "node rm --force node2")
+    assert "not found" in ctl(cluster, "volume rm letters --yes --node node7", check=False)
+    assert lines_with(ctl(cluster, "volume prune --yes"), f"volume rm letters --node {node_id}")
+    ctl(cluster, f"volume rm letters --yes --node {node_id}")
+    assert len(lines_with(ctl(cluster, "volume ls"), "letters")) == 1

@@ -34,7 +34,7 @@ pub(crate) struct Rm {
 impl Rm {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
-        let node_id = node_id(&client, self.node.as_deref()).await?;
+        let node_id = self.node_id(&client).await?;
         let mut many = Many::default();
         for name in &self.volumes {
             match self.remove(session, &client, name, &node_id).await {
@@ -43,6 +43,17 @@ impl Rm {
             }
         }
         many.finish(session)
+    }
+
+    /// A removed node is known only by its ID in the records of its copies.
+    async fn node_id(&self, client: &Client) -> Result<String, Error> {
+        let found = node_id(client, self.node.as_deref()).await;
+        if let (Err(_), Some(id)) = (&found, &self.node)
+            && !Copies::read(client, "", id).await?.all.is_empty()
+        {
+            return Ok(id.clone());
+        }
+        found
     }
 
     async fn remove(
