@@ -5,6 +5,7 @@
 
 mod firewalld;
 mod forward;
+mod guard;
 mod relayed;
 mod ruleset;
 
@@ -14,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::{forward::USER_CHAIN, ruleset::Ruleset};
+use self::{forward::USER_CHAIN, guard::Guard, ruleset::Ruleset};
 use crate::{
     bridge::forwarding::{self, Forwarding},
     kernel::{nft, program},
@@ -145,11 +146,11 @@ impl Iptables {
     fn mend(&self, bridge: &str) -> io::Result<()> {
         let filter = match self.list("filter") {
             Ok(filter) => filter,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return self.unguard(bridge),
             Err(error) => {
                 tracing::debug!(%error, "cannot list the rules of iptables; appending ours");
                 self.append(bridge);
-                return Ok(());
+                return self.unguard(bridge);
             }
         };
         let marks_others = self.forwarding.is_ours()?;
@@ -157,11 +158,26 @@ impl Iptables {
         if marks_others {
             self.forwarding.yield_to_iptables()?;
         }
+        // Only now does the table lead to the administrator's chain.
+        let filter = self.list("filter")?;
+        if guard::is_needed(&filter) {
+            self.change("filter", &guard::changes(&filter))?;
+            Guard::Forwarded.set(&self.forwarding, bridge, true)?;
+        } else {
+            Guard::Forwarded.set(&self.forwarding, bridge, false)?;
+            self.change("filter", &filter.removal(guard::CHAIN))?;
+        }
         if self.has_relays {
-            let mangle = self.list("mangle").unwrap_or_default();
-            self.change("mangle", &relayed::changes(&filter, &mangle, bridge))?;
+            let mangle = || self.list("mangle").unwrap_or_default();
+            self.change("mangle", &relayed::changes(&filter, &mangle(), bridge))?;
+            Guard::Relayed.set(&self.forwarding, bridge, mangle().0.contains_key(bridge))?;
         }
         Ok(())
+    }
+
+    fn unguard(&self, bridge: &str) -> io::Result<()> {
+        Guard::Forwarded.set(&self.forwarding, bridge, false)?;
+        Guard::Relayed.set(&self.forwarding, bridge, false)
     }
 
     /// Accepts the packets of containers at the end of a chain that cannot be listed, because `nft` has written it.
@@ -178,9 +194,13 @@ impl Iptables {
     }
 
     fn remove(&self, bridge: &str) -> io::Result<()> {
+        self.unguard(bridge)?;
         for table in ["filter", "mangle"] {
             if let Ok(rules) = self.list(table) {
-                self.change(table, &rules.removal(bridge))?;
+                self.change(
+                    table,
+                    &(rules.removal(bridge) + &rules.removal(guard::CHAIN)),
+                )?;
             }
         }
         Ok(())

@@ -203,7 +203,7 @@ impl HostRules {
                 meta nfproto ipv6 iif != lo meta l4proto . th dport @published meta mark set meta mark | {MARK:#x}
             }}
             chain checked {{
-                type filter hook input priority -148;
+                type filter hook input priority -146;
                 meta nfproto ipv6 meta l4proto . th dport @published meta mark set meta mark & {others:#x}
             }}
             # The ingress network would take these clients for its own tasks.

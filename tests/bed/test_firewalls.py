@@ -14,7 +14,7 @@ from host import PROBE, Host, exchange
 from registry import HERE
 from servers import REGISTRY, SWITCH, Bed, Server
 from stacks import create_probe
-from waiting import wait
+from waiting import Load, wait
 
 MESH, HOST = 8000, 8001
 LINK_LOCAL = "fe80::1"
@@ -161,6 +161,27 @@ def test_restored_defaults_close_nothing(site: Site, rules: str) -> None:
     restore(site.node, rules)
     site.wait_open(site.stranger)
     site.wait_way_out()
+
+
+@pytest.mark.parametrize("others", ["", "COMMIT\n*mangle"], ids=["filter", "mangle"])
+def test_a_reload_opens_no_port_for_a_moment(site: Site, others: str) -> None:
+    def reload() -> None:
+        # A handwritten file lacks the jump to this chain. The rule after it would let any packet skip our rules.
+        for program, has_colon in ("iptables", False), ("ip6tables", True):
+            sources = [source for source in site.sources(site.stranger) if (":" in source) == has_colon]
+            rules = f"-A DOCKER-USER -s {','.join(sources)} -j DROP\n-A FORWARD -j ACCEPT\n{others}"
+            site.node.path("/run/rules").write_text(f"*filter\n:FORWARD ACCEPT\n:DOCKER-USER -\n{rules}\nCOMMIT\n")
+            site.node.run(f"{program}-restore /run/rules")
+
+    def is_refused(way: Way) -> None:
+        assert not way.serves(site.stranger), way
+
+    reload()
+    site.wait_closed()
+    with Load(*(partial(is_refused, way) for way in site.ways)) as load:
+        reload()
+        load.advance(10)
+        site.wait_closed()
 
 
 def test_rules_in_their_place_are_left_alone(site: Site) -> None:

@@ -78,7 +78,7 @@ table ip6 {table} {{
         udp dport set meta l4proto . udp dport map @ports
     }}
     chain checked {{
-        type filter hook input priority -149;
+        type filter hook input priority -147;
         {marked} ct direction original meta mark set meta mark & {others:#x} goto restore
     }}
     chain restore {{

@@ -46,8 +46,8 @@ fn rules() -> String {
 
 /// The forwarding of one address family.
 pub(crate) struct Forwarding {
-    family: Family,
-    name: &'static str,
+    pub(crate) family: Family,
+    pub(crate) name: &'static str,
     setting: &'static str,
 }
 

@@ -13,7 +13,7 @@ pub(super) const USER_CHAIN: &str = "DOCKER-USER";
 /// In these chains, the administrator has also asked for a denial without conditions.
 const EXPLICIT: [&str; 3] = [USER_CHAIN, "ufw-user-forward", "ufw6-user-forward"];
 /// The start of the names of the chains of all daemons on this host.
-const OURS: &str = "skep-";
+pub(super) const OURS: &str = "skep-";
 
 /// A position among the rules of others.
 #[derive(Debug, PartialEq)]

@@ -8,7 +8,8 @@ use std::collections::HashMap;
 
 use super::{
     MARK,
-    forward::{foreign, path},
+    forward::{OURS, foreign, path},
+    guard,
     ruleset::{Condition, Rule, Ruleset, interfaces},
 };
 
@@ -18,7 +19,7 @@ pub(super) fn changes(filter: &Ruleset, mangle: &Ruleset, bridge: &str) -> Strin
         filter,
         bridge,
         names: HashMap::new(),
-        commands: format!("-N {bridge}\n"),
+        commands: format!("-N {bridge}\n-A {bridge} {}\n", guard::pass()),
         has_denial: false,
     };
     for place in path(filter, "FORWARD", bridge) {
@@ -34,7 +35,10 @@ pub(super) fn changes(filter: &Ruleset, mangle: &Ruleset, bridge: &str) -> Strin
         true => format!("{}{action} {jump}", copy.commands),
         false => String::new(),
     };
-    match mangle.own(bridge) == Ruleset::parse(&wanted("-A")) {
+    // An `ACCEPT` before the copy would skip it.
+    let first = mangle.rules("INPUT").first();
+    let is_in_place = !copy.has_denial || first.is_some_and(|rule| rule.target.starts_with(OURS));
+    match is_in_place && mangle.own(bridge) == Ruleset::parse(&wanted("-A")) {
         true => String::new(),
         false => mangle.removal(bridge) + &wanted("-I"),
     }
@@ -136,14 +140,14 @@ mod tests {
                       -A FORWARD ! -s 2001:db8::1/128 -o sk+ -m comment --comment \"a b\" -j REJECT\n\
                       -A FORWARD -j skep-1\n-A FORWARD -j DROP\n-A DOCKER-USER -j LOG\n\
                       -A DOCKER-USER -i eth1 -j RETURN\n-A DOCKER-USER -p tcp -m tcp --dport 80 -j DROP\n";
-        let copy = "-N skep-1\n-N skep-1-0\n-A skep-1-0 -i eth1 -j RETURN\n\
+        let copy = "-N skep-1\n-A skep-1 -j MARK --set-xmark 0x20000000/0x20000000\n\
+                    -N skep-1-0\n-A skep-1-0 -i eth1 -j RETURN\n\
                     -A skep-1-0 -p tcp -m tcp --dport 80 -j DROP\n-A skep-1 -j skep-1-0\n\
                     -A skep-1 ! -s 2001:db8::1/128 -j DROP\n";
         assert_eq!(plan(filter, ""), format!("{copy}-I {JUMP}"));
-        assert_eq!(
-            plan(filter, &format!("{copy}-A INPUT -j MARK\n-A {JUMP}")),
-            ""
-        );
+        let accept = "-A INPUT -j ACCEPT\n";
+        assert_eq!(plan(filter, &format!("{copy}-A {JUMP}{accept}")), "");
+        assert_ne!(plan(filter, &format!("{copy}{accept}-A {JUMP}")), "");
     }
 
     #[test]
