@@ -8,7 +8,7 @@ use std::{
 };
 
 use skep_model::overlay::{ENGINE_GOSSIP, MANAGER_GOSSIP};
-use skep_proto::skep::TableChanges;
+use skep_proto::skep::{OverlayEndpoint, TableChanges};
 
 use self::engine_rules::EngineRules;
 use crate::{
@@ -242,6 +242,12 @@ impl Driver {
             self.connected.clear();
             self.uplink = None;
         }
+        // After a boot, the table lists the ended tasks until the managers know of their end.
+        let mut tasks = network.endpoints.values();
+        let is_own = |task: &OverlayEndpoint| {
+            task.serving && task.node_id == self.node_id && task.id != task.node_id
+        };
+        overlay.set_silent(self.sandboxes.is_empty() && tasks.any(is_own))?;
         overlay.reshape(layout.clone(), mtu)?;
         let keys = (!changed.everything).then(|| changed.keys.remove(id).unwrap_or_default());
         let tunnel = self.tunnel.namespace();
@@ -322,6 +328,9 @@ impl Driver {
         if self.host_rules.as_ref() != Some(&rules) {
             rules.load(self.bridge.name(), self.host_rules.as_ref())?;
             self.host_rules = Some(rules);
+        }
+        if self.uplink.is_some() {
+            self.ports.serve();
         }
         Ok(())
     }

@@ -46,6 +46,8 @@ pub(crate) struct Overlay {
     /// `None` if the state of the kernel is unknown.
     applied: Option<Applied>,
     responder: Option<Responder>,
+    /// `None` if the state of the kernel is unknown.
+    is_silent: Option<bool>,
     /// The addresses of the tasks whose open connections have yet to be reset.
     pub(crate) gone: BTreeSet<Ipv4Addr>,
 }
@@ -67,6 +69,7 @@ impl Overlay {
             mtu: 0,
             applied: None,
             responder: None,
+            is_silent: None,
             gone: BTreeSet::new(),
         })
     }
@@ -108,6 +111,18 @@ impl Overlay {
                 ))
             })
         })
+    }
+
+    /// A silent namespace answers no probes, so the other nodes withdraw the tasks of this one.
+    pub(crate) fn set_silent(&mut self, is_silent: bool) -> io::Result<()> {
+        if self.is_silent != Some(is_silent) {
+            let value = if is_silent { "1" } else { "0" };
+            inside(&self.namespace, || {
+                sysctl("ipv4/icmp_echo_ignore_all", value)
+            })?;
+            self.is_silent = Some(is_silent);
+        }
+        Ok(())
     }
 
     pub(crate) fn is_applied(&self) -> bool {

@@ -13,6 +13,7 @@ use std::{
 };
 
 use rustix::io::Errno;
+use tokio::sync::oneshot;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
@@ -34,6 +35,8 @@ pub(crate) struct Ports {
     pub(crate) held: BTreeMap<HostPort, AbortOnDropHandle<io::Result<()>>>,
     /// The wanted ports that other programs use, with the earliest time at which each may be tried again.
     pub(crate) taken: BTreeMap<HostPort, Instant>,
+    /// Starts the relays that wait for [`Self::serve`].
+    waiting: BTreeMap<HostPort, oneshot::Sender<()>>,
 }
 
 impl Ports {
@@ -42,6 +45,7 @@ impl Ports {
         Self {
             path,
             held: BTreeMap::new(),
+            waiting: BTreeMap::new(),
             taken: taken
                 .into_iter()
                 .map(|port| (port, Instant::now() + BOOT))
@@ -68,8 +72,12 @@ impl Ports {
             .retain(|port, until| wanted.contains(port) && *until > Instant::now());
         for port in wanted {
             if !self.held.contains_key(port) && !self.taken.contains_key(port) {
-                match bind(*port) {
-                    Ok(relay) => drop(self.held.insert(*port, relay)),
+                let (start, started) = oneshot::channel();
+                match bind(*port, started) {
+                    Ok(relay) => {
+                        self.held.insert(*port, relay);
+                        self.waiting.insert(*port, start);
+                    }
                     Err(error) => {
                         tracing::warn!(port = port.1, %error, "cannot publish a port");
                         self.taken.insert(*port, Instant::now() + RESTART);
@@ -83,9 +91,19 @@ impl Ports {
             tracing::warn!(%error, "cannot store the ports that the host uses");
         }
     }
+
+    /// Relays the clients of the held ports from now on. The firewall must already check them.
+    pub(crate) fn serve(&mut self) {
+        for start in std::mem::take(&mut self.waiting).into_values() {
+            let _ = start.send(());
+        }
+    }
 }
 
-fn bind((protocol, port): HostPort) -> io::Result<AbortOnDropHandle<io::Result<()>>> {
+fn bind(
+    (protocol, port): HostPort,
+    started: oneshot::Receiver<()>,
+) -> io::Result<AbortOnDropHandle<io::Result<()>>> {
     let host = Sockets::default();
     let socket = match host.listen(protocol, (Ipv6Addr::UNSPECIFIED, port).into()) {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
@@ -94,8 +112,11 @@ fn bind((protocol, port): HostPort) -> io::Result<AbortOnDropHandle<io::Result<(
         other => other,
     }?;
     let to = (Ipv4Addr::LOCALHOST, port).into();
-    let relay = relay::serve(protocol, socket, host, to, CancellationToken::new());
-    Ok(AbortOnDropHandle::new(tokio::spawn(relay)))
+    Ok(AbortOnDropHandle::new(tokio::spawn(async move {
+        started.await.map_err(io::Error::other)?;
+        relay::turn_away(protocol, &socket);
+        relay::serve(protocol, socket, host, to, CancellationToken::new()).await
+    })))
 }
 
 /// Returns the ports on which any program of the host listens.

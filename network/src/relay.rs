@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
+use rustix::net::{self, AddressFamily, RecvFlags, SocketFlags, SocketType, sockopt};
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpSocket, TcpStream, UdpSocket},
@@ -136,6 +136,16 @@ pub(crate) async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
     Ok(())
 }
 
+/// Turns away the clients that wait at a listening socket. They have arrived before the firewall could check them.
+pub(crate) fn turn_away(protocol: Protocol, socket: &OwnedFd) {
+    let take = || match protocol {
+        Protocol::Tcp => net::accept_with(socket, SocketFlags::CLOEXEC).map(drop),
+        Protocol::Udp => net::recv(socket, &mut [0; 1], RecvFlags::empty()).map(drop),
+    };
+    // No queue is this long, and later clients must not keep the loop busy.
+    (0..1 << 16).map_while(|_| take().ok()).for_each(drop);
+}
+
 /// Relays the IPv6 clients of a listening socket. IPv4 clients arrive only if rules are missing, and would loop.
 pub(crate) async fn serve(
     protocol: Protocol,
@@ -193,5 +203,25 @@ async fn datagrams(socket: OwnedFd, sockets: Sockets, to: SocketAddr) -> io::Res
         if let Some(flow) = flows.get(&client) {
             let _ = flow.send(&buffer[..length]).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_clients_that_wait_are_turned_away() {
+        let listen = |protocol| Sockets::default().listen(protocol, ([127, 0, 0, 1], 0).into());
+        let stream = std::net::TcpListener::from(listen(Protocol::Tcp).unwrap());
+        let datagrams = std::net::UdpSocket::from(listen(Protocol::Udp).unwrap());
+        let mut client = std::net::TcpStream::connect(stream.local_addr().unwrap()).unwrap();
+        datagrams
+            .send_to(b"early", datagrams.local_addr().unwrap())
+            .unwrap();
+        turn_away(Protocol::Tcp, &stream.try_clone().unwrap().into());
+        turn_away(Protocol::Udp, &datagrams.try_clone().unwrap().into());
+        assert!(stream.accept().is_err() && datagrams.recv(&mut [0]).is_err());
+        assert_eq!(io::Read::read(&mut client, &mut [0]).unwrap(), 0);
     }
 }

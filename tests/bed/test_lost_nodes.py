@@ -11,7 +11,7 @@ from cluster import Cluster, Node
 from host import PROBE, Host, exchange
 from servers import Bed
 from stacks import ECHO, SINGLE, Lab, probe, responders, wait_served
-from waiting import wait
+from waiting import Load, wait
 
 KINDS = "oci"
 # Answers each request 70 seconds after its end. Connection tracking by default forgets such a connection after 60.
@@ -97,6 +97,26 @@ def test_an_unreachable_node_gets_no_new_connections_until_it_returns(cluster: C
         assert exchange(kept).task == lab.echo[2].id
     for ask in asks:
         wait_served(ask, lab.echo)
+
+
+def test_a_node_that_has_rebooted_stays_withdrawn_until_its_tasks_are_replaced(bed: Bed) -> None:
+    cluster = Cluster(bed, "oci").start()
+    manager, _, lost = cluster.nodes
+    cluster.deploy("quick", {"echo": probe(port=ECHO)})
+    ask, tasks = partial(cluster.client.ask, manager.address, ECHO, timeout=0.9), cluster.tasks("quick_echo")
+    wait_served(ask, tasks)
+    set_heartbeat(cluster, lost, "1m")
+    lost.cut_power()
+    wait_served(ask, tasks[:2])
+    lost.boot().run(f"iptables -A OUTPUT -d {manager.address} -p tcp -j REJECT")
+    with Load(ask) as load:
+        lost.start_swarmd()
+        wait("its own port", partial(cluster.client.ask, lost.address, ECHO, timeout=1))
+        time.sleep(5)  # The tasks would return in this time.
+        load.advance(30)
+    lost.run("iptables -F OUTPUT")
+    wait("a new task", lambda: cluster.tasks("quick_echo")[2].id != tasks[2].id)
+    wait_served(ask, cluster.tasks("quick_echo"))
 
 
 def test_connections_are_reset_only_when_their_node_is_down_and_silent(cluster: Cluster, lab: Lab) -> None:

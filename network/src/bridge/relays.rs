@@ -34,7 +34,7 @@ pub(super) fn listen(ports: &[Port]) -> (Vec<Port>, Vec<OwnedFd>) {
 }
 
 impl Relays {
-    /// Serves the result of [`listen`].
+    /// Serves the result of [`listen`]. The firewall must already check these ports.
     pub(super) fn start(
         ports: &[Port],
         sockets: Vec<OwnedFd>,
@@ -54,6 +54,7 @@ impl Relays {
             .build()?;
         let (retire, mut relays) = (CancellationToken::new(), JoinSet::new());
         for (port, socket) in ports.iter().zip(sockets) {
+            relay::turn_away(port.protocol, &socket);
             let to = (container, port.target).into();
             let relay = relay::serve(
                 port.protocol,
