@@ -14,6 +14,10 @@ def test_a_context_uses_any_manager_that_answers(bed: Bed) -> None:
     servers = {it.name: it for it in user.servers(3)}
     user.swarmctl("cluster setup node1 node2 node3")
 
+    # The port of the managers need not be open to the user's machine.
+    servers["node2"].block(f"ip saddr {user.machine.address} tcp dport 4242")
+    assert "4242" not in user.machine.run("swarmctl doctor", check=False)
+
     def used() -> str:
         return user.swarmctl("node inspect --format '{{.description.hostname}}' self")
 

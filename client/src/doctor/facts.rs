@@ -125,6 +125,8 @@ pub(super) async fn read(client: &Client, sockets: &[PathBuf]) -> Result<Facts, 
     facts.process = process::read(sockets).await;
     facts.raft = client.raft_status().await?;
     match read_objects(client, &mut facts).await {
+        // A firewall may rightly keep other machines from the ports of the nodes.
+        Ok(()) if sockets.is_empty() => {}
         Ok(()) => facts.closed_ports = closed_ports(&facts).await,
         Err(error) if error.is_transient() => {
             facts.silence = Some(error.to_string());
