@@ -59,17 +59,20 @@ def frozen_daemon(servers: Servers) -> Iterator[None]:
     each(servers, "systemctl kill --kill-whom main --signal CONT swarmd")
 
 
-def outgrow_log(manager: Rented) -> None:
-    """Writes until the Raft log of a manager needs more room than it has reserved."""
+def outgrow_logs(managers: Servers) -> None:
+    """Writes until the Raft logs of most of these managers need more room than they have reserved."""
     count = "journalctl -u swarmd | grep -c 'raft log.*No space left' || true"
     write = (
         "head -c 400000 /dev/urandom | timeout 10 swarmctl config create filler -; timeout 10 swarmctl config rm filler"
     )
-    before = manager.run(count)
+    before = {manager: manager.run(count) for manager in managers}
 
     def has_failed() -> bool:
-        manager.run(f"set +e; {write}", check=False)
-        return manager.run(count) != before
+        intact = [manager for manager in managers if manager.run(count) == before[manager]]
+        if 2 * len(intact) < len(managers):
+            return True
+        intact[0].run(f"set +e; {write}", check=False)
+        return False
 
     wait("a failed write to the log", has_failed, 3 * DEADLINE)
 
@@ -77,8 +80,8 @@ def outgrow_log(manager: Rented) -> None:
 def full_disk(servers: Servers) -> Iterator[None]:
     # The second command takes the blocks that the first one has left.
     each(servers, "! fallocate --length 10G /var/lib/filler; ! cat /dev/zero >>/var/lib/filler")
-    if servers[0].path("/var/lib/swarmd/raft").exists():
-        outgrow_log(servers[0])
+    if managers := [server for server in servers if server.path("/var/lib/swarmd/raft").exists()]:
+        outgrow_logs(managers)
     yield
     each(servers, "rm /var/lib/filler")
 
