@@ -15,6 +15,7 @@
 //! [`Core::wake_at`] returns when the next iteration is due if there is no event.
 
 mod changes;
+mod clocks;
 mod dead_leader;
 mod leadership;
 mod proposals;
@@ -23,6 +24,8 @@ mod reads;
 mod snapshots;
 #[cfg(test)]
 mod tests;
+
+use std::collections::BTreeMap;
 
 use rand::{SeedableRng, rngs::StdRng};
 use skep_store::{Entry, Store};
@@ -68,6 +71,8 @@ pub struct Core {
     /// Generates the IDs of requests and membership changes.
     rng: StdRng,
     peers: Reachabilities,
+    /// The seconds by which the clock of each peer is ahead of this member's. Without an entry, they agree.
+    pub(crate) clock_offsets: BTreeMap<u64, i64>,
     proposals: Proposals,
     changes: Changes,
     reads: Reads,
@@ -122,6 +127,7 @@ impl Core {
             store,
             rng: StdRng::seed_from_u64(seed),
             peers: Reachabilities::default(),
+            clock_offsets: BTreeMap::new(),
             proposals: Proposals::new(proposer),
             changes: Changes::default(),
             reads: Reads::default(),
@@ -161,6 +167,7 @@ impl Core {
         self.replica.tick();
         self.replica.campaign_if_only_voter();
         self.transfer_if_stalled();
+        self.transfer_if_clock_is_wrong();
         self.fail_transfers();
     }
 

@@ -203,6 +203,7 @@ impl Node {
         match event {
             PeerEvent::Reachable(id) => self.core.peer_reachable(id, now),
             PeerEvent::Unreachable(id) => self.core.peer_unreachable(id, now),
+            PeerEvent::Clock { id, offset } => self.core.peer_clock(id, offset),
             PeerEvent::Engine(id) => self.core.peer_is_engine(id),
             PeerEvent::Snapshot { to, delivered } => self.core.snapshot_sent(to, delivered),
             PeerEvent::Probed { id, is_refused } => {

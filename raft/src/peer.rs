@@ -8,7 +8,7 @@ mod calls;
 mod lanes;
 mod streams;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::{
     sync::mpsc,
@@ -35,6 +35,14 @@ const MIN_PAUSE: Duration = Duration::from_millis(20);
 /// heartbeat before it starts an election.
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 
+/// A smaller difference between two clocks, in seconds, may be the delay of an answer.
+const CLOCK_PRECISION: u64 = 30;
+
+/// Returns the time of this machine in seconds since 1970.
+pub(crate) fn clock() -> i64 {
+    skep_proto::Timestamp::from(SystemTime::now()).seconds
+}
+
 /// An event that the task of a peer reports to the thread of the replica.
 #[derive(Debug)]
 pub(crate) enum PeerEvent {
@@ -42,6 +50,8 @@ pub(crate) enum PeerEvent {
     Reachable(u64),
     /// A message was lost.
     Unreachable(u64),
+    /// The clock of the peer is now this many seconds ahead.
+    Clock { id: u64, offset: i64 },
     /// The peer is a manager of SwarmKit, such as a Docker engine.
     Engine(u64),
     /// A snapshot was delivered or lost.
@@ -68,6 +78,7 @@ pub(crate) async fn run(
         queue,
         events,
         is_reachable: false,
+        clock_offset: 0,
         lanes: Lanes::default(),
         snapshots: 0,
         snapshot: None,
@@ -104,6 +115,8 @@ struct PeerSender {
     events: mpsc::Sender<PeerEvent>,
     /// Whether the last message has arrived.
     is_reachable: bool,
+    /// The last value of [`PeerEvent::Clock`].
+    clock_offset: i64,
     lanes: Lanes,
     /// The number of snapshots that wait or are being sent.
     snapshots: usize,
@@ -143,6 +156,17 @@ impl PeerSender {
         self.pause = MIN_PAUSE;
         if !std::mem::replace(&mut self.is_reachable, true) {
             self.report(PeerEvent::Reachable(self.id)).await;
+        }
+    }
+
+    /// Reports the time of the peer, if its difference from ours has changed.
+    async fn compare_clock(&mut self, theirs: Option<i64>) {
+        let offset = theirs.map_or(0, |theirs| theirs.saturating_sub(clock()));
+        let is_small = offset.unsigned_abs() < CLOCK_PRECISION;
+        let (id, offset) = (self.id, if is_small { 0 } else { offset });
+        if offset.abs_diff(self.clock_offset) >= CLOCK_PRECISION {
+            self.clock_offset = offset;
+            self.report(PeerEvent::Clock { id, offset }).await;
         }
     }
 

@@ -35,6 +35,7 @@ use crate::{
     command::Command,
     handle::Inner,
     join::learns,
+    peer,
 };
 
 /// The message of the status by which a member learns that it was removed. The code is `NotFound`.
@@ -311,8 +312,8 @@ impl Receiving {
                 message = self.messages.message() => message?,
                 () = sleep_until(answer_at.unwrap_or_else(Instant::now)), if answer_at.is_some() => {
                     self.answer_at = None;
-                    let received = self.received;
-                    return Ok(Some((RaftProgress { received }, self)));
+                    let (received, clock) = (self.received, Some(peer::clock()));
+                    return Ok(Some((RaftProgress { received, clock }, self)));
                 }
             };
             let Some(RaftMessage { message }) = message else {

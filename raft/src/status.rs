@@ -28,6 +28,8 @@ pub struct Status {
     /// When each member became unreachable, by Raft ID. Without a leader, this is not earlier than
     /// the loss of the leader.
     pub unreachable: BTreeMap<u64, Instant>,
+    /// The seconds by which the clocks of members are ahead of this one's, by Raft ID. Small differences are left out.
+    pub clock_offsets: BTreeMap<u64, i64>,
     /// The Raft IDs of the learners, which do not vote.
     pub learners: BTreeSet<u64>,
     /// The addresses of members that have moved, until the log contains them. By Raft ID. This member can

@@ -104,16 +104,26 @@ def late_network(servers: Servers) -> Iterator[None]:
         server.plug()
 
 
+def set_clock(servers: Servers, offset: str) -> None:
+    each(servers, f"echo {offset} >/run/clock.new; mv /run/clock.new /run/clock")
+
+
+def restart_with_clock(servers: Servers, offset: str) -> None:
+    """Gives the daemons a clock that `set_clock` changes."""
+    [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    settings = f"LD_PRELOAD={library} FAKETIME_TIMESTAMP_FILE=/run/clock FAKETIME_CACHE_DURATION=1"
+    drop_in = f"[Service]\\nEnvironment={settings} FAKETIME_DONT_FAKE_MONOTONIC=1"
+    directory = "/run/systemd/system/swarmd.service.d"
+    set_clock(servers, offset)
+    each(servers, f"mkdir -p {directory}; echo '{drop_in}' >{directory}/clock.conf")
+    each(servers, "systemctl daemon-reload; systemctl restart swarmd")
+
+
 def wrong_clock(offset: str) -> Callable[[Servers], Iterator[None]]:
     def fault(servers: Servers) -> Iterator[None]:
-        [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
-        settings = f"LD_PRELOAD={library} FAKETIME_TIMESTAMP_FILE=/run/clock FAKETIME_CACHE_DURATION=1"
-        drop_in = f"[Service]\\nEnvironment={settings} FAKETIME_DONT_FAKE_MONOTONIC=1"
-        directory = "/run/systemd/system/swarmd.service.d"
-        each(servers, f"echo {offset} >/run/clock; mkdir -p {directory}; echo '{drop_in}' >{directory}/clock.conf")
-        each(servers, "systemctl daemon-reload; systemctl restart swarmd")
+        restart_with_clock(servers, offset)
         yield
-        each(servers, "echo +0 >/run/clock.new; mv /run/clock.new /run/clock")
+        set_clock(servers, "+0")
 
     return fault
 
@@ -212,3 +222,25 @@ def test_a_fault_stays_where_it_is(rented: RentedCluster, orders: Orders, name: 
 
     assert not must_stay - rented.processes(TASKS)
     assert not orders.lost(rented.worker)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("offset", ["+2y", "+80d", "-1y"])
+def test_a_leader_whose_clock_jumps_keeps_no_server_out(rented: RentedCluster, offset: str) -> None:
+    for manager in rented.managers:
+        restart_with_clock([manager], "+0")
+        rented.wait_whole()
+    wrong = rented.leader()
+    healthy = [server for server in rented.servers if server is not wrong]
+    must_stay = {process for process in rented.processes(TASKS) if process.server in healthy}
+    set_clock([wrong], offset)
+    wait("the finding", lambda: f"the clock of {wrong} " in healthy[0].run("swarmctl doctor", check=False), pause=1)
+    # These need new connections, for which the clocks must agree with the certificates.
+    for server in healthy:
+        server.run("systemctl restart swarmd")
+    time.sleep(2 * SECONDS)  # A new leader waits this long for the nodes.
+    assert {rented.state(server, healthy[0]) for server in healthy} == {"ready"}
+    set_clock([wrong], "+0")
+    rented.wait_whole()
+    assert not must_stay - rented.processes(TASKS)
+    wait("the end of the finding", lambda: "clock" not in healthy[0].run("swarmctl doctor", check=False), pause=1)

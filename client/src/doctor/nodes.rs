@@ -22,6 +22,9 @@ use super::{
 /// The largest tolerated clock skew, in seconds.
 const MAX_SKEW: i64 = 5;
 
+/// A time that is this many seconds ahead of the doctor's comes from a wrong clock.
+const FUTURE: i64 = 3600;
+
 /// The time in which a CA that works issues a certificate, in seconds.
 const MAX_ISSUANCE_SECONDS: i64 = 10;
 
@@ -252,7 +255,7 @@ fn renewal(facts: &Facts, node: &Node) -> Option<Finding> {
 ///
 /// The node sets the timestamp of a task's status. The managers set the creation and update times of the task. If the
 /// clocks agree, the timestamp lies between those two times. Only the newest task of a node counts, because the others
-/// keep their timestamps after the clock was set.
+/// keep their timestamps after the clock was set. The leader compares the clocks of the other managers directly.
 fn clocks(facts: &Facts, findings: &mut Vec<Finding>) {
     let mut skews: BTreeMap<&str, i64> = BTreeMap::new();
     let mut tasks = Vec::from_iter(&facts.tasks);
@@ -272,6 +275,10 @@ fn clocks(facts: &Facts, findings: &mut Vec<Finding>) {
         ) else {
             continue;
         };
+        // A leader with a wrong clock has written this, and it would stay the newest task.
+        if updated > facts.now.as_second().saturating_add(FUTURE) || created > updated {
+            continue;
+        }
         let skew = match seen {
             seen if seen > updated => seen - updated,
             seen if seen < created => seen - created,
@@ -279,6 +286,9 @@ fn clocks(facts: &Facts, findings: &mut Vec<Finding>) {
         };
         skews.insert(&task.node_id, skew);
     }
+    let members = facts.raft.iter().flat_map(|raft| &raft.members);
+    let wrong = members.filter(|member| member.clock_offset != 0 && member.reachable == Some(true));
+    skews.extend(wrong.map(|member| (&*member.node_id, member.clock_offset)));
     for (id, skew) in skews.into_iter().filter(|(_, skew)| skew.abs() > MAX_SKEW) {
         let name = facts.node_name(id);
         let direction = if skew > 0 { "ahead of" } else { "behind" };

@@ -351,7 +351,17 @@ fn wrong_clocks_are_found_in_both_directions() {
         "host-2 is at least 100 seconds behind",
         "timedatectl",
     );
+    let manager = |facts: &mut Facts| raft(facts).members[2].clock_offset = 86_400;
+    check(
+        manager,
+        Severity::Warning,
+        "host-3 is at least 86400 seconds ahead",
+        "timedatectl",
+    );
     let harmless = |facts: &mut Facts| {
+        let mut future = facts.tasks[0].clone();
+        future.meta_mut().created_at = at(NOW + 86_400);
+        facts.tasks.push(future);
         facts.tasks[0].status_mut().timestamp = at(NOW - 397);
         facts.process = Err("elsewhere".to_owned());
     };

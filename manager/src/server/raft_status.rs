@@ -55,6 +55,7 @@ impl RaftStatusService {
             if let Some(seen) = seen {
                 member.reachable = seen.reachable;
                 member.matched_index = seen.matched_index;
+                member.clock_offset = seen.clock_offset;
             } else if member.raft_id != status.raft_id && !member.leader {
                 // A follower knows only which members answered in the last election. This information is outdated.
                 member.reachable = None;
@@ -105,6 +106,10 @@ fn own_view(status: &RaftStatus) -> GetRaftStatusResponse {
             true => positions.last,
             false => positions.matched.get(&member.raft_id).copied().unwrap_or(0),
         };
+        let clock_offset = status
+            .clock_offsets
+            .get(&member.raft_id)
+            .filter(|_| status.leading);
         RaftStatusMember {
             raft_id: member.raft_id,
             node_id: member.node_id.clone(),
@@ -116,6 +121,7 @@ fn own_view(status: &RaftStatus) -> GetRaftStatusResponse {
                 reachability => Some(reachability == Reachability::Reachable),
             },
             matched_index: matched,
+            clock_offset: clock_offset.copied().unwrap_or(0),
         }
     });
     let members: Vec<_> = members.collect();

@@ -82,6 +82,7 @@ impl Core {
     /// Reports that the connection to a peer was closed, or replaced because its address has changed.
     pub(crate) fn peer_replaced(&mut self, id: u64) {
         self.peers.0.remove(&id);
+        self.clock_offsets.remove(&id);
         self.status_changed = true;
         self.message_dropped(id, true);
     }

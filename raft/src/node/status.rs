@@ -69,6 +69,7 @@ impl Node {
         let joining = joining.filter(|it| !replica.members().contains_key(&it.raft_id));
         Status {
             unreachable: unreachable.collect(),
+            clock_offsets: self.core.clock_offsets.clone(),
             raft_id: self.local.raft_id,
             term: role.term,
             leader: members

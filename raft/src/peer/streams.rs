@@ -87,7 +87,10 @@ impl PeerSender {
             };
             match done {
                 Ok(Done::Nothing) => {}
-                Ok(Done::Progress) => self.arrived().await,
+                Ok(Done::Progress { clock }) => {
+                    self.compare_clock(clock).await;
+                    self.arrived().await;
+                }
                 Ok(Done::Snapshot) => {
                     (appends.since, others.since) = (Instant::now(), Instant::now());
                     self.snapshot_arrived().await;
@@ -102,7 +105,9 @@ impl PeerSender {
 enum Done {
     Nothing,
     /// The peer has received messages.
-    Progress,
+    Progress {
+        clock: Option<i64>,
+    },
     /// The peer has received a snapshot.
     Snapshot,
 }
@@ -142,9 +147,9 @@ impl Pipe {
         &mut self,
         progress: Result<Option<RaftProgress>, Status>,
     ) -> Result<Done, Status> {
-        self.received = progress?.ok_or_else(ended)?.received;
-        self.since = Instant::now();
-        Ok(Done::Progress)
+        let RaftProgress { received, clock } = progress?.ok_or_else(ended)?;
+        (self.received, self.since) = (received, Instant::now());
+        Ok(Done::Progress { clock })
     }
 
     fn sent(&mut self, sent: Result<(), Status>) -> Result<Done, Status> {
