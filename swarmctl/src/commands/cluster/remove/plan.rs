@@ -151,10 +151,13 @@ fn volumes(situation: &Situation, node: &Node, host: &str, findings: &mut Findin
     let (view, copies) = (&situation.view, &situation.copies);
     let moving = last_volumes(view, copies, &node.id);
     let is_active = |other: &&Node| other.spec().availability() == Availability::Active;
-    let mut receivers = view.nodes.iter().filter(is_active);
-    let has_receiver =
-        receivers.any(|other| other.id != node.id && is_ready(other) && is_aware(other));
+    let can_receive = |other: &&Node| other.id != node.id && is_ready(other) && is_aware(other);
+    let receivers = Vec::from_iter(view.nodes.iter().filter(is_active).filter(can_receive));
     for name in &moving {
+        let has_other_data = |other: &&Node| {
+            let mut own = copies.iter().filter(|copy| copy.node_id == other.id);
+            own.any(|copy| copy.name == *name && (is_current(copy) || has_diverged(copy, copies)))
+        };
         let obstacle = if !is_ready(node) {
             format!(
                 "its node is down; start it, restore the volume with `swarmctl volume import {name} FILE --node NODE`, \
@@ -162,8 +165,13 @@ fn volumes(situation: &Situation, node: &Node, host: &str, findings: &mut Findin
             )
         } else if !is_aware(node) {
             "its swarmd is too old to send it; run `swarmctl cluster upgrade` first".to_owned()
-        } else if !has_receiver {
+        } else if receivers.is_empty() {
             "no other node is ready and active; add or activate one".to_owned()
+        } else if receivers.iter().all(has_other_data) {
+            format!(
+                "each other node has a copy with other data, which may be newer; add a node, or save one copy with \
+                 `swarmctl volume export {name} FILE --node NODE` and delete it with `swarmctl volume rm {name} --node NODE`"
+            )
         } else {
             continue;
         };

@@ -190,6 +190,8 @@ fn the_last_copy_of_a_volume_moves_or_stops_the_removal() {
         ("LW", "n2m", MOVES, false),
         ("LW", "n1o n2m", MOVES, false),
         ("LWW", "n1c n2m", MOVES, false),
+        ("LWW", "n1x n2m", MOVES, false),
+        ("LWW", "n1c n2m n3x", Err("volume rm db --node"), false),
         // The other copy is on a node that was removed.
         ("LW", "n2c n9c", MOVES, false),
         ("LW", "n1m n2o", WORKER, false),
