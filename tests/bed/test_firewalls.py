@@ -265,6 +265,22 @@ def test_ufw(bed: Bed, is_first: bool) -> None:
 
 
 @pytest.mark.slow
+def test_ufw_keeps_the_rules_of_the_manual(bed: Bed) -> None:
+    site = Site(bed)
+    site.keep_forwarded_ways()
+    for name, friend in ("after.rules", site.friend.address), ("after6.rules", site.friend.address6):
+        file, port = site.node.path(f"/etc/ufw/{name}"), "-i eth0 -m conntrack --ctdir ORIGINAL"
+        rules = f":DOCKER-USER - [0:0]\n-A DOCKER-USER {port} -s {friend} -j RETURN\n-A DOCKER-USER {port} -j DROP"
+        file.write_text(file.read_text().replace("\nCOMMIT", f"\n{rules}\nCOMMIT"))
+    site.node.run("ufw --force enable")
+    site.cluster.start()
+    site.publish()
+    site.wait_closed()
+    site.node.run("ufw reload")
+    site.wait_closed()
+
+
+@pytest.mark.slow
 @orders
 def test_firewalld(bed: Bed, is_first: bool) -> None:
     site = Site(bed)
