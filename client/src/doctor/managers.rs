@@ -126,7 +126,7 @@ fn quorum(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Findin
             check: "quorum",
             problem: format!("the number of managers is even: {voters}"),
             consequence: format!(
-                "It tolerates no more failures than {}, and one more machine can cause one.",
+                "It tolerates no more failures than a cluster with {}, and one more machine can cause one.",
                 voters - 1
             ),
             remedy: advice::takeover(facts).unwrap_or_else(|| {
