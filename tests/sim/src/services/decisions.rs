@@ -114,9 +114,11 @@ impl<'a> Decision<'a> {
         if !is_restart || failed.spec_version != self.new.spec_version {
             return Ok(());
         }
-        let runs = older
-            .iter()
-            .filter(|task| task.spec_version == self.new.spec_version);
+        // A task that was stopped has not used up an attempt.
+        let runs = older.iter().filter(|task| {
+            task.spec_version == self.new.spec_version
+                && task.status().state() != TaskState::Shutdown
+        });
         if !has_waited && max_attempts(failed).is_some_and(|max| runs.count() as u64 > max) {
             return broken(
                 "a task restarts no more often than its policy allows",
