@@ -205,7 +205,14 @@ impl Job<'_> {
             return broken(TIMES, what());
         }
         let concurrency = self.label(CONCURRENCY.name);
-        if started.is_some() && concurrency != "replace" && self.has_active_task() {
+        // A run that has ended with the loss of a node does not begin again if the node returns to stop its task.
+        let open = |record: &ScheduleRecord| {
+            let last = record.runs.last();
+            last.filter(|run| run.state() == State::Running)
+                .map(|run| run.iteration)
+        };
+        let ends = open(old).is_some() && open(old) != open(new);
+        if ends && concurrency != "replace" && self.has_active_task() {
             return broken("the runs of a job do not overlap", what());
         }
         let is_running = new
