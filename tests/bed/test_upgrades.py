@@ -57,10 +57,9 @@ def test_the_first_release_keeps_its_engine_and_gets_a_mesh(bed: Bed, is_engine_
         node.kill("dockerd", "TERM")
     upgrade(node)
     if is_engine_down:
-        wait("the refusal", lambda: not node.path(f"/proc/{node.run('cat /run/swarmd.id')}").exists())
-        assert host in (node.directory / "swarmd.log").read_text().splitlines()[-1]
+        log = node.directory / "swarmd.log"
+        wait("the reason", lambda: lines_with(log.read_text(), "waiting before the start", host))
         start_engine()
-        node.start_swarmd()
     wait("the ingress network", lambda: cluster.api("networks/ingress"))
     cluster.deploy("new", {"probe": probe(port=8000)})
     wait_served(partial(cluster.client.ask, node.address, 8000), cluster.tasks("new_probe"))
