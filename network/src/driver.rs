@@ -8,7 +8,7 @@ use std::{
 };
 
 use skep_model::overlay::{ENGINE_GOSSIP, MANAGER_GOSSIP};
-use skep_proto::skep::{OverlayEndpoint, TableChanges};
+use skep_proto::skep::TableChanges;
 
 use self::engine_rules::EngineRules;
 use crate::{
@@ -242,12 +242,7 @@ impl Driver {
             self.connected.clear();
             self.uplink = None;
         }
-        // After a boot, the table lists the ended tasks until the managers know of their end.
-        let mut tasks = network.endpoints.values();
-        let is_own = |task: &OverlayEndpoint| {
-            task.serving && task.node_id == self.node_id && task.id != task.node_id
-        };
-        overlay.set_silent(self.sandboxes.is_empty() && tasks.any(is_own))?;
+        overlay.set_silent(network.lists_ended_tasks(&self.node_id, self.sandboxes.len()))?;
         overlay.reshape(layout.clone(), mtu)?;
         let keys = (!changed.everything).then(|| changed.keys.remove(id).unwrap_or_default());
         let tunnel = self.tunnel.namespace();

@@ -262,6 +262,13 @@ impl Network {
         })
     }
 
+    /// Whether a node without containers is listed with a task. That is so after a boot, until the managers know of it.
+    pub(crate) fn lists_ended_tasks(&self, node_id: &str, containers: usize) -> bool {
+        let is_own = |task: &OverlayEndpoint| task.node_id == node_id && task.id != node_id;
+        let mut tasks = self.endpoints.values().filter(|task| task.serving);
+        containers == 0 && tasks.any(is_own)
+    }
+
     /// `name` must be in lower case.
     pub(crate) fn services_named(&self, name: &str) -> impl Iterator<Item = &OverlayService> {
         self.services_by_name.get(name).map(|id| &self.services[id])
@@ -331,6 +338,25 @@ pub(crate) mod tests {
         TableChanges {
             endpoints: vec![endpoint],
             ..Default::default()
+        }
+    }
+
+    #[test]
+    fn listed_tasks_have_ended_if_their_node_has_no_container() {
+        let balancer = OverlayEndpoint {
+            id: "here".into(),
+            ..task(4, true)
+        };
+        for (endpoint, containers, expected) in [
+            (task(2, true), 0, true),
+            (task(2, true), 1, false),
+            (task(2, false), 0, false),
+            (task(3, true), 0, false),
+            (balancer, 0, false),
+        ] {
+            let table = Table::from(sample([endpoint.clone()]));
+            let found = table.networks["n"].lists_ended_tasks("here", containers);
+            assert_eq!(found, expected, "{endpoint:?}, {containers}");
         }
     }
 }
