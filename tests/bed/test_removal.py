@@ -131,6 +131,23 @@ def test_a_dead_server_is_removed_and_cleaned_up_when_it_returns(user: User) -> 
     assert "last manager" in user.refused("cluster remove node1")
 
 
+def test_a_copy_with_other_data_is_saved_before_the_removal(user: User) -> None:
+    _, worker = user.servers(2)
+    user.swarmctl(f"{SETUP} node1 node2")
+    create_database(user, "node2")
+    worker.run("ip link set eth0 down")
+    wait("the verdict", lambda: "down" in user.swarmctl("node ls").lower(), pause=1)
+    user.swarmctl("volume use orders --empty --node node1 --yes")
+    worker.run("ip link set eth0 up")
+    wait("the return", lambda: list(running(user).values()) == ["node1"], pause=1)
+
+    export, delete = re.findall("`swarmctl (.*?)`", user.refused("cluster remove node2"))
+    user.swarmctl(export.replace("FILE", "/run/orders.tar"))
+    assert "honey" in user.machine.run("tar -xOf /run/orders.tar")
+    user.swarmctl(f"{delete} --yes")
+    assert remove(user, "node2") == "node2 worker removed"
+
+
 def test_an_interrupted_removal_is_continued(user: User) -> None:
     _, worker = user.servers(2)
     user.swarmctl(f"{SETUP} node1 node2")

@@ -196,14 +196,20 @@ fn volumes(situation: &Situation, node: &Node, host: &str, findings: &mut Findin
         findings.warn(host, text);
     }
     for copy in copies.iter().filter(|copy| copy.node_id == node.id) {
-        if has_diverged(copy, copies) {
-            let name = &copy.name;
+        if !has_diverged(copy, copies) {
+            continue;
+        }
+        let (name, id) = (&copy.name, &node.id);
+        let risk = format!("its outdated copy of {name} can have data that no other node has");
+        let export = format!("`swarmctl volume export {name} FILE --node {id}`");
+        if is_ready(node) {
             let text = format!(
-                "its outdated copy of {name} can have data that no other node has, and stays on its disk; \
-                 to keep that, first run `swarmctl volume export {name} FILE --node {}`",
-                node.id
+                "{risk}; save it with {export}, and delete it with `swarmctl volume rm {name} --node {id}`"
             );
-            findings.warn(host, text);
+            findings.error(host, text);
+        } else {
+            // The user has given this copy up, and nothing can read it now.
+            findings.warn(host, format!("{risk}, and stays on its disk"));
         }
     }
     moving

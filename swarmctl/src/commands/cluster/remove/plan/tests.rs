@@ -219,12 +219,15 @@ fn the_last_copy_of_a_volume_moves_or_stops_the_removal() {
 }
 
 #[test]
-fn an_outdated_copy_with_data_of_its_own_is_named() {
-    for (words, is_named) in [("n1m n2x", true), ("n1m n2o", false), ("n1x n2m", false)] {
-        let mut situation = situation("LW");
-        situation.copies = copies(words);
-        let warnings = warnings(&situation);
-        assert_eq!(warnings.contains("volume export db"), is_named, "{words}");
+fn an_outdated_copy_with_data_of_its_own_stops_the_removal_while_it_can_be_saved() {
+    let mut up = situation("LW");
+    up.copies = copies("n1m n2x");
+    check(&up, Err("volume export db"));
+    for (words, is_named) in [("n1m n2x", true), ("n1m n2o", false)] {
+        let mut down = situation("Lw");
+        down.copies = copies(words);
+        check(&down, Ok("ReplaceTokens RemoveNode"));
+        assert_eq!(warnings(&down).contains("copy of db"), is_named, "{words}");
     }
 }
 
