@@ -63,19 +63,17 @@ table ip {table} {{
 /// container, like forwarded ones. So one rule of the administrator holds for both families.
 pub(super) fn relay_rules(table: &str) -> String {
     let (marked, others) = (format!("meta mark & {MARK:#x} != 0"), !MARK);
+    let mark = format!("meta mark set meta mark | {MARK:#x}");
     format!(
         "add table ip6 {table}
 flush table ip6 {table}
 table ip6 {table} {{
     map ports {{ type inet_proto . inet_service : inet_service; }}
+    # A port that the map lacks ends the rule. Kernels before 6.5 cannot ask a map whether it has a key.
     chain relayed {{
         type filter hook input priority -151;
-        iif != lo ct direction original meta l4proto . th dport @ports goto translate
-    }}
-    chain translate {{
-        meta mark set meta mark | {MARK:#x}
-        tcp dport set meta l4proto . tcp dport map @ports
-        udp dport set meta l4proto . udp dport map @ports
+        iif != lo ct direction original tcp dport set meta l4proto . tcp dport map @ports {mark}
+        iif != lo ct direction original udp dport set meta l4proto . udp dport map @ports {mark}
     }}
     chain checked {{
         type filter hook input priority -147;
