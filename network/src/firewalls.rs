@@ -147,6 +147,12 @@ impl Iptables {
         let filter = match self.list("filter") {
             Ok(filter) => filter,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return self.unguard(bridge),
+            // Only a table that `nft` has written stays unreadable. After another failure, the guards must stay.
+            Err(error)
+                if !error.to_string().contains("incompatible") && self.is_guarded(bridge)? =>
+            {
+                return Err(error);
+            }
             Err(error) => {
                 tracing::debug!(%error, "cannot list the rules of iptables; appending ours");
                 self.append(bridge);
@@ -168,11 +174,18 @@ impl Iptables {
             self.change("filter", &filter.removal(guard::CHAIN))?;
         }
         if self.has_relays {
-            let mangle = || self.list("mangle").unwrap_or_default();
-            self.change("mangle", &relayed::changes(&filter, &mangle(), bridge))?;
-            Guard::Relayed.set(&self.forwarding, bridge, mangle().0.contains_key(bridge))?;
+            // A kernel can lack this table, which matters only if there is something to change.
+            let mangle = self.list("mangle").unwrap_or_default();
+            self.change("mangle", &relayed::changes(&filter, &mangle, bridge))?;
+            let is_needed = relayed::is_needed(&filter, bridge);
+            Guard::Relayed.set(&self.forwarding, bridge, is_needed)?;
         }
         Ok(())
+    }
+
+    fn is_guarded(&self, bridge: &str) -> io::Result<bool> {
+        Ok(Guard::Forwarded.is_on(&self.forwarding, bridge)?
+            || Guard::Relayed.is_on(&self.forwarding, bridge)?)
     }
 
     fn unguard(&self, bridge: &str) -> io::Result<()> {

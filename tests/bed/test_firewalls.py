@@ -1,5 +1,6 @@
 """A node shares its host with the administrator's firewall, and with other programs that forward packets."""
 
+import os
 import socket
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -12,6 +13,7 @@ from cluster import PROBE_IMAGE, Cluster, Node
 from firewalls import both, restore
 from host import PROBE, Host, exchange
 from registry import HERE
+from rented import RentedCluster
 from servers import REGISTRY, SWITCH, Bed, Server
 from stacks import create_probe
 from waiting import Load, wait
@@ -19,6 +21,20 @@ from waiting import Load, wait
 MESH, HOST = 8000, 8001
 LINK_LOCAL = "fe80::1"
 PRIVATE = "203.0.113.2"
+# The seconds after which a silent port counts as closed.
+PATIENCE = 2 if os.getenv("SKEP_BED_EMULATED") else 0.3
+# netfilter-persistent has this place in a boot.
+RULES_UNIT = """
+[Unit]
+DefaultDependencies=no
+Before=network-pre.target
+Wants=network-pre.target
+[Service]
+Type=oneshot
+ExecStart=sh -ec '{}'
+[Install]
+WantedBy=multi-user.target
+"""
 
 orders = pytest.mark.parametrize("is_first", [True, False], ids=["before", "after"])
 
@@ -33,7 +49,7 @@ class Way:
 
     def serves(self, client: Server) -> bool:
         family = socket.AF_INET6 if ":" in self.address else socket.AF_INET
-        with client.open(self.protocol, family, timeout=0.3) as connection:
+        with client.open(self.protocol, family, timeout=PATIENCE) as connection:
             try:
                 if self.address == LINK_LOCAL:
                     scope = int(client.path("/sys/class/net/eth0/ifindex").read_text())
@@ -163,25 +179,90 @@ def test_restored_defaults_close_nothing(site: Site, rules: str) -> None:
     site.wait_way_out()
 
 
+def write_denials(server: Server, sources: list[str], others: str = "") -> str:
+    """Writes files of rules, and returns the commands that load them."""
+    # A handwritten file lacks the jump to this chain. The rule after it would let any packet skip our rules.
+    for program, has_colon in ("iptables", False), ("ip6tables", True):
+        denied = ",".join(source for source in sources if (":" in source) == has_colon)
+        rules = f"-A DOCKER-USER -s {denied} -j DROP\n-A FORWARD -j ACCEPT\n{others}"
+        server.path(f"/etc/{program}.rules").write_text(f"*filter\n:FORWARD ACCEPT\n:DOCKER-USER -\n{rules}\nCOMMIT\n")
+    return "iptables-restore /etc/iptables.rules; ip6tables-restore /etc/ip6tables.rules"
+
+
+def refusals(ways: list[Way], stranger: Server) -> Load:
+    def is_refused(way: Way) -> None:
+        assert not way.serves(stranger), way
+
+    return Load(*(partial(is_refused, way) for way in ways))
+
+
 @pytest.mark.parametrize("others", ["", "COMMIT\n*mangle"], ids=["filter", "mangle"])
 def test_a_reload_opens_no_port_for_a_moment(site: Site, others: str) -> None:
-    def reload() -> None:
-        # A handwritten file lacks the jump to this chain. The rule after it would let any packet skip our rules.
-        for program, has_colon in ("iptables", False), ("ip6tables", True):
-            sources = [source for source in site.sources(site.stranger) if (":" in source) == has_colon]
-            rules = f"-A DOCKER-USER -s {','.join(sources)} -j DROP\n-A FORWARD -j ACCEPT\n{others}"
-            site.node.path("/run/rules").write_text(f"*filter\n:FORWARD ACCEPT\n:DOCKER-USER -\n{rules}\nCOMMIT\n")
-            site.node.run(f"{program}-restore /run/rules")
-
-    def is_refused(way: Way) -> None:
-        assert not way.serves(site.stranger), way
-
-    reload()
+    reload = write_denials(site.node, site.sources(site.stranger), others)
+    site.node.run(reload)
     site.wait_closed()
-    with Load(*(partial(is_refused, way) for way in site.ways)) as load:
-        reload()
+    with refusals(site.ways, site.stranger) as load:
+        site.node.run(reload)
         load.advance(10)
         site.wait_closed()
+
+
+@pytest.mark.emulated
+def test_the_kernel_of_debian_takes_all_rules(bed: Bed) -> None:
+    site = Site(bed)
+    site.cluster.start()
+    site.publish()
+    site.wait_open(site.stranger)
+    reload = write_denials(site.node, site.sources(site.stranger), "COMMIT\n*mangle")
+    site.node.run(reload)
+    site.wait_closed()
+    with refusals(site.ways, site.stranger):
+        site.node.run(reload)
+        site.wait_closed()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("table", ["filter", "mangle"])
+def test_a_failed_listing_opens_no_port(site: Site, table: str) -> None:
+    node = site.node
+    reload = write_denials(node, site.sources(site.stranger), "COMMIT\n*mangle")
+    node.run(reload)
+    site.wait_closed()
+    fail = f'case "$*" in *"-t {table} -S") echo >>/run/failures; exit 4;; esac'
+    node.path("/run/failing").write_text(f'#!/bin/sh\n{fail}\nexec xtables-nft-multi "${{0##*/}}" "$@"\n')
+    node.run("chmod +x /run/failing")
+    with refusals(site.ways, site.stranger) as load:
+        node.run("for name in iptables ip6tables; do ln -sf /run/failing /etc/alternatives/$name; done")
+        for _ in range(2):
+            node.run(f"rm -f /run/failures; {reload}")
+            wait("a failure", node.path("/run/failures").exists)
+            load.advance(10)
+        node.run("for name in iptables ip6tables; do ln -sf /usr/sbin/$name-nft /etc/alternatives/$name; done")
+        site.wait_closed()
+
+
+@pytest.mark.slow
+def test_a_boot_opens_no_port_of_a_cluster(bed: Bed) -> None:
+    cluster = RentedCluster(bed)
+    server, stranger, friend = cluster.managers[1], bed.client, bed.switch
+    for name, mode, port in ("mesh", "ingress", MESH), ("host", "host", HOST):
+        publish = f"-p mode={mode},published={port},target={PROBE}"
+        cluster.user.swarmctl(f"service create --name {name} --mode global {publish} {PROBE_IMAGE}")
+    ways = [Way(address, port, "tcp") for address in (server.address, server.address6) for port in (MESH, HOST)]
+    load = write_denials(server, [stranger.address, stranger.address6])
+    server.path("/etc/systemd/system/rules.service").write_text(RULES_UNIT.format(load))
+    server.run("systemctl enable --now rules; sync")
+
+    def wait_closed() -> None:
+        for way in ways:
+            wait(f"the end of {way}", lambda way=way: not way.serves(stranger) and way.serves(friend))
+
+    wait_closed()
+    with refusals(ways, stranger):
+        for stop in server.shut_down, server.cut_power:
+            stop()
+            server.boot()
+            wait_closed()
 
 
 def test_rules_in_their_place_are_left_alone(site: Site) -> None:

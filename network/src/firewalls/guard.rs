@@ -57,15 +57,23 @@ pub(super) fn changes(filter: &Ruleset) -> String {
 impl Guard {
     /// Creates or removes the table. Blocks.
     pub(super) fn set(self, family: &Forwarding, bridge: &str, is_on: bool) -> io::Result<()> {
-        let name = match self {
-            Self::Forwarded => format!("{bridge}-forwarded"),
-            Self::Relayed => format!("{bridge}-relayed"),
-        };
-        let table = format!("{} {name}", family.name);
-        match (has_rules(family.family, &name, "check")?, is_on) {
+        let table = format!("{} {}", family.name, self.name(bridge));
+        match (self.is_on(family, bridge)?, is_on) {
             (false, true) => nft::apply(&nft::table(&table, &self.rules(bridge))),
             (true, false) => nft::apply(&nft::deletion(&table)),
             _ => Ok(()),
+        }
+    }
+
+    /// Whether the table exists. Blocks.
+    pub(super) fn is_on(self, family: &Forwarding, bridge: &str) -> io::Result<bool> {
+        has_rules(family.family, &self.name(bridge), "check")
+    }
+
+    fn name(self, bridge: &str) -> String {
+        match self {
+            Self::Forwarded => format!("{bridge}-forwarded"),
+            Self::Relayed => format!("{bridge}-relayed"),
         }
     }
 

@@ -13,6 +13,11 @@ use super::{
     ruleset::{Condition, Rule, Ruleset, interfaces},
 };
 
+/// Whether a rule before ours may refuse a client.
+pub(super) fn is_needed(filter: &Ruleset, bridge: &str) -> bool {
+    !changes(filter, &Ruleset::default(), bridge).is_empty()
+}
+
 /// Returns the commands that bring the table `mangle` into order. There are none if it is.
 pub(super) fn changes(filter: &Ruleset, mangle: &Ruleset, bridge: &str) -> String {
     let mut copy = Copy {
@@ -145,6 +150,7 @@ mod tests {
                     -A skep-1-0 -p tcp -m tcp --dport 80 -j DROP\n-A skep-1 -j skep-1-0\n\
                     -A skep-1 ! -s 2001:db8::1/128 -j DROP\n";
         assert_eq!(plan(filter, ""), format!("{copy}-I {JUMP}"));
+        assert!(is_needed(&Ruleset::parse(filter), "skep-1"));
         let accept = "-A INPUT -j ACCEPT\n";
         assert_eq!(plan(filter, &format!("{copy}-A {JUMP}{accept}")), "");
         assert_ne!(plan(filter, &format!("{copy}{accept}-A {JUMP}")), "");
@@ -153,7 +159,7 @@ mod tests {
     #[test]
     fn without_a_denial_there_is_no_copy() {
         let filter = "-A FORWARD -i eth1 -j ACCEPT\n-A FORWARD -j DROP\n";
-        assert_eq!(plan(filter, ""), "");
+        assert!(!is_needed(&Ruleset::parse(filter), "skep-1"));
         assert_eq!(
             plan(filter, &format!("-A {JUMP}-A skep-1 -j DROP\n")),
             format!("-D {JUMP}-F skep-1\n-X skep-1\n")
