@@ -83,6 +83,7 @@ impl GossipRelay {
                     }
                 }
             }
+            time::rest_after_search(&self.store).await;
             let _ = timeout(RECHECK, changes.next()).await;
         }
     }

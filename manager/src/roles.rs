@@ -16,6 +16,7 @@ use skep_store::{AnyObject, Change, Error, Event, Kind, Route, Store, Subscripti
 use tokio::{sync::watch, time::timeout};
 use tracing::{info, warn};
 
+use crate::time;
 use decide::{RoleChanges, decide};
 
 /// The pause before another attempt, if an action failed or would have cost the quorum.
@@ -54,6 +55,7 @@ pub(crate) async fn run(
             Outcome::Nothing => None,
             Outcome::Later => Some(RETRY),
         };
+        time::rest_after_search(&store).await;
         let later = async {
             match retry {
                 Some(pause) => tokio::time::sleep(pause).await,
