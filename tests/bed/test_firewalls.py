@@ -61,6 +61,16 @@ class Way:
                 return False
 
 
+def wait_closed(ways: list[Way], stranger: Server, friend: Server) -> None:
+    """Waits until only the friend is served."""
+
+    def is_closed(way: Way) -> bool:
+        return not way.serves(stranger) and way.serves(friend)
+
+    for way in ways:
+        wait(f"the end of {way}", partial(is_closed, way))
+
+
 class Site:
     """One node, with a port of the mesh and one of the host. The client is a stranger, and the switch is a friend."""
 
@@ -99,13 +109,7 @@ class Site:
             wait("the way out", partial(task.reaches, SWITCH))
 
     def wait_closed(self) -> None:
-        """Waits until only the friend is served."""
-        for way in self.ways:
-
-            def is_closed(way: Way = way) -> bool:
-                return not way.serves(self.stranger) and way.serves(self.friend)
-
-            wait(f"the end of {way}", is_closed)
+        wait_closed(self.ways, self.stranger, self.friend)
 
     def sources(self, client: Server) -> list[str]:
         [link_local] = client.run("ip -6 -brief address show dev eth0 scope link").split()[2:]
@@ -253,16 +257,12 @@ def test_a_boot_opens_no_port_of_a_cluster(bed: Bed) -> None:
     server.path("/etc/systemd/system/rules.service").write_text(RULES_UNIT.format(load))
     server.run("systemctl enable --now rules; sync")
 
-    def wait_closed() -> None:
-        for way in ways:
-            wait(f"the end of {way}", lambda way=way: not way.serves(stranger) and way.serves(friend))
-
-    wait_closed()
+    wait_closed(ways, stranger, friend)
     with refusals(ways, stranger):
         for stop in server.shut_down, server.cut_power:
             stop()
             server.boot()
-            wait_closed()
+            wait_closed(ways, stranger, friend)
 
 
 def test_rules_in_their_place_are_left_alone(site: Site) -> None:
