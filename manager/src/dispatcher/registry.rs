@@ -22,6 +22,12 @@ const RATE_COUNT: u32 = 3;
 /// value.
 const RATE_PERIOD: Duration = Duration::from_secs(8);
 
+/// The number of nodes from which they can delay each other when they all connect to a new leader.
+const CROWD: usize = 100;
+
+/// A crowd has arrived when no further node of an earlier term has registered for this long.
+const ARRIVAL_GAP: Duration = Duration::from_secs(15);
+
 /// The reason for refusing a node. The texts are those of SwarmKit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
@@ -65,6 +71,8 @@ pub(super) struct Registry<S> {
     nodes: HashMap<Arc<str>, Entry<S>>,
     /// The deadlines of all nodes that have not lapsed.
     deadlines: BTreeSet<(Moment, Arc<str>)>,
+    /// No node lapses before this time, because a [`CROWD`] still arrives.
+    arrivals_end: Moment,
 }
 
 #[derive(Debug)]
@@ -115,6 +123,7 @@ impl<S> Default for Registry<S> {
         Self {
             nodes: HashMap::new(),
             deadlines: BTreeSet::new(),
+            arrivals_end: Moment::ZERO,
         }
     }
 }
@@ -147,6 +156,9 @@ impl<S> Registry<S> {
         ttl: Duration,
     ) -> Result<String, Refusal> {
         let deadline = now.saturating_add(ttl);
+        if self.nodes.len() >= CROWD && self.is_unknown(node_id) {
+            self.arrivals_end = now.saturating_add(ARRIVAL_GAP);
+        }
         let (key, mut entry) = self.nodes.remove_entry(node_id).unwrap_or_else(|| {
             let entry = Entry {
                 state: State::Lapsed,
@@ -236,8 +248,7 @@ impl<S> Registry<S> {
     /// until they are [forgotten](Self::forget_lapsed) or register again.
     pub fn expire(&mut self, now: Moment) -> Vec<Lapse> {
         let mut lapses = Vec::new();
-        while let Some((deadline, _)) = self.deadlines.first()
-            && *deadline <= now
+        while self.next_deadline().is_some_and(|deadline| deadline <= now)
             && let Some((_, node_id)) = self.deadlines.pop_first()
         {
             if let Some(entry) = self.nodes.get_mut(&node_id) {
@@ -262,7 +273,8 @@ impl<S> Registry<S> {
 
     /// Returns the time at which [`Self::expire`] must be called next.
     pub fn next_deadline(&self) -> Option<Moment> {
-        self.deadlines.first().map(|(deadline, _)| *deadline)
+        let (deadline, _) = self.deadlines.first()?;
+        Some(self.arrivals_end.max(*deadline))
     }
 
     /// Whether the node has not registered in this term yet, and its deadline has not passed.
@@ -390,6 +402,23 @@ mod tests {
             registry.session("n1", "b").is_ok(),
             "the node registered again in time"
         );
+    }
+
+    #[test]
+    fn no_node_lapses_while_a_crowd_still_arrives_at_a_new_leader() {
+        let mut registry = Registry::default();
+        for number in 0..CROWD {
+            registry.expect(&format!("n{number}"), at(30));
+        }
+        for (node_id, now) in [("n1", 0), ("n2", 14), ("n3", 28), ("n4", 42)] {
+            assert_eq!(registry.expire(at(now)), vec![], "{node_id}");
+            let opened = registry.open(node_id, machine(""), "a".into(), (), at(now), TTL);
+            opened.unwrap();
+        }
+        // Only the first registration of a node counts.
+        open(&mut registry, "", "b", 50).unwrap();
+        assert_eq!(registry.next_deadline(), Some(at(57)));
+        assert_eq!(registry.expire(at(57)).len(), CROWD - 1);
     }
 
     #[test]
