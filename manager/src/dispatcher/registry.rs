@@ -22,7 +22,7 @@ const RATE_COUNT: u32 = 3;
 /// value.
 const RATE_PERIOD: Duration = Duration::from_secs(8);
 
-/// The number of nodes from which they can delay each other when they all connect to a new leader.
+/// This many nodes can delay each other when they all connect to a new leader.
 const CROWD: usize = 100;
 
 /// A crowd has arrived when no further node of an earlier term has registered for this long.

@@ -208,7 +208,7 @@ fn volumes(situation: &Situation, node: &Node, host: &str, findings: &mut Findin
             );
             findings.error(host, text);
         } else {
-            // The user has given this copy up, and nothing can read it now.
+            // The node is down, so the user can neither export nor delete the copy.
             findings.warn(host, format!("{risk}, and stays on its disk"));
         }
     }
