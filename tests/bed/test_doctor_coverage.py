@@ -8,8 +8,8 @@ ROOT = HERE.parents[1]
 # The files that describe problems, and a pattern for the code in them that does.
 SOURCES = {
     "client/src/doctor/*.rs": r"(?:problem: |\(problem, consequence\) =|push\(warn\()(.*?)(?:consequence|remedy|\)\);)",
-    "network/src/driver/report.rs": r'\badd\(\s*(?:format!\(\s*)?(".*?")',
-    "network/src/networks/paths.rs": r'\(\s+format!\((".*?")',
+    "agent/network/src/driver/report.rs": r'\badd\(\s*(?:format!\(\s*)?(".*?")',
+    "agent/network/src/networks/paths.rs": r'\(\s+format!\((".*?")',
     "manager/src/overlays/gossip.rs": r'text(?::| =) format!\(\s*(".*?")',
 }
 # The texts that a test need not have, with the reason.

@@ -138,7 +138,7 @@ fn the_manual_lists_exactly_these_differences() {
         "| input | Docker | Skep |\n|---|---|---|\n{}",
         rows.collect::<String>()
     );
-    let manual = include_str!("../../../docs/images.md");
+    let manual = include_str!("../../../../docs/images.md");
     assert!(
         manual.contains(&format!("\n\n{table}\n")),
         "docs/images.md must have this table:\n\n{table}"

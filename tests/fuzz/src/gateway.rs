@@ -14,7 +14,7 @@ use skep_proto::v1;
 const BODIES: &[(u8, &[u8])] = &[
     (
         0,
-        include_bytes!("../../gateway/src/convert/samples/service-full.json"),
+        include_bytes!("../../../node/gateway/src/convert/samples/service-full.json"),
     ),
     (
         0,
@@ -23,7 +23,7 @@ const BODIES: &[(u8, &[u8])] = &[
     ),
     (
         1,
-        include_bytes!("../../gateway/src/convert/samples/swarm.json"),
+        include_bytes!("../../../node/gateway/src/convert/samples/swarm.json"),
     ),
     (
         2,

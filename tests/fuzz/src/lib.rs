@@ -10,7 +10,7 @@
 //!
 //! ```sh
 //! cargo run -p skep-fuzz -- --corpus fuzz/corpus raft_message
-//! SKEP_FUZZ_TARGET=raft_message cargo +nightly fuzz run --features libfuzzer --sanitizer none \
+//! SKEP_FUZZ_TARGET=raft_message cargo +nightly fuzz run --fuzz-dir tests/fuzz --features libfuzzer --sanitizer none \
 //!     libfuzzer fuzz/corpus/raft_message
 //! ```
 //!

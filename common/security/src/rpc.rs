@@ -357,7 +357,7 @@ mod tests {
 
     #[test]
     fn permissions_are_those_of_swarmkit() {
-        let services = include_str!("../../proto/tests/wire/services.tsv");
+        let services = include_str!("../../../proto/tests/wire/services.tsv");
         let table = table();
         for line in services.lines().skip(1) {
             let columns: Vec<_> = line.split('\t').collect();

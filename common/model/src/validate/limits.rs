@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn the_documentation_has_each_limit() {
-        let page = include_str!("../../../docs/limits.md").replace(',', "");
+        let page = include_str!("../../../../docs/limits.md").replace(',', "");
         let of_services = SERVICE.iter().map(|(name, most, _)| (name, most));
         for (name, most) in of_services.chain(CLUSTER.iter().map(|(name, most, _)| (name, most))) {
             assert!(page.contains(&format!("| {name} | {most} |")), "{name}");

@@ -6,12 +6,12 @@ use skep_compose::{Options, Project};
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let texts = [
-        include_str!("../../examples/shop/compose.yaml"),
-        include_str!("../../compose/tests/projects/keys/compose.yaml"),
-        include_str!("../../compose/tests/projects/merged/compose.yaml"),
-        include_str!("../../compose/tests/projects/included/compose.yaml"),
-        include_str!("../../compose/tests/projects/variables/compose.yaml"),
-        include_str!("../../compose/tests/projects/variables/.env"),
+        include_str!("../../../examples/shop/compose.yaml"),
+        include_str!("../../../client/compose/tests/projects/keys/compose.yaml"),
+        include_str!("../../../client/compose/tests/projects/merged/compose.yaml"),
+        include_str!("../../../client/compose/tests/projects/included/compose.yaml"),
+        include_str!("../../../client/compose/tests/projects/variables/compose.yaml"),
+        include_str!("../../../client/compose/tests/projects/variables/.env"),
     ];
     texts.map(Vec::from).into()
 }

@@ -352,7 +352,7 @@ mod tests {
         });
         let reported = REPORTED.map(|(name, value)| format!("| `{name}` | {value} |\n"));
         for rows in [String::from_iter(settings), reported.concat()] {
-            let page = include_str!("../../docs/labels.md");
+            let page = include_str!("../../../docs/labels.md");
             assert!(
                 page.contains(&format!("-|\n{rows}\n")),
                 "docs/labels.md needs:\n{rows}"
