@@ -9,9 +9,9 @@
 //! These commands run cargo-fuzz, starting with the same valid inputs:
 //!
 //! ```sh
-//! cargo run -p skep-fuzz -- --corpus fuzz/corpus raft_message
+//! cargo run -p skep-fuzz -- --corpus tests/fuzz/corpus raft_message
 //! SKEP_FUZZ_TARGET=raft_message cargo +nightly fuzz run --fuzz-dir tests/fuzz --features libfuzzer --sanitizer none \
-//!     libfuzzer fuzz/corpus/raft_message
+//!     libfuzzer tests/fuzz/corpus/raft_message
 //! ```
 //!
 //! When an input causes a panic, add it to the valid inputs of its target. Then every later run tries it.
