@@ -1,4 +1,4 @@
-//! Runs the commands in `docs/getting-started.md`, line by line. Only ports, directories, the token
+//! Runs the commands in `docs/by-hand.md`, line by line. Only ports, directories, the token
 //! and the names of nodes are different.
 //!
 //! Commands that run containers need an engine that can pull `nginx`. `SKEP_TEST_DOCKER` names its socket.
@@ -16,7 +16,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject as _};
 
 use super::*;
 
-const TOUR: &str = include_str!("../../../docs/getting-started.md");
+const TOUR: &str = include_str!("../../../docs/by-hand.md");
 
 /// Returns the commands in the shell blocks under `heading`, one per line.
 fn commands(heading: &str) -> Vec<String> {
@@ -264,9 +264,6 @@ impl Reader {
                 assert_eq!(swarmctl, "swarmctl", "{line}");
                 self.swarmctl(args, input).await;
             }
-            ("docker", _) => {
-                eprintln!("skipped: {line}: the tests with stock engines cover this command")
-            }
             _ => panic!("the tour has a command that this test does not know: {line}"),
         }
     }
@@ -283,7 +280,7 @@ async fn the_commands_of_the_tour_work_as_they_are_printed() {
         manager: None,
         node: None,
     };
-    let commands = commands("\n## The tour\n");
+    let commands = commands("\n## The commands\n");
     assert!(commands.len() > 20, "{commands:?}");
     for line in &commands {
         let is_of_containers = line.ends_with(" web") || line.contains("--name web");
