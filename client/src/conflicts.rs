@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use backon::{BackoffBuilder as _, ExponentialBackoff, ExponentialBuilder};
+use skep_model::reason::Conflict;
 use tokio::time::sleep;
 use tonic::Status;
 
@@ -61,7 +62,8 @@ impl Conflicts {
     /// # Errors
     /// Returns `status` if it is another error, or if the update was repeated too often.
     pub async fn retry(&mut self, status: Status) -> Result<(), Status> {
-        match self.0.next().filter(|_| is_conflict(&status)) {
+        let is_stale = Conflict::of(status.message()) == Some(Conflict::Version);
+        match self.0.next().filter(|_| is_stale) {
             Some(pause) => {
                 sleep(pause).await;
                 Ok(())
@@ -69,12 +71,6 @@ impl Conflicts {
             None => Err(status),
         }
     }
-}
-
-/// Whether a manager refused an update because the object has a newer version. Managers of SwarmKit
-/// return this text with the code `Unknown`.
-fn is_conflict(status: &Status) -> bool {
-    status.message().contains("update out of sequence")
 }
 
 #[cfg(test)]

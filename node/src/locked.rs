@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use skep_model::reason::Notice;
 use skep_proto::{
     id,
     skep::{
@@ -27,9 +28,13 @@ use tracing::{info, warn};
 
 use crate::{error::Error, membership::Stored};
 
-/// The answer to all other calls. The first sentence is Docker's.
-const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \
-                      \"swarmctl cluster unlock\" to unlock it.";
+/// Returns the answer to all other calls. The first sentence is Docker's.
+fn refusal() -> Status {
+    Status::failed_precondition(format!(
+        "{} and needs to be unlocked before it can be used. Please use \"swarmctl cluster unlock\" to unlock it.",
+        Notice::Locked
+    ))
+}
 
 /// The error message for a wrong key. It is the same as Docker's.
 const WRONG_KEY: &str = "swarm could not be unlocked: invalid key provided";
@@ -49,7 +54,7 @@ pub(crate) async fn until_unlocked(
         certificates: certificates.to_owned(),
         opened,
     };
-    let refuse = || async { Status::failed_precondition(LOCKED).into_http::<Body>() };
+    let refuse = || async { refusal().into_http::<Body>() };
     let router = Routes::new(NodeServer::new(locked)).into_axum_router();
     let routes = Routes::from(router.fallback(refuse));
     let listener = duplicate(control).map_err(Error::Locked)?;
@@ -130,6 +135,6 @@ impl Node for Locked {
         &self,
         _: Request<CreateWebLoginRequest>,
     ) -> Result<Response<CreateWebLoginResponse>, Status> {
-        Err(Status::failed_precondition(LOCKED))
+        Err(refusal())
     }
 }

@@ -1,6 +1,7 @@
 //! Errors of the store.
 
 use prost::DecodeError;
+use skep_model::reason::Conflict;
 
 use crate::MAX_PROPOSAL_BYTES;
 
@@ -16,10 +17,10 @@ pub enum Error {
     #[error("object does not exist")]
     NotFound,
     /// Another object of this kind has the same name. Upper and lower case count as equal.
-    #[error("name conflicts with an existing object")]
+    #[error("{}", Conflict::Name.text())]
     NameConflict,
     /// Somebody else changed the object after the caller had read it.
-    #[error("update out of sequence")]
+    #[error("{}", Conflict::Version.text())]
     OutOfSequence,
     /// A resource names an extension that is not registered.
     #[error("object kind is unregistered")]

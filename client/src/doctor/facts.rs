@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use jiff::Timestamp;
-use skep_model::node::{self, has_plugin};
+use skep_model::{
+    node::{self, has_plugin},
+    reason::Notice,
+};
 use skep_proto::{
     skep::{
         ClusterImage, ExplainServiceRequest, GetRaftStatusResponse, NetworkReport, VolumeRecord,
@@ -28,9 +31,6 @@ const MAX_PORTS: usize = 200;
 
 /// The port on which Docker engines exchange the names of services.
 const GOSSIP_PORT: u16 = 7946;
-
-/// The beginning of the managers' reason if no node can run a global service.
-const NO_NODE: &str = "a node that can run";
 
 /// The state of the cluster that the checks examine.
 #[derive(Debug, Clone)]
@@ -194,7 +194,7 @@ async fn unplaced(client: &Client, facts: &Facts) -> BTreeMap<String, String> {
             continue;
         };
         let mut waits = answer.into_inner().update.into_iter();
-        let wait = waits.find(|it| it.reason.starts_with(NO_NODE));
+        let wait = waits.find(|wait| Notice::NoNodeForService.begins(&wait.reason));
         reasons.extend(wait.map(|it| (service.id.clone(), it.reason)));
     }
     reasons

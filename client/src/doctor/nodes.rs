@@ -6,6 +6,7 @@ use skep_model::{
     features,
     machine::{Pair, Pairs},
     node::{self, label},
+    reason::Notice,
 };
 use skep_proto::{
     Timestamp,
@@ -27,9 +28,6 @@ const FUTURE: i64 = 3600;
 
 /// The time in which a CA that works issues a certificate, in seconds.
 const MAX_ISSUANCE_SECONDS: i64 = 10;
-
-/// A part of the status message that managers set when two machines use the same node certificate.
-const DUPLICATE: &str = "use the identity of this node";
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     let pairs = Pairs::among(&facts.nodes);
@@ -84,7 +82,7 @@ pub fn mixed_versions(all: &[Node]) -> Option<String> {
 
 fn state(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
     let (name, id, status) = (node::name(node).to_owned(), &node.id, node.status());
-    if status.message.contains(DUPLICATE) {
+    if Notice::DuplicateIdentity.begins(&status.message) {
         findings.push(Finding {
             severity: Severity::Critical,
             check: "identity",

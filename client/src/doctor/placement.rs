@@ -1,6 +1,9 @@
 //! Checks for tasks that do not start, and for global services without a node.
 
-use skep_model::{constraint, node};
+use skep_model::{
+    constraint, node,
+    reason::{Obstacle, Waiting},
+};
 use skep_proto::v1::{Node, Service, Task, TaskState, service_spec::Mode};
 
 use super::{
@@ -14,9 +17,6 @@ const MAX_START_SECONDS: i64 = 60;
 
 /// The same for a task that waits for the node of its volume. Only an election ends such a wait without help.
 const MAX_VOLUME_SECONDS: i64 = 3;
-
-/// The beginning of the scheduler's reason if a task waits for the node of its volume.
-const VOLUME: &str = "no suitable node (its volume ";
 
 pub(super) fn check(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Finding> {
     without_node(facts, service).or_else(|| missing_tasks(facts, service, tasks))
@@ -40,9 +40,9 @@ fn missing_tasks(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Fi
     let status = facts.statuses.get(&service.id)?;
     let (running, desired) = (status.running_tasks, status.desired_tasks);
     let waiting = tasks.iter().filter(|task| {
-        let limit = match task.status().err.starts_with(VOLUME) {
-            true => MAX_VOLUME_SECONDS,
-            false => MAX_START_SECONDS,
+        let limit = match Waiting::of(&task.status().err) {
+            Some(Waiting::Volume { .. }) => MAX_VOLUME_SECONDS,
+            _ => MAX_START_SECONDS,
         };
         task.desired_state() <= TaskState::Running
             && task.status().state() < TaskState::Running
@@ -54,24 +54,24 @@ fn missing_tasks(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Fi
         return None;
     }
     let name = &service.spec().annotations().name;
-    let (reason, remedy) = split_advice(facts, reason).unwrap_or_else(|| {
-        let is_replicated = matches!(service.spec().mode, Some(Mode::Replicated(_)));
-        let is_full = reason.starts_with("no suitable node") && (1..desired).contains(&running);
-        let remedy = more_nodes(facts, service).unwrap_or_else(|| match is_replicated && is_full {
-            true => {
-                format!("add nodes, or run fewer tasks: swarmctl service scale {name}={running}")
-            }
-            false => format!("swarmctl service ps {name}"),
-        });
-        (reason, remedy)
+    let waiting = Waiting::of(reason);
+    let is_replicated = matches!(service.spec().mode, Some(Mode::Replicated(_)));
+    let is_full =
+        matches!(waiting, Some(Waiting::NoNode { .. })) && (1..desired).contains(&running);
+    let remedy = waiting.as_ref().and_then(|waiting| remedy(facts, waiting));
+    let remedy = remedy.or_else(|| more_nodes(facts, service));
+    let remedy = remedy.unwrap_or_else(|| match is_replicated && is_full {
+        true => format!("add nodes, or run fewer tasks: swarmctl service scale {name}={running}"),
+        false => format!("swarmctl service ps {name}"),
     });
+    let reason = waiting.map_or_else(|| reason.to_owned(), |waiting| waiting.problem());
     Some(Finding {
         severity: match running {
             0 => Severity::Critical,
             _ => Severity::Warning,
         },
         check: "services",
-        problem: match reason {
+        problem: match reason.as_str() {
             "" => format!("{running} of {desired} tasks of {name} run"),
             _ if running >= desired => format!("a new task of {name} waits: {reason}"),
             _ => format!("{running} of {desired} tasks of {name} run: {reason}"),
@@ -81,36 +81,29 @@ fn missing_tasks(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Fi
     })
 }
 
-/// Splits a reason of the scheduler into the problem and the remedy, if it has one.
-fn split_advice<'a>(facts: &Facts, reason: &'a str) -> Option<(&'a str, String)> {
-    if let Some((reason, commands)) = reason.rsplit_once("; move it with ") {
-        return Some((reason, volume(facts, reason, commands)));
-    }
-    if let Some((reason, command)) = reason.rsplit_once(". To stop it first: ") {
-        return Some((
-            reason,
-            format!("stop the old task first: swarmctl {command}"),
-        ));
-    }
-    let end = reason.find(')').filter(|_| reason.starts_with(VOLUME))?;
-    let (reason, remedy) = reason.split_at(end + 1);
-    Some((
-        reason,
-        remedy.trim_start_matches([';', ':', ' ']).to_owned(),
-    ))
-}
-
-/// Returns the advice for a task that waits for its volume. The scheduler's `commands` do without the volume's node.
-fn volume(facts: &Facts, reason: &str, commands: &str) -> String {
-    let mut holders = facts.volumes.iter().filter_map(|record| {
-        let node = facts.node(&record.node_id)?;
-        let start = format!("{VOLUME}{} is on {},", record.name, node::name(node));
-        (!record.outdated && reason.starts_with(&start)).then_some(node)
-    });
-    match holders.find_map(|it| advice::revive(facts, it)) {
-        Some(revive) => format!("{revive}. Or move the volume with {commands}"),
-        None => format!("move the volume with {commands}"),
-    }
+/// Returns the scheduler's remedy. If the node of the task's volume can take tasks again, that comes first.
+fn remedy(facts: &Facts, waiting: &Waiting) -> Option<String> {
+    let remedy = waiting.remedy()?;
+    let Waiting::Volume {
+        name,
+        node,
+        obstacle: Obstacle::Absent { .. } | Obstacle::Unfit { .. },
+    } = waiting
+    else {
+        return Some(remedy);
+    };
+    let records = facts
+        .volumes
+        .iter()
+        .filter(|record| record.name == *name && !record.outdated);
+    let holders = records.filter_map(|record| facts.node(&record.node_id));
+    let mut holders = holders.filter(|holder| node::name(holder) == node);
+    Some(
+        match holders.find_map(|holder| advice::revive(facts, holder)) {
+            Some(revive) => format!("{revive}. Or {remedy}"),
+            None => remedy,
+        },
+    )
 }
 
 /// Returns the advice if the constraints of a service leave no node that gets tasks.

@@ -22,6 +22,7 @@ pub mod node;
 pub mod node_container;
 pub mod overlay;
 pub mod placement;
+pub mod reason;
 pub mod resource;
 pub mod rotation;
 pub mod schedule;

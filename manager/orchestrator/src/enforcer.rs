@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use skep_model::constraint;
+use skep_model::{constraint, reason::Ended};
 use skep_proto::v1::{Node, Service, TaskState, node_spec::Availability};
 use skep_store::{By, Kind, Snapshot, Task};
 
@@ -86,7 +86,7 @@ fn reject(task: &Arc<Task>, now: Time, plan: &mut Plan) {
     let status = task.status_mut();
     status.set_state(TaskState::Rejected);
     status.message = "task rejected by constraint enforcer".to_owned();
-    status.err = "assigned node no longer meets constraints".to_owned();
+    status.err = Ended::Constraints.text().to_owned();
     status.timestamp = Some(now.into());
     plan.update(task);
 }

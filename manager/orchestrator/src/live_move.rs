@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use skep_model::executor::Image;
+use skep_model::{executor::Image, reason::no_node};
 use skep_proto::v1::{
     Network, Node, Service, TaskState, mount, service_spec::Mode, task_spec::Runtime,
 };
@@ -104,8 +104,7 @@ pub fn find_node(
             _ => Some("another platform"),
         },
     };
-    scheduler::choose(snapshot, task, &choice, now)
-        .map_err(|reasons| Refusal(format!("no suitable node ({reasons})")))
+    scheduler::choose(snapshot, task, &choice, now).map_err(|reasons| Refusal(no_node(&reasons)))
 }
 
 /// Returns the writes that replace a running task with the new task `id` on the target node. That node must already
@@ -127,8 +126,8 @@ pub fn hand_over(
     check(snapshot, task)?;
     let node = node_id.find(snapshot);
     let node = node.ok_or_else(|| Refusal::new("the new node was removed"))?;
-    let resources = scheduler::assign(snapshot, task, node, now)
-        .map_err(|reason| Refusal(format!("no suitable node ({reason})")))?;
+    let resources =
+        scheduler::assign(snapshot, task, node, now).map_err(|reason| Refusal(no_node(&reason)))?;
     let message = format!("continues from a checkpoint of task {task_id}");
     let mut plan = Plan::default();
     plan.create(Task {

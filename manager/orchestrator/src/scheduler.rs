@@ -41,7 +41,7 @@ pub(super) use self::{
     resources::Free,
     single::{Choice, assign, choose, spreads_evenly, would_leave_for},
 };
-use skep_model::{machine, placement::Strategy, volume};
+use skep_model::{machine, placement::Strategy, reason, volume};
 
 use super::facts;
 use crate::{
@@ -253,11 +253,12 @@ impl Scheduler {
             let home = self.sides.of_task(view.snapshot, &task);
             let needs = Needs::find(&task, view.snapshot).at(home).pinned();
             if let Some(filter) = needs.obstacle(info) {
-                let mut reason = filter.explain(1);
+                let mut details = filter.explain(1);
                 if matches!(filter, Filter::Overlay | Filter::Ability) {
-                    reason = advice::explain(reason, &needs, std::slice::from_ref(info));
+                    details = advice::explain(details, &needs, std::slice::from_ref(info));
                 }
-                reason.extend(advice::remedy(&task, &needs, view.snapshot, &self.nodes));
+                let replaces = advice::replaces(&task, &needs, view.snapshot, &self.nodes);
+                let reason = reason::Waiting::OwnNode { details, replaces };
                 refuse(&task, &reason, now, plan);
                 waiting.insert(ById(task, start));
                 continue;
@@ -411,23 +412,17 @@ impl Scheduler {
                     continue;
                 }
             }
-            let text = match &*reasons.explain() {
-                "" => "no suitable node".to_owned(),
-                texts => format!("no suitable node ({texts})"),
+            let reason = reason::Waiting::NoNode {
+                counts: reasons.explain(),
+                details: advice::details(&candidates.needs, self.nodes.infos()),
+                replaces: advice::replaces(first, &candidates.needs, view.snapshot, &self.nodes),
             };
-            let mut text = advice::explain(text, &candidates.needs, self.nodes.infos());
-            text.extend(advice::remedy(
-                first,
-                &candidates.needs,
-                view.snapshot,
-                &self.nodes,
-            ));
             for ById(task, _) in &waiting.tasks {
-                refuse(task, &text, now, plan);
+                refuse(task, &reason, now, plan);
             }
             waiting.explanation = Some(Explanation {
                 reasons: reasons.clone(),
-                text,
+                text: reason.to_string(),
                 at: now,
                 seen,
             });
@@ -465,11 +460,12 @@ fn is_assignment(old: Option<&Arc<Task>>, new: Option<&Arc<Task>>) -> bool {
 }
 
 /// Stores the reason why a task must wait, if it has changed.
-fn refuse(task: &Arc<Task>, reason: &str, now: Time, plan: &mut Plan) {
+fn refuse(task: &Arc<Task>, reason: &reason::Waiting, now: Time, plan: &mut Plan) {
+    let reason = reason.to_string();
     if task.status().err != reason {
         let mut task = Task::clone(task);
         let status = task.status_mut();
-        reason.clone_into(&mut status.err);
+        status.err = reason;
         status.timestamp = Some(now.into());
         plan.update(task);
     }

@@ -34,7 +34,7 @@ pub use self::{
 pub(crate) use self::{
     changes::{fence, follow},
     ledger::{Ledger, survey},
-    site::{Anchor, Site, Tie, first_copy, of_service, remedies, replacements},
+    site::{Anchor, Site, Tie, first_copy, of_service},
 };
 use crate::{
     facts::{is_on_node, node_of},

@@ -11,6 +11,7 @@ use skep_model::{
     cluster_image, docker_socket,
     features::{DOCKER_SOCKET, HOST_ACCESS, MODES, NULL_OPTIONS, SCHEDULES, lacks},
     forms, host_access,
+    reason::Conflict,
     schedule::{has_seen_spec, is_scheduled},
     service::{container, is_job, service_networks},
     validate,
@@ -152,7 +153,8 @@ pub(super) fn create_in(tx: &mut Tx, mut spec: ServiceSpec) -> Result<Arc<Servic
     created.map_err(|error| match error {
         // Clients match the first words, which are the text of the store's error.
         Error::NameConflict => ApiError::AlreadyExists(format!(
-            "name conflicts with an existing object: service {name} already exists"
+            "{}: service {name} already exists",
+            Conflict::Name.text()
         )),
         error => error.into(),
     })

@@ -3,14 +3,11 @@
 //! The registry decides which machine keeps the session. This module writes the problem into the
 //! status of the node, where `node ls` shows it. The refused machine gets the same text.
 
+use skep_model::reason::Notice;
 use skep_proto::v1::{Node, NodeDescription};
 use skep_store::{Error, Store};
 use tonic::Status;
 use tracing::{info, warn};
-
-/// The beginning of the text. A message with this beginning is removed when the second machine has
-/// disappeared.
-const PROBLEM: &str = "two machines use the identity of this node";
 
 /// The information that a machine sends when it opens a session.
 pub(super) struct Claim {
@@ -52,8 +49,9 @@ pub(super) async fn refuse(store: &Store, node_id: &str, claim: &Claim) -> Statu
     let text = |node: &Node| {
         let hostname = node.description.as_ref().map_or("", |it| &it.hostname);
         format!(
-            "{PROBLEM}: {} has its session, and {} is refused; on the one that is a copy, stop the \
+            "{}: {} has its session, and {} is refused; on the one that is a copy, stop the \
              daemon, delete its state directory and join it as a new node",
+            Notice::DuplicateIdentity,
             name(hostname, &node.status().addr),
             name(claim.hostname(), claim.addr.as_deref().unwrap_or_default()),
         )
@@ -88,7 +86,7 @@ pub(super) async fn settle(store: &Store, node_id: &str) {
     );
     let removed = store.update(|tx| {
         let node = tx.get::<Node>(node_id).ok_or(Error::NotFound)?;
-        if node.status().message.starts_with(PROBLEM) {
+        if Notice::DuplicateIdentity.begins(&node.status().message) {
             let mut node = Node::clone(node);
             node.status_mut().message.clear();
             tx.update(node)?;

@@ -7,6 +7,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures_util::stream;
+use skep_model::reason::Notice;
 use skep_proto::v1::{
     LogSelector, SubscribeLogsMessage, SubscribeLogsRequest, SubscriptionMessage,
 };
@@ -21,9 +22,6 @@ use super::{
     subscriptions::MAX_SUBSCRIPTIONS,
 };
 use crate::broker::{Guard, Messages};
-
-const INCOMPLETE: &str = "warning: incomplete log stream. some logs could not be retrieved for \
-                          the following reasons: ";
 
 struct Reading {
     term: Arc<Term>,
@@ -115,7 +113,12 @@ impl Reading {
                     return Some(Ok(SubscribeLogsMessage { messages }));
                 }
                 let missing = !problems.is_empty();
-                let text = || format!("{INCOMPLETE}{}", problems.join(", "));
+                let text = || {
+                    let (notice, problems) = (Notice::IncompleteLogs, problems.join(", "));
+                    format!(
+                        "{notice}. some logs could not be retrieved for the following reasons: {problems}"
+                    )
+                };
                 return missing.then(|| Err(Status::unknown(text())));
             }
             tokio::select! {

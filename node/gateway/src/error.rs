@@ -4,6 +4,7 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use serde::Serialize;
 use skep_client::Error as ClientError;
+use skep_model::reason::Notice;
 use tonic::{Code, Status};
 
 use crate::{convert::Invalid, response::json};
@@ -104,7 +105,7 @@ impl From<ClientError> for Error {
 
 /// Converts a manager's gRPC error as an engine does. The message contains the gRPC code in Go's format.
 fn refused(status: &Status) -> Error {
-    if status.message().starts_with("Swarm is encrypted") {
+    if Notice::Locked.begins(status.message()) {
         return Error::new(StatusCode::SERVICE_UNAVAILABLE, LOCKED);
     }
     let (name, http) = match status.code() {

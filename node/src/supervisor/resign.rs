@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use skep_client::Client;
 use skep_manager::manager::Ended;
+use skep_model::reason::Conflict;
 use skep_proto::v1::{GetNodeRequest, NodeRole, UpdateNodeRequest};
 use tokio::time::timeout;
 use tonic::Status;
@@ -89,7 +90,8 @@ impl Supervisor {
             match control.update_node(request).await {
                 Ok(_) => return Ok(()),
                 Err(status)
-                    if attempt < MAX_ATTEMPTS && status.message() == "update out of sequence" =>
+                    if attempt < MAX_ATTEMPTS
+                        && Conflict::of(status.message()) == Some(Conflict::Version) =>
                 {
                     attempt += 1;
                 }

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use serde::Serialize;
 use skep_client::{Client, resources};
+use skep_model::reason::CopyState;
 use skep_proto::{
     skep::{ListLocalVolumesRequest, LocalVolume, VolumeRecord},
     v1::{ListVolumesRequest, Volume},
@@ -95,7 +96,7 @@ impl From<&LocalVolume> for VolumeView {
             nodes: vec![copy.node_id.clone()],
             driver: stored.map_or("local", |it| &it.driver).to_owned(),
             size: stored.and_then(|it| it.size),
-            state: state(copy).to_owned(),
+            state: CopyState::of(copy).to_string(),
             users: copy.users.clone(),
         }
     }
@@ -103,13 +104,8 @@ impl From<&LocalVolume> for VolumeView {
 
 impl From<VolumeRecord> for VolumeView {
     fn from(record: VolumeRecord) -> Self {
-        let state = match &*record.hold {
-            "" if record.outdated => "outdated",
-            "" => "recorded",
-            hold => hold.trim_start_matches("is "),
-        };
         Self {
-            state: state.to_owned(),
+            state: CopyState::of_record(&record).to_string(),
             name: record.name,
             nodes: vec![record.node_id],
             driver: "local".to_owned(),
@@ -137,25 +133,5 @@ impl From<&Volume> for VolumeView {
             state: state.to_owned(),
             users: Vec::new(),
         }
-    }
-}
-
-/// Returns the state of a copy in the words of `swarmctl volume ls`.
-fn state(copy: &LocalVolume) -> &str {
-    match (&copy.record, &copy.stored) {
-        (Some(record), _) if !record.hold.is_empty() => record.hold.trim_start_matches("is "),
-        (_, Some(stored)) if stored.external => "external",
-        (Some(record), Some(stored)) if stored.generation > record.generation => {
-            "newer than its record"
-        }
-        (Some(record), _) if record.outdated => "outdated",
-        (_, Some(stored)) if stored.outdated => "outdated",
-        (None, _) => "not tracked",
-        (Some(record), Some(stored)) if stored.generation < record.generation => {
-            "older than its record"
-        }
-        (Some(_), None) if copy.answered => "not on the disk",
-        _ if copy.users.is_empty() => "unused",
-        _ => "in use",
     }
 }

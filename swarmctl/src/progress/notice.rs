@@ -7,6 +7,7 @@ use skep_client::{
     Progress,
     convergence::{Slot, Stage},
 };
+use skep_model::reason;
 use skep_proto::v1::{Service, TaskState, task_spec::Runtime};
 
 use super::text;
@@ -35,7 +36,7 @@ pub(super) fn notice(progress: &Progress) -> Option<String> {
 fn no_node(progress: &Progress) -> (String, String) {
     let reason = progress.slots.first().and_then(text::error);
     (
-        reason.unwrap_or_else(|| "a node that can run its tasks".to_owned()),
+        reason.unwrap_or_else(|| reason::Notice::NoNodeForService.to_string()),
         "Change a node or the service.".to_owned(),
     )
 }

@@ -23,6 +23,7 @@ use rustix::{
     thread::{disable_transparent_huge_pages, set_name},
 };
 use serde::{Deserialize, Serialize};
+use skep_model::reason::Ended;
 use skep_network::bridge::{self, Connection, Namespace};
 
 use self::terminal::Terminal;
@@ -95,7 +96,7 @@ impl ContainerExit {
     pub(super) fn exit(&self) -> Exit {
         let mut exit = signal::exit_of(self.code, self.signal);
         if self.out_of_memory && !exit.is_success() {
-            exit.reason += ": it used more memory than its limit";
+            exit.reason += Ended::OutOfMemory.text();
         }
         exit
     }

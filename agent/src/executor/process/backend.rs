@@ -7,6 +7,7 @@ use rustix::{
     io::Errno,
     process::{Pid, Signal, WaitId, WaitIdOptions, WaitIdStatus, waitid},
 };
+use skep_model::reason::Ended;
 use skep_proto::{skep::ExecRequest, v1::TaskState};
 
 use super::{adopt, exec, files, spawn, spec::ProcessSpec, task::ProcessTask};
@@ -82,7 +83,7 @@ impl Backend for ProcessTask {
             Ok(Some(status)) => {
                 let mut exit = signal::exit_of(status.exit_status(), status.terminating_signal());
                 if !exit.is_success() && self.host.cgroups.was_killed_for_memory(&self.task_id) {
-                    exit.reason += ": it used more memory than its limit";
+                    exit.reason += Ended::OutOfMemory.text();
                 }
                 Ok(Some(exit))
             }

@@ -3,7 +3,10 @@
 use skep_proto::v1::{ConfigSpec, Driver, SecretSpec};
 
 use super::{Error, name};
-use crate::template::{GOLANG, check_payload};
+use crate::{
+    reason::Conflict,
+    template::{GOLANG, check_payload},
+};
 
 /// The size limit of secrets in bytes, as in SwarmKit. The data must be shorter.
 const SECRET_LIMIT: usize = 512_000;
@@ -68,7 +71,7 @@ fn templating(what: &str, driver: Option<&Driver>, data: &[u8]) -> Result<(), Er
 
 /// Returns the error for an update that changes more than labels.
 pub fn labels_only() -> Error {
-    Error::invalid("only updates to Labels are allowed")
+    Error::invalid(Conflict::Content.text())
 }
 
 /// Compares two secrets in constant time, so the duration does not reveal where they differ.

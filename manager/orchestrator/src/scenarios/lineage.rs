@@ -1,5 +1,6 @@
 //! The copies that a move may replace.
 
+use skep_model::reason::Hold;
 use skep_proto::v1::{Placement, Service};
 
 use super::volumes::{commit, named, nodes, nodes_of, with_volumes, world};
@@ -17,7 +18,7 @@ fn switch(world: &mut World, from: &str, to: &str, cause: Cause) -> Result<(), S
         cause,
     };
     let held = switch.nodes().map(|node_id| ("data", node_id));
-    let plan = volumes::hold(&world.snapshot(), held, "is busy")?;
+    let plan = volumes::hold(&world.snapshot(), held, &Hold::Export)?;
     commit(world, plan);
     world.rest();
     let staging_id = skep_proto::id::random();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use prost::encoding::string;
 use skep_model::{
     labels::STACK,
+    reason::Hold,
     resource::{self, Kind},
 };
 use skep_proto::{
@@ -133,7 +134,7 @@ fn commands_refuse_to_change_a_newer_record_of_a_volume() {
         });
         let (snapshot, now) = (world.snapshot(), world.now());
         let copies = [("data", "n0")].into_iter();
-        assert_refused(volumes::hold(&snapshot, copies, "is busy"));
+        assert_refused(volumes::hold(&snapshot, copies, &Hold::Export));
         assert_refused(volumes::condemn(&snapshot, "data", "n0", false));
         assert_refused(volumes::bind(&snapshot, "data"));
         assert_refused(volumes::plan_move(&snapshot, "data", ("", ""), now, |_| {

@@ -1,6 +1,6 @@
 //! Tasks and their local volumes.
 
-use skep_model::{features, labels, volume::generation};
+use skep_model::{features, labels, reason::Hold, volume::generation};
 use skep_proto::v1::{
     Cluster, EngineDescription, Extension, Mount, Node, NodeRole, Placement, Resource,
     RestartPolicy, Service, TaskState, UpdateConfig, mount, node_spec::Availability,
@@ -410,12 +410,12 @@ fn volumes_of_one_task_move_together_whatever_its_restart_policy_is() {
     );
     for is_finished in [false, true] {
         let held = planned.names.iter().map(|it| (it.as_str(), "n0"));
-        let plan = volumes::hold(&world.snapshot(), held, "is moving").unwrap();
+        let plan = volumes::hold(&world.snapshot(), held, &Hold::Move("n1".to_owned())).unwrap();
         commit(&mut world, plan);
         world.rest();
         assert_eq!(
             (nodes(&world).len(), &*reason(&world)),
-            (0, "the volume data is moving")
+            (0, "the volume data is moving to n1")
         );
         let plan = match is_finished {
             true => volumes::switch(&world.snapshot(), &switches, "id").unwrap(),

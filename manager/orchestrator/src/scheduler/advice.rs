@@ -27,6 +27,14 @@ const MAX_LISTED: usize = 3;
 
 /// Appends the details to `reason`, which is the message of the filters.
 pub(super) fn explain(reason: String, needs: &Needs, nodes: &[NodeInfo]) -> String {
+    match details(needs, nodes).as_str() {
+        "" => reason,
+        details => format!("{reason}: {details}"),
+    }
+}
+
+/// Returns what the nodes lack. It is empty if nothing is known beyond the message of the filters.
+pub(super) fn details(needs: &Needs, nodes: &[NodeInfo]) -> String {
     let facts = [
         missing_resources(needs, nodes),
         missing_plugin(needs, nodes),
@@ -37,17 +45,12 @@ pub(super) fn explain(reason: String, needs: &Needs, nodes: &[NodeInfo]) -> Stri
         missing_affinity(needs, nodes),
         closed_nodes(needs, nodes),
     ];
-    let facts: Vec<_> = facts.into_iter().flatten().collect();
-    if facts.is_empty() {
-        reason
-    } else {
-        format!("{reason}: {}", facts.join("; "))
-    }
+    Vec::from_iter(facts.into_iter().flatten()).join("; ")
 }
 
-/// Returns the advice for a task that waits for the place of the task that it replaces. With the order start-first,
-/// each of the two waits for the other.
-pub(super) fn remedy(
+/// Returns the name of the service if a task waits for the place of the task that it replaces. With the order
+/// start-first, each of the two waits for the other.
+pub(super) fn replaces(
     task: &Task,
     needs: &Needs,
     snapshot: &Snapshot,
@@ -66,8 +69,7 @@ pub(super) fn remedy(
         needs.obstacle(info)?,
         Filter::Resource | Filter::HostPort | Filter::MaxReplicas
     );
-    let name = &service.spec().annotations().name;
-    is_full.then(|| format!("; the old task stays until this one runs. To stop it first: service update --update-order stop-first {name}"))
+    is_full.then(|| service.spec().annotations().name.clone())
 }
 
 /// Returns the nodes that fail only this filter.

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use skep_model::volume::is_aware;
+use skep_model::{
+    reason::{Absence, Hold, Obstacle, Waiting as Reason},
+    volume::is_aware,
+};
 use skep_proto::v1::{TaskState, node_spec::Availability, node_status::State};
 use skep_store::{Snapshot, Task};
 
@@ -18,13 +21,13 @@ use crate::{
     facts::{is_down, is_live},
     ids::{NodeId, ServiceId},
     reconciler::{Plan, View},
-    volumes::{Anchor, Recorded, Site, Tie, mounted, remedies, replacements, tasks_on},
+    volumes::{Anchor, Recorded, Site, Tie, mounted, tasks_on},
 };
 
 enum Decision {
     /// The task goes to the node with this index.
     Place(usize),
-    Wait(String),
+    Wait(Reason),
     /// The volumes do not choose a node.
     Free,
 }
@@ -95,20 +98,17 @@ impl Scheduler {
                 && !(info.has_full_disk() && self.nodes.infos().iter().any(has_room))
         };
         if let Some(Anchor { copy, tie }) = site.anchors.first() {
-            let (name, node_id) = (&copy.name, &copy.node_id);
-            let wait = |node: &str, state: &str, more: &str| {
-                Decision::Wait(format!(
-                    "no suitable node (its volume {name} is on {node}, which {state}){more}; {}",
-                    remedies(name)
-                ))
+            let wait = |node: &str, obstacle: Obstacle| {
+                let (name, node) = (copy.name.clone(), node.to_owned());
+                Decision::Wait(Reason::Volume {
+                    name,
+                    node,
+                    obstacle,
+                })
             };
-            let Some((place, info)) = find(&NodeId::new(node_id)) else {
+            let Some((place, info)) = find(&NodeId::new(&copy.node_id)) else {
                 return match tie {
-                    Tie::Bound => Decision::Wait(format!(
-                        "no suitable node (its volume {name} is on {node_id}, which has left the cluster); if that machine has joined \
-                         again, run `swarmctl volume use {name} --node NODE`; otherwise {}",
-                        replacements(name)
-                    )),
+                    Tie::Bound => wait(&copy.node_id, Obstacle::Left),
                     Tie::Earlier | Tie::Preferred => Decision::Free,
                 };
             };
@@ -123,10 +123,7 @@ impl Scheduler {
                 && (obstacle.is_none() || is_full)
                 && must_wait(snapshot, task, info, is_full)
             {
-                return Decision::Wait(format!(
-                    "an earlier task still uses its volume on {}",
-                    info.name()
-                ));
+                return Decision::Wait(Reason::EarlierTask(info.name().to_owned()));
             }
             match obstacle {
                 None if *tie > Tie::Preferred || is_reliable(info) => {
@@ -134,22 +131,20 @@ impl Scheduler {
                 }
                 // After an election or a restart of the node, it needs a moment to connect again.
                 Some(Filter::Available | Filter::Ready) if *tie == Tie::Bound || !is_gone => {
-                    let hint = self.joined_again(info).map(|again| {
-                        format!(
-                            "; if that machine has joined again, run `swarmctl volume use {name} --node {}`",
-                            again.node.id
-                        )
-                    });
-                    return wait(info.name(), state(info), &hint.unwrap_or_default());
+                    let successor = self.joined_again(info).map(|again| again.node.id.clone());
+                    return wait(
+                        info.name(),
+                        Obstacle::Absent {
+                            state: state(info),
+                            successor,
+                        },
+                    );
                 }
                 Some(filter) if *tie == Tie::Bound || *tie == Tie::Earlier && is_full => {
-                    let mut more = advice::explain(
-                        format!(": {}", filter.explain(1)),
-                        needs,
-                        std::slice::from_ref(info),
-                    );
-                    more.extend(advice::remedy(task, needs, snapshot, &self.nodes));
-                    return wait(info.name(), "cannot run the task", &more);
+                    let details =
+                        advice::explain(filter.explain(1), needs, std::slice::from_ref(info));
+                    let replaces = advice::replaces(task, needs, snapshot, &self.nodes);
+                    return wait(info.name(), Obstacle::Unfit { details, replaces });
                 }
                 _ => {}
             }
@@ -187,22 +182,20 @@ fn must_wait(snapshot: &Snapshot, task: &Task, info: &NodeInfo, is_full: bool) -
     })
 }
 
-fn state(info: &NodeInfo) -> &'static str {
+fn state(info: &NodeInfo) -> Absence {
     match (info.node.status().state(), info.node.spec().availability()) {
-        (State::Down, _) => "is down",
-        (_, Availability::Pause) => "is paused",
-        (_, Availability::Drain) => "is drained",
-        _ => "is not ready",
+        (State::Down, _) => Absence::Down,
+        (_, Availability::Pause) => Absence::Paused,
+        (_, Availability::Drain) => Absence::Drained,
+        _ => Absence::NotReady,
     }
 }
 
 /// Returns the reason why a task must not use the copy on its node.
-pub(super) fn closed(copy: &Recorded, info: &NodeInfo) -> String {
-    let (name, node) = (&copy.name, info.name());
-    match copy.outdated {
-        true => format!(
-            "the copy of the volume {name} on {node} is outdated; remove it with `swarmctl volume rm {name} --node {node}`"
-        ),
-        false => format!("the volume {name} {}", copy.hold),
+pub(super) fn closed(copy: &Recorded, info: &NodeInfo) -> Reason {
+    let (name, node) = (copy.name.clone(), info.name().to_owned());
+    match Hold::of(copy).filter(|_| !copy.outdated) {
+        Some(hold) => Reason::Held(name, hold),
+        None => Reason::Outdated { name, node },
     }
 }

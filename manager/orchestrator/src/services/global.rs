@@ -8,6 +8,7 @@ use skep_model::{
     executor::Image,
     node::label,
     overlay::{OVERLAY, UNAVAILABLE},
+    reason::Notice,
 };
 use skep_proto::v1::{Node, TaskState, node_spec::Availability};
 use skep_store::Task;
@@ -64,7 +65,7 @@ pub(super) fn wait(context: &Context<'_>) -> Option<Wait> {
     });
     let reasons = Vec::from_iter(groups).join("; ");
     Some(Wait::new(
-        format!("a node that can run its tasks ({reasons})"),
+        format!("{} ({reasons})", Notice::NoNodeForService),
         None,
     ))
 }

@@ -7,6 +7,7 @@ use skep_model::{
     labels::SCHEDULE,
     node::has_plugin,
     overlay::OVERLAY,
+    reason::no_node,
     schedule::is_scheduled,
 };
 use skep_proto::{
@@ -69,7 +70,7 @@ pub(crate) fn outcome(snapshot: &Snapshot, service: &Service, now: Time) -> (Sta
     let completed = completed.count() as u64;
     let wanted = match service.spec().mode {
         Some(Mode::ReplicatedJob(job)) => job.total_completions,
-        _ if slots.is_empty() => return (State::Failed, "no suitable node".to_owned()),
+        _ if slots.is_empty() => return (State::Failed, no_node("")),
         _ => slots.len() as u64,
     };
     let count = || format!("{completed} of {wanted} tasks have completed");

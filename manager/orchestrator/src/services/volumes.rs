@@ -1,6 +1,9 @@
 //! The decisions about a slot that depend on its local volumes.
 
-use skep_model::volume::{Scope, has_local};
+use skep_model::{
+    reason::free_from_volume,
+    volume::{Scope, has_local},
+};
 use skep_proto::v1::{ReplicatedService, TaskState, service_spec::Mode};
 use skep_store::Task;
 
@@ -8,7 +11,7 @@ use super::{context::Context, demand::Demand, restart, slots::Slot, wait::Wait};
 use crate::{
     facts::{desire, is_live, is_on_node},
     reconciler::Plan,
-    volumes::{Site, closed_copy, first_copy, mounted, of_service, remedies},
+    volumes::{Site, closed_copy, first_copy, mounted, of_service},
 };
 
 /// Replaces the tasks whose copy of a volume is held or outdated. Returns whether there were any.
@@ -84,7 +87,10 @@ pub(super) fn stays(context: &Context<'_>, task: &Task) -> Option<Wait> {
         .map(|it| Site::of(context.snapshot, it))?;
     let name = &site.bound().filter(|it| it.node_id == task.node_id)?.name;
     Some(Wait::new(
-        format!("its volume {name} to leave the node: {}", remedies(name)),
+        format!(
+            "its volume {name} to leave the node: {}",
+            free_from_volume(name)
+        ),
         None,
     ))
 }

@@ -7,6 +7,7 @@ use std::{
 
 use skep_model::{
     labels::STACK,
+    reason::{Hold, no_node},
     volume::{GENERATION, is_ancestor, is_aware},
 };
 use skep_proto::{
@@ -166,8 +167,7 @@ pub fn plan_move(
         },
     };
     let task = tasks.first().cloned().unwrap_or_default();
-    let to = scheduler::choose(snapshot, &task, &choice, now)
-        .map_err(|it| format!("no suitable node ({it})"))?;
+    let to = scheduler::choose(snapshot, &task, &choice, now).map_err(|counts| no_node(&counts))?;
     let names = names.into_iter().collect();
     Ok(Move { names, from, to })
 }
@@ -194,19 +194,19 @@ fn successor(snapshot: &Snapshot, task: &Task) -> Task {
     task.clone()
 }
 
-/// Stops the tasks on copies, given by volume and node. `reason` completes the sentence "The volume …".
+/// Stops the tasks on copies, given by volume and node.
 ///
 /// # Errors
 /// Fails if a newer version has written one of the records.
 pub fn hold<'a>(
     snapshot: &Snapshot,
     copies: impl Iterator<Item = (&'a str, &'a str)>,
-    reason: &str,
+    reason: &Hold,
 ) -> Result<Plan, String> {
     let mut plan = Plan::default();
     for copy in copies.filter_map(|(name, node_id)| copy_on(snapshot, name, node_id)) {
         copy.check_writable()?;
-        copy.change(&mut plan, |record| reason.clone_into(&mut record.hold));
+        copy.change(&mut plan, |record| record.hold = reason.stored());
     }
     Ok(plan)
 }
@@ -407,7 +407,7 @@ pub fn condemn(
 ) -> Result<Plan, String> {
     let services = Users::of(snapshot).services(name, node_id, is_external);
     match services.join(", ").as_str() {
-        "" => hold(snapshot, [(name, node_id)].into_iter(), "is being removed"),
+        "" => hold(snapshot, [(name, node_id)].into_iter(), &Hold::Removal),
         services => Err(format!(
             "the volume {name} is in use by {services}; remove that first"
         )),

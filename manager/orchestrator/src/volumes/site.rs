@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use skep_model::{
     node,
+    reason::{Hold, Obstacle, Waiting},
     service::is_global,
     volume::{self, Mounted, starts_empty},
 };
@@ -93,41 +94,30 @@ impl Site {
     }
 
     /// Returns why no node can have the task, whatever its state is.
-    pub fn obstacle(&self, snapshot: &Snapshot) -> Option<String> {
-        if let Some(held) = self.anchors.iter().find(|it| !it.copy.hold.is_empty()) {
-            return Some(format!("the volume {} {}", held.copy.name, held.copy.hold));
+    pub fn obstacle(&self, snapshot: &Snapshot) -> Option<Waiting> {
+        let mut copies = self.anchors.iter().map(|anchor| &anchor.copy);
+        if let Some(held) =
+            copies.find_map(|copy| Some(Waiting::Held(copy.name.clone(), Hold::of(copy)?)))
+        {
+            return Some(held);
         }
         let first = self.bound()?;
-        let (name, node) = (&first.name, node_name(snapshot, &first.node_id));
+        let node_of = |copy: &Recorded| node_name(snapshot, &copy.node_id).to_owned();
         let mut bound = self.anchors.iter().filter(|it| it.tie == Tie::Bound);
-        if let Some(Anchor { copy: other, .. }) = bound.find(|it| it.copy.node_id != first.node_id)
-        {
-            return Some(format!(
-                "no suitable node (its volume {name} is on {node}, and {} is on {}): {}",
-                other.name,
-                node_name(snapshot, &other.node_id),
-                remedies("VOLUME")
-            ));
-        }
-        self.closed.iter().any(|id| id.as_str() == first.node_id).then(|| {
-            format!("no suitable node (its volume {name} is on {node}, where another one is outdated or busy): see `swarmctl volume ls`")
+        let obstacle = match bound.find(|it| it.copy.node_id != first.node_id) {
+            Some(Anchor { copy, .. }) => Obstacle::Apart {
+                name: copy.name.clone(),
+                node: node_of(copy),
+            },
+            None if self.closed.iter().any(|id| id.as_str() == first.node_id) => Obstacle::Closed,
+            None => return None,
+        };
+        Some(Waiting::Volume {
+            name: first.name.clone(),
+            node: node_of(first),
+            obstacle,
         })
     }
-}
-
-/// Returns the commands that free a task from the node of a volume.
-pub(crate) fn remedies(volume: &str) -> String {
-    format!(
-        "move it with `swarmctl volume move {volume} --to NODE` while its node is up, {}",
-        replacements(volume)
-    )
-}
-
-/// Returns the commands that help without the node of a volume.
-pub(crate) fn replacements(volume: &str) -> String {
-    format!(
-        "restore it with `swarmctl volume import {volume} FILE --node NODE`, or start empty with `swarmctl volume use {volume} --empty --node NODE`"
-    )
 }
 
 pub(super) fn node_name<'a>(snapshot: &'a Snapshot, id: &'a str) -> &'a str {

@@ -3,7 +3,7 @@
 use std::{future::ready, sync::Arc};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use skep_model::volume::is_aware;
+use skep_model::{reason::Hold, volume::is_aware};
 use skep_orchestrator::volumes::{self, Cause, Switch, Users};
 use skep_proto::skep::{
     CheckpointChunk, ExportLocalVolumeRequest, ImportLocalVolumeRequest, SendVolumeCall,
@@ -40,7 +40,7 @@ pub(super) async fn export(
         return Err(Status::not_found(format!("the node has no volume {name}")));
     }
     if !live {
-        operation.stop_tasks("is being exported").await?;
+        operation.stop_tasks(&Hold::Export).await?;
     }
     let (pipe, mut chunks) = Pipe::from_node(&term, &node_id)?;
     let call = Call::SendVolume(SendVolumeCall {
@@ -132,7 +132,7 @@ async fn finish(
             .await?
             .map_or(0, |it| it.generation);
     }
-    operation.stop_tasks("is being replaced").await?;
+    operation.stop_tasks(&Hold::Replacement).await?;
     operation
         .switch(std::slice::from_ref(&switch), is_staged)
         .await?;

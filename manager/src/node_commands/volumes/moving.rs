@@ -3,7 +3,7 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use skep_model::{node, service::is_global, volume::is_ancestor};
+use skep_model::{node, reason::Hold, service::is_global, volume::is_ancestor};
 use skep_orchestrator::volumes::{self, Cause, Move, Switch};
 use skep_proto::{
     skep::{
@@ -129,7 +129,7 @@ async fn run(
         .collect();
     let stopped_at = Instant::now();
     operation
-        .stop_tasks(&format!("is moving to {}", node::name(&planned.to)))
+        .stop_tasks(&Hold::Move(node::name(&planned.to).to_owned()))
         .await?;
     for name in &planned.names {
         copy(

@@ -6,6 +6,7 @@
 use std::{mem, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use skep_model::reason::Hold;
 use skep_orchestrator::{
     reconciler::Plan,
     restored,
@@ -242,7 +243,7 @@ impl Operation {
     }
 
     /// Stops the tasks on the copies of its nodes. Does not wait for a node that is down.
-    pub async fn stop_tasks(&self, reason: &str) -> Result<(), Status> {
+    pub async fn stop_tasks(&self, reason: &Hold) -> Result<(), Status> {
         let copies: Vec<(&str, &str)> = self
             .names
             .iter()

@@ -1,6 +1,6 @@
 //! Changes of services by the clients of a stack.
 
-use skep_model::{labels::STACK, schedule::has_seen_spec, team};
+use skep_model::{labels::STACK, reason::Conflict, schedule::has_seen_spec, team};
 use skep_proto::v1::{
     CreateServiceRequest, CreateServiceResponse, GetConfigRequest, GetSecretRequest,
     GetServiceRequest, ListServicesRequest, ListVolumesRequest, RemoveServiceRequest,
@@ -41,7 +41,7 @@ impl Guard {
             .service_version
             .is_some_and(|it| has_seen_spec(&current, it))
         {
-            return Err(Status::unknown("update out of sequence"));
+            return Err(Status::unknown(Conflict::Version.text()));
         }
         // Check the current spec too, because a failed update can roll back to it. An operator may have given that spec
         // more privileges, and the client can control the content of its image.

@@ -12,7 +12,7 @@ use axum::{
 use http::StatusCode;
 use serde_json::Value;
 use skep_client::Client;
-use skep_model::labels::PREDEFINED;
+use skep_model::{labels::PREDEFINED, reason::Conflict};
 use skep_proto::v1::{
     CreateNetworkRequest, GetNetworkRequest, ListNetworksRequest, Network, RemoveNetworkRequest,
     ServiceSpec, list_networks_request,
@@ -360,7 +360,7 @@ pub async fn create(
         .await;
     let created = created.map_err(|status| match status.message() {
         // An engine detects a duplicate name itself, before it asks the managers.
-        message if message.starts_with("name conflicts with an existing object") => Error::new(
+        message if Conflict::of(message) == Some(Conflict::Name) => Error::new(
             StatusCode::CONFLICT,
             format!("network with name {name} already exists"),
         ),

@@ -7,6 +7,7 @@
 use std::{pin::pin, time::Duration};
 
 use skep_client::{Client, LogReader};
+use skep_model::reason::Notice;
 use skep_proto::{
     Timestamp,
     v1::{GetServiceRequest, GetTaskRequest, LogSelector, LogSubscriptionOptions, TaskState},
@@ -16,9 +17,6 @@ use tonic::{Code, Status};
 
 use super::{Options, Tail, backlog::Backlog, print::Printer};
 use crate::{Error, commands::Session, output::one_line};
-
-/// The prefix of the error that the log broker sends if lines are missing. It comes after all available lines.
-const INCOMPLETE: &str = "warning: incomplete log stream";
 
 /// How long `--follow` collects existing lines before it prints them. The limit is needed because a node may not
 /// answer.
@@ -222,5 +220,5 @@ impl Reader<'_> {
 }
 
 fn is_incomplete(status: &Status) -> bool {
-    status.code() == Code::Unknown && status.message().starts_with(INCOMPLETE)
+    status.code() == Code::Unknown && Notice::IncompleteLogs.begins(status.message())
 }

@@ -2,9 +2,10 @@
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
+use skep_model::reason::CopyState;
 use skep_proto::skep::{BindLocalVolumesRequest, LocalVolume, UseLocalVolumeRequest};
 
-use super::local::{Consent, Copies, status};
+use super::local::{Consent, Copies};
 use crate::{Error, commands::Session, output::node_name};
 
 /// Makes the copy on a node the one that tasks use, even if it is outdated. The previous copy becomes outdated.
@@ -96,7 +97,9 @@ impl Bind {
             |it: &&LocalVolume| it.main && it.users.iter().any(|it| services.contains(it));
         for used in copies.all.iter().filter(is_bound) {
             let others = copies.all.iter();
-            for other in others.filter(|it| it.name == used.name && status(it) == "unused") {
+            for other in
+                others.filter(|it| it.name == used.name && CopyState::of(it) == CopyState::Unused)
+            {
                 warnings.push(format!(
                     "{} now stays with {}. If its data is in {}: swarmctl volume use {} --node {}",
                     used.users.join(", "),

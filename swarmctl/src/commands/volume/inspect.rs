@@ -2,7 +2,7 @@
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
-use skep_model::units::bytes;
+use skep_model::{reason::CopyState, units::bytes};
 use skep_proto::skep::LocalVolume;
 use skep_proto::v1::{
     Volume,
@@ -11,7 +11,7 @@ use skep_proto::v1::{
     volume_spec::VolumeAvailability,
 };
 
-use super::local::{Copies, size, status};
+use super::local::{Copies, size};
 use crate::{
     Error,
     commands::{
@@ -56,7 +56,7 @@ fn local_fields(copies: &Copies, copy: &LocalVolume) -> Fields {
     fields
         .add("Name", &copy.name)
         .add("Node", copies.node(&copy.node_id))
-        .add("Status", status(copy))
+        .add("Status", CopyState::of(copy).to_string())
         .maybe("Size", size(copy))
         .maybe("Driver", stored.map(|it| &it.driver))
         .maybe("Path", stored.map(|it| &it.path))

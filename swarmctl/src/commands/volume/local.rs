@@ -2,7 +2,7 @@
 
 use clap::Args;
 use skep_client::{Client, lookup};
-use skep_model::units::bytes;
+use skep_model::{reason::CopyState, units::bytes};
 use skep_proto::{
     skep::{ListLocalVolumesRequest, LocalVolume},
     v1::ListNodesRequest,
@@ -87,31 +87,11 @@ impl Copies {
             "{} on {} ({size}{})",
             copy.name,
             self.node(&copy.node_id),
-            status(copy)
+            CopyState::of(copy)
         )
     }
 }
 
 pub(super) fn size(copy: &LocalVolume) -> Option<String> {
     Some(bytes(i64::try_from(copy.stored.as_ref()?.size?).ok()?))
-}
-
-/// Returns the state of a copy in a few words.
-pub(super) fn status(copy: &LocalVolume) -> &str {
-    match (&copy.record, &copy.stored) {
-        (Some(record), _) if !record.hold.is_empty() => record.hold.trim_start_matches("is "),
-        (_, Some(stored)) if stored.external => "external",
-        (Some(record), Some(stored)) if stored.generation > record.generation => {
-            "newer than its record"
-        }
-        (Some(record), _) if record.outdated => "outdated",
-        (_, Some(stored)) if stored.outdated => "outdated",
-        (None, _) => "not tracked",
-        (Some(record), Some(stored)) if stored.generation < record.generation => {
-            "older than its record"
-        }
-        (Some(_), None) if copy.answered => "not on the disk",
-        _ if copy.users.is_empty() => "unused",
-        _ => "in use",
-    }
 }

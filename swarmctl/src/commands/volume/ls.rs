@@ -1,12 +1,13 @@
 //! `swarmctl volume ls`.
 
 use clap::Args;
+use skep_model::reason::CopyState;
 use skep_proto::{
     skep::LocalVolume,
     v1::{ListVolumesRequest, Volume, volume_spec::VolumeAvailability},
 };
 
-use super::local::{Copies, size, status};
+use super::local::{Copies, size};
 use crate::{
     Error,
     commands::{
@@ -115,7 +116,7 @@ fn local_table(copies: &Copies, all: &[LocalVolume], is_for_people: bool) -> Tab
             copy.name.clone(),
             copies.node(&copy.node_id).to_owned(),
             size(copy).unwrap_or_default(),
-            status(copy).to_owned(),
+            CopyState::of(copy).to_string(),
             copy.users.join(", "),
             copy.name.clone(),
             String::new(),

@@ -2,14 +2,14 @@
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::{Client, lookup};
-use skep_model::volume::is_ancestor;
+use skep_model::{reason::CopyState, volume::is_ancestor};
 use skep_proto::{
     skep::{LocalVolume, RemoveLocalVolumeRequest},
     v1::RemoveVolumeRequest,
 };
 use tonic::Status;
 
-use super::local::{Consent, Copies, node_id, status};
+use super::local::{Consent, Copies, node_id};
 use crate::{
     Error,
     commands::{Session, many::Many},
@@ -111,7 +111,8 @@ impl Prune {
         let copies = Copies::read(&client, "", "").await?;
         let has_successor = |old: &LocalVolume| {
             let confirmed = copies.all.iter().filter(|copy| {
-                copy.stored.is_some() && matches!(status(copy), "in use" | "unused")
+                copy.stored.is_some()
+                    && matches!(CopyState::of(copy), CopyState::InUse | CopyState::Unused)
             });
             let mut pairs =
                 confirmed.filter_map(|copy| old.record.as_ref().zip(copy.record.as_ref()));
@@ -119,8 +120,8 @@ impl Prune {
         };
         let mut surplus = Vec::new();
         for copy in copies.all.iter().filter(|it| it.users.is_empty()) {
-            match status(copy) {
-                "outdated" if !has_successor(copy) => {
+            match CopyState::of(copy) {
+                CopyState::Outdated if !has_successor(copy) => {
                     session.print_line(&format!(
                         "{} stays, because no node confirms a copy that was moved from it. To delete it: swarmctl volume rm {} --node {}",
                         copies.describe(copy),
@@ -128,8 +129,8 @@ impl Prune {
                         copies.node(&copy.node_id)
                     ))?;
                 }
-                "outdated" => surplus.push(copy.clone()),
-                "unused" | "not on the disk" if self.all => surplus.push(copy.clone()),
+                CopyState::Outdated => surplus.push(copy.clone()),
+                CopyState::Unused | CopyState::Missing if self.all => surplus.push(copy.clone()),
                 _ => {}
             }
         }

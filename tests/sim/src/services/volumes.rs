@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use rand::seq::IteratorRandom as _;
+use skep_model::reason::Hold;
 use skep_orchestrator::{
     agents::image,
     reconciler::Plan,
@@ -138,8 +139,12 @@ impl Volumes {
                     .then(|| begin(&snapshot, term, scene))
                     .flatten();
                 let held = begun.as_ref().map(|it| {
-                    volumes::hold(&snapshot, it.nodes().map(|id| (&*it.name, id)), "is moving")
-                        .expect("all records are of this version")
+                    volumes::hold(
+                        &snapshot,
+                        it.nodes().map(|id| (&*it.name, id)),
+                        &Hold::Move("n1".to_owned()),
+                    )
+                    .expect("all records are of this version")
                 });
                 operation.moving = begun.map(|it| (it, None));
                 held.map_or(("release volumes", released), |plan| {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use serde_json::{Map as Object, Value, json};
-use skep_model::{node_container::NodeContainer, service, task};
+use skep_model::{node_container::NodeContainer, reason::Ended, service, task};
 use skep_proto::v1::{
     ContainerSpec, Network, TaskState, mount::Type as MountType, task_status::RuntimeStatus,
 };
@@ -366,7 +366,7 @@ impl Container {
         };
         let mut state = json!({
             "Status": self.state(), "Running": self.is_running(), "Paused": false, "Restarting": false, "Dead": false,
-            "OOMKilled": task.status().err.contains("more memory than its limit"),
+            "OOMKilled": Ended::of(&task.status().err) == Some(Ended::OutOfMemory),
             "Pid": self.local.process.map_or(0, |it| it.0), "ExitCode": self.exit_code(), "Error": "",
             "StartedAt": at(self.started_at(), self.phase != Phase::Created),
             "FinishedAt": at(self.changed_at(), self.phase == Phase::Exited),

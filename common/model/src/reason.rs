@@ -1,0 +1,83 @@
+//! Why a task waits or has ended, why a request was refused, and the state of a volume.
+//!
+//! SwarmKit's messages have only a text for each of these. So a reason travels and is stored as its text.
+//!
+//! # Rules
+//! - A text never changes. Older programs and Docker's clients search for it, and stored objects keep it.
+//! - Only the module `texts` reads a text. All other code acts on the types.
+
+mod texts;
+mod volume;
+mod waiting;
+
+use std::fmt;
+
+pub use self::{
+    volume::{CopyState, Hold},
+    waiting::{Absence, Obstacle, Waiting, free_from_volume, no_node},
+};
+
+/// The reason why a task has ended, if its exit code does not tell it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ended {
+    /// The kernel has killed it at its limit of memory. The text follows the exit code.
+    OutOfMemory,
+    /// Its node has changed, and no longer suits it.
+    Constraints,
+}
+
+impl Ended {
+    /// Returns the text.
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::OutOfMemory => ": it used more memory than its limit",
+            Self::Constraints => "assigned node no longer meets constraints",
+        }
+    }
+}
+
+/// The way in which a write disagrees with the stored objects. The texts are SwarmKit's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conflict {
+    /// The object was changed after the writer had read it.
+    Version,
+    /// Another object has the name.
+    Name,
+    /// The content of a secret or config differs, and it cannot be changed.
+    Content,
+}
+
+impl Conflict {
+    /// Returns the text.
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::Version => "update out of sequence",
+            Self::Name => "name conflicts with an existing object",
+            Self::Content => "only updates to Labels are allowed",
+        }
+    }
+}
+
+/// The start of another message on which a program acts. Details follow it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// A manager waits for its unlock key.
+    Locked,
+    /// Some nodes have not sent their logs.
+    IncompleteLogs,
+    /// The status of a node whose state directory was copied to another machine.
+    DuplicateIdentity,
+    /// What a global service without any task waits for.
+    NoNodeForService,
+}
+
+impl fmt::Display for Notice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Locked => "Swarm is encrypted",
+            Self::IncompleteLogs => "warning: incomplete log stream",
+            Self::DuplicateIdentity => "two machines use the identity of this node",
+            Self::NoNodeForService => "a node that can run its tasks",
+        })
+    }
+}
