@@ -1,4 +1,4 @@
-"""Real firewalls, and podman, on a server. `.ci/shop` unpacks their packages, so the real machine does not have them."""
+"""Real firewalls, and podman, on a server. `.ci/check/bed` unpacks their packages, so the real machine does not have them."""
 
 from registry import HERE
 from servers import Server
@@ -12,7 +12,7 @@ BUS = """<busconfig><type>system</type><listen>unix:path=/run/dbus/system_bus_so
 
 def install(server: Server) -> None:
     """Adds the packages to the files of a server, until its next boot."""
-    assert PACKAGES.exists(), "run .ci/shop --install first"
+    assert PACKAGES.exists(), "run .ci/install/bed first"
     server.run(f"""
         mount -t overlay -o 'lowerdir={PACKAGES}/usr:/usr' overlay /usr
         for directory in /dev/shm /var/log; do mount -t tmpfs tmpfs $directory; done

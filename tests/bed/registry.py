@@ -38,7 +38,7 @@ def _layer(patterns: str, texts: dict[str, str] | None = None) -> bytes:
     files = set()
     for pattern in ["bin/busybox", "bin/getent", *patterns.split()]:
         matches = {str(it) for it in Path("/usr").glob(pattern) if it.is_file()}
-        assert matches, f"/usr/{pattern} is missing; run .ci/shop --install"
+        assert matches, f"/usr/{pattern} is missing; run .ci/install/bed"
         files |= {it for it in matches if "/man/" not in it}
     programs = [it for it in files if "bin/" in it or it.endswith(".so")]
     files |= set(re.findall(r"(/\S+) \(0x", execute(["ldd", *programs], check=False)))

@@ -48,7 +48,7 @@ def test_a_stack_shares_the_bridge_with_nobody(cluster: Cluster) -> None:
 @pytest.mark.releases
 def test_an_upgrade_takes_the_running_tasks_of_stacks_off_the_bridge(bed: Bed) -> None:
     cluster, release = Cluster(bed, "oci", size=1), HERE.parent.parent / "target/releases/d850572a"
-    assert release.exists(), "run .ci/releases first"
+    assert release.exists(), "run .ci/install/releases first"
     node = cluster.manager
     node.settings["PATH"] = f"{release}:{bed.search_path}"
     shop = start(cluster.start(), "shop_web", f"{STACK}=shop -p mode=host,published=8000,target={PROBE}")

@@ -441,7 +441,7 @@ def test_the_docker_executor_obeys_the_chain_of_its_engine(bed: Bed) -> None:
 def test_an_upgrade_moves_the_rules_of_a_running_host(bed: Bed) -> None:
     site = Site(bed)
     node, release = site.node, HERE.parent.parent / "target/releases/d850572a"
-    assert release.exists(), "run .ci/releases first"
+    assert release.exists(), "run .ci/install/releases first"
     # The running container of that release has no relay.
     site.ways = [way for way in site.ways if way.address == node.address or way.port == MESH]
     add_private_network(bed, node)

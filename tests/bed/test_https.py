@@ -1,4 +1,4 @@
-"""examples/https with the real Traefik, which `.ci/traefik` installs. Its certificate authority is Pebble."""
+"""examples/https with the real Traefik, which `.ci/install/traefik` installs. Its certificate authority is Pebble."""
 
 import io
 import json

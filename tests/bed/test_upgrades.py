@@ -19,7 +19,7 @@ FIRST, SECOND, THIRD = "e78420b", "09ecdaa", "d850572a"
 
 
 def install(node: Node, release: str) -> None:
-    assert (RELEASES / release / "swarmd").exists(), "run .ci/releases first"
+    assert (RELEASES / release / "swarmd").exists(), "run .ci/install/releases first"
     node.settings["PATH"] = f"{RELEASES / release}:{node.bed.search_path}"
 
 
