@@ -1,7 +1,12 @@
 //! Reads and writes objects of Skep's own kinds. This also works while the leader is a Docker engine.
 
+use std::sync::Arc;
+
 pub use skep_model::resource::Kind;
-use skep_model::{labels::STACK, resource};
+use skep_model::{
+    labels::STACK,
+    resource::{self, Record},
+};
 use skep_proto::v1::{
     Annotations, CreateExtensionRequest, CreateResourceRequest, ListResourcesRequest,
     RemoveResourceRequest, Resource, UpdateResourceRequest, list_resources_request::Filters,
@@ -94,31 +99,31 @@ pub async fn change_if<K: Kind>(
 ) -> Result<K, Error> {
     let (name, mut control) = (resource::name::<K>(name), client.control());
     let found = find::<K>(client, by_name(name.clone())).await?.pop();
-    let value = found.as_ref().map(resource::read_whole).transpose();
-    let mut value = value.map_err(unusable)?.unwrap_or_default();
+    let old = found.map(|found| Record::<K>::of(&Arc::new(found)));
+    let whole = old.as_ref().map(|old| {
+        old.check_writable()
+            .and_then(|()| resource::read(old.resource()))
+    });
+    let mut value = whole.transpose().map_err(unusable)?.unwrap_or_default();
     if !change(&mut value) {
         return Ok(value);
     }
-    let payload = Some(resource::payload(&value));
-    if let Some(found) = found {
+    if let Some(old) = old {
+        let changed = old.with(&value).map_err(unusable)?;
         let request = UpdateResourceRequest {
-            resource_version: found.meta().version,
-            resource_id: found.id,
+            resource_version: changed.meta().version,
+            resource_id: changed.id,
             annotations: None,
-            payload,
+            payload: changed.payload,
         };
         control.update_resource(request).await?;
         return Ok(value);
     }
-    let named = |name, labels| {
-        Some(Annotations {
-            name,
-            labels,
-            ..Default::default()
-        })
-    };
     let extension = CreateExtensionRequest {
-        annotations: named(K::NAME.to_owned(), [].into()),
+        annotations: Some(Annotations {
+            name: K::NAME.to_owned(),
+            ..Default::default()
+        }),
         description: String::new(),
     };
     if let Err(status) = control.create_extension(extension).await
@@ -126,10 +131,15 @@ pub async fn change_if<K: Kind>(
     {
         return Err(status.into());
     }
-    let labels = stack.map(|stack| (STACK.to_owned(), stack.to_owned()));
+    let Resource {
+        annotations,
+        kind,
+        payload,
+        ..
+    } = resource::new(name, &value, stack);
     let request = CreateResourceRequest {
-        annotations: named(name, labels.into_iter().collect()),
-        kind: K::NAME.to_owned(),
+        annotations,
+        kind,
         payload,
     };
     control.create_resource(request).await?;

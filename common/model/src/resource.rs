@@ -1,10 +1,18 @@
 //! Skep's own kinds of objects. They are stored as SwarmKit's `Resource`, which Docker's managers and older versions of
 //! Skep replicate unchanged. With a new table, the former would diverge and the latter would stop.
 //!
-//! A new kind needs a message and an implementation of [`Kind`].
+//! A new kind needs a message and an implementation of [`Kind`]. [`Record`] reads and changes it.
+//!
+//! # Rules
+//! - A record with a newer version or an unknown field is never rewritten, because that would erase what this program
+//!   does not know. Its known fields can still be read, unless its version is newer.
+
+use std::{ops::Deref, sync::Arc};
 
 use prost::Message;
-use skep_proto::{Any, v1::Resource};
+use skep_proto::{Any, id, v1::Resource};
+
+use crate::labels::STACK;
 
 /// The payload of a kind of resource.
 ///
@@ -66,25 +74,135 @@ pub fn read<K: Kind>(resource: &Resource) -> Result<K, Error> {
     }
 }
 
-/// Returns as much of a resource as this program can read, and the error of [`read_whole`] if a newer program has written
-/// it. Such a resource must not be changed. A damaged one has the default value, and may be replaced.
-pub fn read_known<K: Kind>(resource: &Resource) -> (K, Option<Error>) {
-    match read_whole(resource) {
-        Ok(value) => (value, None),
-        Err(Error::Unreadable(_)) => (K::default(), None),
-        Err(error @ Error::TooNew(_)) => (read(resource).unwrap_or_default(), Some(error)),
+/// Returns a new resource. `name` comes from [`name`]. The teams of `stack` can see it.
+pub fn new<K: Kind>(name: String, value: &K, stack: Option<&str>) -> Resource {
+    let mut resource = Resource {
+        id: id::random(),
+        kind: K::NAME.to_owned(),
+        payload: Some(payload(value)),
+        ..Resource::default()
+    };
+    let annotations = resource.annotations_mut();
+    annotations.name = name;
+    annotations
+        .labels
+        .extend(stack.map(|stack| (STACK.to_owned(), stack.to_owned())));
+    resource
+}
+
+/// A stored object of one of Skep's kinds. It dereferences to its value, which is the default if it cannot be read.
+#[derive(Clone, Debug)]
+pub struct Record<K> {
+    resource: Arc<Resource>,
+    value: Result<K, Error>,
+    default: K,
+}
+
+impl<K> Deref for Record<K> {
+    type Target = K;
+
+    fn deref(&self) -> &K {
+        self.value.as_ref().unwrap_or(&self.default)
     }
 }
 
-/// Returns the value of a resource that is to be changed and written back.
-///
-/// # Errors
-/// Also [`Error::TooNew`] if it has unknown fields, which writing would erase.
-pub fn read_whole<K: Kind>(resource: &Resource) -> Result<K, Error> {
-    let value = read::<K>(resource)?;
-    let stored = resource.payload.as_ref().map_or(0, |it| it.value.len());
-    match value.encoded_len() == stored {
-        true => Ok(value),
-        false => Err(Error::TooNew(resource.annotations().name.clone())),
+impl<K: Kind> Record<K> {
+    /// Reads a resource.
+    pub fn of(resource: &Arc<Resource>) -> Self {
+        Self {
+            resource: resource.clone(),
+            value: read(resource),
+            default: K::default(),
+        }
+    }
+
+    /// Returns the stored object.
+    pub fn resource(&self) -> &Arc<Resource> {
+        &self.resource
+    }
+
+    /// Returns the stack to which it belongs.
+    pub fn stack(&self) -> Option<&str> {
+        self.resource
+            .annotations()
+            .labels
+            .get(STACK)
+            .map(String::as_str)
+    }
+
+    /// Returns the value, for a caller that cannot continue with the default.
+    ///
+    /// # Errors
+    /// Those of [`read`].
+    pub fn value(&self) -> Result<&K, Error> {
+        self.value.as_ref().map_err(Error::clone)
+    }
+
+    /// Checks that the record may be rewritten. A damaged one may.
+    ///
+    /// # Errors
+    /// [`Error::TooNew`] if it has a newer version or unknown fields.
+    pub fn check_writable(&self) -> Result<(), Error> {
+        let stored = self
+            .resource
+            .payload
+            .as_ref()
+            .map_or(0, |payload| payload.value.len());
+        match &self.value {
+            Err(Error::Unreadable(_)) => Ok(()),
+            Ok(value) if value.encoded_len() == stored => Ok(()),
+            _ => Err(Error::TooNew(self.resource.annotations().name.clone())),
+        }
+    }
+
+    /// Returns the resource with another value.
+    ///
+    /// # Errors
+    /// Those of [`Self::check_writable`].
+    pub fn with(&self, value: &K) -> Result<Resource, Error> {
+        self.check_writable()?;
+        Ok(Resource {
+            payload: Some(payload(value)),
+            ..Resource::clone(&self.resource)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::{Any, skep::StackLock};
+
+    use super::*;
+
+    #[test]
+    fn only_what_this_version_knows_in_full_is_rewritten() {
+        let lock = StackLock {
+            renewals: 7,
+            ..StackLock::default()
+        };
+        let unchanged: fn(&mut Any) = |_| {};
+        // The change of the payload, the renewals that are read, and whether it is readable and writable.
+        for (change, expected) in [
+            (unchanged, (7, true, true)),
+            (
+                |payload| payload.value.extend([0x98, 0x06, 1]),
+                (7, true, false),
+            ),
+            (|payload| payload.type_url.push('0'), (0, false, false)),
+            (|payload| payload.value = vec![0xff], (0, false, true)),
+        ] {
+            let mut resource = new(name::<StackLock>("shop"), &lock, Some("shop"));
+            change(resource.payload.as_mut().unwrap());
+            let record = Record::<StackLock>::of(&Arc::new(resource));
+            assert_eq!(
+                (
+                    record.renewals,
+                    record.value().is_ok(),
+                    record.with(&lock).is_ok()
+                ),
+                expected
+            );
+            assert_eq!(record.stack(), Some("shop"));
+        }
     }
 }

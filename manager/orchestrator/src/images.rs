@@ -13,7 +13,7 @@ use skep_model::{
     ability::Ability,
     cluster_image::{DOMAIN, id, of_task},
     labels::STACK,
-    resource::{self, Kind as _},
+    resource::{self, Record},
     service::container,
 };
 use skep_proto::{
@@ -171,13 +171,14 @@ fn change(
 ) -> Result<Plan, String> {
     let mut plan = Plan::default();
     for record in snapshot.find::<Resource>(records()) {
-        let old: ClusterImage = resource::read_whole(record).map_err(|it| it.to_string())?;
-        let (mut new, mut record) = (old.clone(), Resource::clone(record));
+        let old = Record::<ClusterImage>::of(record);
+        // Without its record, the blobs of an image would be deleted. So a damaged record is not replaced.
+        let whole = old.check_writable().and(old.value());
+        let mut new = whole.map_err(|error| error.to_string())?.clone();
         if !edit(&mut new) {
-            plan.remove(&Arc::new(record));
-        } else if new != old {
-            record.payload = Some(resource::payload(&new));
-            plan.update(record);
+            plan.remove(record);
+        } else if new != *old {
+            plan.update(old.with(&new).map_err(|error| error.to_string())?);
         }
     }
     Ok(plan)
@@ -210,14 +211,7 @@ pub fn push(snapshot: &Snapshot, image: &ClusterImage) -> Result<Plan, String> {
         ));
     }
     extensions::register::<ClusterImage>(snapshot, &mut plan);
-    let mut record = Resource {
-        id: skep_proto::id::random(),
-        kind: ClusterImage::NAME.to_owned(),
-        payload: Some(resource::payload(image)),
-        ..Default::default()
-    };
-    record.annotations_mut().name = prefix() + id(image);
-    plan.create(record);
+    plan.create(resource::new(prefix() + id(image), image, None));
     Ok(plan)
 }
 

@@ -77,7 +77,7 @@ impl Reconciler for Schedules {
 
         let mut plan = Plan::default();
         for id in ids {
-            let stored = Stored::new(view.snapshot.find(By::name(&record::name(&id))).next());
+            let stored = Stored::find(view.snapshot, &id);
             let service = view.snapshot.get::<Service>(&id);
             match service.and_then(|it| Some((it, Schedule::of(it.spec())?))) {
                 Some((service, schedule)) => {
@@ -121,10 +121,10 @@ fn plan_job(
     plan: &mut Plan,
 ) -> Time {
     let (snapshot, now) = (view.snapshot, view.now);
-    if stored.refusal.is_some() {
+    if stored.check_writable().is_err() {
         return now + MAX_SLEEP;
     }
-    let mut record = stored.record.clone();
+    let mut record = stored.value();
     let tasks = snapshot.find::<Task>(By::service(&service.id));
     record::adopt(&mut record, service, tasks, now);
     timing::follow(&mut record, schedule, now);

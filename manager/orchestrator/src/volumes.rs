@@ -17,11 +17,10 @@ mod users;
 use std::{ops::Deref, sync::Arc};
 
 use skep_model::{
-    labels::STACK,
-    resource::{self, Kind as _},
+    resource::{self, Record},
     volume::{self, Mounted, record_name},
 };
-use skep_proto::{id, skep::VolumeRecord, v1::Resource};
+use skep_proto::{skep::VolumeRecord, v1::Resource};
 use skep_store::{By, Snapshot, Task};
 
 pub use self::{
@@ -44,10 +43,9 @@ use crate::{
 /// A stored record.
 #[derive(Clone, Debug)]
 pub struct Recorded {
-    resource: Arc<Resource>,
+    stored: Record<VolumeRecord>,
+    /// The stored value, with the name and the node from the name of the resource.
     record: VolumeRecord,
-    /// The reason why the record must not be written, if a newer version has written it.
-    refusal: Option<resource::Error>,
 }
 
 impl Deref for Recorded {
@@ -67,32 +65,28 @@ impl Recorded {
             .strip_prefix(&resource::name::<VolumeRecord>(""))?;
         let (name, node_id) = name.split_once('/')?;
         // Even a record that cannot be read keeps tasks with their data.
-        let (stored, refusal) = resource::read_known(resource);
+        let stored = Record::of(resource);
         let mut record = VolumeRecord {
             name: name.replace('^', ""),
             node_id: node_id.to_owned(),
-            ..stored
+            ..VolumeRecord::clone(&stored)
         };
         // A hold ends with the term of its leader, although this leader cannot store that.
-        if refusal.is_some() {
+        if stored.check_writable().is_err() {
             record.hold.clear();
         }
-        Some(Self {
-            resource: resource.clone(),
-            record,
-            refusal,
-        })
+        Some(Self { stored, record })
     }
 
     /// Whether the fields have their stored values. Otherwise all but the name and the node have defaults.
     pub fn is_readable(&self) -> bool {
-        resource::read::<VolumeRecord>(&self.resource).is_ok()
+        self.stored.value().is_ok()
     }
 
     fn check_writable(&self) -> Result<(), String> {
-        self.refusal
-            .as_ref()
-            .map_or(Ok(()), |refusal| Err(refusal.to_string()))
+        self.stored
+            .check_writable()
+            .map_err(|refusal| refusal.to_string())
     }
 
     /// Whether no task may use this copy.
@@ -106,15 +100,17 @@ impl Recorded {
     fn change(&self, plan: &mut Plan, change: impl FnOnce(&mut VolumeRecord)) -> bool {
         let mut record = self.record.clone();
         change(&mut record);
-        if record == self.record || self.refusal.is_some() {
-            plan.expect(&self.resource);
-            return false;
+        let changed = self
+            .stored
+            .with(&record)
+            .ok()
+            .filter(|_| record != self.record);
+        let is_changed = changed.is_some();
+        match changed {
+            Some(resource) => plan.update(resource),
+            None => plan.expect(self.stored.resource()),
         }
-        plan.update(Resource {
-            payload: Some(resource::payload(&record)),
-            ..Resource::clone(&self.resource)
-        });
-        true
+        is_changed
     }
 }
 
@@ -177,19 +173,9 @@ fn mounts(snapshot: &Snapshot, task: &Task, name: &str) -> bool {
 }
 
 /// Adds a new record to a plan. The teams of `stack` can see it.
-fn create(plan: &mut Plan, record: &VolumeRecord, stack: Option<&String>) {
-    let mut resource = Resource {
-        id: id::random(),
-        kind: VolumeRecord::NAME.to_owned(),
-        payload: Some(resource::payload(record)),
-        ..Resource::default()
-    };
-    let annotations = resource.annotations_mut();
-    annotations.name = record_name(&record.name, &record.node_id);
-    annotations
-        .labels
-        .extend(stack.map(|it| (STACK.to_owned(), it.clone())));
-    plan.create(resource);
+fn create(plan: &mut Plan, record: &VolumeRecord, stack: Option<&str>) {
+    let name = record_name(&record.name, &record.node_id);
+    plan.create(resource::new(name, record, stack));
 }
 
 /// Adds a text to a list that lacks it.

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use skep_model::{
     labels::STACK,
-    resource::{self, Kind as _},
+    resource::{self, Kind as _, Record},
 };
 use skep_proto::{
-    Timestamp, id,
+    Timestamp,
     skep::{JobRun, ScheduleRecord, job_run::State},
     v1::{Resource, Service},
 };
@@ -18,60 +18,57 @@ use crate::{facts::is_live, reconciler::Write, time::Time};
 /// The number of runs that a record keeps.
 const HISTORY: usize = 10;
 
-/// The record of a job as the store has it.
-pub(super) struct Stored {
-    resource: Option<Arc<Resource>>,
-    /// Empty if there is none, or if it cannot be read. The schedule then begins anew, which repeats no run.
-    pub record: ScheduleRecord,
-    /// The reason why the record must not be written, if a newer version has written it.
-    pub refusal: Option<resource::Error>,
-}
+/// The record of a job as the store has it, if there is one.
+pub(super) struct Stored(Option<Record<ScheduleRecord>>);
 
 impl Stored {
     pub fn new(resource: Option<&Arc<Resource>>) -> Self {
-        let known = resource.map(|stored| resource::read_known(stored));
-        let (record, refusal) = known.unwrap_or_default();
-        Self {
-            resource: resource.cloned(),
-            record,
-            refusal,
-        }
+        Self(resource.map(Record::of))
+    }
+
+    pub fn find(snapshot: &Snapshot, service_id: &str) -> Self {
+        Self::new(snapshot.find(By::name(&name(service_id))).next())
+    }
+
+    /// Is empty if there is none, or if it cannot be read. The schedule then begins anew, which repeats no run.
+    pub fn value(&self) -> ScheduleRecord {
+        self.0.as_deref().cloned().unwrap_or_default()
+    }
+
+    pub fn check_writable(&self) -> Result<(), resource::Error> {
+        self.0.as_ref().map_or(Ok(()), Record::check_writable)
     }
 
     /// Returns the write that stores `record`, unless nothing changes or may change. The teams of the job's stack can
     /// see it.
     pub fn change(&self, service: &Service, record: &ScheduleRecord) -> Option<Write> {
-        let stack = service.spec().annotations().labels.get(STACK);
-        let mut resource = match self.resource.as_deref() {
-            _ if self.refusal.is_some() => return None,
-            Some(it) if *record == self.record && it.annotations().labels.get(STACK) == stack => {
-                return None;
-            }
-            Some(it) => it.clone(),
-            None => Resource {
-                id: id::random(),
-                kind: ScheduleRecord::NAME.to_owned(),
-                ..Resource::default()
-            },
+        let stack = service
+            .spec()
+            .annotations()
+            .labels
+            .get(STACK)
+            .map(String::as_str);
+        let Some(old) = &self.0 else {
+            return Some(Write::Create(
+                resource::new(name(&service.id), record, stack).into(),
+            ));
         };
-        resource.payload = Some(resource::payload(record));
-        let annotations = resource.annotations_mut();
-        annotations.name = name(&service.id);
-        let label = stack.map(|it| (STACK.to_owned(), it.clone()));
-        annotations.labels.remove(STACK);
-        annotations.labels.extend(label);
-        Some(match self.resource {
-            Some(_) => Write::Update(resource.into()),
-            None => Write::Create(resource.into()),
-        })
+        let mut resource = old
+            .with(record)
+            .ok()
+            .filter(|_| **old != *record || old.stack() != stack)?;
+        let labels = &mut resource.annotations_mut().labels;
+        labels.remove(STACK);
+        labels.extend(stack.map(|stack| (STACK.to_owned(), stack.to_owned())));
+        Some(Write::Update(resource.into()))
     }
 
     /// Returns the removal of the record of a job without a schedule. `service` is `None` after its removal.
     pub fn removal(self, service: Option<&Service>) -> Option<Write> {
         // A newer version may find a schedule in labels that this one cannot parse.
-        let is_kept = self.refusal.is_some() && service.is_some();
-        let resource = self.resource.filter(|_| !is_kept)?;
-        Some(Write::Remove(resource.wrap()))
+        let is_kept = self.check_writable().is_err() && service.is_some();
+        let record = self.0.filter(|_| !is_kept)?;
+        Some(Write::Remove(record.resource().clone().wrap()))
     }
 }
 
@@ -100,13 +97,13 @@ pub(super) fn open_run(record: &mut ScheduleRecord) -> Option<&mut JobRun> {
 
 /// Whether the current iteration of a job is a run that has not ended.
 pub(crate) fn is_open(snapshot: &Snapshot, service: &Service) -> bool {
-    let mut stored = Stored::new(snapshot.find(By::name(&name(&service.id))).next());
-    open_run(&mut stored.record).is_some_and(|run| run.iteration == iteration(service))
+    let mut record = Stored::find(snapshot, &service.id).value();
+    open_run(&mut record).is_some_and(|run| run.iteration == iteration(service))
 }
 
 /// Returns why a scheduled job cannot run, if a newer version has written its record.
 pub(crate) fn refusal(snapshot: &Snapshot, service: &Service) -> Option<resource::Error> {
-    Stored::new(snapshot.find(By::name(&name(&service.id))).next()).refusal
+    Stored::find(snapshot, &service.id).check_writable().err()
 }
 
 /// Raises the iteration of the job, and records that as a run.

@@ -39,7 +39,7 @@ pub fn store(
     let change = match Schedule::of(service.spec()) {
         None => stored.removal(Some(&service)),
         Some(schedule) => {
-            let mut record = stored.record.clone();
+            let mut record = stored.value();
             let tasks = tx.find::<Task>(By::service(&service.id));
             record::adopt(&mut record, &service, tasks, now);
             timing::follow(&mut record, &schedule, now);
@@ -72,12 +72,12 @@ pub fn store(
 /// # Errors
 /// Fails if a newer version has written its record.
 pub fn check_writable(tx: &Tx, service: &Service) -> Result<(), resource::Error> {
-    stored(tx, service).refusal.map_or(Ok(()), Err)
+    stored(tx, service).check_writable()
 }
 
 /// Whether a scheduled job has a run that has not ended.
 pub fn is_running(tx: &Tx, service: &Service) -> bool {
-    open_run(&mut stored(tx, service).record).is_some()
+    open_run(&mut stored(tx, service).value()).is_some()
 }
 
 /// Adds the writes that let the schedules of a restored cluster continue at `now`. The backup does not know which later
@@ -88,12 +88,12 @@ pub(crate) fn resume(
     plan: &mut Plan,
 ) -> Result<(), resource::Error> {
     for service in snapshot.all::<Service>() {
-        record::refusal(snapshot, service).map_or(Ok(()), Err)?;
+        let stored = Stored::find(snapshot, &service.id);
+        stored.check_writable()?;
         if let Some(schedule) = Schedule::of(service.spec()) {
-            let stored = Stored::new(snapshot.find(By::name(&record::name(&service.id))).next());
-            let mut record = stored.record.clone();
+            let mut record = stored.value();
             timing::skip_restored(&mut record, &schedule, now);
-            if record != stored.record {
+            if record != stored.value() {
                 plan.writes.extend(stored.change(service, &record));
             }
         }

@@ -6,7 +6,6 @@ use std::{
 };
 
 use skep_model::{
-    labels::STACK,
     reason::{Hold, no_node},
     volume::{GENERATION, is_ancestor, is_aware},
 };
@@ -305,11 +304,7 @@ fn supersede(
     let lineage = record.lineage.clone();
     match to {
         Some(to) => _ = to.change(plan, |stored| *stored = record),
-        None => create(
-            plan,
-            &record,
-            from.and_then(|it| it.resource.annotations().labels.get(STACK)),
-        ),
+        None => create(plan, &record, from.and_then(|copy| copy.stored.stack())),
     }
     if let Some(from) = from {
         from.change(plan, |record| {
@@ -418,7 +413,7 @@ pub fn condemn(
 pub fn forget(snapshot: &Snapshot, name: &str, node_id: &str) -> Plan {
     let mut plan = Plan::default();
     if let Some(copy) = copy_on(snapshot, name, node_id) {
-        plan.remove(&copy.resource);
+        plan.remove(copy.stored.resource());
     }
     plan
 }

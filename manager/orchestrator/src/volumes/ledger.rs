@@ -108,7 +108,11 @@ impl Ledger {
                 None => {
                     let mut record = new(&mounted.name, &node_id);
                     claim(&mut record);
-                    create(plan, &record, spec.annotations().labels.get(STACK));
+                    create(
+                        plan,
+                        &record,
+                        spec.annotations().labels.get(STACK).map(String::as_str),
+                    );
                     true
                 }
             };
@@ -148,7 +152,7 @@ fn reclaim(snapshot: &Snapshot, task: &Task, volume: &str, plan: &mut Plan) -> b
         return false;
     };
     // Half of the change would leave the service with two copies, or with none.
-    if own.refusal.is_some() || left.refusal.is_some() {
+    if own.check_writable().is_err() || left.check_writable().is_err() {
         return false;
     }
     // The other replicas of a service that was just scaled down are about to leave.
@@ -213,7 +217,7 @@ pub(crate) fn survey(snapshot: &Snapshot, plan: &mut Plan) -> bool {
     }
     for (record, stack) in missing.values() {
         plan.together(|plan| {
-            create(plan, record, *stack);
+            create(plan, record, stack.map(String::as_str));
             let is_taken = |name: &String| record.services.contains(name);
             if !record.services.is_empty() {
                 for left in copies(snapshot, &record.name)
