@@ -59,8 +59,7 @@ class Node(Server):
     def start_engine(self) -> None:
         if self.has_engine:
             # Tests read in the log what a member knows about the others.
-            level = "info" if self.kind == "stock" else "warn"
-            self.start("dockerd", f"dockerd --log-level {level} --insecure-registry {REGISTRY}")
+            self.start_dockerd("--log-level info" if self.kind == "stock" else "")
 
     def wait_for_plugin(self, name: str) -> None:
         """Waits for a volume plugin. An engine reports one only after it has asked it for its volumes."""

@@ -96,6 +96,10 @@ class Server(Host):
         self._power.stdin.write(f"(setsid {command} </dev/null >>{log} 2>&1 & echo $! >/run/{daemon}.id)\n".encode())
         wait(daemon, self.path(f"/run/{daemon}.id").read_text, pause=0.01)
 
+    def start_dockerd(self, options: str = "") -> None:
+        """Starts a stock engine that can pull from the registry of the bed. Does not wait for it."""
+        self.start("dockerd", f"dockerd --log-level warn --insecure-registry {REGISTRY} {options}")
+
     def kill(self, daemon: str, signal: str = "KILL") -> None:
         """Ends a daemon, but not its children."""
         pid = self.run(f"cat /run/{daemon}.id; rm /run/{daemon}.id")

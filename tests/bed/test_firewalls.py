@@ -14,7 +14,7 @@ from firewalls import both, restore
 from host import PROBE, Host, exchange
 from registry import HERE
 from rented import RentedCluster
-from servers import REGISTRY, SWITCH, Bed, Server
+from servers import SWITCH, Bed, Server
 from stacks import create_probe
 from waiting import Load, wait
 
@@ -403,7 +403,7 @@ def test_beside_other_containers(bed: Bed, program: str, is_first: bool) -> None
     def start_guest() -> Host:
         if program == "docker":
             client = "docker -H unix:///run/docker.sock"
-            node.start("dockerd", f"dockerd --log-level warn --insecure-registry {REGISTRY}")
+            node.start_dockerd()
             wait("the engine", lambda: node.run(f"{client} info"))
             node.run(f"{client} {run} {PROBE_IMAGE}")
         else:

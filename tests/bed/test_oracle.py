@@ -30,7 +30,7 @@ COVERED_ELSEWHERE = {
 @pytest.fixture(scope="module")
 def targets(programs: Path) -> Iterator[list[Target]]:
     if not Path(os.getenv("SKEP_ENGINES", "/nowhere"), "dockerd").exists():
-        pytest.skip("Debian's engine lacks many settings; run .ci/install/engines and set SKEP_ENGINES (UnstablePackage)")
+        pytest.skip("Debian's engine lacks many settings; run .ci/install/all and set SKEP_ENGINES (UnstablePackage)")
     with Bed(programs) as bed:
         started = [Target(bed, number, name) for number, name in enumerate(["stock", "docker", *RUNTIMES], 1)]
         for target in started:

@@ -174,7 +174,7 @@ def test_a_member_of_another_cluster_is_never_touched(user: User, newer: Path) -
     assert lines_with(user.refused(f"cluster upgrade --from {newer} node1 node2"), "node2", "another cluster")
     assert (other.daemon(), other.run("cat /etc/default/swarmd; stat -c %z /var/lib /usr/local/bin/swarmd")) == before
 
-    new.start("dockerd", "dockerd")
+    new.start_dockerd()
     wait("a swarm", lambda: new.run(f"docker swarm init --advertise-addr {new.address}"))
     assert lines_with(user.refused("cluster setup node1 node3"), "node3", "Docker engine")
     assert new.traces() == ""

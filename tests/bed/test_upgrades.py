@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 from cluster import PROBE_IMAGE, Cluster, Node, lines_with
 from registry import HERE
-from servers import REGISTRY, Bed
+from servers import Bed
 from stacks import create_probe, probe, wait_served
 from test_deploy import Project
 from test_machines import has_cluster
@@ -39,7 +39,7 @@ def test_the_first_release_keeps_its_engine_and_gets_a_mesh(bed: Bed, is_engine_
     node = cluster.manager
 
     def start_engine() -> None:
-        node.start("dockerd", f"dockerd --live-restore --host {host} --insecure-registry {REGISTRY}")
+        node.start_dockerd(f"--live-restore --host {host}")
         wait("the engine", lambda: node.run(f"docker --host {host} info"))
 
     def containers() -> str:

@@ -1,19 +1,16 @@
 """Runs the commands in commands.txt with the stock docker client on a Skep cluster and on a stock engine in swarm mode.
 Fails if they print something different, other than IDs and times.
 
-Usage: docker_cli.py SWARMD [PART...]. With parts of the headings in commands.txt, only these sections run.
+Usage: docker_cli.py DIR_WITH_SWARMD [PART...]. With parts of the headings in commands.txt, only these sections run.
 """
 
 import concurrent.futures
 import difflib
 import itertools
-import os
 import pathlib
 import re
-import shutil
 import subprocess
 import sys
-import tempfile
 import time
 
 import machine
@@ -79,12 +76,12 @@ def normalise(text):
 def run(host, command):
     """Returns what people see of a command: its output, and whether it has failed."""
     try:
-        done = host.run(API + command)
+        done = machine.run(host, API + command)
         # Retry if a manager changed the object at the same time. This happens with both Skep and Docker.
         while command.startswith("docker") and "update out of sequence" in done.stderr:
-            done = host.run(API + command)
+            done = machine.run(host, API + command)
     except subprocess.TimeoutExpired:
-        return f"no end within {machine.TIMEOUT} seconds\n"
+        return f"no end within {machine.DEADLINE} seconds\n"
     text = normalise(f"{done.stdout}{done.stderr}")
     if command.endswith("| sort"):
         # The command has sorted by values that are different each time.
@@ -129,17 +126,13 @@ def compare(hosts, command, pool):
         time.sleep(0.2)
 
 
-def main(swarmd, parts):
+def main(programs, parts):
     failures, count = 0, 0
     with (
-        tempfile.TemporaryDirectory(prefix="skep-") as directory,
-        machine.Cluster(pathlib.Path(directory) / "engine") as engine,
-        machine.Cluster(pathlib.Path(directory) / "skep", swarmd) as skep,
+        machine.cluster(programs, is_stock=True) as engine,
+        machine.cluster(programs, is_stock=False) as skep,
         concurrent.futures.ThreadPoolExecutor() as pool,
     ):
-        for host in [engine, skep]:
-            shutil.copy(HERE / "shop.yaml", host.files)
-            (host.files / "data").write_text("secret\n")
         for command, reason in commands(parts):
             count += 1
             difference = compare([engine, skep], command, pool)
@@ -151,8 +144,5 @@ def main(swarmd, parts):
 
 
 if __name__ == "__main__":
-    if why := machine.missing():
-        print(f"NOT TESTED with the stock docker client: {why}")
-        sys.exit(os.environ.get("SKEP_REQUIRE_ALL") == "1")
-    elif main(pathlib.Path(sys.argv[1]).resolve(), sys.argv[2:]):
+    if main(pathlib.Path(sys.argv[1]).resolve(), sys.argv[2:]):
         sys.exit(1)
