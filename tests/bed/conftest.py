@@ -1,5 +1,6 @@
 """Options and fixtures. The tests of one module share a cluster."""
 
+import os
 import signal
 import sys
 from collections.abc import Iterator
@@ -9,7 +10,12 @@ import pytest
 from cluster import Cluster
 from servers import Bed
 from stacks import Lab
+from waiting import DEADLINE, FULL
 
+# Most modules test the network, which both executors share. So only the long runs repeat them with `docker`.
+KINDS = "oci,docker" if FULL or os.getenv("SKEP_BED_EMULATED") else "oci"
+# The limit in seconds for a test, and again for its setup and for its teardown.
+TEST_LIMIT = DEADLINE * (40 if FULL else 10)
 TASKS = """
 for service in $(timeout 5 docker service ls --quiet); do
     timeout 5 docker service ps --no-trunc --format '{{.Name}} {{.ID}} {{.Node}} {{.CurrentState}} {{.Error}}' $service
@@ -26,10 +32,26 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "kind" in metafunc.fixturenames:
-        names = metafunc.config.option.kinds or getattr(metafunc.module, "KINDS", "oci,docker")
+        names = metafunc.config.option.kinds or getattr(metafunc.module, "KINDS", KINDS)
         # pytest keeps a fixture only while its parameter is the identical object.
         kinds = map(sys.intern, names.split(","))
         metafunc.parametrize("kind", list(kinds), indirect=True, scope="module")
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    # This module is long. As the last one, it would run alone while the other processes have nothing to do.
+    items.sort(key=lambda item: item.path.name != "test_volumes.py")
+
+
+def limit_time() -> Iterator[None]:
+    """Interrupts any wait when the time is up. It repeats that, because the clean-up of a test may wait too."""
+    signal.signal(signal.SIGALRM, lambda *_: pytest.fail(f"the test did not end within {TEST_LIMIT:.0f} s"))
+    signal.setitimer(signal.ITIMER_REAL, TEST_LIMIT, DEADLINE)
+    yield
+    signal.setitimer(signal.ITIMER_REAL, 0)
+
+
+pytest_runtest_setup = pytest_runtest_call = pytest_runtest_teardown = pytest.hookimpl(hookwrapper=True)(limit_time)
 
 
 @pytest.hookimpl(tryfirst=True)
