@@ -272,7 +272,7 @@ async fn sockets_of_the_kernel_and_the_hypervisor_are_refused() {
 }
 
 #[tokio::test]
-#[ignore = "needs a kernel with AppArmor; `.ci/isolation` runs it"]
+#[ignore = "needs a kernel with AppArmor; `.ci/check/emulated-isolation` runs it"]
 async fn a_container_runs_under_apparmor() {
     for bench in benches().await {
         let task = bench.task(|_, spec| {

@@ -1,4 +1,4 @@
-//! Loads and converts projects. `.ci/compose` lets Docker Compose write the files `expected.json`.
+//! Loads and converts projects. `.ci/check/compose-snapshots` lets Docker Compose write the files `expected.json`.
 #![allow(clippy::unwrap_used)] // Test helpers may panic.
 
 use std::{

@@ -60,7 +60,7 @@ async fn missing() -> Option<&'static str> {
         ("command -v runc", "there is no runc"),
         ("command -v busybox", "there is no busybox"),
         ("command -v nft", "there is no nft"),
-        ("command -v criu", "there is no criu: see .ci/criu"),
+        ("command -v criu", "there is no criu: see .ci/install/criu"),
         ("criu check", "criu does not work on this machine"),
     ];
     for (script, why) in needs {

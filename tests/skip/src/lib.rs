@@ -47,7 +47,7 @@ pub fn skip_without_criu(why: &str) {
         Some(_) => skip(why),
         None => excuse(
             Excuse::UnstablePackage,
-            &format!("{why}; run `.ci/criu DIR` and set SKEP_CRIU to DIR/bin"),
+            &format!("{why}; run `.ci/install/criu DIR` and set SKEP_CRIU to DIR/bin"),
         ),
     }
 }
