@@ -74,7 +74,7 @@ pub use renew::renew;
 pub use reserved_port::ReservedPort;
 pub use role::Role;
 pub use root_ca::{DEFAULT_NODE_CERT_EXPIRY, IssuerInfo, RootCa, canonical_pem, check_csr};
-pub use rpc::{AnsweredBy, CallType, Callers, Rpc};
+pub use rpc::{AnsweredBy, CallType, Callers, Limited, Rpc};
 pub use seal::SealError;
 pub use sealing::Sealing;
 pub use secret::{DataKey, UnlockKey};

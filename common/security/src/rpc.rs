@@ -1,4 +1,4 @@
-//! The table of all RPCs: their callers, the manager that answers them, and the type of call.
+//! The table of all RPCs: their callers, the manager that answers them, the type of call, and whether it is a change.
 //!
 //! Every layer in front of the services reads this table. The permissions for `docker.swarmkit.v1` are
 //! those of SwarmKit.
@@ -15,6 +15,9 @@ pub struct Rpc {
     pub answered_by: AnsweredBy,
     /// The type of the call.
     pub call: CallType,
+    effect: Effect,
+    /// What a caller with limits may do, such as a team or a read-only socket.
+    pub limited: Limited,
     /// Whether the call transfers logs, checkpoints or volumes. A reader may pause for hours, so they
     /// need a connection of their own.
     pub carries_data: bool,
@@ -67,6 +70,26 @@ pub enum CallType {
     ClientStream,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    /// A user changes the cluster, or takes data out of it.
+    Change,
+    Other,
+}
+
+/// The rights of callers with limits to an RPC.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Limited {
+    /// They must not call it.
+    Refused,
+    /// Only those may call it that see all stacks. It changes nothing.
+    Unfiltered,
+    /// The guard checks each request, and filters each response.
+    Checked,
+    /// As `Checked`. Sockets of the Docker API with limits also relay it.
+    Relayed,
+}
+
 impl Rpc {
     /// Returns the RPC with this path, for example `/docker.swarmkit.v1.Control/GetNode`.
     pub fn find(path: &str) -> Option<&'static Self> {
@@ -82,12 +105,7 @@ impl Rpc {
 
     /// Whether a user changes the cluster with the call, or takes data out of it.
     pub fn is_change(&self) -> bool {
-        let verbs = [
-            "Create", "Update", "Remove", "Restore", "Move", "Use", "Bind", "Export", "Import",
-            "Resume", "Enter", "Run",
-        ];
-        matches!(self.callers, Callers::Managers | Callers::LocalUsers)
-            && verbs.iter().any(|verb| self.method.starts_with(verb))
+        self.effect == Effect::Change
     }
 
     /// Returns the name of the method, such as `GetNode`.
@@ -124,12 +142,16 @@ const fn rpc(
     callers: Callers,
     answered_by: AnsweredBy,
     call: CallType,
+    effect: Effect,
+    limited: Limited,
 ) -> Rpc {
     Rpc {
         method,
         callers,
         answered_by,
         call,
+        effect,
+        limited,
         carries_data: false,
     }
 }
@@ -140,175 +162,177 @@ static RPCS: &[(&str, &[Rpc])] = {
     use AnsweredBy::*;
     use CallType::*;
     use Callers::*;
+    use Effect::*;
+    use Limited::*;
     &[
     ("docker.swarmkit.v1.Control", &[
-        rpc("GetNode",              Managers, LeaderForSocket, Read),
-        rpc("ListNodes",            Managers, LeaderForSocket, Read),
-        rpc("UpdateNode",           Managers, LeaderForSocket, Unary),
-        rpc("RemoveNode",           Managers, LeaderForSocket, Unary),
-        rpc("GetTask",              Managers, LeaderForSocket, Read),
-        rpc("ListTasks",            Managers, LeaderForSocket, Read),
-        rpc("RemoveTask",           Managers, LeaderForSocket, Unary),
-        rpc("GetService",           Managers, LeaderForSocket, Read),
-        rpc("ListServices",         Managers, LeaderForSocket, Read),
-        rpc("CreateService",        Managers, LeaderForSocket, Unary),
-        rpc("UpdateService",        Managers, LeaderForSocket, Unary),
-        rpc("RemoveService",        Managers, LeaderForSocket, Unary),
-        rpc("ListServiceStatuses",  Managers, LeaderForSocket, Read),
-        rpc("GetNetwork",           Managers, LeaderForSocket, Read),
-        rpc("ListNetworks",         Managers, LeaderForSocket, Read),
-        rpc("CreateNetwork",        Managers, LeaderForSocket, Unary),
-        rpc("RemoveNetwork",        Managers, LeaderForSocket, Unary),
-        rpc("GetCluster",           Managers, LeaderForSocket, Read),
-        rpc("ListClusters",         Managers, LeaderForSocket, Read),
-        rpc("UpdateCluster",        Managers, LeaderForSocket, Unary),
-        rpc("GetSecret",            Managers, LeaderForSocket, Read),
-        rpc("UpdateSecret",         Managers, LeaderForSocket, Unary),
-        rpc("ListSecrets",          Managers, LeaderForSocket, Read),
-        rpc("CreateSecret",         Managers, LeaderForSocket, Unary),
-        rpc("RemoveSecret",         Managers, LeaderForSocket, Unary),
-        rpc("GetConfig",            Managers, LeaderForSocket, Read),
-        rpc("UpdateConfig",         Managers, LeaderForSocket, Unary),
-        rpc("ListConfigs",          Managers, LeaderForSocket, Read),
-        rpc("CreateConfig",         Managers, LeaderForSocket, Unary),
-        rpc("RemoveConfig",         Managers, LeaderForSocket, Unary),
-        rpc("GetExtension",         Managers, LeaderForSocket, Read),
-        rpc("CreateExtension",      Managers, LeaderForSocket, Unary),
-        rpc("RemoveExtension",      Managers, LeaderForSocket, Unary),
-        rpc("GetResource",          Managers, LeaderForSocket, Read),
-        rpc("UpdateResource",       Managers, LeaderForSocket, Unary),
-        rpc("ListResources",        Managers, LeaderForSocket, Read),
-        rpc("CreateResource",       Managers, LeaderForSocket, Unary),
-        rpc("RemoveResource",       Managers, LeaderForSocket, Unary),
-        rpc("CreateVolume",         Managers, LeaderForSocket, Unary),
-        rpc("GetVolume",            Managers, LeaderForSocket, Read),
-        rpc("UpdateVolume",         Managers, LeaderForSocket, Unary),
-        rpc("ListVolumes",          Managers, LeaderForSocket, Read),
-        rpc("RemoveVolume",         Managers, LeaderForSocket, Unary),
+        rpc("GetNode",               Managers, LeaderForSocket, Read,         Other,  Relayed),
+        rpc("ListNodes",             Managers, LeaderForSocket, Read,         Other,  Relayed),
+        rpc("UpdateNode",            Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("RemoveNode",            Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("GetTask",               Managers, LeaderForSocket, Read,         Other,  Relayed),
+        rpc("ListTasks",             Managers, LeaderForSocket, Read,         Other,  Relayed),
+        rpc("RemoveTask",            Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("GetService",            Managers, LeaderForSocket, Read,         Other,  Relayed),
+        rpc("ListServices",          Managers, LeaderForSocket, Read,         Other,  Relayed),
+        rpc("CreateService",         Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("UpdateService",         Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("RemoveService",         Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("ListServiceStatuses",   Managers, LeaderForSocket, Read,         Other,  Checked),
+        rpc("GetNetwork",            Managers, LeaderForSocket, Read,         Other,  Checked),
+        rpc("ListNetworks",          Managers, LeaderForSocket, Read,         Other,  Checked),
+        rpc("CreateNetwork",         Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("RemoveNetwork",         Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("GetCluster",            Managers, LeaderForSocket, Read,         Other,  Refused),
+        rpc("ListClusters",          Managers, LeaderForSocket, Read,         Other,  Checked),
+        rpc("UpdateCluster",         Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("GetSecret",             Managers, LeaderForSocket, Read,         Other,  Checked),
+        rpc("UpdateSecret",          Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("ListSecrets",           Managers, LeaderForSocket, Read,         Other,  Checked),
+        rpc("CreateSecret",          Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("RemoveSecret",          Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("GetConfig",             Managers, LeaderForSocket, Read,         Other,  Checked),
+        rpc("UpdateConfig",          Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("ListConfigs",           Managers, LeaderForSocket, Read,         Other,  Checked),
+        rpc("CreateConfig",          Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("RemoveConfig",          Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("GetExtension",          Managers, LeaderForSocket, Read,         Other,  Refused),
+        rpc("CreateExtension",       Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("RemoveExtension",       Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("GetResource",           Managers, LeaderForSocket, Read,         Other,  Checked),
+        rpc("UpdateResource",        Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("ListResources",         Managers, LeaderForSocket, Read,         Other,  Checked),
+        rpc("CreateResource",        Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("RemoveResource",        Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("CreateVolume",          Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("GetVolume",             Managers, LeaderForSocket, Read,         Other,  Checked),
+        rpc("UpdateVolume",          Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("ListVolumes",           Managers, LeaderForSocket, Read,         Other,  Checked),
+        rpc("RemoveVolume",          Managers, LeaderForSocket, Unary,        Change, Refused),
     ]),
     ("docker.swarmkit.v1.Dispatcher", &[
-        rpc("Session",               Nodes, Leader, ServerStream),
-        rpc("Heartbeat",             Nodes, Leader, Unary),
-        rpc("UpdateTaskStatus",      Nodes, Leader, Unary),
-        rpc("UpdateVolumeStatus",    Nodes, Leader, Unary),
-        rpc("Tasks",                 Nodes, Leader, ServerStream),
-        rpc("Assignments",           Nodes, Leader, ServerStream),
+        rpc("Session",               Nodes,    Leader,          ServerStream, Other,  Refused),
+        rpc("Heartbeat",             Nodes,    Leader,          Unary,        Other,  Refused),
+        rpc("UpdateTaskStatus",      Nodes,    Leader,          Unary,        Other,  Refused),
+        rpc("UpdateVolumeStatus",    Nodes,    Leader,          Unary,        Other,  Refused),
+        rpc("Tasks",                 Nodes,    Leader,          ServerStream, Other,  Refused),
+        rpc("Assignments",           Nodes,    Leader,          ServerStream, Other,  Refused),
     ]),
     ("docker.swarmkit.v1.LogBroker", &[
-        rpc("ListenSubscriptions",   Nodes, Leader, ServerStream),
-        rpc("PublishLogs",           Nodes, Leader, ClientStream).with_data(),
+        rpc("ListenSubscriptions",   Nodes,    Leader,          ServerStream, Other,  Refused),
+        rpc("PublishLogs",           Nodes,    Leader,          ClientStream, Other,  Refused).with_data(),
     ]),
     ("docker.swarmkit.v1.Logs", &[
-        rpc("SubscribeLogs",         Managers, LeaderForSocket, ServerStream).with_data(),
+        rpc("SubscribeLogs",         Managers, LeaderForSocket, ServerStream, Other,  Checked).with_data(),
     ]),
     ("docker.swarmkit.v1.Watch", &[
-        rpc("Watch",                 Managers, Receiver, ServerStream),
+        rpc("Watch",                 Managers, Receiver,        ServerStream, Other,  Checked),
     ]),
     ("docker.swarmkit.v1.ResourceAllocator", &[
-        rpc("AttachNetwork",         Nodes, Leader, Unary),
-        rpc("DetachNetwork",         Nodes, Leader, Unary),
+        rpc("AttachNetwork",         Nodes,    Leader,          Unary,        Other,  Refused),
+        rpc("DetachNetwork",         Nodes,    Leader,          Unary,        Other,  Refused),
     ]),
     ("docker.swarmkit.v1.CA", &[
-        rpc("GetRootCACertificate",  Anyone,   Receiver, Unary),
-        rpc("GetUnlockKey",          Managers, Leader,   Read),
+        rpc("GetRootCACertificate",  Anyone,   Receiver,        Unary,        Other,  Refused),
+        rpc("GetUnlockKey",          Managers, Leader,          Read,         Other,  Refused),
     ]),
     ("docker.swarmkit.v1.NodeCA", &[
-        rpc("IssueNodeCertificate",  Anyone, Leader, Unary),
-        rpc("NodeCertificateStatus", Anyone, Leader, Unary),
+        rpc("IssueNodeCertificate",  Anyone,   Leader,          Unary,        Other,  Refused),
+        rpc("NodeCertificateStatus", Anyone,   Leader,          Unary,        Other,  Refused),
     ]),
     ("docker.swarmkit.v1.Raft", &[
-        rpc("ProcessRaftMessage",    RaftMembers, Receiver, Unary),
-        rpc("StreamRaftMessage",     RaftMembers, Receiver, ClientStream),
-        rpc("ResolveAddress",        RaftMembers, Receiver, Unary),
+        rpc("ProcessRaftMessage",    RaftMembers, Receiver,        Unary,        Other,  Refused),
+        rpc("StreamRaftMessage",     RaftMembers, Receiver,        ClientStream, Other,  Refused),
+        rpc("ResolveAddress",        RaftMembers, Receiver,        Unary,        Other,  Refused),
     ]),
     ("docker.swarmkit.v1.RaftMembership", &[
-        rpc("Join",                  CertifiedManagers, LeaderForRemote, Unary),
-        rpc("Leave",                 Managers,          LeaderForRemote, Unary),
+        rpc("Join",                  CertifiedManagers, LeaderForRemote, Unary,        Other,  Refused),
+        rpc("Leave",                 Managers, LeaderForRemote, Unary,        Other,  Refused),
     ]),
     // The leader calls this on a new member, and on one whose address has changed.
     ("docker.swarmkit.v1.Health", &[
-        rpc("Check",                 CertifiedManagers, Receiver, Unary),
+        rpc("Check",                 CertifiedManagers, Receiver,        Unary,        Other,  Refused),
     ]),
     ("skep.v1.RaftStream", &[
-        rpc("Messages",              RaftMembers, Receiver, ClientStream),
+        rpc("Messages",              RaftMembers, Receiver,        ClientStream, Other,  Refused),
     ]),
     ("skep.v1.RaftStatus", &[
-        rpc("GetRaftStatus",         Managers, Receiver, Unary),
+        rpc("GetRaftStatus",         Managers, Receiver,        Unary,        Other,  Checked),
     ]),
     ("skep.v1.Forecast", &[
-        rpc("ForecastService",       Managers, LeaderForSocket, Read),
-        rpc("ForecastNode",          Managers, LeaderForSocket, Read),
+        rpc("ForecastService",       Managers, LeaderForSocket, Read,         Other,  Unfiltered),
+        rpc("ForecastNode",          Managers, LeaderForSocket, Read,         Other,  Unfiltered),
     ]),
     ("skep.v1.Explain", &[
-        rpc("ExplainService",        Managers, LeaderForSocket, Read),
-        rpc("ExplainNode",           Managers, LeaderForSocket, Read),
+        rpc("ExplainService",        Managers, LeaderForSocket, Read,         Other,  Unfiltered),
+        rpc("ExplainNode",           Managers, LeaderForSocket, Read,         Other,  Unfiltered),
     ]),
     ("skep.v1.Jobs", &[
-        rpc("RunJob",                Managers, LeaderForSocket, Unary),
+        rpc("RunJob",                Managers, LeaderForSocket, Unary,        Change, Refused),
     ]),
     ("skep.v1.Takeover", &[
-        rpc("CheckTakeover",         Managers, Receiver, Unary),
+        rpc("CheckTakeover",         Managers, Receiver,        Unary,        Other,  Refused),
     ]),
     ("skep.v1.Leadership", &[
-        rpc("MoveLeadership",        Managers, Receiver, Unary),
+        rpc("MoveLeadership",        Managers, Receiver,        Unary,        Change, Refused),
     ]),
     ("skep.v1.Checkpoints", &[
-        rpc("CreateCheckpoint",      Managers, LeaderForSocket, ServerStream),
-        rpc("ListCheckpoints",       Managers, LeaderForSocket, Unary),
-        rpc("RestoreCheckpoint",     Managers, LeaderForSocket, ServerStream),
-        rpc("RemoveCheckpoint",      Managers, LeaderForSocket, Unary),
-        rpc("MoveTask",              Managers, LeaderForSocket, ServerStream),
+        rpc("CreateCheckpoint",      Managers, LeaderForSocket, ServerStream, Change, Refused),
+        rpc("ListCheckpoints",       Managers, LeaderForSocket, Unary,        Other,  Refused),
+        rpc("RestoreCheckpoint",     Managers, LeaderForSocket, ServerStream, Change, Refused),
+        rpc("RemoveCheckpoint",      Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("MoveTask",              Managers, LeaderForSocket, ServerStream, Change, Refused),
     ]),
     ("skep.v1.NodeCommands", &[
-        rpc("ListenCommands",        Nodes, Leader, ServerStream),
-        rpc("ReportCommand",         Nodes, Leader, Unary),
-        rpc("SendCheckpoint",        Nodes, Leader, ClientStream).with_data(),
-        rpc("ReceiveCheckpoint",     Nodes, Leader, ServerStream).with_data(),
+        rpc("ListenCommands",        Nodes,    Leader,          ServerStream, Other,  Refused),
+        rpc("ReportCommand",         Nodes,    Leader,          Unary,        Other,  Refused),
+        rpc("SendCheckpoint",        Nodes,    Leader,          ClientStream, Other,  Refused).with_data(),
+        rpc("ReceiveCheckpoint",     Nodes,    Leader,          ServerStream, Other,  Refused).with_data(),
     ]),
     ("skep.v1.NodeCalls", &[
-        rpc("ListenCalls",           Nodes, Leader, ServerStream),
-        rpc("AnswerCall",            Nodes, Leader, Unary),
+        rpc("ListenCalls",           Nodes,    Leader,          ServerStream, Other,  Refused),
+        rpc("AnswerCall",            Nodes,    Leader,          Unary,        Other,  Refused),
     ]),
     ("skep.v1.TaskAccess", &[
-        rpc("EnterTask",             Managers, LeaderForSocket, ClientStream).with_data(),
-        rpc("ServeAccess",           Nodes,    Leader,          ClientStream).with_data(),
+        rpc("EnterTask",             Managers, LeaderForSocket, ClientStream, Change, Relayed).with_data(),
+        rpc("ServeAccess",           Nodes,    Leader,          ClientStream, Other,  Refused).with_data(),
     ]),
     ("skep.v1.Usage", &[
-        rpc("ReadUsage",             Managers, LeaderForSocket, Unary),
+        rpc("ReadUsage",             Managers, LeaderForSocket, Unary,        Other,  Relayed),
     ]),
     ("skep.v1.LocalVolumes", &[
-        rpc("ListLocalVolumes",      Managers, LeaderForSocket, Unary),
-        rpc("CreateLocalVolume",     Managers, LeaderForSocket, Unary),
-        rpc("RemoveLocalVolume",     Managers, LeaderForSocket, Unary),
-        rpc("UseLocalVolume",        Managers, LeaderForSocket, Unary),
-        rpc("BindLocalVolumes",      Managers, LeaderForSocket, Unary),
-        rpc("MoveLocalVolume",       Managers, LeaderForSocket, ServerStream),
-        rpc("ExportLocalVolume",     Managers, LeaderForSocket, ServerStream).with_data(),
-        rpc("ImportLocalVolume",     Managers, LeaderForSocket, ClientStream).with_data(),
+        rpc("ListLocalVolumes",      Managers, LeaderForSocket, Unary,        Other,  Refused),
+        rpc("CreateLocalVolume",     Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("RemoveLocalVolume",     Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("UseLocalVolume",        Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("BindLocalVolumes",      Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("MoveLocalVolume",       Managers, LeaderForSocket, ServerStream, Change, Refused),
+        rpc("ExportLocalVolume",     Managers, LeaderForSocket, ServerStream, Change, Refused).with_data(),
+        rpc("ImportLocalVolume",     Managers, LeaderForSocket, ClientStream, Change, Refused).with_data(),
     ]),
     ("skep.v1.Images", &[
-        rpc("PlanImage",             Managers, LeaderForSocket, Unary),
-        rpc("ImportBlob",            Managers, LeaderForSocket, ClientStream).with_data(),
-        rpc("CreateImage",           Managers, LeaderForSocket, Unary),
-        rpc("RemoveImage",           Managers, LeaderForSocket, Unary),
-        rpc("FetchImage",            Nodes,    Leader,          ServerStream),
+        rpc("PlanImage",             Managers, LeaderForSocket, Unary,        Other,  Refused),
+        rpc("ImportBlob",            Managers, LeaderForSocket, ClientStream, Change, Refused).with_data(),
+        rpc("CreateImage",           Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("RemoveImage",           Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("FetchImage",            Nodes,    Leader,          ServerStream, Other,  Refused),
     ]),
     ("skep.v1.Backups", &[
-        rpc("CreateBackup",          Managers, LeaderForSocket, ServerStream).with_data(),
-        rpc("CompareWithNodes",      Managers, LeaderForSocket, Unary),
-        rpc("ResumeCluster",         Managers, LeaderForSocket, Unary),
+        rpc("CreateBackup",          Managers, LeaderForSocket, ServerStream, Change, Refused).with_data(),
+        rpc("CompareWithNodes",      Managers, LeaderForSocket, Unary,        Other,  Refused),
+        rpc("ResumeCluster",         Managers, LeaderForSocket, Unary,        Change, Refused),
     ]),
     ("skep.v1.Overlays", &[
-        rpc("WatchTable",         Nodes,    Receiver, ServerStream),
-        rpc("ReportNetwork",      Nodes,    Leader,   Unary),
-        rpc("ListNetworkReports", Managers, Leader,   Unary),
+        rpc("WatchTable",            Nodes,    Receiver,        ServerStream, Other,  Refused),
+        rpc("ReportNetwork",         Nodes,    Leader,          Unary,        Other,  Refused),
+        rpc("ListNetworkReports",    Managers, Leader,          Unary,        Other,  Refused),
     ]),
     ("skep.v1.Node", &[
-        rpc("Unlock",                LocalUsers, Receiver, Unary),
-        rpc("CreateWebLogin",        LocalUsers, Receiver, Unary),
+        rpc("Unlock",                LocalUsers, Receiver,        Unary,        Other,  Refused),
+        rpc("CreateWebLogin",        LocalUsers, Receiver,        Unary,        Change, Refused),
     ]),
     ("skep.v1.Local", &[
-        rpc("Leave",                 LocalUsers, Receiver, Unary),
+        rpc("Leave",                 LocalUsers, Receiver,        Unary,        Other,  Refused),
     ]),
     ]
 };
@@ -384,6 +408,30 @@ mod tests {
                 None => path.contains(".Forecast/") || path.contains(".Explain/"),
             };
             assert_eq!(rpc.call == CallType::Read, is_read, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_call_of_users_whose_name_says_so_is_a_change() {
+        let verbs = "Create Update Remove Restore Move Use Bind Export Import Resume Enter Run";
+        for (path, rpc) in table() {
+            let is_of_users = matches!(rpc.callers, Callers::Managers | Callers::LocalUsers);
+            let has_verb = verbs.split(' ').any(|verb| rpc.method.starts_with(verb));
+            assert_eq!(rpc.is_change(), is_of_users && has_verb, "{path}");
+        }
+    }
+
+    #[test]
+    fn callers_with_limits_have_only_calls_of_users_and_no_unchecked_change() {
+        for (path, rpc) in table() {
+            assert!(
+                rpc.limited == Limited::Refused || rpc.callers == Callers::Managers,
+                "{path}"
+            );
+            assert!(
+                rpc.limited != Limited::Unfiltered || !rpc.is_change(),
+                "{path}"
+            );
         }
     }
 

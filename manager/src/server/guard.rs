@@ -1,7 +1,7 @@
 //! The layer that holds callers to their limits: they may only read, or only see and change their own stack.
 //!
 //! The guard refuses each call of such a caller, or makes it in its name. It removes from the responses everything that
-//! the caller must not see. Calls are refused unless they are explicitly allowed. This happens before a call is
+//! the caller must not see. Calls are refused unless the table of RPCs allows them. This happens before a call is
 //! forwarded, because an older leader or an engine checks nothing. `SECURITY.md` has the threat model.
 
 mod changes;
@@ -21,7 +21,7 @@ use skep_model::{
     labels::{Labels, STACK},
 };
 use skep_proto::v1::{Annotations, control_client::ControlClient};
-use skep_security::Rpc;
+use skep_security::{Limited, Rpc};
 use tonic::{Status, body::Body, server::Grpc};
 use tonic_prost::ProstCodec;
 use tower::{ServiceExt as _, service_fn, util::BoxCloneSyncService};
@@ -92,7 +92,18 @@ impl Guard {
                 Box::pin(Grpc::new(ProstCodec::default()).unary(method, call)).await
             }};
         }
-        match Rpc::find(call.uri().path()).map_or("", Rpc::method) {
+        let Some(rpc) = Rpc::find(call.uri().path()) else {
+            return self.refusal();
+        };
+        match rpc.limited {
+            Limited::Unfiltered if self.access.stack.is_none() => {
+                let Ok(response) = self.inner.clone().oneshot(call).await;
+                return response;
+            }
+            Limited::Refused | Limited::Unfiltered => return self.refusal(),
+            Limited::Checked | Limited::Relayed => {}
+        }
+        match rpc.method() {
             "GetNode" => unary!(get_node),
             "ListNodes" => unary!(list_nodes),
             "GetTask" => unary!(get_task),
@@ -137,15 +148,15 @@ impl Guard {
                 let method = service_fn(|request| self.watch(request));
                 Box::pin(Grpc::new(ProstCodec::default()).server_streaming(method, call)).await
             }
-            "ForecastService" | "ForecastNode" | "ExplainService" | "ExplainNode"
-                if self.access.stack.is_none() =>
-            {
-                let Ok(response) = self.inner.clone().oneshot(call).await;
-                response
-            }
-            _ if self.access.is_read_only => denied(READ_ONLY).into_http(),
-            _ => denied(Access::FORBIDDEN).into_http(),
+            _ => self.refusal(),
         }
+    }
+
+    fn refusal(&self) -> Response<Body> {
+        let refusal = self.check_write().err();
+        refusal
+            .unwrap_or_else(|| denied(Access::FORBIDDEN))
+            .into_http()
     }
 
     fn control(&self) -> ControlClient<Inner> {

@@ -15,6 +15,7 @@ use skep_proto::v1::{
     GetServiceRequest, GetTaskRequest, ListServicesRequest, ListTasksRequest, Service, Task,
     TaskSpec, task_spec::Runtime,
 };
+use skep_security::{Limited, Rpc};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::Semaphore,
@@ -74,8 +75,10 @@ impl Relay {
     async fn answer(self, call: Request<Body>) -> Result<Response<Body>, Status> {
         let client = self.shared.client().await;
         let client = client.map_err(|error| Status::unavailable(error.to_string()))?;
-        // The manager limits these streams.
-        if call.uri().path() == "/skep.v1.TaskAccess/EnterTask" {
+        let rpc = Rpc::find(call.uri().path()).filter(|rpc| rpc.limited == Limited::Relayed);
+        let rpc = rpc.ok_or_else(|| Status::permission_denied(OTHER_CALL))?;
+        // The manager limits the streams.
+        if rpc.is_stream() {
             return forward(client, call).await;
         }
         let Ok(Ok(permit)) = timeout(QUEUE_TIMEOUT, self.lookups.acquire_owned()).await else {
@@ -88,12 +91,16 @@ impl Relay {
             let _ = &permit;
             frame
         };
-        let answer = look_up(client, call).await?;
+        let answer = look_up(client, rpc, call).await?;
         Ok(answer.map(|body| Body::new(body.map_frame(keep))))
     }
 }
 
-async fn look_up(client: &Client, call: Request<Body>) -> Result<Response<Body>, Status> {
+async fn look_up(
+    client: &Client,
+    rpc: &Rpc,
+    call: Request<Body>,
+) -> Result<Response<Body>, Status> {
     // Specs contain the logins for registries, which the Docker API does not show either.
     macro_rules! without_logins {
         ($method:ident($request:ident).$objects:ident, $hide:ident) => {{
@@ -111,23 +118,20 @@ async fn look_up(client: &Client, call: Request<Body>) -> Result<Response<Body>,
             Ok(Box::pin(server.unary(method, call)).await)
         }};
     }
-    match call.uri().path() {
-        "/docker.swarmkit.v1.Control/GetService" => {
+    match rpc.method() {
+        "GetService" => {
             without_logins!(get_service(GetServiceRequest).service, hide_in_service)
         }
-        "/docker.swarmkit.v1.Control/ListServices" => {
+        "ListServices" => {
             without_logins!(list_services(ListServicesRequest).services, hide_in_service)
         }
-        "/docker.swarmkit.v1.Control/GetTask" => {
+        "GetTask" => {
             without_logins!(get_task(GetTaskRequest).task, hide_in_task)
         }
-        "/docker.swarmkit.v1.Control/ListTasks" => {
+        "ListTasks" => {
             without_logins!(list_tasks(ListTasksRequest).tasks, hide_in_task)
         }
-        "/docker.swarmkit.v1.Control/GetNode"
-        | "/docker.swarmkit.v1.Control/ListNodes"
-        | "/skep.v1.Usage/ReadUsage" => forward(client, call).await,
-        _ => Err(Status::permission_denied(OTHER_CALL)),
+        _ => forward(client, call).await,
     }
 }
 
