@@ -55,7 +55,7 @@ pub(crate) async fn send(
 ) -> Result<(), Status> {
     let blob = call.blob.unwrap_or_default();
     let write = move |out: &mut pipes::Upload| blobs.get(&blob.digest, out).map_err(status);
-    pipes::upload_with(NodeCommandsClient::new(data), call.transfer_id, write).await
+    pipes::upload(NodeCommandsClient::new(data), call.transfer_id, None, write).await
 }
 
 pub(crate) async fn store(

@@ -18,57 +18,16 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming, transport::Channel};
 
-use super::Work;
-
 /// The largest number of bytes in a chunk. Each queue and buffer on its way holds a few of them.
 const CHUNK: usize = 64 << 10;
 /// The number of chunks that wait for the manager.
 const QUEUE: usize = 4;
 
-impl Work {
-    /// Writes the `size` bytes of `data` to a pipe.
-    pub(super) async fn upload(
-        &self,
-        mut transfer_id: String,
-        size: u64,
-        mut data: impl Read + Send + 'static,
-    ) -> Result<(), Status> {
-        let (sender, mut receiver) = mpsc::channel(QUEUE);
-        let progress = self.progress.clone();
-        let read = tokio::task::spawn_blocking(move || {
-            let mut sent = 0;
-            while sent < size {
-                let mut bytes = Vec::with_capacity(CHUNK);
-                if (&mut data).take(CHUNK as u64).read_to_end(&mut bytes)? == 0 {
-                    return Err(io::ErrorKind::UnexpectedEof.into());
-                }
-                let chunk = CheckpointChunk {
-                    transfer_id: std::mem::take(&mut transfer_id),
-                    size: if sent == 0 { size } else { 0 },
-                    data: bytes.into(),
-                };
-                sent += chunk.data.len() as u64;
-                if sender.blocking_send(chunk).is_err() {
-                    // The call has ended. Its status is the reason.
-                    break;
-                }
-                progress.send_modify(|progress| progress.bytes_done = sent);
-            }
-            io::Result::Ok(())
-        });
-        let chunks = stream::poll_fn(move |cx| receiver.poll_recv(cx));
-        let called = self.client.clone().send_checkpoint(chunks).await;
-        // An error here is the reason why the stream has ended too early.
-        let read = read.await.unwrap_or_else(|error| Err(error.into()));
-        read.map_err(|error| Status::internal(format!("cannot read the data: {error}")))?;
-        called.map(drop)
-    }
-}
-
-/// Writes the output of `write` to a pipe. A failure of the pipe has the code `Aborted`, because its cause is elsewhere.
-pub(crate) async fn upload_with<T: Send + 'static>(
+/// Writes the output of `write` to a pipe. `size` is its length, if that is known. A failure of the pipe has the code `Aborted`, because its cause is elsewhere.
+pub(crate) async fn upload<T: Send + 'static>(
     mut client: NodeCommandsClient<Channel>,
     transfer_id: String,
+    size: Option<u64>,
     write: impl FnOnce(&mut Upload) -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {
     let (sender, mut receiver) = mpsc::channel(QUEUE);
@@ -77,11 +36,13 @@ pub(crate) async fn upload_with<T: Send + 'static>(
         let mut upload = Upload {
             sender,
             transfer_id,
+            size: size.unwrap_or(0),
             buffer,
         };
         let result = write(&mut upload);
-        // The last chunk is empty.
-        let is_sent = result.is_ok() && upload.flush().and_then(|()| upload.send()).is_ok();
+        // Without a size, an empty chunk marks the end.
+        let is_sent =
+            result.is_ok() && upload.flush().is_ok() && (size.is_some() || upload.send().is_ok());
         (is_sent || !upload.sender.is_closed()).then_some(result)
     });
     let chunks = stream::poll_fn(move |cx| receiver.poll_recv(cx));
@@ -102,7 +63,9 @@ pub(crate) async fn upload_with<T: Send + 'static>(
 /// The way into a pipe. Writing blocks.
 pub(crate) struct Upload {
     sender: mpsc::Sender<CheckpointChunk>,
+    /// Only the first chunk has the ID and the size.
     transfer_id: String,
+    size: u64,
     buffer: Vec<u8>,
 }
 
@@ -110,7 +73,7 @@ impl Upload {
     fn send(&mut self) -> io::Result<()> {
         let chunk = CheckpointChunk {
             transfer_id: std::mem::take(&mut self.transfer_id),
-            size: 0,
+            size: std::mem::take(&mut self.size),
             data: std::mem::replace(&mut self.buffer, Vec::with_capacity(CHUNK)).into(),
         };
         self.sender

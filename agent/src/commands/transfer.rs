@@ -1,5 +1,7 @@
 //! Sends and receives the checkpoints of tasks that move.
 
+use std::io::{self, Read as _};
+
 use skep_proto::skep::{ReceiveTaskCommand, SendTaskCommand};
 use tokio::task::spawn_blocking;
 use tonic::{Code, Status};
@@ -9,6 +11,9 @@ use crate::{
     checkpoint::{self, CheckpointError, MOVE, Options, Outgoing},
     task::orders::Action,
 };
+
+/// The number of bytes after which the progress changes.
+const STEP: u64 = 64 << 10;
 
 impl Work {
     /// Stops the container of a task and sends its checkpoint. If that fails, the container continues here.
@@ -51,9 +56,27 @@ impl Work {
             let outgoing = Outgoing::new(&checkpoints.open(MOVE)?);
             outgoing.map_err(|error| CheckpointError::io("cannot read the checkpoint", &error))
         });
-        let Outgoing { size, data } = opened.await.unwrap_or_else(panicked)?;
+        let Outgoing { size, mut data } = opened.await.unwrap_or_else(panicked)?;
         self.step("transferring the checkpoint", 0, size);
-        self.upload(transfer_id, size, data).await.map_err(failed)
+        let progress = self.progress.clone();
+        let write = move |pipe: &mut pipes::Upload| {
+            let mut sent = 0;
+            while sent < size {
+                sent += match io::copy(&mut (&mut data).take(STEP), pipe) {
+                    Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
+                    copied => copied,
+                }
+                .map_err(|error| {
+                    Status::internal(format!(
+                        "the transfer failed: cannot read the data: {error}"
+                    ))
+                })?;
+                progress.send_modify(|progress| progress.bytes_done = sent);
+            }
+            Ok(())
+        };
+        let sent = pipes::upload(self.client.clone(), transfer_id, Some(size), write).await;
+        sent.map_err(|status| CheckpointError::new(status.code(), status.message()))
     }
 
     /// Receives the checkpoint of a task that will be assigned to this node.

@@ -115,7 +115,7 @@ impl Transfers {
         }
         let key = (call.staging_id, call.name);
         let mut sender = self.senders.lock().remove(&key).unwrap_or_default();
-        let sent = pipes::upload_with(self.client.clone(), call.transfer_id, move |out| {
+        let sent = pipes::upload(self.client.clone(), call.transfer_id, None, move |out| {
             match form {
                 VolumeContent::Archive | VolumeContent::LiveArchive => {
                     content::export(&dir, out).map_err(of_content)?
