@@ -3,6 +3,8 @@
 //! A restored cluster has the label [`RESTORED`] until a user resumes it. Until then its reconcilers do not run, and
 //! nodes receive neither assignments nor endpoints. So their tasks and networks go on as they are.
 
+mod service;
+
 use bytes::Bytes;
 use prost::Message;
 use skep_model::labels::RESTORED;
@@ -14,7 +16,7 @@ use skep_proto::{
 use skep_security::{BackupKey, Kek, RootCa};
 use skep_store::{Image, Kind, Route, Snapshot, Store};
 
-use crate::{keys, leader::first_node, time};
+use crate::{first_node::first_node, keys, time};
 
 #[derive(Message)]
 struct Content {

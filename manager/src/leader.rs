@@ -7,11 +7,8 @@ use skep_orchestrator::{self as orchestrator, Reconciler, Routes, network_keys};
 use skep_proto::{
     Duration as WireDuration,
     v1::{
-        Annotations, CaConfig, Certificate, Cluster, ClusterSpec, DispatcherConfig, IssuanceStatus,
-        JoinTokens, Node, NodeRole, NodeSpec, OrchestrationConfig, RaftConfig,
-        RootCa as WireRootCa,
-        issuance_status::State,
-        node_spec::{Availability, Membership},
+        Annotations, CaConfig, Cluster, ClusterSpec, DispatcherConfig, JoinTokens, Node,
+        OrchestrationConfig, RaftConfig, RootCa as WireRootCa, node_spec::Availability,
     },
 };
 use skep_raft::Status as RaftStatus;
@@ -25,12 +22,15 @@ use crate::{
     backup,
     ca::{Signer, external, rotation::Rotation},
     dispatcher::Dispatcher,
+    first_node::first_node,
+    images::keep_images,
     logbroker::LogBroker,
     networks,
-    node_commands::{CommandBroker, keep_images, release_volumes},
+    node_commands::CommandBroker,
     reconcile::drive,
     roles::{self, Group},
     task_group::TaskGroup,
+    volumes::release_all as release_volumes,
 };
 
 /// The pause before the tasks of a leader are restarted in the same term. A task may notice the loss of
@@ -261,33 +261,10 @@ fn new_cluster(id: &str, ca: &RootCa) -> Cluster {
     cluster
 }
 
-/// Returns the node object of the first manager. Other nodes get theirs when they join.
-pub(crate) fn first_node(id: &str, availability: Availability) -> Node {
-    Node {
-        id: id.to_owned(),
-        role: NodeRole::Manager.into(),
-        spec: Some(NodeSpec {
-            desired_role: NodeRole::Manager.into(),
-            membership: Membership::Accepted.into(),
-            availability: availability.into(),
-            ..Default::default()
-        }),
-        certificate: Some(Certificate {
-            role: NodeRole::Manager.into(),
-            cn: id.to_owned(),
-            status: Some(IssuanceStatus {
-                state: State::Issued.into(),
-                err: String::new(),
-            }),
-            ..Default::default()
-        }),
-        ..Default::default()
-    }
-}
-
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "a test sends few messages")]
 mod tests {
+    use skep_proto::v1::issuance_status::State;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use bytes::Bytes;

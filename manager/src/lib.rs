@@ -1,7 +1,8 @@
 //! A manager: the control API, the dispatcher, the certificate authority and the log broker. While it
 //! leads, it also runs the reconcilers of `skep_orchestrator`.
 //!
-//! These parts meet only in the store. An API handler never talks to an agent.
+//! These parts meet only in the store. Only the services for logs, checkpoints, volumes, images, backups, usage and access
+//! to tasks also send requests to nodes.
 //!
 //! # Rules
 //! **Calls**
@@ -25,9 +26,13 @@ pub mod backup;
 mod batch;
 pub mod broker;
 pub mod ca;
+mod checkpoints;
+mod commit;
 pub mod control;
 pub mod dispatcher;
+mod first_node;
 mod gossip_relay;
+mod images;
 mod keys;
 pub mod leader;
 mod leadership;
@@ -43,8 +48,11 @@ mod resource_allocator;
 mod roles;
 pub mod secret_drivers;
 pub mod server;
+mod task_access;
 mod task_group;
 pub mod time;
+mod usage;
+mod volumes;
 pub mod watch;
 
 #[doc(hidden)]

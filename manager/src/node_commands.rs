@@ -1,134 +1,80 @@
-//! The channel from the leader to the nodes, and the calls about tasks, volumes and images that use it.
+//! The channel from the leader to the nodes. The services for checkpoints, volumes, images, backups, usage and access to
+//! tasks use it.
 //!
-//! Each node listens on one stream for commands. An `operation` is a command with the reports of its node. A command can
-//! name `pipes`, which carry bytes from its node or to it. The modules `commands` and `requests` do no I/O.
-//! The released type of commands cannot get new cases, so everything newer than checkpoints is one of the `calls`.
+//! Each node listens on two streams, because the released type of commands cannot get new cases. An `operation` is a
+//! command about a checkpoint, with the reports of its node. Everything newer is one of the `calls`, which have a single
+//! answer. Both wait in a `queue`, and can name `pipes`, which carry bytes from their node or to it.
 //!
 //! # Rules
 //! - A command belongs to the call of a client. When the call ends early, the node receives a cancellation and the task
 //!   continues as before.
 //! - A node can only report on its own commands, and only use its own pipes.
 //! - A node that does not report for some time has failed. A pipe holds a few chunks at a time.
-//! - A moved task changes its node in one transaction. Before it, every failure leaves the old task
-//!   running. After it, the restart policy of the service applies to the new task.
 //!
 //! Background tasks only finish or undo what a call has begun, and end with the term.
 
-mod access;
-mod backups;
 mod calls;
-mod checkpoints;
-mod commands;
-mod images;
-mod moving;
-mod operation;
-mod pipes;
-mod progress;
-mod relay;
-mod requests;
+pub(crate) mod operation;
+pub(crate) mod pipes;
+pub(crate) mod progress;
+mod queue;
+pub(crate) mod relay;
+pub(crate) mod requests;
 #[cfg(test)]
 mod tests;
-mod usage;
-mod volumes;
 
-use std::sync::Arc;
+use std::{any::Any, collections::HashSet, sync::Arc};
 
-use futures_util::stream;
 use skep_proto::skep::{
-    CheckpointChunk, CheckpointProgress, CreateCheckpointRequest, ListCheckpointsRequest,
-    ListCheckpointsResponse, ListenCommandsRequest, MoveTaskRequest, NodeCommand,
-    ReceiveCheckpointRequest, RemoveCheckpointRequest, RemoveCheckpointResponse,
-    ReportCommandRequest, ReportCommandResponse, RestoreCheckpointRequest, SendCheckpointResponse,
-    checkpoints_server::Checkpoints, node_commands_server::NodeCommands,
+    CallAnswer, CheckpointChunk, CheckpointProgress, ListenCommandsRequest, NodeCall, NodeCommand,
+    ReceiveCheckpointRequest, ReportCommandRequest, ReportCommandResponse, SendCheckpointResponse,
+    node_commands_server::NodeCommands,
 };
+use tokio::sync::{oneshot, watch};
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-pub(crate) use self::{
-    access::{MAX_FRAME, first_frame},
-    images::keep_images,
-    volumes::release_all as release_volumes,
-};
-use self::{commands::Commands, pipes::Pipes};
+pub(crate) use self::calls::CallService;
+use self::{operation::Reported, pipes::Pipes, queue::Queues};
 use crate::{
     broker::{self, Messages},
     dispatcher::caller,
 };
 
-/// The services `Checkpoints`, `LocalVolumes`, `Images`, `Backups`, `TaskAccess`, `Usage`, `NodeCommands` and `NodeCalls`.
+/// The number of nodes that are asked at the same time.
+pub(crate) const PARALLEL: usize = 256;
+
+/// The service `NodeCommands`, and the state of all services that use the channel.
 pub(crate) type CommandBroker = broker::Broker<Channel>;
 
-type Term = broker::Term<Channel>;
-
-/// The commands and pipes of a term.
-#[derive(Default)]
-pub(crate) struct Channel {
-    commands: Commands,
-    pipes: Pipes,
-    streams: access::Streams,
-    images: images::Transfers,
-    callees: broker::Listeners<calls::Callee>,
-}
+pub(crate) type Term = broker::Term<Channel>;
 
 /// The responses to a call that takes some time.
-type Answers = Messages<CheckpointProgress>;
+pub(crate) type Answers = Messages<CheckpointProgress>;
 
-/// Creates the stream of commands for a node. It runs until the term ends or the node opens another one.
-fn listen(term: &Arc<Term>, node_id: String) -> Messages<NodeCommand> {
-    let (number, unread) = term.state.lock().commands.listen(&node_id);
-    let listener = term.guard(move |state| state.commands.nodes.remove(&node_id, number));
-    let ended = "this node has opened another stream, or it does not read its commands";
-    let commands = stream::unfold((unread, listener), move |mut open| async move {
-        let command = open.0.recv().await.map(|command| *command);
-        Some((command.ok_or_else(|| Status::aborted(ended)), open))
-    });
-    term.stream(commands)
+/// The commands, calls and pipes of a term.
+#[derive(Default)]
+pub(crate) struct Channel {
+    pub commands: Queues<NodeCommand, watch::Sender<Reported>>,
+    calls: Queues<NodeCall, oneshot::Sender<CallAnswer>>,
+    pipes: Pipes,
+    /// The tasks and volumes that a call changes at the moment.
+    pub reserved: HashSet<String>,
+    parts: Vec<Box<dyn Any + Send>>,
 }
 
-#[async_trait]
-impl Checkpoints for CommandBroker {
-    type CreateCheckpointStream = Answers;
-    type RestoreCheckpointStream = Answers;
-    type MoveTaskStream = Answers;
-
-    async fn create_checkpoint(
-        &self,
-        request: Request<CreateCheckpointRequest>,
-    ) -> Result<Response<Answers>, Status> {
-        let answers = checkpoints::create(&self.term()?, request.into_inner())?;
-        Ok(Response::new(answers))
+impl Channel {
+    /// Returns the state that a service keeps for the term.
+    pub fn part<T: Any + Default + Send>(&mut self) -> &mut T {
+        if !self.parts.iter().any(|part| part.is::<T>()) {
+            self.parts.push(Box::<T>::default());
+        }
+        let found = self.parts.iter_mut().find_map(|part| part.downcast_mut());
+        found.expect("the part was added above")
     }
+}
 
-    async fn list_checkpoints(
-        &self,
-        request: Request<ListCheckpointsRequest>,
-    ) -> Result<Response<ListCheckpointsResponse>, Status> {
-        let list = checkpoints::list(&self.term()?, request.into_inner()).await?;
-        Ok(Response::new(list))
-    }
-
-    async fn restore_checkpoint(
-        &self,
-        request: Request<RestoreCheckpointRequest>,
-    ) -> Result<Response<Answers>, Status> {
-        let answers = checkpoints::restore(&self.term()?, request.into_inner())?;
-        Ok(Response::new(answers))
-    }
-
-    async fn remove_checkpoint(
-        &self,
-        request: Request<RemoveCheckpointRequest>,
-    ) -> Result<Response<RemoveCheckpointResponse>, Status> {
-        checkpoints::remove(&self.term()?, request.into_inner()).await?;
-        Ok(Response::new(RemoveCheckpointResponse {}))
-    }
-
-    async fn move_task(
-        &self,
-        request: Request<MoveTaskRequest>,
-    ) -> Result<Response<Answers>, Status> {
-        let answers = moving::start(self.term()?, request.into_inner())?;
-        Ok(Response::new(answers))
-    }
+fn listen(term: &Arc<Term>, node_id: String) -> Messages<NodeCommand> {
+    queue::listen(term, node_id, |channel| &mut channel.commands)
 }
 
 #[async_trait]
@@ -149,12 +95,7 @@ impl NodeCommands for CommandBroker {
         request: Request<ReportCommandRequest>,
     ) -> Result<Response<ReportCommandResponse>, Status> {
         let (node_id, _) = caller(&request)?;
-        let report = request.into_inner();
-        self.term()?
-            .state
-            .lock()
-            .commands
-            .report(&node_id, report)?;
+        self.term()?.report(&node_id, request.into_inner())?;
         Ok(Response::new(ReportCommandResponse {}))
     }
 

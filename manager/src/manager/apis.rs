@@ -35,6 +35,7 @@ use crate::{
     ca::{Ca, MAX_REQUEST_BYTES},
     control::Control,
     leadership::LeadershipService,
+    node_commands::CallService,
     overlays::{MAX_REPORT_BYTES, Overlays},
     resource_allocator::ResourceAllocator,
     server::{
@@ -47,6 +48,7 @@ use crate::{
         serve,
         services::Services,
     },
+    volumes,
     watch::Watch,
 };
 
@@ -90,11 +92,14 @@ impl Apis {
             .add_service(LogBrokerServer::new(log_broker.clone()))
             .add_service(CheckpointsServer::new(command_broker.clone()))
             .add_service(NodeCommandsServer::new(command_broker.clone()))
-            .add_service(NodeCallsServer::new(command_broker.clone()))
+            .add_service(NodeCallsServer::new(CallService {
+                broker: command_broker.clone(),
+                greet: volumes::greet,
+            }))
             .add_service(LocalVolumesServer::new(command_broker.clone()))
             .add_service(
                 TaskAccessServer::new(command_broker.clone())
-                    .max_decoding_message_size(crate::node_commands::MAX_FRAME),
+                    .max_decoding_message_size(crate::task_access::MAX_FRAME),
             )
             .add_service(ImagesServer::new(command_broker.clone()))
             .add_service(UsageServer::new(command_broker.clone()))

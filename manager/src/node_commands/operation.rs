@@ -2,7 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skep_proto::skep::{Checkpoint, CheckpointProgress, NodeCommandResult, node_command::Command};
+use skep_proto::skep::{
+    Checkpoint, CheckpointProgress, NodeCommandResult, ReportCommandRequest, node_command::Command,
+};
 use skep_store::Task;
 use tokio::{
     sync::watch,
@@ -12,17 +14,24 @@ use tonic::{Code, Status};
 
 use super::{
     Term,
-    commands::{Refusal, Reported},
     progress::Steps,
-    requests::NamedNode,
+    requests::{self, NamedNode},
 };
 use crate::broker::Guard;
 
 /// The time without a report after which a command counts as failed. Nodes report at least every ten seconds.
-pub(super) const SILENCE: Duration = Duration::from_secs(30);
+pub(crate) const SILENCE: Duration = Duration::from_secs(30);
+
+/// The reports of a node on one command so far.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reported {
+    pub progress: CheckpointProgress,
+    /// Present when the command has ended.
+    pub result: Option<NodeCommandResult>,
+}
 
 /// A running command. Dropping it before its result arrives cancels it.
-pub(super) struct Operation {
+pub(crate) struct Operation {
     term: Arc<Term>,
     place: NamedNode,
     id: String,
@@ -38,14 +47,14 @@ pub(super) struct Operation {
 
 /// A report of a node on a command.
 #[derive(Debug)]
-pub(super) enum Report {
+pub(crate) enum Report {
     Progress(Box<CheckpointProgress>),
     Result(Outcome),
 }
 
 /// The result of a successful command.
 #[derive(Debug, Default)]
-pub(super) struct Outcome {
+pub(crate) struct Outcome {
     pub checkpoints: Vec<Checkpoint>,
     /// How long the task was not running, as far as the node knows.
     pub pause: Option<skep_proto::Duration>,
@@ -53,31 +62,46 @@ pub(super) struct Outcome {
 
 impl Term {
     /// Reserves a task until the result is dropped. Its node cannot do two things with it at the same time.
-    pub(super) fn reserve(self: &Arc<Self>, task: &Task) -> Result<Guard, Status> {
+    pub(crate) fn reserve(self: &Arc<Self>, task: &Task) -> Result<Guard, Status> {
         let id = task.id.clone();
-        if !self.state.lock().commands.tasks.insert(id.clone()) {
+        if !self.state.lock().reserved.insert(id.clone()) {
             return Err(Status::failed_precondition(format!(
                 "task {} has a checkpoint, a restore or a move in progress already",
                 task.names().full()
             )));
         }
-        Ok(self.guard(move |state| _ = state.commands.tasks.remove(&id)))
+        Ok(self.guard(move |state| _ = state.reserved.remove(&id)))
+    }
+
+    /// Stores the report of a node.
+    pub(super) fn report(&self, node_id: &str, report: ReportCommandRequest) -> Result<(), Status> {
+        let commands = &mut self.state.lock().commands;
+        let command = commands.get(node_id, &report.command_id).ok_or_else(|| {
+            Status::not_found("this node has no such command, or it was cancelled")
+        })?;
+        let result = report.result.map(requests::bounded_result);
+        let progress = report.progress.map(requests::bounded_progress);
+        command.send_modify(|reported| {
+            if reported.result.is_none() {
+                reported.result = result;
+                if let Some(progress) = progress {
+                    reported.progress = progress;
+                }
+            }
+        });
+        Ok(())
     }
 
     /// Sends a command to a node. `patience` is the longest time between two reports.
-    pub(super) fn command(
+    pub(crate) fn command(
         self: &Arc<Self>,
         place: &NamedNode,
         command: Command,
         patience: Duration,
     ) -> Result<Operation, Status> {
-        let sent = self.state.lock().commands.send(&place.node_id, command);
-        let (id, reports) = sent.map_err(|refusal| match refusal {
-            Refusal::NotListening => place.not_listening(),
-            Refusal::Busy => Status::resource_exhausted(format!(
-                "{place} has too many commands already; try again later"
-            )),
-        })?;
+        let (reporter, reports) = watch::channel(Reported::default());
+        let commands = &mut self.state.lock().commands;
+        let id = commands.send(place, command, reporter, || place.not_listening())?;
         Ok(Operation {
             term: self.clone(),
             place: place.clone(),
@@ -173,7 +197,7 @@ impl Drop for Operation {
         let commands = &mut self.term.state.lock().commands;
         match self.is_revocable {
             true => commands.cancel(&self.place.node_id, &self.id),
-            false => commands.end(&self.place.node_id, &self.id),
+            false => drop(commands.end(&self.place.node_id, &self.id)),
         }
     }
 }

@@ -19,10 +19,10 @@ use super::Term;
 use crate::broker::{Messages, until};
 
 /// The maximum number of pipes at a time. It bounds the memory of their chunks.
-pub(super) const MAX_PIPES: usize = 32;
+pub(crate) const MAX_PIPES: usize = 32;
 
 /// The maximum size of the data in a chunk, in bytes.
-pub(super) const MAX_CHUNK: usize = 256 * 1024;
+pub(crate) const MAX_CHUNK: usize = 256 * 1024;
 
 /// The time in which the other end of a broken transfer must name the cause.
 const CAUSE: Duration = Duration::from_secs(3);
@@ -31,9 +31,9 @@ const CAUSE: Duration = Duration::from_secs(3);
 const QUEUED: usize = 4;
 
 /// The open pipes, by ID.
-pub(super) type Pipes = HashMap<String, Entry>;
+pub(crate) type Pipes = HashMap<String, Entry>;
 
-pub(super) struct Entry {
+pub(crate) struct Entry {
     node_id: String,
     /// `None` after the node has taken it.
     end: Option<End>,
@@ -49,7 +49,7 @@ enum End {
 }
 
 /// An open pipe. Dropping it ends the call of the node with an error.
-pub(super) struct Pipe {
+pub(crate) struct Pipe {
     term: Arc<Term>,
     pub id: String,
     /// Cancelled when the node has called.
@@ -120,7 +120,7 @@ fn take(term: &Term, node_id: &str, id: &str) -> Result<(End, CancellationToken)
 }
 
 /// Answers a node that reads a pipe.
-pub(super) fn deliver(term: &Term, node_id: &str, id: &str) -> Result<Messages<Chunk>, Status> {
+pub(crate) fn deliver(term: &Term, node_id: &str, id: &str) -> Result<Messages<Chunk>, Status> {
     match take(term, node_id, id)? {
         (End::Reads(chunks), closed) => Ok(term.stream(until(closed, cancelled, chunks))),
         (End::Writes(_), _) => Err(unknown()),
@@ -128,7 +128,7 @@ pub(super) fn deliver(term: &Term, node_id: &str, id: &str) -> Result<Messages<C
 }
 
 /// Answers a node that writes a pipe. Returns after the last chunk.
-pub(super) async fn accept(
+pub(crate) async fn accept(
     term: &Term,
     node_id: &str,
     mut chunks: impl Stream<Item = Result<Chunk, Status>> + Unpin,
@@ -189,7 +189,7 @@ fn cancelled() -> Status {
 }
 
 /// Waits for both ends of a transfer. If one only sees it break, the error is that of the other.
-pub(super) async fn both<A, B>(
+pub(crate) async fn both<A, B>(
     one: impl Future<Output = Result<A, Status>>,
     other: impl Future<Output = Result<B, Status>>,
 ) -> Result<(), Status> {

@@ -23,7 +23,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Receives the progress of the work. Only the newest progress reaches the client.
 #[derive(Debug)]
-pub(super) struct Steps(watch::Sender<CheckpointProgress>);
+pub(crate) struct Steps(watch::Sender<CheckpointProgress>);
 
 impl Steps {
     /// Shows a step without numbers.
@@ -51,7 +51,7 @@ struct Work {
 }
 
 /// Creates the stream of responses. The work runs while the stream is read. Dropping the stream drops the work.
-pub(super) fn stream<F>(work: impl FnOnce(Steps) -> F) -> Answers
+pub(crate) fn stream<F>(work: impl FnOnce(Steps) -> F) -> Answers
 where
     F: Future<Output = Result<CheckpointResult, Status>> + Send + 'static,
 {

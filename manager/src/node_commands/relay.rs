@@ -9,7 +9,7 @@ use tonic::Status;
 use super::{Term, pipes::Pipe};
 
 /// A pipe from one node, joined to a pipe to another. Dropping it ends the streams of both nodes.
-pub(super) struct Transfer {
+pub(crate) struct Transfer {
     pub from: Pipe,
     pub to: Pipe,
     state: watch::Receiver<State>,
@@ -17,7 +17,7 @@ pub(super) struct Transfer {
 
 /// The progress of a transfer.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct State {
+pub(crate) struct State {
     /// The bytes that were forwarded.
     pub done: u64,
     /// The size in bytes. 0 until the sender has announced it.

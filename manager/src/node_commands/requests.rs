@@ -24,7 +24,7 @@ const MAX_LISTED: usize = 1000;
 
 /// A node, with its name for errors.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct NamedNode {
+pub(crate) struct NamedNode {
     pub node_id: String,
     hostname: String,
 }
@@ -61,7 +61,7 @@ impl fmt::Display for NamedNode {
 }
 
 /// Returns a stored task that is running, and its node.
-pub(super) fn running_task<'a>(
+pub(crate) fn running_task<'a>(
     snapshot: &'a Snapshot,
     task_id: &str,
 ) -> Result<(&'a Task, &'a Node), Status> {
@@ -101,22 +101,22 @@ fn check_node(node: &Node) -> Result<(), Status> {
 }
 
 /// Whether a node can have checkpoints.
-pub(super) fn can_have_checkpoints(node: &Node) -> bool {
+pub(crate) fn can_have_checkpoints(node: &Node) -> bool {
     let description = node.description.as_ref();
     description.is_some_and(|it| executor::checkpoints(it).is_ok())
 }
 
 /// Whether running tasks can move to and from a node.
-pub(super) fn has_moves(node: &Node) -> bool {
+pub(crate) fn has_moves(node: &Node) -> bool {
     node.description.as_ref().is_some_and(executor::has_moves)
 }
 
-pub(super) fn not_found(kind: Kind, id: &str) -> Status {
+pub(crate) fn not_found(kind: Kind, id: &str) -> Status {
     Status::not_found(format!("{} {id} not found", kind.as_str()))
 }
 
 /// Checks the name of a checkpoint. Nodes use it as the name of a directory.
-pub(super) fn check_name(name: &str) -> Result<(), Status> {
+pub(crate) fn check_name(name: &str) -> Result<(), Status> {
     match is_name(name) {
         true => Ok(()),
         false => Err(Status::invalid_argument(format!(
@@ -134,7 +134,7 @@ fn is_name(name: &str) -> bool {
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())
 }
 
-pub(super) fn check_options(options: Option<&CheckpointOptions>) -> Result<(), Status> {
+pub(crate) fn check_options(options: Option<&CheckpointOptions>) -> Result<(), Status> {
     let mut namespaces = options.iter().flat_map(|it| &it.empty_namespaces);
     match namespaces.find(|name| *name != "network") {
         None => Ok(()),
@@ -146,7 +146,7 @@ pub(super) fn check_options(options: Option<&CheckpointOptions>) -> Result<(), S
 }
 
 /// Limits the size of a report. Its numbers are not checked, because nothing depends on them.
-pub(super) fn bounded_progress(progress: CheckpointProgress) -> CheckpointProgress {
+pub(crate) fn bounded_progress(progress: CheckpointProgress) -> CheckpointProgress {
     let result = progress.result.map(|mut result| {
         // The manager uses only the pause duration from this result.
         result.checkpoint = None;
@@ -162,7 +162,7 @@ pub(super) fn bounded_progress(progress: CheckpointProgress) -> CheckpointProgre
 }
 
 /// Limits the size of a result, and removes checkpoints whose names or IDs are invalid.
-pub(super) fn bounded_result(result: NodeCommandResult) -> NodeCommandResult {
+pub(crate) fn bounded_result(result: NodeCommandResult) -> NodeCommandResult {
     let checkpoints = result.checkpoints.into_iter().filter(|checkpoint| {
         let service_id = &checkpoint.service_id;
         is_name(&checkpoint.name)
@@ -194,7 +194,7 @@ fn is_id(text: &str) -> bool {
 }
 
 /// Truncates a text, and frees the memory of the removed part.
-pub(super) fn shorten(text: String) -> String {
+pub(crate) fn shorten(text: String) -> String {
     match text.char_indices().nth(MAX_TEXT) {
         Some((end, _)) => text[..end].to_owned(),
         None => text,

@@ -21,7 +21,7 @@ use skep_store::Task;
 use tonic::Code;
 
 use self::world::*;
-use super::checkpoints;
+use crate::checkpoints;
 
 fn checkpoint(name: &str, task: &str) -> Checkpoint {
     Checkpoint {

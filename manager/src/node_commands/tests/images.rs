@@ -7,7 +7,7 @@ use skep_proto::skep::{
 use tonic::{Request, Status};
 
 use super::*;
-use crate::dispatcher::testing::from;
+use crate::{dispatcher::testing::from, node_commands::CallService, volumes};
 
 async fn set(world: &World, name: &str, state: node_status::State) {
     let change = |node: &mut skep_proto::v1::Node| {
@@ -33,14 +33,18 @@ fn image() -> ClusterImage {
 /// Ends a push to the node `n1`, which has all blobs.
 async fn create(world: &World) -> Result<ClusterImage, Status> {
     let (broker, node_id) = (&world.broker, id("n1"));
-    let calls = broker.listen_calls(from(&node_id, ListenCallsRequest::default()));
+    let service = CallService {
+        broker: broker.clone(),
+        greet: volumes::greet,
+    };
+    let calls = service.listen_calls(from(&node_id, ListenCallsRequest::default()));
     let mut calls = calls.await?.into_inner();
     let answer = async {
         let answer = CallAnswer {
             id: next(&mut calls).await.id,
             ..Default::default()
         };
-        broker.answer_call(from(&node_id, answer)).await.unwrap();
+        service.answer_call(from(&node_id, answer)).await.unwrap();
     };
     let request = Request::new(CreateImageRequest {
         image: Some(image()),

@@ -20,7 +20,8 @@ use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 use tonic::{Code, Status};
 
 use crate::{
-    node_commands::{Answers, CommandBroker, checkpoints, listen, moving, pipes},
+    checkpoints::{self, moving},
+    node_commands::{Answers, CommandBroker, listen, pipes},
     time,
 };
 
@@ -167,12 +168,14 @@ impl World {
     pub fn is_idle(&self) -> bool {
         let term = self.broker.term().unwrap();
         let state = term.state.lock();
-        state.commands.is_idle() && state.pipes.is_empty()
+        state.commands.open().all(|open| open == 0)
+            && state.reserved.is_empty()
+            && state.pipes.is_empty()
     }
 
     pub fn is_empty(&self) -> bool {
         let term = self.broker.term().unwrap();
-        self.is_idle() && term.state.lock().commands.nodes.all().next().is_none()
+        self.is_idle() && term.state.lock().commands.open().next().is_none()
     }
 }
 
@@ -223,7 +226,7 @@ impl FakeNode {
 
     pub fn report(&self, report: ReportCommandRequest) -> Result<(), Status> {
         let term = self.broker.term()?;
-        term.state.lock().commands.report(&self.id, report)
+        term.report(&self.id, report)
     }
 
     pub fn progress(&self, command_id: &str, step: &str) -> Result<(), Status> {

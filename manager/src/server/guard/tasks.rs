@@ -11,7 +11,7 @@ use skep_proto::{
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Guard, denied};
-use crate::node_commands::first_frame;
+use crate::task_access::first_frame;
 
 impl Guard {
     /// A team gets the figures of its tasks, and none of machines.

@@ -112,7 +112,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// Runs one step of a leader, as in `manager/src/node_commands/volumes`.
+    /// Runs one step of a leader, as in `manager/src/volumes`.
     pub(super) fn lead(
         &mut self,
         member: u64,

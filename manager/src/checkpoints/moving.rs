@@ -19,17 +19,17 @@ use skep_store::{Error, Event, Kind, Route, Snapshot, Task};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 
-use super::{
-    Answers, Term,
-    operation::{Operation, Report, SILENCE},
-    progress::{self, Steps},
-    relay::Transfer,
-    requests::{
-        NamedNode, can_have_checkpoints, check_options, has_moves, not_found, running_task,
-    },
-};
 use crate::{
     broker::{Guard, stopped},
+    node_commands::{
+        Answers, Term,
+        operation::{Operation, Report, SILENCE},
+        progress::{self, Steps},
+        relay::Transfer,
+        requests::{
+            NamedNode, can_have_checkpoints, check_options, has_moves, not_found, running_task,
+        },
+    },
     time,
 };
 
@@ -54,7 +54,7 @@ struct Move {
     _reservation: Guard,
 }
 
-pub(super) fn start(term: Arc<Term>, request: MoveTaskRequest) -> Result<Answers, Status> {
+pub(crate) fn start(term: Arc<Term>, request: MoveTaskRequest) -> Result<Answers, Status> {
     check_options(request.options.as_ref())?;
     let snapshot = term.store.snapshot();
     let (task, from) = running_task(&snapshot, &request.task_id)?;
@@ -77,7 +77,7 @@ pub(super) fn start(term: Arc<Term>, request: MoveTaskRequest) -> Result<Answers
             Some("no support for checkpoints")
         } else if !has_moves(node) {
             Some("no support for moves")
-        } else if !term.state.lock().commands.nodes.has(&node.id) {
+        } else if !term.state.lock().commands.is_listening(&node.id) {
             Some("no connection for commands")
         } else {
             None

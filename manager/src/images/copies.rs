@@ -10,11 +10,14 @@ use skep_proto::skep::{
 use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 use tonic::{Code, Status};
 
-use super::super::{
-    Term,
-    pipes::{Pipe, both},
+use super::Transfers;
+use crate::{
+    broker::{Messages, stopped},
+    node_commands::{
+        Term,
+        pipes::{Pipe, both},
+    },
 };
-use crate::broker::{Messages, stopped};
 
 /// The time in which a node must answer, and in which a sender must send the next chunk.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -41,7 +44,7 @@ pub(super) async fn missing(
 
 /// Waits until another blob may travel.
 pub(super) async fn slot(term: &Term) -> Result<OwnedSemaphorePermit, Status> {
-    let slots = term.state.lock().images.slots.clone();
+    let slots = term.state.lock().part::<Transfers>().slots.clone();
     term.run(slots.acquire_owned())
         .await?
         .map_err(|_| stopped())

@@ -15,11 +15,14 @@ use tokio::{
 };
 use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
-use super::{
-    CommandBroker,
-    requests::{not_found, shorten},
+use crate::{
+    broker::Messages,
+    dispatcher::caller,
+    node_commands::{
+        CommandBroker,
+        requests::{not_found, shorten},
+    },
 };
-use crate::{broker::Messages, dispatcher::caller};
 
 /// The largest number of streams in the cluster, and of those into the tasks of one service. Each can hold some
 /// megabytes on its node.
@@ -34,11 +37,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The open streams, by ID.
-pub(super) type Streams = HashMap<String, Entry>;
+type Streams = HashMap<String, Entry>;
 
 type Frames = Streaming<AccessFrame>;
 
-pub(super) struct Entry {
+struct Entry {
     node_id: String,
     service_id: String,
     /// The frames of the client, and the receiver of those of the node. `None` after the node has called.
@@ -80,7 +83,8 @@ impl TaskAccess for CommandBroker {
         check_state(&task)?;
         let (stream_id, (joining, joined)) = (id::random(), oneshot::channel());
         {
-            let streams = &mut term.state.lock().streams;
+            let mut state = term.state.lock();
+            let streams = state.part::<Streams>();
             let same = streams
                 .values()
                 .filter(|it| it.service_id == task.service_id);
@@ -98,7 +102,7 @@ impl TaskAccess for CommandBroker {
             streams.insert(stream_id.clone(), entry);
         }
         let id = stream_id.clone();
-        let open = term.guard(move |state| drop(state.streams.remove(&id)));
+        let open = term.guard(move |state| drop(state.part::<Streams>().remove(&id)));
         let call = Call::Access(AccessCall {
             stream_id,
             task_id: task.id.clone(),
@@ -131,7 +135,8 @@ impl TaskAccess for CommandBroker {
         let mut frames = request.into_inner();
         let id = term.run(first_frame(&mut frames)).await??.id;
         let ends = {
-            let streams = &mut term.state.lock().streams;
+            let mut state = term.state.lock();
+            let streams = state.part::<Streams>();
             let entry = streams.get_mut(&id).filter(|it| it.node_id == node_id);
             entry.and_then(|it| it.ends.take())
         };

@@ -8,7 +8,6 @@ use std::{mem, sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use skep_model::reason::Hold;
 use skep_orchestrator::{
-    reconciler::Plan,
     restored,
     volumes::{self, Switch},
 };
@@ -20,69 +19,28 @@ use skep_proto::{
     },
     v1::{Node, node_status::State},
 };
-use skep_store::{Error, Snapshot, Store};
-use tokio::time::{Instant, sleep};
+use skep_store::{
+    Store, {Kind, Route},
+};
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
 use tracing::warn;
 
-use super::super::{Term, requests::NamedNode};
 use crate::{
     backup,
-    broker::{Guard, stopped},
+    broker::Guard,
+    commit::{commit, newest},
+    node_commands::{Term, requests::NamedNode},
 };
 
-/// The number of attempts to commit a change that conflicts with others.
-const ATTEMPTS: usize = 10;
 /// The pause before a failed end of an operation is repeated.
 const RETRY: Duration = Duration::from_secs(5);
-/// The time between two looks at tasks that stop or start. It adds to the pause of a service.
-pub(super) const LOOK: Duration = Duration::from_millis(10);
+/// The time between two looks whether the previous operation on a volume has ended.
+const LOOK: Duration = Duration::from_millis(10);
 /// The time in which the tasks of a volume must stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The time in which an operation must have ended after its client has left, so that the next one can begin.
 const ENDING: Duration = Duration::from_secs(3);
-
-/// Commits the plan that `decide` makes, as a whole. It sees all earlier transactions, also those that were cancelled.
-pub(in super::super) async fn commit(
-    store: &Store,
-    is_allowed: impl Fn() -> bool + Sync,
-    mut decide: impl FnMut(&Snapshot) -> Result<Plan, String>,
-) -> Result<(), Status> {
-    for _ in 0..ATTEMPTS {
-        let plan = decide(&newest(store).await?).map_err(Status::failed_precondition)?;
-        let written = store.update(|tx| match is_allowed() {
-            true => plan
-                .writes
-                .into_iter()
-                .try_for_each(|it| it.apply(tx))
-                .map(|()| true),
-            false => Ok(false),
-        });
-        match written.await {
-            Ok(true) => return Ok(()),
-            Ok(false) => {
-                return Err(Status::unavailable(
-                    "the node with the new content has disconnected",
-                ));
-            }
-            Err(Error::OutOfSequence | Error::NotFound | Error::NameConflict) => {}
-            Err(Error::LostLeadership) => return Err(stopped()),
-            Err(error) => return Err(Status::unknown(error.to_string())),
-        }
-    }
-    Err(Status::aborted(
-        "the record changes too often at the moment; try again later",
-    ))
-}
-
-/// Returns a snapshot with all transactions that have begun so far.
-pub(in super::super) async fn newest(store: &Store) -> Result<Snapshot, Status> {
-    store
-        .update(|_| Ok::<(), Error>(()))
-        .await
-        .map_err(|_| stopped())?;
-    Ok(store.snapshot())
-}
 
 /// Releases the holds of earlier leaders.
 pub(crate) async fn release_all(store: &Store) -> Result<(), Status> {
@@ -137,12 +95,13 @@ async fn settle(
         .map(drop)
 }
 
+/// Sends all its records to a node that has begun to listen.
+pub(crate) fn greet(term: Arc<Term>, node_id: String) {
+    tokio::spawn(keep_settling(term, node_id, None));
+}
+
 /// Repeats [`settle`] until it succeeds, or the node has lost its stream.
-pub(in super::super) async fn keep_settling(
-    term: Arc<Term>,
-    node_id: String,
-    of: Option<(String, Vec<String>)>,
-) {
+async fn keep_settling(term: Arc<Term>, node_id: String, of: Option<(String, Vec<String>)>) {
     let (session, mut reported) = (term.session(&node_id), String::new());
     // The records of a backup must not make a node delete what it has staged since.
     let _ = term.run(backup::resumed(&term.store)).await;
@@ -190,7 +149,7 @@ impl Operation {
         for name in &names {
             // No ID of a task has a slash.
             let key = format!("volume/{name}");
-            while !term.state.lock().commands.tasks.insert(key.clone()) {
+            while !term.state.lock().reserved.insert(key.clone()) {
                 if Instant::now() > deadline {
                     return Err(Status::failed_precondition(format!(
                         "another command is busy with the volume {name}; try again after it"
@@ -198,7 +157,7 @@ impl Operation {
                 }
                 sleep(LOOK).await;
             }
-            reservations.push(term.guard(move |state| _ = state.commands.tasks.remove(&key)));
+            reservations.push(term.guard(move |state| _ = state.reserved.remove(&key)));
         }
         Ok(Self {
             term: term.clone(),
@@ -256,6 +215,10 @@ impl Operation {
         )
         .await?;
         let deadline = Instant::now() + STOP_TIMEOUT;
+        let (_, mut changes) = self
+            .term
+            .store
+            .watch([Kind::Task, Kind::Node].map(Route::Kind));
         loop {
             let snapshot = self.term.store.snapshot();
             let busy = copies.iter().find_map(|(name, id)| {
@@ -268,12 +231,12 @@ impl Operation {
             });
             match busy {
                 None => return Ok(()),
-                Some(node) if Instant::now() > deadline => {
+                Some(node) if Instant::now() >= deadline => {
                     return Err(Status::deadline_exceeded(format!(
                         "the tasks on {node} do not stop"
                     )));
                 }
-                Some(_) => self.term.run(sleep(LOOK)).await?,
+                Some(_) => _ = self.term.run(timeout_at(deadline, changes.next())).await?,
             }
         }
     }

@@ -1,4 +1,9 @@
-//! Creates, lists, restores and removes checkpoints. The nodes keep them, and the managers store nothing about them.
+//! The service `Checkpoints`. The nodes keep the checkpoints, and the managers store nothing about them.
+//!
+//! A moved task changes its node in one transaction. Before it, every failure leaves the old task running. After it, the
+//! restart policy of the service applies to the new task.
+
+pub(crate) mod moving;
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,13 +15,16 @@ use skep_proto::{
         ListCheckpointsResponse, RemoveCheckpointRequest, RestoreCheckpointRequest,
         node_command::Command,
     },
+    skep::{MoveTaskRequest, RemoveCheckpointResponse, checkpoints_server::Checkpoints},
     v1::Node,
 };
 use skep_store::{Kind, Snapshot, Task};
-use tonic::Status;
+use tonic::{
+    Status, {Request, Response, async_trait},
+};
 
-use super::{
-    Answers, Term,
+use crate::node_commands::{
+    Answers, CommandBroker, Term,
     operation::{Outcome, SILENCE},
     progress,
     requests::{
@@ -31,7 +39,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of nodes that are asked at the same time. It bounds the memory for their answers.
 const MAX_ASKED: usize = 64;
 
-pub(super) fn create(
+pub(crate) fn create(
     term: &Arc<Term>,
     mut request: CreateCheckpointRequest,
 ) -> Result<Answers, Status> {
@@ -44,7 +52,7 @@ pub(super) fn create(
     run(term, task_id, Command::Create(request))
 }
 
-pub(super) fn restore(
+pub(crate) fn restore(
     term: &Arc<Term>,
     request: RestoreCheckpointRequest,
 ) -> Result<Answers, Status> {
@@ -80,7 +88,7 @@ fn run(term: &Arc<Term>, task_id: String, command: Command) -> Result<Answers, S
     }))
 }
 
-pub(super) async fn list(
+pub(crate) async fn list(
     term: &Arc<Term>,
     request: ListCheckpointsRequest,
 ) -> Result<ListCheckpointsResponse, Status> {
@@ -116,7 +124,7 @@ pub(super) async fn list(
     Ok(response)
 }
 
-pub(super) async fn remove(
+pub(crate) async fn remove(
     term: &Arc<Term>,
     request: RemoveCheckpointRequest,
 ) -> Result<(), Status> {
@@ -159,4 +167,51 @@ fn own(checkpoints: Vec<Checkpoint>, snapshot: &Snapshot, node_id: &str) -> Vec<
         })
     });
     checkpoints.collect()
+}
+
+#[async_trait]
+impl Checkpoints for CommandBroker {
+    type CreateCheckpointStream = Answers;
+    type RestoreCheckpointStream = Answers;
+    type MoveTaskStream = Answers;
+
+    async fn create_checkpoint(
+        &self,
+        request: Request<CreateCheckpointRequest>,
+    ) -> Result<Response<Answers>, Status> {
+        let answers = create(&self.term()?, request.into_inner())?;
+        Ok(Response::new(answers))
+    }
+
+    async fn list_checkpoints(
+        &self,
+        request: Request<ListCheckpointsRequest>,
+    ) -> Result<Response<ListCheckpointsResponse>, Status> {
+        let list = list(&self.term()?, request.into_inner()).await?;
+        Ok(Response::new(list))
+    }
+
+    async fn restore_checkpoint(
+        &self,
+        request: Request<RestoreCheckpointRequest>,
+    ) -> Result<Response<Answers>, Status> {
+        let answers = restore(&self.term()?, request.into_inner())?;
+        Ok(Response::new(answers))
+    }
+
+    async fn remove_checkpoint(
+        &self,
+        request: Request<RemoveCheckpointRequest>,
+    ) -> Result<Response<RemoveCheckpointResponse>, Status> {
+        remove(&self.term()?, request.into_inner()).await?;
+        Ok(Response::new(RemoveCheckpointResponse {}))
+    }
+
+    async fn move_task(
+        &self,
+        request: Request<MoveTaskRequest>,
+    ) -> Result<Response<Answers>, Status> {
+        let answers = moving::start(self.term()?, request.into_inner())?;
+        Ok(Response::new(answers))
+    }
 }

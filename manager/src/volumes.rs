@@ -16,13 +16,8 @@ use skep_proto::skep::{
 };
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-pub(crate) use self::operation::release_all;
-pub(super) use self::{
-    inventory::PARALLEL,
-    operation::{commit, keep_settling, newest},
-};
-use super::CommandBroker;
-use crate::broker::Messages;
+pub(crate) use self::operation::{greet, release_all};
+use crate::{broker::Messages, node_commands::CommandBroker};
 
 fn check(name: &str) -> Result<(), Status> {
     check_name(name).map_err(Status::invalid_argument)
@@ -88,7 +83,7 @@ impl LocalVolumes for CommandBroker {
             check(&name)?;
             return Err(Status::not_found(format!("volume {name} not found")));
         }
-        let bound = operation::commit(
+        let bound = crate::commit::commit(
             &term.store,
             || true,
             |snapshot| {

@@ -12,7 +12,7 @@ use skep_store::Task;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{CommandBroker, Term};
+use crate::node_commands::{CommandBroker, Term};
 
 /// The time in which all nodes must answer. A reading that comes later is useless.
 const TIMEOUT: Duration = Duration::from_secs(3);

@@ -14,12 +14,10 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tracing::{info, warn};
 
-use super::{
-    super::{
-        CommandBroker, Term,
-        volumes::{PARALLEL, commit},
-    },
-    PUSH_TIME, copies,
+use super::{PUSH_TIME, Transfers, copies};
+use crate::{
+    commit::commit,
+    node_commands::{CommandBroker, PARALLEL, Term},
 };
 
 /// The pause between two looks at the records.
@@ -86,7 +84,8 @@ async fn check_nodes(term: &Arc<Term>, asked: &mut Asked) {
     let snapshot = term.store.snapshot();
     let all = images::all(&snapshot);
     let pushed: Vec<_> = {
-        let pushes = &mut term.state.lock().images.pushes;
+        let mut state = term.state.lock();
+        let pushes = &mut state.part::<Transfers>().pushes;
         pushes.retain(|_, it| it.0.elapsed() < PUSH_TIME);
         pushes.values().flat_map(|it| it.1.clone()).collect()
     };

@@ -17,12 +17,12 @@ use skep_security::BackupKey;
 use tokio::{task::spawn_blocking, time::timeout};
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{
-    CommandBroker, Term,
-    pipes::MAX_CHUNK,
-    volumes::{PARALLEL, commit, newest},
+use crate::{
+    backup,
+    broker::Messages,
+    commit::{commit, newest},
+    node_commands::{CommandBroker, PARALLEL, Term, pipes::MAX_CHUNK},
 };
-use crate::{backup, broker::Messages};
 
 /// The time in which a node must name its tasks and volumes.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -17,12 +17,15 @@ use tokio::{sync::Semaphore, time::Instant};
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 pub(crate) use self::upkeep::keep_images;
-use super::{
-    CommandBroker,
-    pipes::{MAX_CHUNK, MAX_PIPES, Pipe},
-    volumes::commit,
+use crate::{
+    broker::Messages,
+    commit::commit,
+    dispatcher::caller,
+    node_commands::{
+        CommandBroker,
+        pipes::{MAX_CHUNK, MAX_PIPES, Pipe},
+    },
 };
-use crate::{broker::Messages, dispatcher::caller};
 
 /// The time for which the blobs of an unfinished push are kept.
 const PUSH_TIME: Duration = Duration::from_secs(24 * 3600);
@@ -30,7 +33,7 @@ const PUSH_TIME: Duration = Duration::from_secs(24 * 3600);
 const MAX_PUSHES: usize = 32;
 
 /// The transfers of images in a term.
-pub(super) struct Transfers {
+struct Transfers {
     /// The start and the blobs of each unfinished push, by the ID of its image.
     pushes: HashMap<String, (Instant, Vec<Blob>)>,
     /// A copy needs two pipes. Half of all pipes stay free for other calls.
@@ -68,7 +71,8 @@ impl Images for CommandBroker {
     ) -> Result<Response<PlanImageResponse>, Status> {
         let (term, image) = (self.term()?, checked(request.into_inner().image)?);
         {
-            let pushes = &mut term.state.lock().images.pushes;
+            let mut state = term.state.lock();
+            let pushes = &mut state.part::<Transfers>().pushes;
             let oldest = pushes.values().map(|it| it.0).min();
             let oldest = oldest.filter(|_| pushes.len() >= MAX_PUSHES);
             pushes.retain(|_, it| Some(it.0) != oldest);
@@ -155,7 +159,11 @@ impl Images for CommandBroker {
         }
         image.pushed = Some(std::time::SystemTime::now().into());
         commit(&term.store, || true, |it| images::push(it, &image)).await?;
-        term.state.lock().images.pushes.remove(id(&image));
+        term.state
+            .lock()
+            .part::<Transfers>()
+            .pushes
+            .remove(id(&image));
         Ok(Response::new(image))
     }
 

@@ -15,15 +15,14 @@ use skep_proto::{
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::{
-    super::Term,
-    operation::{Operation, commit},
+use super::operation::Operation;
+use crate::{
+    commit::commit,
+    node_commands::{PARALLEL, Term},
 };
 
 /// The time in which a node must list its volumes.
 const LIST_TIMEOUT: Duration = Duration::from_secs(8);
-/// The number of nodes that are asked at the same time.
-pub(in super::super) const PARALLEL: usize = 256;
 
 pub(super) async fn list(term: &Arc<Term>, request: ListLocalVolumesRequest) -> Vec<LocalVolume> {
     let is_wanted = |id: &str| request.node_id.is_empty() || request.node_id == id;

@@ -12,20 +12,23 @@ use skep_proto::{
     },
     v1::{Service, TaskState},
 };
-use skep_store::{By, Task};
-use tokio::time::{Instant, sleep, timeout};
+use skep_store::{
+    By, Task, {Kind, Route},
+};
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
 
-use super::{
-    super::{
+use super::operation::Operation;
+use crate::{
+    broker::Messages,
+    node_commands::{
         Term,
         pipes::both,
         progress::{self, Steps},
         relay::Transfer,
     },
-    operation::{LOOK, Operation},
+    time,
 };
-use crate::{broker::Messages, time};
 
 /// The time for which a transfer may make no progress. It includes the time in which a node writes to its disk.
 pub(super) const STALLED: Duration = Duration::from_secs(10 * 60);
@@ -249,6 +252,7 @@ async fn copy(
 /// Waits until the slots of these tasks run again.
 async fn started(term: &Term, tasks: &[Arc<Task>], node: &str) -> Result<(), Status> {
     let deadline = Instant::now() + START_TIMEOUT;
+    let (_, mut changes) = term.store.watch([Route::Kind(Kind::Task)]);
     loop {
         let snapshot = term.store.snapshot();
         let mut slots = tasks
@@ -259,7 +263,7 @@ async fn started(term: &Term, tasks: &[Arc<Task>], node: &str) -> Result<(), Sta
         }) else {
             return Ok(());
         };
-        if Instant::now() > deadline {
+        if Instant::now() >= deadline {
             return Err(Status::deadline_exceeded(format!(
                 "the data is on {node} now, but {} has not started there; see `swarmctl service ps {}`",
                 task.names().short(),
@@ -271,6 +275,9 @@ async fn started(term: &Term, tasks: &[Arc<Task>], node: &str) -> Result<(), Sta
                 "the data is on {node} now, and the leader has changed before the tasks ran"
             ))
         };
-        term.run(sleep(LOOK)).await.map_err(ended)?;
+        let _ = term
+            .run(timeout_at(deadline, changes.next()))
+            .await
+            .map_err(ended)?;
     }
 }

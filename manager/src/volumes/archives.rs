@@ -12,15 +12,14 @@ use skep_proto::skep::{
 use tokio::{sync::mpsc, time::timeout};
 use tonic::Status;
 
-use super::{
-    super::{
+use super::{moving::STALLED, operation::Operation};
+use crate::{
+    broker::Messages,
+    node_commands::{
         Term,
         pipes::{MAX_CHUNK, Pipe, both},
     },
-    moving::STALLED,
-    operation::Operation,
 };
-use crate::broker::Messages;
 
 pub(super) async fn export(
     term: Arc<Term>,
