@@ -48,6 +48,7 @@ pub mod pem;
 pub mod resources;
 mod seen_lines;
 mod tls;
+mod update;
 pub mod usage;
 
 pub use changes::{Changes, History};
@@ -62,3 +63,4 @@ pub use network_usage::{SubnetUsage, network_usage};
 pub use seen_lines::SeenLines;
 pub use skep_model::caller::{Access, Caller};
 pub use tls::Certificates;
+pub use update::{Updated, update_service};

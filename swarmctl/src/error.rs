@@ -98,6 +98,19 @@ impl From<Status> for Error {
     }
 }
 
+impl From<skep_stack::Error> for Error {
+    fn from(error: skep_stack::Error) -> Self {
+        use skep_stack::Error as Stack;
+        match error {
+            Stack::Client(error) => error.into(),
+            Stack::Object(object, error) => Self::Stack(format!("{object}: {}", Self::from(error))),
+            Stack::Refused(text) => Self::Stack(text),
+            Stack::Rollout(text) => Self::Rollout(text),
+            Stack::Unknown(service, reason) => Self::NotConverged { service, reason },
+        }
+    }
+}
+
 impl Error {
     /// Creates the error for an incomplete or unreadable answer from a manager.
     pub(crate) fn answer(problem: impl Into<String>) -> Self {

@@ -28,7 +28,10 @@ use skep_proto::{
 };
 
 use self::view::View;
-pub use self::{builds::Build, payloads::Payload};
+pub use self::{
+    builds::Build,
+    payloads::{Payload, PayloadKind},
+};
 use crate::{Files, Problem, Project, context::Context, problem::Result};
 
 /// The specs, secrets and configs of a project.

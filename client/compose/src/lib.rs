@@ -27,7 +27,7 @@ mod tree;
 mod variables;
 mod yaml;
 
-pub use convert::{Build, Payload, Stack};
+pub use convert::{Build, Payload, PayloadKind, Stack};
 pub use files::{Entry, Files};
 pub use problem::{Place, Problem};
 pub use project::{Options, Project};

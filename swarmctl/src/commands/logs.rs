@@ -42,7 +42,7 @@ impl Logs {
     /// Shows the logs of all services of a stack.
     pub(crate) async fn of_stack(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
-        let services = super::stack::services(&client, &self.name).await?;
+        let services = skep_stack::state::services(&client, &self.name).await?;
         let selector = LogSelector {
             service_ids: services.into_iter().map(|it| it.id).collect(),
             ..Default::default()

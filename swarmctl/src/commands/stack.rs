@@ -1,33 +1,20 @@
-//! `swarmctl deploy` and `swarmctl stack`.
-//!
-//! A deploy reads the cluster (`state`), chooses the versions of secrets and configs (`versions`) and makes a plan
-//! (`plan`). It then takes the lock of the stack, and changes the services in their order (`rollout`). All of this starts
-//! from what the cluster has, so a repeated deploy continues an interrupted one.
+//! `swarmctl deploy` and `swarmctl stack`: their flags, builds and output. The rules are in `skep_stack`.
 
-mod apply;
 mod builds;
-mod compare;
 mod deploy;
-mod forecast;
 mod history;
 mod lock;
 mod ls;
-mod ownership;
-mod plan;
 mod rm;
-mod rollout;
+mod show;
 mod source;
-mod state;
-mod versions;
-mod volumes;
-mod watch;
 
 use clap::{Args, Subcommand};
+use skep_stack::state::services;
 
 use super::{Session, list::ListFlags, logs::Logs, service};
 use crate::Error;
 pub(crate) use deploy::Deploy;
-pub(crate) use state::services;
 
 /// The subcommands of `swarmctl stack`.
 #[derive(Debug, Subcommand)]

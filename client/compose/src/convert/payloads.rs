@@ -14,11 +14,29 @@ use crate::problem::Result;
 /// The managers refuse more than this, in bytes. They have a lower limit for secrets.
 pub(super) const MAX_BYTES: usize = 1_024_000;
 
+/// The two kinds of objects that tasks get as files. It is displayed as its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PayloadKind {
+    /// A secret.
+    Secret,
+    /// A config.
+    Config,
+}
+
+impl std::fmt::Display for PayloadKind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Secret => "secret",
+            Self::Config => "config",
+        })
+    }
+}
+
 /// A secret or a config with its content.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Payload {
-    /// Whether this is a secret.
-    pub is_secret: bool,
+    /// Which of the two it is.
+    pub kind: PayloadKind,
     /// The name is that of the first version. A config has no driver.
     pub spec: SecretSpec,
 }
@@ -46,9 +64,9 @@ impl Payload {
             self.spec.data = r#"{{""}}"#.into();
             self.spec.templating = Some(driver(GOLANG));
         }
-        match self.is_secret {
-            true => validate::payload::secret(&self.spec)?,
-            false => validate::payload::config(&self.config())?,
+        match self.kind {
+            PayloadKind::Secret => validate::payload::secret(&self.spec)?,
+            PayloadKind::Config => validate::payload::config(&self.config())?,
         }
         Ok(self)
     }
@@ -180,7 +198,10 @@ impl<'a> Converter<'a> {
             ))),
         }
         let payload = Payload {
-            is_secret: kind == "secrets",
+            kind: match kind {
+                "secrets" => PayloadKind::Secret,
+                _ => PayloadKind::Config,
+            },
             spec,
         };
         payload

@@ -12,7 +12,7 @@ use skep_proto::v1::{
 };
 
 use super::{
-    Converter, Payload,
+    Converter, Payload, PayloadKind,
     payloads::{self, MAX_BYTES},
     view::View,
 };
@@ -78,7 +78,7 @@ impl<'a> Converter<'a> {
             let position = self.position("files", &path.to_string_lossy(), |this| {
                 this.file(&path, mode, entry, &refuse)
             })?;
-            let Payload { is_secret, spec } = &self.payloads[position];
+            let Payload { kind, spec } = &self.payloads[position];
             bytes += spec.data.len();
             has_content |= spec.templating.is_none();
             if bytes > MAX_TOTAL_BYTES {
@@ -97,9 +97,9 @@ impl<'a> Converter<'a> {
                 mode: if mode & 0o100 == 0 { 0o444 } else { 0o555 },
             };
             let reference = (position.to_string(), spec.annotations().name.clone(), file);
-            match is_secret {
-                true => container.secrets.push(payloads::secret(reference)),
-                false => container.configs.push(payloads::config(reference)),
+            match kind {
+                PayloadKind::Secret => container.secrets.push(payloads::secret(reference)),
+                PayloadKind::Config => container.configs.push(payloads::config(reference)),
             }
         }
         if !mount.readonly {
@@ -209,7 +209,10 @@ impl<'a> Converter<'a> {
             ..Default::default()
         };
         let payload = Payload {
-            is_secret: mode & 0o004 == 0 || is_key || is_env,
+            kind: match mode & 0o004 == 0 || is_key || is_env {
+                true => PayloadKind::Secret,
+                false => PayloadKind::Config,
+            },
             spec,
         };
         payload.accept().map_err(|error| {

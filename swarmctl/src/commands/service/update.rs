@@ -1,14 +1,10 @@
 //! `swarmctl service update`, and the update function that other commands share.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_client::{Client, Conflicts, lookup};
+use skep_client::{Client, lookup, update_service};
 use skep_proto::{
     skep::forecast_service_request::Change,
-    v1::{
-        GetServiceRequest, Service, ServiceSpec, UpdateServiceRequest,
-        update_service_request::Rollback,
-    },
-    warnings,
+    v1::{Service, ServiceSpec, UpdateServiceRequest, update_service_request::Rollback},
 };
 
 use super::{
@@ -96,32 +92,12 @@ pub(super) async fn request(
 pub(crate) async fn update(
     session: &mut Session<'_>,
     client: &Client,
-    mut service: Service,
+    service: Service,
     rollback: Rollback,
     edit: impl Fn(&mut ServiceSpec) -> Result<(), Error>,
 ) -> Result<Service, Error> {
-    let mut control = client.control();
-    let id = service.id.clone();
-    let missing = || Error::answer("no service");
-    let mut conflicts = Conflicts::default();
-    loop {
-        let request = request(client, service, rollback, &edit).await?;
-        match control.update_service(request).await {
-            Ok(reply) => {
-                session.print_warnings(&warnings::read(reply.metadata()))?;
-                return reply.into_inner().service.ok_or_else(missing);
-            }
-            Err(status) => conflicts.retry(status).await?,
-        }
-        let request = GetServiceRequest {
-            service_id: id.clone(),
-            insert_defaults: false,
-        };
-        service = control
-            .get_service(request)
-            .await?
-            .into_inner()
-            .service
-            .ok_or_else(missing)?;
-    }
+    let request = |service| request(client, service, rollback, &edit);
+    let updated = Box::pin(update_service(client, service, request)).await?;
+    session.print_warnings(&updated.warnings)?;
+    Ok(updated.service)
 }

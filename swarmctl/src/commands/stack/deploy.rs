@@ -3,30 +3,20 @@
 use std::time::Duration;
 
 use clap::Args;
-use serde_json::json;
 use skep_client::Client;
-use skep_compose::{Build, Problem, Project};
-use skep_model::{
-    cluster_image,
-    service::{container, is_job},
-};
-use skep_proto::skep::{ClusterImage, stack_revision::Outcome};
+use skep_compose::{Build, Problem, Project, Stack};
+use skep_proto::skep::ClusterImage;
+use skep_stack::{Choices, Event, Lock, Options, Plan, State, forecast, history};
 
 use super::{
-    apply,
     builds::{BuildFlags, Built},
-    forecast, history,
-    lock::with_lock,
-    plan::{Action, Choices, Plan, runs_in_deploy},
-    rollout,
+    lock::{self, with_lock},
+    show,
     source::{self, Disk, Source},
-    state::State,
-    versions,
 };
 use crate::{
     Error,
     commands::Session,
-    output::{Format, Table},
     spec::{RegistryFlags, values},
 };
 
@@ -58,7 +48,7 @@ pub(crate) struct Rollback {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Flags {
+struct Flags {
     /// Only show the plan
     #[arg(long)]
     dry_run: bool,
@@ -67,13 +57,13 @@ pub(super) struct Flags {
     prune: bool,
     /// Wait only for the services that others depend on
     #[arg(short, long)]
-    pub detach: bool,
+    detach: bool,
     /// Do not show progress
     #[arg(short, long)]
-    pub quiet: bool,
+    quiet: bool,
     /// Fail if no further task of a service becomes ready in this time
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = values::duration)]
-    pub timeout: Duration,
+    timeout: Duration,
     #[command(flatten)]
     registry: RegistryFlags,
 }
@@ -89,23 +79,15 @@ enum Goal {
 }
 
 /// A plan, with the state from which it was made.
-pub(super) struct Planned {
-    pub state: State,
-    pub plan: Plan,
-    /// The revision to which a rollback returns, or 0.
-    pub rollback_to: u64,
+struct Planned {
+    state: State,
+    plan: Plan,
+    /// The files or the revision, for people.
+    origin: String,
     /// The images that have not been built yet.
-    pub builds: Vec<Build>,
-}
-
-impl Planned {
-    /// Whether the last deploy has succeeded with the same result.
-    fn is_unchanged(&self) -> bool {
-        let last = self.state.history.last();
-        self.plan.changes_nothing()
-            && last
-                .is_some_and(|it| it.outcome() == Outcome::Done && *it.spec() == self.plan.record)
-    }
+    builds: Vec<Build>,
+    /// The warnings about the files.
+    problems: Vec<Problem>,
 }
 
 impl Deploy {
@@ -141,8 +123,8 @@ async fn deploy(
 ) -> Result<(), Error> {
     let client = session.connect().await?;
     // A mistake in the files must not wait for the builds.
-    let (mut planned, warnings) = plan(&client, stack, goal, &[], flags).await?;
-    source::warn(session, &warnings)?;
+    let mut planned = plan(&client, stack, goal, &[], flags).await?;
+    source::warn(session, &planned.problems)?;
     let mut built = Built::default();
     if let Goal::Files { building, .. } = goal
         && !planned.builds.is_empty()
@@ -158,224 +140,128 @@ async fn deploy(
             )
             .await?;
         if built.new.is_empty() {
-            (planned, _) = plan(&client, stack, goal, &built.stored, flags).await?;
+            planned = plan(&client, stack, goal, &built.stored, flags).await?;
         }
     }
     if flags.dry_run {
-        let warnings = forecast::warnings(&client, &planned).await;
+        let warnings = forecast::warnings(&client, &planned.state, &planned.plan).await;
         planned.plan.warnings.extend(warnings);
-        return show(session, goal, &planned);
+        return planned.show(session, goal);
     }
-    if built.new.is_empty() && planned.is_unchanged() && !planned.state.is_locked {
-        show(session, goal, &planned)?;
-        return confirm(session, &client, &planned, flags).await;
+    if built.new.is_empty() && planned.plan.is_done(&planned.state) && !planned.state.is_locked {
+        planned.show(session, goal)?;
+        return planned.run(session, &client, None, flags).await;
     }
     let work = async |session: &mut Session<'_>, lock: &_| {
         let images = built.push(session, &client).await?;
         // Another deploy may have ended meanwhile.
-        let (now, _) = plan(&client, stack, goal, &images, flags).await?;
-        show(session, goal, &now)?;
+        let now = plan(&client, stack, goal, &images, flags).await?;
+        now.show(session, goal)?;
         // With containerd's store, Docker reports another ID than the cluster has. Only the push shows that the image is the same.
-        match now.is_unchanged() && !planned.state.is_locked {
-            true => confirm(session, &client, &now, flags).await,
-            false => Box::pin(apply::apply(session, &client, now, lock, flags)).await,
-        }
+        let is_done = now.plan.is_done(&now.state) && !planned.state.is_locked;
+        now.run(session, &client, (!is_done).then_some(lock), flags)
+            .await
     };
     with_lock(session, &client, stack, work).await
 }
 
-/// Waits until the services of an unchanged stack run.
-async fn confirm(
-    session: &mut Session<'_>,
-    client: &Client,
-    planned: &Planned,
-    flags: &Flags,
-) -> Result<(), Error> {
-    let Planned { state, plan, .. } = planned;
-    Box::pin(rollout::run(session, client, state, plan, None, flags)).await?;
-    session.print_line(&format!("{} is up to date.", state.stack))
+impl Planned {
+    fn show(&self, session: &mut Session<'_>, goal: &Goal) -> Result<(), Error> {
+        session.print_warnings(&self.plan.warnings)?;
+        session.print_line(&format!("Stack {}, from {}", self.state.stack, self.origin))?;
+        if let Goal::Revision(_) = goal {
+            session.print_warnings(&[show::rollback_warning(&self.state)])?;
+        }
+        show::plan(session, &self.state.stack, &self.plan, &self.builds)
+    }
+
+    /// Applies the plan. Without the lock, only waits until the services of the unchanged stack run.
+    async fn run(
+        &self,
+        session: &mut Session<'_>,
+        client: &Client,
+        lock: Option<&Lock>,
+        flags: &Flags,
+    ) -> Result<(), Error> {
+        let (Self { state, plan, .. }, stack) = (self, &self.state.stack);
+        let options = Options {
+            detach: flags.detach,
+            timeout: flags.timeout,
+        };
+        let width = plan.steps.iter().map(|step| step.name().len()).max();
+        let report = &mut |event: Event| match event {
+            Event::Progress { .. } if flags.quiet => {}
+            event => lock::print(session, stack, width.unwrap_or(0), event),
+        };
+        let Some(lock) = lock else {
+            skep_stack::confirm(client, state, plan, options, report).await?;
+            return session.print_line(&format!("{stack} is up to date."));
+        };
+        let number = Box::pin(skep_stack::apply(
+            client, state, plan, lock, options, report,
+        ))
+        .await?;
+        session.print_line(&match flags.detach {
+            true => format!("{stack} has revision {number}; `swarmctl stack ps {stack}` shows whether its tasks run."),
+            false => format!("{stack} runs revision {number}."),
+        })
+    }
 }
 
-/// Returns the warnings about the files too. The names of `built` count even if another push has moved them.
+/// Reads the cluster, and makes the plan. The names of `built` count even if another push has moved them.
 async fn plan(
     client: &Client,
     stack: &str,
     goal: &Goal,
     built: &[ClusterImage],
     flags: &Flags,
-) -> Result<(Planned, Vec<Problem>), Error> {
+) -> Result<Planned, Error> {
     let state = State::read(client, stack).await?;
     let mut choices = Choices {
         prune: flags.prune,
         ..Default::default()
     };
     let mut unbuilt = Vec::new();
-    let (mut wanted, rollback_to) = match goal {
+    let (mut wanted, origin) = match goal {
         Goal::Files {
             project,
             force,
             building,
         } => {
             choices.force = *force;
-            let mut wanted = project.stack(&Disk, &state.services).map_err(refusal)?;
-            versions::choose(client, &state, &mut wanted).await?;
+            let wanted = project.stack(&Disk, &state.services);
+            let mut wanted = wanted.map_err(skep_stack::Error::mistakes)?;
             unbuilt = building.choose(&mut wanted.builds, &state.images)?;
             let images = [built, &state.images].concat();
-            for service in &mut wanted.spec.services {
-                for spec in service.spec.iter_mut().chain(&mut service.docker_spec) {
-                    let image = container(spec.task()).map(|it| it.image.clone());
-                    let is_built = wanted
-                        .builds
-                        .iter()
-                        .any(|it| Some(&it.image) == image.as_ref());
-                    match cluster_image::pin(spec.task_mut(), &images) {
-                        Err(missing) if !is_built => return Err(refusal(vec![missing])),
-                        _ => {}
-                    }
-                }
-            }
-            (wanted, 0)
+            skep_stack::prepare(client, &state, &mut wanted, &images).await?;
+            (wanted, project.files.join(", "))
         }
         Goal::Revision(number) => {
-            choices.is_rollback = true;
             let revision = history::earlier(&state, *number)?;
+            choices.rollback_to = Some(revision.number);
             let spec = revision.spec().clone();
             (
-                skep_compose::Stack {
+                Stack {
                     spec,
                     ..Default::default()
                 },
-                revision.number,
+                format!("revision {}", revision.number),
             )
         }
     };
     for service in &mut wanted.spec.services {
-        flags.registry.apply(service.spec_mut())?;
         // `docker stack deploy` has the same flag.
-        service
-            .docker_spec
-            .iter_mut()
-            .try_for_each(|it| flags.registry.apply(it))?;
+        let mut specs = service.spec.iter_mut().chain(&mut service.docker_spec);
+        specs.try_for_each(|spec| flags.registry.apply(spec))?;
     }
-    let mut plan = Plan::new(&state, wanted.spec, wanted.payloads, choices).map_err(refusal)?;
+    let mut plan = Plan::new(&state, wanted.spec, wanted.payloads, choices)?;
     plan.warnings.append(&mut unbuilt);
-    Ok((
-        Planned {
-            state,
-            plan,
-            rollback_to,
-            builds: if built.is_empty() {
-                wanted.builds
-            } else {
-                Vec::new()
-            },
-        },
-        wanted.warnings,
-    ))
-}
-
-fn refusal(reasons: Vec<impl ToString>) -> Error {
-    let reasons: Vec<_> = reasons.iter().map(ToString::to_string).collect();
-    Error::Stack(format!(
-        "{}\nNothing was changed.",
-        reasons.join("\nError: ")
-    ))
-}
-
-fn show(session: &mut Session<'_>, goal: &Goal, planned: &Planned) -> Result<(), Error> {
-    let Planned {
+    wanted.builds.retain(|_| built.is_empty());
+    Ok(Planned {
         state,
         plan,
-        rollback_to,
-        builds,
-    } = planned;
-    session.print_warnings(&plan.warnings)?;
-    let stack = &state.stack;
-    match goal {
-        Goal::Files { project, .. } => {
-            session.print_line(&format!("Stack {stack}, from {}", project.files.join(", ")))?
-        }
-        Goal::Revision(_) => {
-            session.print_line(&format!("Stack {stack}, from revision {rollback_to}"))?;
-            let jobs = state.own_services().filter(|it| runs_in_deploy(it.spec()));
-            let jobs: Vec<_> = jobs
-                .map(|it| it.spec().annotations().name.as_str())
-                .collect();
-            let jobs = if jobs.is_empty() {
-                String::new()
-            } else {
-                format!(", and these jobs do not run: {}", jobs.join(", "))
-            };
-            session.print_warnings(&[format!(
-                "a rollback does not undo migrations: the data in volumes stays as it is{jobs}"
-            )])?;
-        }
-    }
-    let rows = rows(plan, builds);
-    if session.format == Format::Json {
-        let changes = rows.iter().map(|[action, kind, name, details]| json!({ "action": action, "kind": kind, "name": name, "details": details }));
-        session.print_values(
-            &json!({ "stack": stack, "plan": changes.collect::<Vec<_>>() }),
-            String::new,
-        )?;
-    } else {
-        let mut table = Table::new(["ACTION", "KIND", "NAME", "DETAILS"]);
-        rows.into_iter().for_each(|row| table.row(row));
-        session.print_table(&table)?;
-    }
-    Ok(session.io.out.flush()?)
-}
-
-fn rows(plan: &Plan, builds: &[Build]) -> Vec<[String; 4]> {
-    let mut rows = Vec::new();
-    let mut add = |row: [&str; 4]| rows.push(row.map(str::to_owned));
-    for build in builds {
-        add([
-            "build",
-            "image",
-            &build.image,
-            &format!(
-                "from {}; if it changes, its services are updated",
-                build.context
-            ),
-        ]);
-    }
-    for service in &plan.removed {
-        add(["remove", "service", &service.spec().annotations().name, ""]);
-    }
-    for network in &plan.networks {
-        add(["create", "network", &network.annotations().name, ""]);
-    }
-    for payload in &plan.payloads {
-        let kind = if payload.is_secret {
-            "secret"
-        } else {
-            "config"
-        };
-        add(["create", kind, &payload.spec.annotations().name, ""]);
-    }
-    for step in &plan.steps {
-        let (action, mut details) = match &step.action {
-            Action::Create => (
-                "create",
-                container(step.spec.task())
-                    .map(|it| skep_model::image::without_digest(&it.image).to_owned())
-                    .unwrap_or_default(),
-            ),
-            Action::Update(changes) => ("update", changes.join(", ")),
-            Action::Recreate => ("recreate", "mode; it stops first".to_owned()),
-            Action::Keep => ("keep", String::new()),
-        };
-        let after: Vec<_> = step
-            .dependencies
-            .iter()
-            .map(|it| it.service.as_str())
-            .collect();
-        if !after.is_empty() && step.action != Action::Keep {
-            details += &format!("; after {}", after.join(", "));
-        }
-        let kind = if is_job(&step.spec) { "job" } else { "service" };
-        add([action, kind, step.name(), &details]);
-    }
-    rows
+        origin,
+        builds: wanted.builds,
+        problems: wanted.warnings,
+    })
 }

@@ -7,8 +7,9 @@ use serde_json::json;
 use skep_client::resources;
 use skep_model::{labels::STACK, service::is_job};
 use skep_proto::{skep::StackRevision, v1::ListServiceStatusesRequest};
+use skep_stack::state;
 
-use super::{history, state};
+use super::history;
 use crate::{
     Error,
     commands::Session,

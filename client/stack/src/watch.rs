@@ -3,44 +3,22 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use skep_client::{Progress, convergence::Stage};
-use skep_proto::{
-    skep::stack_dependency::Condition,
-    v1::{Task, TaskState},
-};
+use skep_proto::v1::{Task, TaskState};
 
 /// The number of failed tasks of one slot after which a deploy gives up.
 const MAX_FAILURES: usize = 3;
 /// The time for which tasks may exit before that counts. Many programs exit until their database answers.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Whether the services that wait for this one with `condition` can begin.
-pub(super) fn satisfies(progress: &Progress, condition: Condition, is_update: bool) -> bool {
-    match (progress.stage, condition) {
-        (Stage::Converged, _) => true,
-        // The managers can still roll an update back.
-        _ if is_update => false,
-        (_, Condition::Completed) => false,
-        (_, Condition::Healthy) => is_ready(progress),
-        // A task is starting until its health check passes.
-        (_, Condition::Started) => {
-            let started = progress
-                .slots
-                .iter()
-                .filter(|it| (TaskState::Starting..=TaskState::Complete).contains(&it.state));
-            is_ready(progress) || (progress.wanted > 0 && started.count() as u64 >= progress.wanted)
-        }
-    }
-}
-
 /// Whether all tasks run, although perhaps not yet for the monitor period.
-pub(super) fn is_ready(progress: &Progress) -> bool {
+pub(crate) fn is_ready(progress: &Progress) -> bool {
     matches!(
         progress.stage,
         Stage::Stability { .. } | Stage::Update | Stage::Converged
     )
 }
 
-pub(super) fn has_failed(task: &Task) -> bool {
+pub(crate) fn has_failed(task: &Task) -> bool {
     matches!(
         task.status().state(),
         TaskState::Failed | TaskState::Rejected
@@ -49,7 +27,7 @@ pub(super) fn has_failed(task: &Task) -> bool {
 
 /// The failed tasks of a service. The managers restart tasks without end, so they never report a crash loop.
 #[derive(Default)]
-pub(super) struct Failures {
+pub(crate) struct Failures {
     /// Each failed task that was seen, with its slot. That is `None` if it does not count.
     seen: BTreeMap<String, Option<(u64, String)>>,
     /// The time of the first one that counts.
@@ -60,7 +38,7 @@ pub(super) struct Failures {
 
 impl Failures {
     /// Lets the tasks that have failed before the deploy not count.
-    pub(super) fn ignoring(tasks: &[Task]) -> Self {
+    pub(crate) fn ignoring(tasks: &[Task]) -> Self {
         let seen = tasks
             .iter()
             .filter(|it| has_failed(it))
@@ -72,7 +50,7 @@ impl Failures {
     }
 
     /// Returns whether the service should be given up. `now` is the time since the start of the deploy.
-    pub(super) fn add(&mut self, mut tasks: Vec<Task>, now: Duration, others_start: bool) -> bool {
+    pub(crate) fn add(&mut self, mut tasks: Vec<Task>, now: Duration, others_start: bool) -> bool {
         tasks.retain(|it| has_failed(it) && !self.seen.contains_key(&it.id));
         tasks.sort_by_key(|it| it.meta().version().index);
         for task in tasks {

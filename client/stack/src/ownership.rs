@@ -5,7 +5,7 @@
 use skep_model::{labels::STACK, team::is_volume_of, volume};
 use skep_proto::v1::{Annotations, Service, ServiceSpec};
 
-use super::{state::State, versions};
+use crate::{state::State, versions};
 
 fn owner(object: &Annotations) -> String {
     let stack = object.labels.get(STACK);
@@ -13,7 +13,7 @@ fn owner(object: &Annotations) -> String {
 }
 
 /// Returns an error if a network that is not external exists outside of the stack. Its tasks would reach those of the stack.
-pub(super) fn foreign_network(state: &State, name: &str) -> Option<String> {
+pub(crate) fn foreign_network(state: &State, name: &str) -> Option<String> {
     let mut all = state
         .networks
         .iter()
@@ -29,7 +29,7 @@ pub(super) fn foreign_network(state: &State, name: &str) -> Option<String> {
 
 /// Returns an error for each new volume of a service that a stack with a shorter name uses. The team `shop` may mount
 /// `shop_eu_data` while the stack `shop_eu` has no services.
-pub(super) fn foreign_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
+pub(crate) fn foreign_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
     let mounts = |service: &Service, name: &str| {
         volume::named(service.spec().task()).any(|mount| mount.source == name)
     };
@@ -67,25 +67,20 @@ pub(super) fn foreign_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> 
 /// Returns an error for each secret or config of an earlier revision whose name another stack has taken since.
 ///
 /// A revision does not say which ones were external. Those of this stack begin with its name.
-pub(super) fn foreign_payloads(state: &State, spec: &ServiceSpec) -> Vec<String> {
+pub(crate) fn foreign_payloads(state: &State, spec: &ServiceSpec) -> Vec<String> {
     let mut errors = Vec::new();
-    for (is_secret, name) in versions::references(spec) {
+    for (kind, name) in versions::references(spec) {
         let is_of = |stack: &String| name.starts_with(&format!("{stack}_"));
         let mut used = state
             .own_services()
             .flat_map(|service| versions::references(service.spec()));
-        let stored = state
-            .payloads(is_secret)
-            .into_iter()
-            .find(|(_, stored)| stored.name == name);
-        if let Some((_, stored)) = stored
+        if let Some(stored) = state.payload(kind, name).map(|stored| stored.annotations)
             && let Some(other) = stored.labels.get(STACK)
             && is_of(&state.stack)
             && !state.owns(stored)
             && !(is_of(other) && other.len() > state.stack.len())
-            && !used.any(|used| used == (is_secret, name))
+            && !used.any(|used| used == (kind, name))
         {
-            let kind = if is_secret { "secret" } else { "config" };
             errors.push(format!(
                 "the {kind} {name} now belongs to the stack {other}; deploy the file of that revision instead"
             ));
@@ -105,10 +100,8 @@ mod tests {
         },
     };
 
-    use super::{
-        super::plan::{Choices, Plan},
-        *,
-    };
+    use super::*;
+    use crate::{Choices, Plan};
 
     fn named(name: &str, stack: Option<&str>) -> Annotations {
         let label = stack.map(|stack| (STACK.to_owned(), stack.to_owned()));
@@ -146,7 +139,7 @@ mod tests {
 
     fn is_refused(state: &State, wanted: StackSpec, is_rollback: bool) -> bool {
         let choices = Choices {
-            is_rollback,
+            rollback_to: is_rollback.then_some(1),
             ..Default::default()
         };
         Plan::new(state, wanted, Vec::new(), choices).is_err()

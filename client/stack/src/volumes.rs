@@ -3,7 +3,7 @@
 use skep_model::{service::is_job, volume};
 use skep_proto::v1::{ServiceSpec, Task, service_spec::Mode};
 
-use super::plan::Step;
+use crate::step::Step;
 
 /// Returns the names of the volumes to which a service writes all the time.
 fn written(spec: &ServiceSpec) -> Vec<String> {
@@ -22,7 +22,7 @@ fn written(spec: &ServiceSpec) -> Vec<String> {
 
 /// Returns an error if a service begins to write to a volume of one that the file no longer has. That is usually the same
 /// database under its old name.
-pub(super) fn second_writer(step: &Step, left: &ServiceSpec) -> Option<String> {
+pub(crate) fn second_writer(step: &Step, left: &ServiceSpec) -> Option<String> {
     let before = step
         .stored
         .as_ref()
@@ -39,7 +39,7 @@ pub(super) fn second_writer(step: &Step, left: &ServiceSpec) -> Option<String> {
 }
 
 /// Returns a warning for each directory of a service that gets another volume, or none.
-pub(super) fn left_behind(step: &Step) -> impl Iterator<Item = String> {
+pub(crate) fn left_behind(step: &Step) -> impl Iterator<Item = String> {
     let before = step
         .stored
         .iter()

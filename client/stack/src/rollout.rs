@@ -1,42 +1,45 @@
 //! Changes each service when those that it depends on are ready, and waits for all of them.
 
-use std::time::Duration;
+use std::{future::ready, time::Duration};
 
 use futures_util::future::join_all;
 use skep_client::{
     Client, Convergence, LogReader, Progress,
     convergence::{NotConverged, Stage},
+    update_service,
 };
 use skep_proto::{
+    skep::{ExplainServiceRequest, explain_client::ExplainClient},
     v1::{
         CreateServiceRequest, LogSelector, LogSubscriptionOptions, Service, Task, TaskState,
-        update_service_request::Rollback,
+        UpdateServiceRequest,
     },
     warnings,
 };
 use tokio::time::{Instant, timeout};
+use tonic::Response;
 
-use super::{
-    apply::refused,
-    compare,
-    deploy::Flags,
-    history,
-    lock::Lock,
-    plan::{Action, Plan, Step},
-    rm,
+use crate::{
+    Action, Error, Event, Lock, Plan, Step, compare, history,
+    order::{self, Begun},
+    remove,
     state::{self, State},
     watch::{self, Failures},
-};
-use crate::{
-    Error,
-    commands::{Session, service, waits},
-    output::{one_line, short_id},
 };
 
 /// The number of log lines of a failed task that are shown.
 const LOG_LINES: i64 = 20;
 /// The time for which they are awaited. The node of the task may be down.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How a deploy waits.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Waits only for the services that others depend on.
+    pub detach: bool,
+    /// The time without progress after which a service has failed.
+    pub timeout: Duration,
+}
 
 /// A service that has its new spec.
 struct Followed<'a> {
@@ -51,13 +54,13 @@ struct Followed<'a> {
 }
 
 /// Without `lock`, the plan changes nothing.
-pub(super) async fn run(
-    session: &mut Session<'_>,
+pub(crate) async fn run(
     client: &Client,
     state: &State,
     plan: &Plan,
     lock: Option<&Lock>,
-    flags: &Flags,
+    options: Options,
+    report: &mut impl FnMut(Event),
 ) -> Result<(), Error> {
     let (mut waiting, mut followed) = (
         plan.steps.iter().collect::<Vec<_>>(),
@@ -65,25 +68,21 @@ pub(super) async fn run(
     );
     // Unless the last deploy has succeeded with this file, a kept service may only seem to run, between two crashes.
     let is_suspect = lock.is_some();
-    let (start, width) = (
-        Instant::now(),
-        plan.steps
-            .iter()
-            .map(|it| it.name().len())
-            .max()
-            .unwrap_or(0),
-    );
+    let start = Instant::now();
     loop {
-        let due: Vec<_> = waiting
-            .extract_if(.., |it| is_due(it, plan, &followed))
-            .collect();
+        let begun = Vec::from_iter(followed.iter().map(|service| Begun {
+            step: service.step,
+            progress: &service.progress,
+            is_done: service.is_done,
+        }));
+        let due = Vec::from_iter(waiting.extract_if(.., |step| order::is_due(step, plan, &begun)));
         for step in due {
             if let Some(lock) = lock.filter(|_| step.action != Action::Keep) {
                 lock.renew().await?;
             }
-            followed.push(Box::pin(begin(session, client, state, step)).await?);
+            followed.push(Box::pin(begin(client, state, step, report)).await?);
         }
-        if waiting.is_empty() && (flags.detach || followed.iter().all(|it| it.is_done)) {
+        if waiting.is_empty() && (options.detach || followed.iter().all(|it| it.is_done)) {
             return Ok(());
         }
         if followed.iter().all(|it| it.is_done) {
@@ -98,25 +97,27 @@ pub(super) async fn run(
             })
             .count();
         let open = followed.iter_mut().filter(|it| !it.is_done);
-        let looks = open.map(async |it| {
-            let result = it
-                .look(client, start.elapsed(), starting > 0, is_suspect, flags)
+        let looks = open.map(|service| async move {
+            let result = service
+                .look(client, start.elapsed(), starting > 0, is_suspect, options)
                 .await;
-            (it, result)
+            (service, result)
         });
         for (service, result) in join_all(looks).await {
             let line = service.line();
             if line != service.shown
-                && !flags.quiet
                 && result.is_ok()
                 && !(service.is_done && service.shown.is_empty())
             {
-                session.print_line(&format!("{:width$}  {line}", service.step.name()))?;
+                report(Event::Progress {
+                    service: service.step.name().to_owned(),
+                    text: line.clone(),
+                });
                 service.shown = line;
             }
             match result {
                 Err(Error::Rollout(why)) => {
-                    let mut text = service.explain(session, client, &why, &waiting).await;
+                    let mut text = service.explain(client, &why, &waiting, report).await;
                     text += "\nThe other changes stay. Correct the cause and deploy again";
                     if state.history.iter().any(history::has_succeeded) {
                         text += ", or use `swarmctl stack rollback`";
@@ -129,33 +130,12 @@ pub(super) async fn run(
     }
 }
 
-fn is_due(step: &Step, plan: &Plan, followed: &[Followed<'_>]) -> bool {
-    // A rollback has no steps for jobs.
-    let dependencies = step.dependencies.iter();
-    let mut dependencies =
-        dependencies.filter(|it| plan.steps.iter().any(|other| other.name() == it.service));
-    step.action == Action::Keep
-        || dependencies.all(|dependency| {
-            let other = followed
-                .iter()
-                .find(|it| it.step.name() == dependency.service);
-            other.is_some_and(|it| {
-                it.is_done
-                    || watch::satisfies(
-                        &it.progress,
-                        dependency.condition(),
-                        matches!(it.step.action, Action::Update(_)),
-                    )
-            })
-        })
-}
-
 /// Sends the change of a service.
 async fn begin<'a>(
-    session: &mut Session<'_>,
     client: &Client,
     state: &State,
     step: &'a Step,
+    report: &mut impl FnMut(Event),
 ) -> Result<Followed<'a>, Error> {
     let spec = compare::by_id(state, step.spec.clone());
     let mut failures = Failures::default();
@@ -163,37 +143,37 @@ async fn begin<'a>(
         (Action::Keep | Action::Update(_), Some(stored)) => {
             failures = Failures::ignoring(&state::tasks(client, vec![stored.id.clone()]).await?);
             if step.action != Action::Keep {
-                let edit = |old: &mut _| {
-                    spec.clone_into(old);
-                    Ok(())
+                let request = |service: Service| {
+                    ready(Ok(UpdateServiceRequest {
+                        service_version: service.meta().version,
+                        service_id: service.id,
+                        spec: Some(spec.clone()),
+                        ..Default::default()
+                    }))
                 };
-                let updated = Box::pin(service::update(
-                    session,
-                    client,
-                    stored.clone(),
-                    Rollback::None,
-                    edit,
-                ))
-                .await;
-                updated.map_err(|error| match error {
-                    Error::Client(cause) if !cause.is_transient() => Error::Stack(format!(
-                        "the service {}: {}",
-                        step.name(),
-                        Error::Client(cause)
-                    )),
-                    other => other,
+                let updated = Box::pin(update_service(client, stored.clone(), request)).await;
+                let updated = updated.map_err(|error: skep_client::Error| {
+                    Error::about("service", step.name(), error)
                 })?;
+                updated
+                    .warnings
+                    .into_iter()
+                    .map(Event::Warning)
+                    .for_each(report);
             }
             stored.id.clone()
         }
         (_, stored) => {
-            rm::services(client, stored.as_slice()).await?;
+            remove::services(client, stored.as_slice()).await?;
             let reply = client
                 .control()
                 .create_service(CreateServiceRequest { spec: Some(spec) })
                 .await;
-            let reply = reply.map_err(|status| refused("service", step.name(), status))?;
-            session.print_warnings(&warnings::read(reply.metadata()))?;
+            let reply = reply.map_err(|status| Error::about("service", step.name(), status))?;
+            warnings::read(reply.metadata())
+                .into_iter()
+                .map(Event::Warning)
+                .for_each(report);
             let created: Option<Service> = reply.into_inner().service;
             created.ok_or_else(|| Error::answer("no service"))?.id
         }
@@ -222,16 +202,13 @@ impl Followed<'_> {
         now: Duration,
         others_start: bool,
         is_suspect: bool,
-        flags: &Flags,
+        options: Options,
     ) -> Result<(), Error> {
         match self.convergence.next().await {
             Ok(Some(progress)) => self.progress = progress,
             Ok(None) => self.is_done = true,
             Err(reason @ NotConverged::Unknown(_)) => {
-                return Err(Error::NotConverged {
-                    service: self.step.name().to_owned(),
-                    reason,
-                });
+                return Err(Error::Unknown(self.step.name().to_owned(), reason));
             }
             Err(reason) => return Err(Error::Rollout(reason.to_string())),
         }
@@ -257,10 +234,18 @@ impl Followed<'_> {
         {
             return Err(Error::Rollout("its tasks fail again and again".to_owned()));
         }
-        if *unchanged_for >= flags.timeout && !watch::is_ready(&self.progress) {
-            let time = humantime::format_duration(flags.timeout);
-            let waits = waits::of_service(client, &self.id)
+        if *unchanged_for >= options.timeout && !watch::is_ready(&self.progress) {
+            let time = humantime::format_duration(options.timeout);
+            let request = ExplainServiceRequest {
+                service_id: self.id.clone(),
+            };
+            let mut explain =
+                ExplainClient::new(client.channel()).max_decoding_message_size(usize::MAX);
+            // Docker's managers lack this call.
+            let waits = explain
+                .explain_service(request)
                 .await
+                .map(Response::into_inner)
                 .unwrap_or_default();
             let reason = waits
                 .update
@@ -280,8 +265,8 @@ impl Followed<'_> {
         let error = progress.slots.iter().find_map(|it| it.error.as_deref());
         match (progress.rollback.as_deref(), error) {
             _ if self.is_done => "done".to_owned(),
-            (Some(reason), _) => one_line(&format!("rolling back: {reason}")),
-            (_, Some(error)) => one_line(&format!("{progress}: {error}")),
+            (Some(reason), _) => format!("rolling back: {reason}"),
+            (_, Some(error)) => format!("{progress}: {error}"),
             _ if watch::is_ready(progress) => {
                 format!("{progress}; checking that they keep running")
             }
@@ -289,13 +274,13 @@ impl Followed<'_> {
         }
     }
 
-    /// Prints the end of the log of the failed task. Describes the failure.
+    /// Reports the end of the log of the failed task. Describes the failure.
     async fn explain(
         &mut self,
-        session: &mut Session<'_>,
         client: &Client,
         why: &str,
         waiting: &[&Step],
+        report: &mut impl FnMut(Event),
     ) -> String {
         let name = self.step.name();
         let tasks = state::tasks(client, vec![self.id.clone()])
@@ -317,9 +302,17 @@ impl Followed<'_> {
         if let Some(task) = finished.or(self.failures.last.take()).or(newest) {
             let error = &task.status().err;
             if watch::has_failed(&task) && !why.contains(error) {
-                text += &format!("\nThe task {} has failed: {error}", short_id(&task.id));
+                text += &format!("\nThe task {:.12} has failed: {error}", task.id);
             }
-            let _ = timeout(LOG_TIMEOUT, print_log(session, client, name, &task)).await;
+            let mut lines = Vec::new();
+            let _ = timeout(LOG_TIMEOUT, read_log(client, &task, &mut lines)).await;
+            if !lines.is_empty() {
+                report(Event::Log {
+                    service: name.to_owned(),
+                    task_id: task.id,
+                    lines,
+                });
+            }
         }
         if !waiting.is_empty() {
             let names: Vec<_> = waiting.iter().map(|it| it.name()).collect();
@@ -329,12 +322,8 @@ impl Followed<'_> {
     }
 }
 
-async fn print_log(
-    session: &mut Session<'_>,
-    client: &Client,
-    name: &str,
-    task: &Task,
-) -> Result<(), Error> {
+/// Adds the last lines of the log of a task to `lines`.
+async fn read_log(client: &Client, task: &Task, lines: &mut Vec<String>) -> Result<(), Error> {
     let selector = LogSelector {
         task_ids: vec![task.id.clone()],
         ..Default::default()
@@ -346,19 +335,13 @@ async fn print_log(
             ..Default::default()
         })
         .await?;
-    let mut heading = Some(format!(
-        "The last lines of {name}, task {}:",
-        short_id(&task.id)
-    ));
     while let Some(messages) = reader.receive().await? {
         for message in messages {
-            let lines = String::from_utf8_lossy(&message.data);
-            let lines = lines.lines().map(|it| format!("  {it}"));
-            heading
-                .take()
-                .into_iter()
-                .chain(lines)
-                .try_for_each(|it| session.print_line(&it))?;
+            lines.extend(
+                String::from_utf8_lossy(&message.data)
+                    .lines()
+                    .map(str::to_owned),
+            );
         }
     }
     Ok(())

@@ -9,13 +9,13 @@ use skep_proto::{
     warnings,
 };
 
-use super::{compare, deploy::Planned, plan::Action};
+use crate::{Action, Plan, State, compare};
 
 /// Returns each warning with the name of its service. Docker's managers have no forecasts, so they give none.
-pub(super) async fn warnings(client: &Client, planned: &Planned) -> Vec<String> {
-    let (state, mut all) = (&planned.state, Vec::new());
+pub async fn warnings(client: &Client, state: &State, plan: &Plan) -> Vec<String> {
+    let mut all = Vec::new();
     let mut forecasts = ForecastClient::new(client.channel()).max_decoding_message_size(usize::MAX);
-    for step in &planned.plan.steps {
+    for step in &plan.steps {
         // The networks, secrets and configs that the deploy creates do not exist yet.
         let mut spec = step.spec.clone();
         spec.task_mut()

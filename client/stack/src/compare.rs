@@ -6,10 +6,10 @@ use std::fmt::Debug;
 use skep_model::{forms, image::Reference, service::container, stack::IMAGE};
 use skep_proto::v1::{ContainerSpec, ServiceSpec, secret_reference::Target, task_spec::Runtime};
 
-use super::{state::State, versions};
+use crate::{state::State, versions};
 
 /// Returns a stored spec with names instead of IDs, as a file has it.
-pub(super) fn by_name(state: &State, stored: &ServiceSpec) -> ServiceSpec {
+pub(crate) fn by_name(state: &State, stored: &ServiceSpec) -> ServiceSpec {
     let mut spec = stored.clone();
     for attachment in &mut spec.task_mut().networks {
         if let Some(network) = state.networks.iter().find(|it| it.id == attachment.target) {
@@ -25,19 +25,15 @@ pub(super) fn by_name(state: &State, stored: &ServiceSpec) -> ServiceSpec {
 }
 
 /// The opposite of [`by_name`]. All objects must exist.
-pub(super) fn by_id(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
+pub(crate) fn by_id(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
     for attachment in &mut spec.task_mut().networks {
         if let Some(network) = state.network(&attachment.target) {
             attachment.target.clone_from(&network.id);
         }
     }
-    let stored = [state.payloads(false), state.payloads(true)];
-    for (is_secret, id, name) in versions::references_mut(&mut spec) {
-        if let Some(found) = stored[usize::from(is_secret)]
-            .iter()
-            .find(|it| it.1.name == *name)
-        {
-            found.0.clone_into(id);
+    for (kind, id, name) in versions::references_mut(&mut spec) {
+        if let Some(stored) = state.payload(kind, name) {
+            stored.id.clone_into(id);
         }
     }
     spec
@@ -45,7 +41,7 @@ pub(super) fn by_id(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
 
 /// Returns the spec for an update, and the names of the settings that it changes. It keeps what a file cannot say: the
 /// login of the registry, and the digest that `docker stack deploy` has found for an unchanged image.
-pub(super) fn update(
+pub(crate) fn update(
     wanted: &ServiceSpec,
     stored: &ServiceSpec,
 ) -> (ServiceSpec, Vec<&'static str>) {

@@ -8,73 +8,65 @@ use skep_model::{
     service::{container, is_job},
 };
 use skep_proto::{
-    skep::{StackDependency, StackService, StackSpec},
+    skep::{StackService, StackSpec, stack_revision::Outcome},
     v1::{
         NetworkSpec, Service, ServiceSpec, Task, TaskState, port_config::PublishMode,
         task_spec::Runtime, update_status::UpdateState,
     },
 };
 
-use super::{compare, ownership, state::State, versions, volumes};
+use crate::{
+    Error, compare, ownership,
+    state::State,
+    step::{Action, Step},
+    versions, volumes,
+};
 
 /// The user's choices.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Choices {
+pub struct Choices {
+    /// Removes the services of the stack that are not wanted.
     pub prune: bool,
+    /// Replaces the tasks of unchanged services too.
     pub force: bool,
-    /// An old migration must not run against the new data, so a rollback leaves jobs alone.
-    pub is_rollback: bool,
+    /// The revision to which a rollback returns. An old migration must not run against the new data, so a rollback leaves
+    /// jobs alone.
+    pub rollback_to: Option<u64>,
 }
 
-#[derive(Clone, Debug, PartialEq)]
-pub(super) enum Action {
-    Create,
-    /// Has the names of the changed settings.
-    Update(Vec<&'static str>),
-    /// The managers cannot change the mode of a service, so it is removed and created.
-    Recreate,
-    Keep,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct Step {
-    pub action: Action,
-    /// It has names instead of IDs.
-    pub spec: ServiceSpec,
-    pub stored: Option<Service>,
-    pub dependencies: Vec<StackDependency>,
-}
-
-impl Step {
-    pub(super) fn name(&self) -> &str {
-        &self.spec.annotations().name
-    }
-}
-
+/// The changes of a deploy.
 #[derive(Debug, Default)]
-pub(super) struct Plan {
+pub struct Plan {
+    /// The new networks.
     pub networks: Vec<NetworkSpec>,
+    /// The new versions of secrets and configs.
     pub payloads: Vec<Payload>,
+    /// The wanted services.
     pub steps: Vec<Step>,
     /// The services that `--prune` removes.
     pub removed: Vec<Service>,
-    /// The spec that the history records.
-    pub record: StackSpec,
+    /// What the user should know before the deploy.
     pub warnings: Vec<String>,
+    /// The spec that the history records.
+    pub(crate) record: StackSpec,
+    pub(crate) rollback_to: Option<u64>,
 }
 
 impl Plan {
+    /// Decides how a stack gets from `state` to `wanted`.
+    ///
     /// # Errors
-    /// Returns each reason why the cluster would refuse a part of the stack.
-    pub(super) fn new(
+    /// Has each reason why the cluster would refuse a part of the stack.
+    pub fn new(
         state: &State,
         wanted: StackSpec,
         payloads: Vec<Payload>,
         choices: Choices,
-    ) -> Result<Self, Vec<String>> {
+    ) -> Result<Self, Error> {
         let (mut plan, mut errors) = (
             Self {
                 payloads,
+                rollback_to: choices.rollback_to,
                 ..Default::default()
             },
             Vec::new(),
@@ -115,11 +107,11 @@ impl Plan {
         plan.record = wanted;
         let mut services = std::mem::take(&mut plan.record.services);
         for service in &mut services {
-            if !(choices.is_rollback && runs_in_deploy(service.spec())) {
+            if !(choices.rollback_to.is_some() && runs_in_deploy(service.spec())) {
                 let step = plan.step(state, service, choices);
                 errors.extend(plan.conflicts(state, &step));
                 errors.extend(ownership::foreign_volumes(state, &step.spec));
-                if choices.is_rollback {
+                if choices.rollback_to.is_some() {
                     errors.extend(ownership::foreign_payloads(state, &step.spec));
                 }
                 errors.extend(
@@ -140,11 +132,19 @@ impl Plan {
         if errors.is_empty() {
             Ok(plan)
         } else {
-            Err(errors)
+            Err(Error::mistakes(errors))
         }
     }
 
-    pub(super) fn changes_nothing(&self) -> bool {
+    /// Whether the last deploy has succeeded with the same result.
+    pub fn is_done(&self, state: &State) -> bool {
+        let last = state.history.last();
+        self.changes_nothing()
+            && last
+                .is_some_and(|last| last.outcome() == Outcome::Done && *last.spec() == self.record)
+    }
+
+    pub(crate) fn changes_nothing(&self) -> bool {
         let is_kept = self.steps.iter().all(|it| it.action == Action::Keep);
         is_kept && self.networks.is_empty() && self.payloads.is_empty() && self.removed.is_empty()
     }
@@ -260,18 +260,11 @@ impl Plan {
                 errors.push(format!("the external network {network} does not exist; create it with `swarmctl network create {network}`"));
             }
         }
-        let stored = [state.payloads(false), state.payloads(true)];
-        for (is_secret, name) in versions::references(&step.spec) {
-            let is_new = self
-                .payloads
-                .iter()
-                .any(|it| it.is_secret == is_secret && it.spec.annotations().name == name);
-            if !is_new
-                && !stored[usize::from(is_secret)]
-                    .iter()
-                    .any(|it| it.1.name == name)
-            {
-                let kind = if is_secret { "secret" } else { "config" };
+        for (kind, name) in versions::references(&step.spec) {
+            let mut new = self.payloads.iter();
+            let is_new =
+                new.any(|payload| payload.kind == kind && payload.spec.annotations().name == name);
+            if !is_new && state.payload(kind, name).is_none() {
                 errors.push(format!("the {kind} {name} does not exist; create it with `swarmctl {kind} create {name} FILE`"));
             }
         }
@@ -318,7 +311,7 @@ impl Plan {
 }
 
 /// Whether each change of the service starts a run of a job.
-pub(super) fn runs_in_deploy(spec: &ServiceSpec) -> bool {
+pub fn runs_in_deploy(spec: &ServiceSpec) -> bool {
     is_job(spec) && !is_scheduled(spec)
 }
 

@@ -1,0 +1,120 @@
+//! Makes the changes of a plan, and records them.
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use skep_client::Client;
+use skep_compose::{Payload, PayloadKind};
+use skep_proto::{
+    skep::stack_revision::Outcome,
+    v1::{CreateConfigRequest, CreateNetworkRequest, CreateSecretRequest},
+};
+
+use crate::{Error, Event, Lock, Options, Plan, State, history, remove, rollout, versions};
+
+/// The number of secrets and configs that are sent at a time.
+const PARALLEL: usize = 8;
+
+/// Waits until the services of a plan that [is done](Plan::is_done) run. This needs no lock.
+///
+/// # Errors
+/// Those of [`apply`].
+pub async fn confirm(
+    client: &Client,
+    state: &State,
+    plan: &Plan,
+    options: Options,
+    report: &mut impl FnMut(Event),
+) -> Result<(), Error> {
+    Box::pin(rollout::run(client, state, plan, None, options, report)).await
+}
+
+/// Makes the changes of a plan that was made from `state` under the lock. Returns the number of the new revision.
+///
+/// # Errors
+/// The changes so far stay.
+pub async fn apply(
+    client: &Client,
+    state: &State,
+    plan: &Plan,
+    lock: &Lock,
+    options: Options,
+    report: &mut impl FnMut(Event),
+) -> Result<u64, Error> {
+    let stack = &state.stack;
+    lock.renew().await?;
+    for network in &plan.networks {
+        let spec = Some(network.clone());
+        let created = client
+            .control()
+            .create_network(CreateNetworkRequest { spec })
+            .await;
+        created.map_err(|status| Error::about("network", &network.annotations().name, status))?;
+    }
+    let creations = stream::iter(plan.payloads.clone()).map(|it| create(client, it));
+    creations
+        .buffer_unordered(PARALLEL)
+        .try_collect::<()>()
+        .await?;
+    let mut revision = history::next(state, plan, &lock.user);
+    history::write(client, stack, &revision).await?;
+    // A renamed service needs the ports and the volumes of its old name.
+    remove::services(client, &plan.removed).await?;
+
+    let current = State::read(client, stack).await?;
+    let result = Box::pin(rollout::run(
+        client,
+        &current,
+        plan,
+        Some(lock),
+        options,
+        report,
+    ))
+    .await;
+    revision.set_outcome(match &result {
+        Ok(()) if options.detach => Outcome::Detached,
+        Ok(()) => Outcome::Done,
+        Err(_) => Outcome::Failed,
+    });
+    let finished = async {
+        lock.renew().await?;
+        history::write(client, stack, &revision).await?;
+        clean(client, stack).await
+    };
+    result.and(finished.await)?;
+    Ok(revision.number)
+}
+
+async fn create(client: &Client, payload: Payload) -> Result<(), Error> {
+    let (kind, name) = (payload.kind, payload.spec.annotations().name.clone());
+    let refusal = match kind {
+        PayloadKind::Secret => {
+            let spec = Some(payload.spec);
+            client
+                .control()
+                .create_secret(CreateSecretRequest { spec })
+                .await
+                .err()
+        }
+        PayloadKind::Config => {
+            let spec = Some(payload.config());
+            client
+                .control()
+                .create_config(CreateConfigRequest { spec })
+                .await
+                .err()
+        }
+    };
+    refusal.map_or(Ok(()), |status| Err(Error::about(kind, &name, status)))
+}
+
+/// Removes old revisions, and the versions that only they have needed.
+async fn clean(client: &Client, stack: &str) -> Result<(), Error> {
+    let mut state = State::read(client, stack).await?;
+    for revision in history::take_old(&mut state.history) {
+        history::remove(client, stack, &revision).await?;
+    }
+    for stored in versions::unneeded(&state) {
+        // A service may just have begun to use it. Then the managers refuse, and it stays.
+        let _ = remove::payload(client, stored).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,156 @@
+//! The revisions of a stack.
+
+use std::time::SystemTime;
+
+use skep_client::{Client, resources};
+use skep_proto::skep::{StackRevision, stack_revision::Outcome};
+
+use crate::{
+    Error, Plan,
+    state::{self, State},
+};
+
+/// The number of revisions that a stack keeps.
+const KEPT: usize = 10;
+
+/// Returns the record of a deploy. One that repeats the last deploy takes its place.
+pub(crate) fn next(state: &State, plan: &Plan, user: &str) -> StackRevision {
+    let last = state.history.last();
+    let repeated = last.filter(|it| {
+        *it.spec() == plan.record && (it.outcome() != Outcome::Done || plan.changes_nothing())
+    });
+    StackRevision {
+        number: repeated.map_or_else(
+            || last.map_or(0, |it| it.number).saturating_add(1),
+            |it| it.number,
+        ),
+        time: Some(SystemTime::now().into()),
+        user: user.to_owned(),
+        outcome: Outcome::Unfinished.into(),
+        rollback_to: plan.rollback_to.unwrap_or(0),
+        spec: Some(plan.record.clone()),
+    }
+}
+
+/// Returns the revision to which a rollback returns.
+pub fn earlier(state: &State, number: Option<u64>) -> Result<&StackRevision, Error> {
+    let (stack, last) = (&state.stack, state.history.last());
+    if last.is_none() && state.own_services().next().is_none() {
+        return Err(state::unknown(stack));
+    }
+    // A rollback stands for the revision to which it has returned, so the next one goes further back.
+    let mut present = last.map_or(0, |it| it.number);
+    for revision in state.history.iter().rev() {
+        if revision.number == present && revision.rollback_to != 0 {
+            present = revision.rollback_to;
+        }
+    }
+    let is_wanted = |it: &&StackRevision| match (number, last) {
+        (Some(number), _) => it.number == number,
+        // A repeated rollback continues an interrupted one.
+        (_, Some(last)) if last.rollback_to != 0 && last.outcome() == Outcome::Unfinished => {
+            it.number == last.rollback_to
+        }
+        (_, Some(last)) if !has_succeeded(last) => has_succeeded(it),
+        _ => {
+            it.number < present
+                && has_succeeded(it)
+                && last.is_some_and(|last| last.spec != it.spec)
+        }
+    };
+    state.history.iter().rfind(is_wanted).ok_or_else(|| {
+        let wanted = number.map_or("earlier revision that has succeeded".to_owned(), |it| format!("revision {it}"));
+        Error::Refused(format!("{stack} has no {wanted}; `swarmctl stack history {stack}` lists those of `swarmctl deploy`"))
+    })
+}
+
+pub(crate) fn has_succeeded(revision: &StackRevision) -> bool {
+    matches!(revision.outcome(), Outcome::Done | Outcome::Detached)
+}
+
+/// Takes the revisions that are too old out of `history`. The last one that is known to work always stays.
+pub(crate) fn take_old(history: &mut Vec<StackRevision>) -> Vec<StackRevision> {
+    let good = history
+        .iter()
+        .rfind(|it| it.outcome() == Outcome::Done)
+        .map(|it| it.number);
+    let old = ..history.len().saturating_sub(KEPT);
+    history
+        .extract_if(old, |it| Some(it.number) != good)
+        .collect()
+}
+
+pub(crate) async fn write(
+    client: &Client,
+    stack: &str,
+    revision: &StackRevision,
+) -> Result<(), Error> {
+    let name = format!("{stack}/{}", revision.number);
+    resources::change(client, &name, Some(stack), |it| revision.clone_into(it)).await?;
+    Ok(())
+}
+
+pub(crate) async fn remove(
+    client: &Client,
+    stack: &str,
+    revision: &StackRevision,
+) -> Result<(), Error> {
+    Ok(resources::remove::<StackRevision>(client, &format!("{stack}/{}", revision.number)).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_failed_deploys_do_not_push_out_the_last_good_one() {
+        let revision = |number| {
+            let outcome = if number <= 2 {
+                Outcome::Done
+            } else {
+                Outcome::Failed
+            };
+            StackRevision {
+                number,
+                outcome: outcome.into(),
+                ..Default::default()
+            }
+        };
+        let mut history: Vec<_> = (1..=14).map(revision).collect();
+        let old: Vec<_> = take_old(&mut history).iter().map(|it| it.number).collect();
+        assert_eq!(old, [1, 3, 4]);
+        let state = State {
+            history,
+            ..Default::default()
+        };
+        assert_eq!(earlier(&state, None).unwrap().number, 2);
+    }
+
+    #[test]
+    fn each_rollback_goes_further_back() {
+        let revision = |number: u64, rollback_to: u64| {
+            let mut revision = StackRevision {
+                number,
+                rollback_to,
+                outcome: Outcome::Done.into(),
+                ..Default::default()
+            };
+            let content = if rollback_to == 0 {
+                number
+            } else {
+                rollback_to
+            };
+            revision.spec.get_or_insert_default().inactive = vec![content.to_string()];
+            revision
+        };
+        let mut state = State {
+            history: (1..=3).map(|it| revision(it, 0)).collect(),
+            ..Default::default()
+        };
+        for (number, expected) in [(4, 2), (5, 1)] {
+            assert_eq!(earlier(&state, None).unwrap().number, expected);
+            state.history.push(revision(number, expected));
+        }
+        assert!(earlier(&state, None).is_err());
+    }
+}

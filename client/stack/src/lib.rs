@@ -1,0 +1,40 @@
+//! Deploys a stack, returns it to an earlier revision, and removes it.
+//!
+//! A client reads the [`State`] of the cluster, and lets [`prepare`] choose the versions of secrets, configs and images.
+//! [`Plan::new`] decides what changes. With the [`Lock`] of the stack, [`apply`] makes these changes in their order.
+//!
+//! # Rules
+//! - A plan is a pure function of the stored and the wanted state. So a repeated deploy continues an interrupted one.
+//! - A plan that the cluster would refuse in part is refused as a whole, before any change.
+//! - This crate prints nothing and reads no file. It reports its progress as [`Event`]s.
+
+mod apply;
+mod compare;
+mod error;
+mod event;
+pub mod forecast;
+pub mod history;
+mod lock;
+mod order;
+mod ownership;
+mod plan;
+mod remove;
+mod rollout;
+pub mod state;
+mod step;
+#[cfg(test)]
+mod tests;
+mod versions;
+mod volumes;
+mod watch;
+
+pub use apply::{apply, confirm};
+pub use error::Error;
+pub use event::Event;
+pub use lock::Lock;
+pub use plan::{Choices, Plan, runs_in_deploy};
+pub use remove::{Removal, remove};
+pub use rollout::Options;
+pub use state::State;
+pub use step::{Action, Step};
+pub use versions::prepare;

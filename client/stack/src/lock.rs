@@ -1,0 +1,129 @@
+//! The lock that keeps two clients from changing a stack at the same time.
+
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    time::Duration,
+};
+
+use skep_client::{Client, resources};
+use skep_proto::skep::StackLock;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{Error, Event};
+
+/// The time between two renewals.
+const RENEWAL: Duration = Duration::from_secs(2);
+/// The time after which a lock without renewals is free. A change of the leader takes less.
+const EXPIRY: Duration = Duration::from_secs(15);
+/// The time for which a client tries to renew its lock while no manager answers.
+const MAX_OUTAGE: Duration = Duration::from_secs(30);
+const RETRY: Duration = Duration::from_millis(250);
+
+/// The lock of a stack. Its holder must [keep](Self::keep) it while it works.
+pub struct Lock {
+    client: Client,
+    stack: String,
+    pub(crate) user: String,
+    token: String,
+    /// Two renewals at a time would conflict with each other.
+    renewing: tokio::sync::Mutex<()>,
+}
+
+impl Lock {
+    /// Creates a lock that is not taken yet. Others see the name of `user`.
+    pub fn new(client: &Client, stack: &str, user: String) -> Self {
+        Self {
+            client: client.clone(),
+            stack: stack.to_owned(),
+            user,
+            token: format!("{:x}", RandomState::new().hash_one(std::process::id())),
+            renewing: Default::default(),
+        }
+    }
+
+    /// Takes the lock, also from a client that no longer renews it.
+    ///
+    /// # Errors
+    /// Also fails if another client renews it.
+    pub async fn take(&self, report: &mut impl FnMut(Event)) -> Result<(), Error> {
+        let (mut seen, mut conflicts) = (None::<(StackLock, Instant)>, 0);
+        loop {
+            let take = |lock: &mut StackLock| {
+                let has_expired = seen
+                    .as_ref()
+                    .is_some_and(|(old, since)| old == lock && since.elapsed() >= EXPIRY);
+                let is_free = lock.token.is_empty() || has_expired;
+                if is_free {
+                    (lock.user, lock.token) = (self.user.clone(), self.token.clone());
+                }
+                is_free
+            };
+            match (
+                resources::change_if(&self.client, &self.stack, Some(&self.stack), take).await,
+                &seen,
+            ) {
+                (Ok(lock), _) if lock.token == self.token => return Ok(()),
+                (Ok(lock), None) => {
+                    report(Event::Locked(lock.user.clone()));
+                    seen = Some((lock, Instant::now()));
+                }
+                (Ok(lock), Some((old, _))) if lock != *old => {
+                    let StackLock { user, .. } = lock;
+                    return Err(Error::Refused(format!(
+                        "{user} is changing the stack {}; try again when that has ended",
+                        self.stack
+                    )));
+                }
+                (Ok(_), _) => {}
+                // Another client has written the lock between the read and the write. The next read shows it.
+                (Err(_), _) if conflicts < 2 => conflicts += 1,
+                (Err(error), _) => return Err(error.into()),
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    /// Renews the lock until that fails.
+    pub async fn keep(&self) -> Error {
+        loop {
+            sleep(RENEWAL).await;
+            if let Err(error) = self.renew().await {
+                return error;
+            }
+        }
+    }
+
+    /// Proves that this client still has the lock. It must do so before each change, because its machine may have slept.
+    pub(crate) async fn renew(&self) -> Result<(), Error> {
+        let (_alone, start, mut conflicts) = (self.renewing.lock().await, Instant::now(), 0);
+        loop {
+            let renew = |lock: &mut StackLock| {
+                lock.renewals = lock.renewals.wrapping_add(1);
+                lock.token == self.token
+            };
+            match resources::change_if(&self.client, &self.stack, Some(&self.stack), renew).await {
+                Ok(lock) if lock.token == self.token => return Ok(()),
+                Ok(_) => {
+                    return Err(Error::Refused(format!(
+                        "another command has taken over the stack {}, so this one stops",
+                        self.stack
+                    )));
+                }
+                Err(error) if error.is_transient() && start.elapsed() < MAX_OUTAGE => {
+                    sleep(RETRY).await
+                }
+                Err(_) if conflicts < 2 => conflicts += 1,
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// Releases the lock, if this client has it. If that fails, the lock expires.
+    pub async fn release(&self) {
+        let release = async {
+            self.renew().await?;
+            Ok::<(), Error>(resources::remove::<StackLock>(&self.client, &self.stack).await?)
+        };
+        let _ = timeout(RENEWAL, release).await;
+    }
+}

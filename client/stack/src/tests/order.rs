@@ -1,0 +1,88 @@
+//! The moment at which a service may follow the one that it depends on.
+
+use skep_client::{
+    Progress,
+    convergence::{Slot, Stage},
+};
+use skep_proto::v1::TaskState;
+
+use super::*;
+use crate::order::{Begun, is_due};
+
+fn file(condition: &str, version: u32) -> String {
+    let mode = match condition {
+        "completed_successfully" => "replicated-job",
+        _ => "replicated",
+    };
+    format!(
+        "services:
+          db: {{image: 'db:{version}', healthcheck: {{test: check}}, deploy: {{mode: {mode}}}}}
+          web: {{image: 'web:{version}', depends_on: {{db: {{condition: service_{condition}}}}}}}"
+    )
+}
+
+/// The progress of a service with one task: pending, before its health check, healthy, and converged.
+fn stages() -> [Progress; 4] {
+    let progress = |stage, state| {
+        let slot = Slot {
+            name: "1/1".to_owned(),
+            state,
+            error: None,
+        };
+        Progress {
+            stage,
+            wanted: 1,
+            slots: vec![slot],
+            ..Default::default()
+        }
+    };
+    [
+        progress(Stage::default(), TaskState::Pending),
+        progress(Stage::default(), TaskState::Starting),
+        progress(Stage::Update, TaskState::Running),
+        progress(Stage::Converged, TaskState::Running),
+    ]
+}
+
+#[test]
+fn a_service_waits_for_the_condition_and_for_the_end_of_an_update() {
+    for (condition, is_update, expected) in [
+        ("started", false, [false, true, true, true]),
+        ("healthy", false, [false, false, true, true]),
+        ("completed_successfully", false, [false, false, false, true]),
+        ("started", true, [false, false, false, true]),
+        ("healthy", true, [false, false, false, true]),
+    ] {
+        let cluster = match is_update {
+            true => Cluster::after(&[&file(condition, 1)]),
+            false => Cluster::new(),
+        };
+        let plan = cluster
+            .plan(&file(condition, 2), Choices::default())
+            .unwrap();
+        let [db, web] = &plan.steps[..] else {
+            panic!("{plan:?}")
+        };
+        assert!(is_due(db, &plan, &[]) && !is_due(web, &plan, &[]));
+        let found = stages().map(|progress| {
+            is_due(
+                web,
+                &plan,
+                &[Begun {
+                    step: db,
+                    progress: &progress,
+                    is_done: false,
+                }],
+            )
+        });
+        assert_eq!(found, expected, "{condition} {is_update}");
+    }
+}
+
+#[test]
+fn an_unchanged_service_waits_for_nothing() {
+    let first = file("healthy", 1);
+    let plan = Cluster::after(&[&first]).plan(&first.replace("db:1", "db:2"), Choices::default());
+    let plan = plan.unwrap();
+    assert!(plan.steps.iter().all(|step| is_due(step, &plan, &[])));
+}

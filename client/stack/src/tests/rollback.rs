@@ -1,0 +1,71 @@
+//! The revision to which a rollback returns, and what it leaves alone.
+
+use super::*;
+
+fn file(version: usize) -> String {
+    format!(
+        "services:
+          migrate: {{image: 'app:{version}', deploy: {{mode: replicated-job}}}}
+          web: {{image: 'app:{version}', depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}"
+    )
+}
+
+/// Returns a cluster with one deploy of another version for each outcome.
+fn deployed(outcomes: &[Outcome]) -> Cluster {
+    let mut cluster = Cluster::new();
+    for (index, outcome) in outcomes.iter().enumerate() {
+        let plan = cluster.plan(&file(index + 1), Choices::default()).unwrap();
+        cluster.apply(&plan, *outcome);
+    }
+    cluster
+}
+
+fn rollback(cluster: &Cluster, number: Option<u64>) -> Result<Plan, Error> {
+    let revision = history::earlier(&cluster.0, number)?;
+    let choices = Choices {
+        rollback_to: Some(revision.number),
+        ..Default::default()
+    };
+    Plan::new(&cluster.0, revision.spec().clone(), Vec::new(), choices)
+}
+
+#[test]
+fn a_rollback_returns_to_the_last_revision_that_has_worked() {
+    use Outcome::*;
+    for (outcomes, asked, expected) in [
+        (&[Done, Done, Done][..], None, Some(2)),
+        (&[Done, Failed, Done], None, Some(1)),
+        (&[Done, Done, Failed], None, Some(2)),
+        (&[Detached, Failed, Unfinished], None, Some(1)),
+        (&[Done], None, None),
+        (&[Failed, Failed], None, None),
+        (&[Failed, Done], Some(1), Some(1)),
+        (&[Done, Done], Some(7), None),
+    ] {
+        let found = rollback(&deployed(outcomes), asked).ok();
+        assert_eq!(
+            found.and_then(|plan| plan.rollback_to),
+            expected,
+            "{outcomes:?}"
+        );
+    }
+}
+
+#[test]
+fn a_rollback_neither_runs_a_job_nor_waits_for_it() {
+    let plan = rollback(&deployed(&[Outcome::Done; 2]), None).unwrap();
+    assert_eq!(actions(&plan), [r#"web Update(["image"])"#]);
+    assert!(crate::order::is_due(&plan.steps[0], &plan, &[]));
+}
+
+#[test]
+fn a_repeated_rollback_continues_an_interrupted_one_and_follows_a_finished_one() {
+    for (outcome, expected) in [(Outcome::Unfinished, 2), (Outcome::Done, 1)] {
+        let mut cluster = deployed(&[Outcome::Done; 3]);
+        cluster.apply(&rollback(&cluster, None).unwrap(), outcome);
+        assert_eq!(
+            rollback(&cluster, None).unwrap().rollback_to,
+            Some(expected)
+        );
+    }
+}

@@ -1,0 +1,68 @@
+//! The versions of secrets and configs.
+
+use super::*;
+use crate::versions::{references, unneeded};
+
+const KINDS: [&str; 2] = ["secrets", "configs"];
+
+/// The `content` is the name of a variable that has its own name as its value.
+fn file(kind: &str, content: &str) -> String {
+    format!(
+        "services: {{web: {{image: web, {kind}: [key]}}}}\n{kind}: {{key: {{environment: {content}}}}}"
+    )
+}
+
+fn deployed(kind: &str, contents: &[&str]) -> Cluster {
+    let files = Vec::from_iter(contents.iter().map(|content| file(kind, content)));
+    Cluster::after(&Vec::from_iter(files.iter().map(String::as_str)))
+}
+
+#[test]
+fn new_content_gets_the_next_name_and_known_content_its_old_one() {
+    for kind in KINDS {
+        for (before, content, name, is_new) in [
+            (&[][..], "a", "shop_key", true),
+            (&["a"], "a", "shop_key", false),
+            (&["a"], "b", "shop_key-v2", true),
+            (&["a", "b"], "a", "shop_key", false),
+            (&["a", "b", "a"], "c", "shop_key-v3", true),
+        ] {
+            let plan = deployed(kind, before).plan(&file(kind, content), Choices::default());
+            let plan = plan.unwrap();
+            let used = Vec::from_iter(references(&plan.steps[0].spec).map(|(_, name)| name));
+            assert_eq!(
+                (used, !plan.payloads.is_empty()),
+                (vec![name], is_new),
+                "{kind} {before:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_version_goes_only_with_the_last_revision_that_has_it() {
+    for kind in KINDS {
+        let mut cluster = deployed(kind, &["a", "b", "c"]);
+        for expected in [&[][..], &["shop_key"], &["shop_key", "shop_key-v2"]] {
+            let found = unneeded(&cluster.0)
+                .into_iter()
+                .map(|stored| &*stored.annotations.name);
+            assert_eq!(Vec::from_iter(found), expected, "{kind}");
+            cluster.0.history.remove(0);
+        }
+        // The service still uses the third one.
+        assert_eq!(unneeded(&cluster.0).len(), 2);
+    }
+}
+
+#[test]
+fn a_config_is_no_version_of_a_secret_with_its_name() {
+    let plan = deployed("configs", &["a"]).plan(&file("secrets", "a"), Choices::default());
+    let [payload] = &plan.unwrap().payloads[..] else {
+        panic!("one new payload is expected")
+    };
+    assert_eq!(
+        (payload.kind, &*payload.spec.annotations().name),
+        (PayloadKind::Secret, "shop_key")
+    );
+}

@@ -1,0 +1,248 @@
+//! The versions of a stack's secrets and configs. Their content cannot change, so new content gets the next name:
+//! `db`, `db-v2`, `db-v3`.
+
+use std::{cmp::Reverse, collections::BTreeSet};
+
+use futures_util::future::try_join_all;
+use skep_client::Client;
+use skep_compose::{Payload, PayloadKind, Stack};
+use skep_model::{cluster_image, reason::Conflict, rotation, service::container, stack::DEPLOYED};
+use skep_proto::{
+    skep::ClusterImage,
+    v1::{Secret, SecretSpec, ServiceSpec, UpdateSecretRequest, Version, task_spec::Runtime},
+};
+
+use crate::{
+    Error,
+    state::{State, Stored},
+};
+
+/// Makes the specs from the files refer to what the cluster has: the versions of secrets and configs with their content,
+/// and the stored `images`. Leaves only the missing versions in the payloads of `stack`.
+///
+/// # Errors
+/// Also fails if a service needs an image of the cluster that is neither among `images` nor built by the stack.
+pub async fn prepare(
+    client: &Client,
+    state: &State,
+    stack: &mut Stack,
+    images: &[ClusterImage],
+) -> Result<(), Error> {
+    let found = try_join_all(
+        stack
+            .payloads
+            .iter()
+            .map(|payload| find(client, state, payload)),
+    )
+    .await?;
+    rename(state, stack, found);
+    for service in &mut stack.spec.services {
+        for spec in service.spec.iter_mut().chain(&mut service.docker_spec) {
+            let image = container(spec.task()).map(|container| &container.image);
+            let is_built = stack.builds.iter().any(|build| Some(&build.image) == image);
+            match cluster_image::pin(spec.task_mut(), images) {
+                Err(missing) if !is_built => return Err(Error::mistakes(vec![missing])),
+                _ => {}
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name of the stored version with this content.
+async fn find(client: &Client, state: &State, payload: &Payload) -> Result<Option<String>, Error> {
+    for version in candidates(state, payload) {
+        let secret = state.secrets.iter().find(|secret| secret.id == version.id);
+        match secret {
+            Some(secret) if !has_data(client, secret, &payload.spec).await? => {}
+            _ => return Ok(Some(version.annotations.name.clone())),
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the stored versions that equal a payload, apart from the data of secrets. The best one is first.
+pub(crate) fn candidates<'a>(state: &'a State, payload: &Payload) -> Vec<Stored<'a>> {
+    let wanted = &payload.spec;
+    let secrets = state.secrets.iter().filter(|secret| {
+        (&secret.spec().templating, &secret.spec().driver) == (&wanted.templating, &wanted.driver)
+    });
+    let configs = state.configs.iter().filter(|config| {
+        (&config.spec().templating, &config.spec().data) == (&wanted.templating, &wanted.data)
+    });
+    let equal: BTreeSet<&str> = secrets
+        .map(|secret| &*secret.id)
+        .chain(configs.map(|config| &*config.id))
+        .collect();
+    let mut versions = Vec::from_iter(state.payloads().filter(|stored| {
+        stored.kind == payload.kind
+            && equal.contains(stored.id)
+            && state.owns(stored.annotations)
+            && is_version_of(&stored.annotations.name, &wanted.annotations().name)
+    }));
+    let used = state
+        .own_services()
+        .flat_map(|service| references(service.spec()));
+    let used: BTreeSet<_> = used.map(|(_, name)| name).collect();
+    // After a rotation by hand, two versions can be equal. The one in use needs no update.
+    versions.sort_by_key(|stored| {
+        let name = &*stored.annotations.name;
+        (!used.contains(name), Reverse(rotation::split(name).1))
+    });
+    versions
+}
+
+/// Asks the leader whether a secret has this data. No manager returns the data, and a stored hash would let everybody
+/// who lists secrets guess it. An update with other data is refused for that reason. One with the same data is refused
+/// next, for its impossible version. So nothing is written.
+async fn has_data(client: &Client, secret: &Secret, wanted: &SecretSpec) -> Result<bool, Error> {
+    let request = UpdateSecretRequest {
+        secret_id: secret.id.clone(),
+        secret_version: Some(Version { index: u64::MAX }),
+        spec: Some(SecretSpec {
+            data: wanted.data.clone(),
+            ..secret.spec().clone()
+        }),
+    };
+    match client.control().update_secret(request).await {
+        Err(status) => match Conflict::of(status.message()) {
+            Some(Conflict::Version) => Ok(true),
+            Some(Conflict::Content) => Ok(false),
+            _ => Err(status.into()),
+        },
+        Ok(_) => Err(Error::answer(
+            "success for an update with an impossible version",
+        )),
+    }
+}
+
+fn is_version_of(name: &str, first: &str) -> bool {
+    name == first || rotation::split(name).0 == first
+}
+
+/// `found` has the stored version of each payload.
+pub(crate) fn rename(state: &State, stack: &mut Stack, found: Vec<Option<String>>) {
+    let (mut names, mut new) = (Vec::new(), Vec::<Payload>::new());
+    for (mut payload, found) in stack.payloads.drain(..).zip(found) {
+        names.push(found.unwrap_or_else(|| {
+            let kind = payload.kind;
+            let stored = state.payloads().filter(|stored| stored.kind == kind);
+            let stored = stored.map(|stored| stored.annotations);
+            let planned = new.iter().filter(|other| other.kind == kind);
+            let planned = planned.map(|other| other.spec.annotations());
+            let annotations = payload.spec.annotations_mut();
+            let first = annotations.name.to_lowercase();
+            let taken = stored
+                .chain(planned)
+                .map(|it| it.name.to_lowercase())
+                .filter(|it| is_version_of(it, &first));
+            if let Some(newest) = taken
+                .map(|it| {
+                    if it == first {
+                        1
+                    } else {
+                        rotation::split(&it).1
+                    }
+                })
+                .max()
+            {
+                annotations.name = format!("{}-v{}", annotations.name, newest.saturating_add(1));
+            }
+            annotations
+                .labels
+                .insert(DEPLOYED.to_owned(), String::new());
+            let name = annotations.name.clone();
+            new.push(payload);
+            name
+        }));
+    }
+    stack.payloads = new;
+    let specs = stack
+        .spec
+        .services
+        .iter_mut()
+        .flat_map(|it| it.spec.iter_mut().chain(&mut it.docker_spec));
+    for (_, id, name) in specs.flat_map(references_mut) {
+        if let Some(version) = std::mem::take(id)
+            .parse()
+            .ok()
+            .and_then(|it: usize| names.get(it))
+        {
+            name.clone_from(version);
+        }
+    }
+}
+
+/// Returns the kind and the name of each reference.
+pub(crate) fn references(spec: &ServiceSpec) -> impl Iterator<Item = (PayloadKind, &str)> {
+    container(spec.task()).into_iter().flat_map(|it| {
+        let secrets = it
+            .secrets
+            .iter()
+            .map(|it| (PayloadKind::Secret, it.secret_name.as_str()));
+        secrets.chain(
+            it.configs
+                .iter()
+                .map(|it| (PayloadKind::Config, it.config_name.as_str())),
+        )
+    })
+}
+
+/// As [`references`], with the ID before the name.
+pub(crate) fn references_mut(
+    spec: &mut ServiceSpec,
+) -> Vec<(PayloadKind, &mut String, &mut String)> {
+    let Some(Runtime::Container(it)) = &mut spec.task_mut().runtime else {
+        return Vec::new();
+    };
+    let secrets = it
+        .secrets
+        .iter_mut()
+        .map(|it| (PayloadKind::Secret, &mut it.secret_id, &mut it.secret_name));
+    secrets
+        .chain(
+            it.configs
+                .iter_mut()
+                .map(|it| (PayloadKind::Config, &mut it.config_id, &mut it.config_name)),
+        )
+        .collect()
+}
+
+/// Returns the secrets and configs that nothing needs. They are those that a deploy has created, and the
+/// earlier versions of them. One that a user has created for the stack stays.
+pub(crate) fn unneeded(state: &State) -> Vec<Stored<'_>> {
+    let stored = state
+        .services
+        .iter()
+        .flat_map(|it| it.spec.iter().chain(&it.previous_spec));
+    let services = state
+        .history
+        .iter()
+        .flat_map(|it| &it.spec)
+        .flat_map(|it| &it.services);
+    let all = stored
+        .chain(services.flat_map(|it| &it.spec))
+        .flat_map(references);
+    let needed: BTreeSet<_> = all.collect();
+    let own = || {
+        state
+            .payloads()
+            .filter(|stored| state.owns(stored.annotations))
+    };
+    let deployed = own().filter(|stored| stored.annotations.labels.contains_key(DEPLOYED));
+    let deployed = deployed.flat_map(
+        |Stored {
+             kind, annotations, ..
+         }| {
+            [
+                (kind, &*annotations.name),
+                (kind, rotation::split(&annotations.name).0),
+            ]
+        },
+    );
+    let deployed: BTreeSet<_> = deployed.collect();
+    Vec::from_iter(own().filter(|stored| {
+        let key = (stored.kind, &*stored.annotations.name);
+        deployed.contains(&key) && !needed.contains(&key)
+    }))
+}

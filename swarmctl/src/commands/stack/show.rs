@@ -1,0 +1,96 @@
+//! Prints the plan of a deploy.
+
+use serde_json::json;
+use skep_compose::Build;
+use skep_model::service::{container, is_job};
+use skep_stack::{Action, Plan, State, runs_in_deploy};
+
+use crate::{
+    Error,
+    commands::Session,
+    output::{Format, Table},
+};
+
+pub(super) fn rollback_warning(state: &State) -> String {
+    let specs = state.own_services().map(|service| service.spec());
+    let jobs = specs.filter(|spec| runs_in_deploy(spec));
+    let jobs = match Vec::from_iter(jobs.map(|spec| &*spec.annotations().name))
+        .join(", ")
+        .as_str()
+    {
+        "" => String::new(),
+        names => format!(", and these jobs do not run: {names}"),
+    };
+    format!("a rollback does not undo migrations: the data in volumes stays as it is{jobs}")
+}
+
+pub(super) fn plan(
+    session: &mut Session<'_>,
+    stack: &str,
+    plan: &Plan,
+    builds: &[Build],
+) -> Result<(), Error> {
+    let rows = rows(plan, builds);
+    if session.format == Format::Json {
+        let changes = rows.iter().map(|[action, kind, name, details]| json!({ "action": action, "kind": kind, "name": name, "details": details }));
+        session.print_values(
+            &json!({ "stack": stack, "plan": changes.collect::<Vec<_>>() }),
+            String::new,
+        )?;
+    } else {
+        let mut table = Table::new(["ACTION", "KIND", "NAME", "DETAILS"]);
+        rows.into_iter().for_each(|row| table.row(row));
+        session.print_table(&table)?;
+    }
+    Ok(session.io.out.flush()?)
+}
+
+fn rows(plan: &Plan, builds: &[Build]) -> Vec<[String; 4]> {
+    let mut rows = Vec::new();
+    let mut add = |row: [&str; 4]| rows.push(row.map(str::to_owned));
+    for build in builds {
+        add([
+            "build",
+            "image",
+            &build.image,
+            &format!(
+                "from {}; if it changes, its services are updated",
+                build.context
+            ),
+        ]);
+    }
+    for service in &plan.removed {
+        add(["remove", "service", &service.spec().annotations().name, ""]);
+    }
+    for network in &plan.networks {
+        add(["create", "network", &network.annotations().name, ""]);
+    }
+    for payload in &plan.payloads {
+        let kind = &payload.kind.to_string();
+        add(["create", kind, &payload.spec.annotations().name, ""]);
+    }
+    for step in &plan.steps {
+        let (action, mut details) = match &step.action {
+            Action::Create => (
+                "create",
+                container(step.spec.task())
+                    .map(|it| skep_model::image::without_digest(&it.image).to_owned())
+                    .unwrap_or_default(),
+            ),
+            Action::Update(changes) => ("update", changes.join(", ")),
+            Action::Recreate => ("recreate", "mode; it stops first".to_owned()),
+            Action::Keep => ("keep", String::new()),
+        };
+        let after: Vec<_> = step
+            .dependencies
+            .iter()
+            .map(|it| it.service.as_str())
+            .collect();
+        if !after.is_empty() && step.action != Action::Keep {
+            details += &format!("; after {}", after.join(", "));
+        }
+        let kind = if is_job(&step.spec) { "job" } else { "service" };
+        add([action, kind, step.name(), &details]);
+    }
+    rows
+}
