@@ -1,4 +1,4 @@
-//! Atomic replacement of small files.
+//! Reads small files, and builds directories.
 
 #[cfg(test)]
 pub(crate) mod small;
@@ -13,42 +13,7 @@ use std::{
 };
 
 use serde::de::DeserializeOwned;
-
-/// Replaces the content of the file `path`. Only its owner can read it.
-///
-/// After a power cut, the file has either the old or the new content. Two writers must not write to the same path
-/// at the same time, because they would share a temporary file.
-pub(crate) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    replace(path, bytes, |file| file.sync_all())?;
-    path.parent().map_or(Ok(()), sync_dir)
-}
-
-/// Replaces the content of a file like [`write`], but does not make it durable. This is for files that describe running
-/// containers, and so have no meaning after a restart of the machine.
-pub(crate) fn write_volatile(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    replace(path, bytes, |_| Ok(()))
-}
-
-fn replace(path: &Path, bytes: &[u8], sync: fn(&File) -> io::Result<()>) -> io::Result<()> {
-    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidInput,
-            "the path names no file",
-        ));
-    };
-    let mut beside = name.to_owned();
-    beside.push(".tmp");
-    let beside = dir.join(beside);
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&beside)?;
-    file.write_all(bytes)?;
-    sync(&file)?;
-    fs::rename(&beside, path)
-}
+pub(crate) use skep_files::{create_dir, sync_dir, write, write_volatile};
 
 /// Returns the content of `path`, or `None` if there is no such file.
 ///
@@ -81,16 +46,6 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path, limit: u64) -> io::Res
         .transpose();
     // The parser's error could quote a password.
     parsed.map_err(|_| io::Error::new(io::ErrorKind::InvalidData, format!("{name} is damaged")))
-}
-
-/// Makes changes of a directory durable: created, renamed and removed files.
-pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
-}
-
-/// Creates a directory and its missing parents. Only the owner can access them.
-pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 /// The suffix of a directory that is not complete yet.

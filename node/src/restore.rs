@@ -123,7 +123,7 @@ pub(crate) fn restore(args: Restore) -> anyhow::Result<()> {
         set_aside(&dir, name)?;
     }
     fs::remove_dir(new)?;
-    File::open(dir.path())?.sync_all()?;
+    skep_files::sync_dir(dir.path())?;
     Ok(writeln!(
         io::stdout(),
         "Restored the cluster {} as it was at {}, in {}.\nThe join tokens and keys are those of that time.\nStart swarmd.{unlock}\nIf \

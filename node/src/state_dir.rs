@@ -167,7 +167,7 @@ impl StateDir {
     /// Records the format of this program, so that an older one refuses the directory from now on.
     pub fn claim(&self) -> Result<(), Error> {
         // The directory itself may be new. Its owner may lack the right to read the parent.
-        let _ = self.path.parent().map(sync);
+        let _ = self.path.parent().map(skep_files::sync_dir);
         write(&self.path.join(FORMAT_FILE), format!("{FORMAT}\n")).map_err(|source| {
             Error::Unusable {
                 path: self.path.clone(),
@@ -193,7 +193,7 @@ impl StateDir {
                 false => remove(&self.path.join(FORMAT_FILE))?,
             }
             // Otherwise a power cut could make the node a member again.
-            sync(&self.path)
+            skep_files::sync_dir(&self.path)
         };
         wiped().map_err(|source| Error::Unusable {
             path: self.path.clone(),
@@ -245,16 +245,7 @@ pub(crate) fn write(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
     if fs::read(path).is_ok_and(|present| present == content.as_ref()) {
         return Ok(());
     }
-    let new = path.with_extension("new");
-    fs::write(&new, content)?;
-    sync(&new)?;
-    fs::rename(&new, path)?;
-    path.parent().map_or(Ok(()), sync)
-}
-
-/// Makes the content of a file, or the names in a directory, durable.
-pub(crate) fn sync(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    skep_files::write(path, content.as_ref())
 }
 
 /// Fails if a newer program has written the state directory at `path`. Changes nothing.

@@ -100,7 +100,7 @@ def test_each_field_has_a_case() -> None:
     assert len(messages) == 4
     assert not missing(fields, keys(list(CASES.values())) | {"Image"})
 
-    config = (ROOT / "agent/images/src/config.rs").read_text().replace("command:", "cmd:")
+    config = (ROOT / "common/archives/src/config.rs").read_text().replace("command:", "cmd:")
     fields = re.findall(r"pub (\w+):", config.split("pub struct ImageConfig")[1].split("\n}")[0])
     # The time of the build has no effect on a container.
     assert not missing(fields, keys([it.image for it in CASES.values()]) | {"Created"})

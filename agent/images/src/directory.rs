@@ -207,19 +207,7 @@ impl Directory {
 
     fn write_catalogue(&self, catalogue: &Catalogue) -> Result<(), Error> {
         let path = self.path.join("catalogue.json");
-        let write = || {
-            let new = path.with_extension("new");
-            let mut file = OpenOptions::new()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(&new)?;
-            file.write_all(&serde_json::to_vec(catalogue)?)?;
-            file.sync_all()?;
-            fs::rename(&new, &path)?;
-            File::open(&self.path)?.sync_all()
-        };
+        let write = || skep_files::write(&path, &serde_json::to_vec(catalogue)?);
         write().map_err(|error| Error::io(format!("cannot write {}", path.display()), error))
     }
 

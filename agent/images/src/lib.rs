@@ -29,23 +29,16 @@
 //! - Everything that comes from a registry or an archive is checked against its digest and is limited in size and
 //!   number. No link in an archive can lead out of the directory that it is unpacked to.
 
-mod archive;
-mod compression;
-mod config;
-mod digest;
 mod directory;
-mod error;
 mod fill;
-mod json;
 mod login;
 mod lookup;
-mod manifest;
 mod overlay;
 mod pack;
-mod platform;
 mod read_ahead;
 mod registry;
 mod search;
+mod settings;
 mod store;
 #[doc(hidden)]
 pub mod testing;
@@ -55,13 +48,13 @@ mod unpack;
 mod user;
 pub mod volume;
 
-pub use config::{HealthCheck, ImageConfig};
-pub use error::Error;
 pub use fill::fill_volume;
 pub use login::Credentials;
 pub use lookup::{Published, check_login, look_up};
-pub use platform::Platform;
-pub use store::{Archive, Blobs, Image, Limits, Packed, Removed, Root, Settings, Store, Summary};
+pub use settings::Settings;
+pub use skep_archives::{Archive, Error, HealthCheck, ImageConfig, Limits, Packed, Platform};
+use skep_archives::{archive, compression, digest, error, json, manifest, source};
+pub use store::{Blobs, Image, Removed, Root, Store, Summary};
 pub use tree::copy_tree;
 pub use turns::Turns;
 pub use user::{User, find_user};

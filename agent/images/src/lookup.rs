@@ -9,7 +9,8 @@ use crate::{
     digest::Digest,
     manifest::{Document, parse},
     registry::{Registries, Registry},
-    store::{parse_reference, run},
+    source::parse_reference,
+    store::run,
 };
 
 /// The manifest or index that a registry has under a name.

@@ -5,14 +5,13 @@ mod blobs;
 mod changes;
 mod download;
 mod load;
-mod packed;
 mod pull;
 mod reclaim;
 mod roots;
 
 use std::{
     fs,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -21,78 +20,21 @@ use std::{
 };
 
 use rustix::fs::StatVfs;
-use skep_model::image::Reference;
 
 pub use blobs::Blobs;
 pub(crate) use load::read_images;
-pub use packed::{Archive, Packed};
 pub use reclaim::Removed;
 pub use roots::Root;
 
 use crate::{
-    Error, ImageConfig,
+    Error, ImageConfig, Settings,
     digest::Digest,
     directory::{Catalogue, Directory, Pin, Record},
     error::invalid,
     manifest::parse_config,
     registry::Registries,
+    source::parse_reference,
 };
-
-/// The settings of a store.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// Registries that may have any certificate, or no TLS: `HOST[:PORT]`, or a subnet such as `10.0.0.0/8`. Loopback
-    /// registries need not be listed.
-    pub insecure_registries: Vec<String>,
-    /// The URLs of mirrors, which are asked in this order before Docker Hub.
-    pub registry_mirrors: Vec<String>,
-    /// A directory with certificates for registries, in the layout of `/etc/docker/certs.d`. `None` means that one.
-    pub registry_certs: Option<PathBuf>,
-    /// A `config.json` of Docker with the node's own logins. Every task can use them.
-    pub registry_logins: Option<PathBuf>,
-    /// The minimum free disk space in percent. Below it, unused images from registries are removed.
-    pub min_free_percent: u8,
-    /// The limits for images.
-    pub limits: Limits,
-}
-
-/// The size limits for images from registries and archives.
-#[derive(Clone, Debug)]
-pub struct Limits {
-    /// The largest layer in bytes, packed.
-    pub layer_bytes: u64,
-    /// The largest layer in bytes, unpacked.
-    pub unpacked_bytes: u64,
-    /// The largest number of files in a layer.
-    pub files: u64,
-    /// The largest number of layers in an image.
-    pub layers: usize,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self {
-            insecure_registries: Vec::new(),
-            registry_mirrors: Vec::new(),
-            registry_certs: None,
-            registry_logins: None,
-            min_free_percent: 10,
-            limits: Limits::default(),
-        }
-    }
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            layer_bytes: 64 << 30,
-            unpacked_bytes: 256 << 30,
-            files: 4_000_000,
-            // Docker has the same limit.
-            layers: 128,
-        }
-    }
-}
 
 /// A directory with images and the root file systems of containers, all for one platform. Clones share it.
 #[derive(Clone, Debug)]
@@ -360,12 +302,6 @@ fn find(catalogue: &Catalogue, text: &str) -> Result<Option<Digest>, Error> {
         (Some(_), Some(_)) => Err(invalid!("several images have an ID that begins with {hex}")),
         (id, _) => Ok(id.cloned()),
     }
-}
-
-pub(crate) fn parse_reference(text: &str) -> Result<Reference<'_>, Error> {
-    Reference::parse(text).ok_or_else(|| {
-        invalid!("{text:?} is not the reference of an image; use [HOST/]name[:TAG][@DIGEST]")
-    })
 }
 
 pub(crate) async fn run<T: Send + 'static>(

@@ -8,21 +8,15 @@ use std::{
 };
 
 use serde::{Serialize, de::DeserializeOwned};
+pub(crate) use skep_files::create_dir;
 
 /// The directory for running containers and their networks. It is empty after a restart of the machine.
 pub const RUN_DIR: &str = "/run/skep";
 
-/// Creates a private directory and its parents.
-pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
-}
-
 /// Replaces a file atomically.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     path.parent().map_or(Ok(()), create_dir)?;
-    let beside = path.with_extension("tmp");
-    fs::write(&beside, bytes)?;
-    fs::rename(beside, path)
+    skep_files::write_volatile(path, bytes)
 }
 
 pub(crate) fn save(path: &Path, value: &impl Serialize) -> io::Result<()> {

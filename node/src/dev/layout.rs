@@ -86,7 +86,7 @@ impl Layout {
             ports.managers.push(free.port());
             reserved.push(free);
         }
-        fs::write(&file, serde_json::to_vec(&ports)?)
+        skep_files::write(&file, &serde_json::to_vec(&ports)?)
             .with_context(|| format!("writing {}", file.display()))?;
         let member = |name: String, port: Option<u16>| {
             let dir = dir.join(&name);

@@ -89,20 +89,12 @@ impl Contexts {
     }
 
     fn write_to(&self, path: &Path) -> io::Result<()> {
-        if let Some(directory) = path.parent() {
-            let mut builder = fs::DirBuilder::new();
-            builder.recursive(true).mode(0o700).create(directory)?;
-        }
-        // Write a temporary file and rename it, so that a crash or a concurrent writer cannot leave a partial file.
-        let new = path.with_extension(format!("{}.new", std::process::id()));
-        let mut options = fs::OpenOptions::new();
-        let options = options.write(true).create(true).truncate(true).mode(0o600);
-        let mut file = options.open(&new)?;
+        path.parent().map_or(Ok(()), skep_files::create_dir)?;
+        let mut file = skep_files::Draft::create(path, &format!("{}.new", std::process::id()))?;
         let mut content = serde_json::to_value(self)?;
         content["format"] = FORMAT.into();
         writeln!(file, "{content:#}")?;
-        file.sync_all()?;
-        fs::rename(&new, path)
+        file.commit()
     }
 
     /// Returns the names of all contexts, including `default`.

@@ -3,22 +3,19 @@
 
 use std::{
     collections::HashSet,
-    fs::{self, DirBuilder, File},
+    fs::{self, File},
     io::{self, Cursor, Read, Write},
-    os::unix::fs::DirBuilderExt as _,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
-use super::{
-    Cancelled, Store, check_space,
-    load::{Found, Source},
-};
+use super::{Cancelled, Store, check_space};
 use crate::{
     Error,
     digest::{Digest, Measured},
     error::invalid,
+    source::{Found, Source},
 };
 
 /// The time for which a blob that nobody needs stays after its last use. A push or a task may be about to need it.
@@ -57,12 +54,8 @@ impl Blobs {
     /// Also if `content` has another size or digest. Nothing is stored then.
     pub fn put(&self, digest: &str, size: u64, content: impl Read) -> Result<(), Error> {
         let failed = |error| Error::io(format!("cannot store the blob {digest}"), error);
-        let (path, mut builder) = (self.path(digest)?, DirBuilder::new());
-        builder
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.0)
-            .map_err(failed)?;
+        let path = self.path(digest)?;
+        skep_files::create_dir(&self.0).map_err(failed)?;
         check_space(&self.0, size)?;
         let mut file = tempfile::NamedTempFile::new_in(&self.0).map_err(failed)?;
         let mut content = io::BufReader::with_capacity(256 << 10, Measured::new(content, size));
@@ -75,11 +68,10 @@ impl Blobs {
         file.as_file().sync_all().map_err(failed)?;
         file.persist(path).map_err(|it| failed(it.error))?;
         // The directory itself may be new.
-        let sync = |path: &Path| File::open(path)?.sync_all();
         self.0
             .ancestors()
             .take(2)
-            .try_for_each(sync)
+            .try_for_each(skep_files::sync_dir)
             .map_err(failed)
     }
 

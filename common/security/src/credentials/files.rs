@@ -190,9 +190,7 @@ fn commit(dir: &Path, name: &str) -> Result<(), Error> {
 
 /// Makes the renames in `dir` durable.
 fn sync(dir: &Path) -> Result<(), Error> {
-    File::open(dir)
-        .and_then(|dir| dir.sync_all())
-        .map_err(failed("sync", dir))
+    skep_files::sync_dir(dir).map_err(failed("sync", dir))
 }
 
 fn read(dir: &Path, name: &str) -> Result<Option<Vec<u8>>, Error> {

@@ -8,8 +8,8 @@ use std::{
 };
 
 use clap::{Args, ValueEnum};
+use skep_archives::Archive;
 use skep_compose::Build;
-use skep_images::Archive;
 use tempfile::NamedTempFile;
 
 use crate::Error;

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use indicatif::HumanBytes;
+use skep_archives::{Archive, Packed, Platform};
 use skep_client::Client;
-use skep_images::{Archive, Packed, Platform};
 use skep_model::{ability::Ability, cluster_image};
 use skep_proto::{
     skep::{Blob, ClusterImage, CreateImageRequest, ImportBlobRequest, PlanImageRequest},

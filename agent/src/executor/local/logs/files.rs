@@ -97,14 +97,11 @@ impl Writer {
 /// Replaces a file by its compressed form. The header keeps the old inode number, by which followers find their place.
 fn compress(path: &Path) -> io::Result<()> {
     let mut plain = File::open(path)?;
-    let beside = path.with_extension("new");
-    let packed = open_append(&beside)?;
-    packed.set_len(0)?;
+    let packed = skep_files::Draft::create(path, "new")?;
     let header = GzBuilder::new().comment(plain.metadata()?.ino().to_string());
     let mut encoder = header.write(packed, Compression::fast());
     io::copy(&mut plain, &mut encoder)?;
-    encoder.finish()?;
-    fs::rename(beside, path)
+    encoder.finish()?.commit_volatile()
 }
 
 /// An open file of a log.

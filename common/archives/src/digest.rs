@@ -13,37 +13,37 @@ use crate::{Error, error::invalid};
 /// A SHA-256 digest. Its text is `sha256:` and 64 lower-case hexadecimal digits.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(crate) struct Digest(String);
+pub struct Digest(String);
 
 impl Digest {
     /// Reads `sha256:…`. Other algorithms are refused: registries use this one.
-    pub(crate) fn parse(text: &str) -> Result<Self, Error> {
+    pub fn parse(text: &str) -> Result<Self, Error> {
         let hex = text.strip_prefix("sha256:");
         hex.and_then(Self::from_hex)
             .ok_or_else(|| invalid!("the digest {text:?} is not a SHA-256 digest"))
     }
 
     /// Reads 64 lower-case hexadecimal digits.
-    pub(crate) fn from_hex(hex: &str) -> Option<Self> {
+    pub fn from_hex(hex: &str) -> Option<Self> {
         let digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
         (hex.len() == 64 && hex.bytes().all(digit)).then(|| Self(hex.to_owned()))
     }
 
     /// Returns the digest of these bytes.
-    pub(crate) fn of(bytes: &[u8]) -> Self {
-        let mut hasher = Hasher::new();
+    pub fn of(bytes: &[u8]) -> Self {
+        let mut hasher = Hasher::default();
         hasher.update(bytes);
         hasher.finish()
     }
 
     /// Returns the 64 digits. They are safe as the name of a file.
-    pub(crate) fn hex(&self) -> &str {
+    pub fn hex(&self) -> &str {
         &self.0
     }
 
     /// Returns the chain ID of a layer on top of the chain `parent`. A chain ID identifies a layer together with all
     /// layers below it, as the OCI image specification defines.
-    pub(crate) fn chain(parent: Option<&Self>, layer: &Self) -> Self {
+    pub fn chain(parent: Option<&Self>, layer: &Self) -> Self {
         match parent {
             None => layer.clone(),
             Some(parent) => Self::of(format!("{parent} {layer}").as_bytes()),
@@ -78,18 +78,22 @@ impl TryFrom<String> for Digest {
 }
 
 /// Computes a digest piece by piece.
-pub(crate) struct Hasher(Context);
+pub struct Hasher(Context);
 
-impl Hasher {
-    pub(crate) fn new() -> Self {
+impl Default for Hasher {
+    fn default() -> Self {
         Self(Context::new(&SHA256))
     }
+}
 
-    pub(crate) fn update(&mut self, bytes: &[u8]) {
+impl Hasher {
+    /// Adds bytes.
+    pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    pub(crate) fn finish(self) -> Digest {
+    /// Returns the digest of all bytes.
+    pub fn finish(self) -> Digest {
         let digest = self.0.finish();
         Digest(
             digest
@@ -102,15 +106,16 @@ impl Hasher {
 }
 
 /// Counts and hashes everything that is read through it, and refuses to read more than `limit` bytes.
-pub(crate) struct Measured<R> {
+pub struct Measured<R> {
     inner: R,
     hasher: Hasher,
     left: u64,
 }
 
 impl<R: Read> Measured<R> {
-    pub(crate) fn new(inner: R, limit: u64) -> Self {
-        let hasher = Hasher::new();
+    /// Wraps a reader.
+    pub fn new(inner: R, limit: u64) -> Self {
+        let hasher = Hasher::default();
         Self {
             inner,
             hasher,
@@ -119,13 +124,13 @@ impl<R: Read> Measured<R> {
     }
 
     /// Reads the remainder and returns the digest of everything.
-    pub(crate) fn finish(mut self) -> io::Result<Digest> {
+    pub fn finish(mut self) -> io::Result<Digest> {
         io::copy(&mut self, &mut io::sink())?;
         Ok(self.digest())
     }
 
     /// Returns the digest of what was read.
-    pub(crate) fn digest(self) -> Digest {
+    pub fn digest(self) -> Digest {
         self.hasher.finish()
     }
 }

@@ -36,7 +36,7 @@ impl Platform {
     }
 
     /// Returns how well an image for another platform runs on this one, or `None` if it does not. Less is better.
-    pub(crate) fn distance(&self, image: &Self) -> Option<u32> {
+    pub fn distance(&self, image: &Self) -> Option<u32> {
         // An image that names no platform may run anywhere.
         if *image == Self::default() {
             return Some(u32::MAX);

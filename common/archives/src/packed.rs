@@ -6,13 +6,13 @@ use std::{
     path::Path,
 };
 
-use super::load::{Found, Source};
 use crate::{
     Error, Limits, Platform,
     compression::{MAGIC, decompress, is_compressed},
     digest::{Digest, Measured},
     error::invalid,
     manifest::{check_config, parse},
+    source::{Found, Source},
 };
 
 /// An archive of `docker save`, or an OCI layout. All methods block.

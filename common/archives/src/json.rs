@@ -16,7 +16,7 @@ use serde::{
 use serde_json::{Error, value::RawValue};
 
 /// Parses a document. Bytes that are not UTF-8 are replaced.
-pub(crate) fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+pub fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     let text = String::from_utf8_lossy(bytes);
     T::deserialize(Values::of([serde_json::from_str(&text)?]))
 }
@@ -118,7 +118,7 @@ impl<'a> Deserializer<'a> for Values<'a> {
 }
 
 /// Reads a list of words that can also be one string, as a field with `deserialize_with`.
-pub(crate) fn words<'a, D: Deserializer<'a>>(from: D) -> Result<Vec<String>, D::Error> {
+pub fn words<'a, D: Deserializer<'a>>(from: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a string or a list of strings")]
     enum Words {

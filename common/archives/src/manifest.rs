@@ -9,39 +9,47 @@ use crate::{
 };
 
 /// The largest index, manifest or configuration that is read. Registries accept at most 4 MiB.
-pub(crate) const MAX_DOCUMENT: u64 = 8 << 20;
+pub const MAX_DOCUMENT: u64 = 8 << 20;
 
 /// A reference to content.
 #[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Descriptor {
-    pub(crate) digest: Digest,
+pub struct Descriptor {
+    /// The digest of the content.
+    pub digest: Digest,
+    /// Its size in bytes.
     #[serde(default)]
-    pub(crate) size: u64,
+    pub size: u64,
     /// Other addresses of the content. As in Docker for Linux, they are never asked.
     #[serde(default)]
-    pub(crate) urls: Vec<String>,
-    pub(crate) platform: Option<Platform>,
+    pub urls: Vec<String>,
+    /// The platform of an image in an index.
+    pub platform: Option<Platform>,
+    /// Further facts, such as its name.
     #[serde(default)]
-    pub(crate) annotations: BTreeMap<String, String>,
+    pub annotations: BTreeMap<String, String>,
 }
 
 /// An image, or a list of images for several platforms.
 #[derive(Debug)]
-pub(crate) enum Document {
+pub enum Document {
+    /// The images for several platforms.
     Image(Manifest),
+    /// One image.
     Index(Vec<Descriptor>),
 }
 
 /// The manifest of an image for one platform.
 #[derive(Debug)]
-pub(crate) struct Manifest {
-    pub(crate) config: Descriptor,
-    pub(crate) layers: Vec<Descriptor>,
+pub struct Manifest {
+    /// The configuration.
+    pub config: Descriptor,
+    /// The layers, the lowest first.
+    pub layers: Vec<Descriptor>,
 }
 
 impl Document {
     /// Parses an index or a manifest. Its fields say which one it is, because old indexes have no media type.
-    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, Error> {
+    pub fn parse(bytes: &[u8]) -> Result<Self, Error> {
         #[derive(Deserialize)]
         struct Any {
             manifests: Option<Vec<Descriptor>>,
@@ -64,20 +72,21 @@ impl Document {
     }
 }
 
-pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, Error> {
+/// Parses JSON. Errors name the document as `what`.
+pub fn parse<T: DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, Error> {
     json::from_slice(bytes).map_err(|error| invalid!("the {what} is not valid: {error}"))
 }
 
 impl Descriptor {
     /// Returns how well the image runs on a platform, or `None` if it does not. Less is better.
-    pub(crate) fn distance(&self, platform: &Platform) -> Option<u32> {
+    pub fn distance(&self, platform: &Platform) -> Option<u32> {
         platform.distance(self.platform.as_ref().unwrap_or(&Platform::default()))
     }
 }
 
 impl Platform {
     /// Returns the images of an index that run on this platform, best match first.
-    pub(crate) fn select<'a>(&self, index: &'a [Descriptor]) -> Vec<&'a Descriptor> {
+    pub fn select<'a>(&self, index: &'a [Descriptor]) -> Vec<&'a Descriptor> {
         let mut fitting: Vec<_> = index
             .iter()
             .filter(|it| it.distance(self).is_some())
@@ -88,11 +97,7 @@ impl Platform {
 }
 
 /// Checks the configuration of an image that is to be added. Returns the digests of its unpacked layers.
-pub(crate) fn check_config(
-    bytes: &[u8],
-    layers: usize,
-    limits: &Limits,
-) -> Result<Vec<Digest>, Error> {
+pub fn check_config(bytes: &[u8], layers: usize, limits: &Limits) -> Result<Vec<Digest>, Error> {
     let (ImageConfig { os, .. }, digests) = parse_config(bytes, limits)?;
     if !os.is_empty() && !os.eq_ignore_ascii_case("linux") {
         return Err(invalid!("the image is for {os:?}; use one for Linux"));
@@ -106,10 +111,7 @@ pub(crate) fn check_config(
 }
 
 /// Parses the configuration of an image. Returns it with the digests of the unpacked layers.
-pub(crate) fn parse_config(
-    bytes: &[u8],
-    limits: &Limits,
-) -> Result<(ImageConfig, Vec<Digest>), Error> {
+pub fn parse_config(bytes: &[u8], limits: &Limits) -> Result<(ImageConfig, Vec<Digest>), Error> {
     let raw: RawConfig = parse(bytes, "image configuration")?;
     let layers = raw.rootfs.diff_ids;
     if layers.len() > limits.layers {

@@ -6,7 +6,8 @@ use std::io::{self, Read};
 
 use tar::{EntryType, Header};
 
-use sparse::{Records, Sparse};
+use sparse::Records;
+pub use sparse::Sparse;
 
 use crate::{Error, error::invalid};
 
@@ -21,26 +22,33 @@ const MAX_TIME: i64 = i64::MAX / 1_000_000_000;
 
 /// An entry of an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
-    pub(crate) path: Vec<u8>,
+pub struct Entry {
+    /// Its path in the archive.
+    pub path: Vec<u8>,
     /// The target of a link.
-    pub(crate) link: Vec<u8>,
-    pub(crate) kind: EntryType,
+    pub link: Vec<u8>,
+    /// The type of file.
+    pub kind: EntryType,
     /// The number of bytes that follow. 0 for everything but regular files.
-    pub(crate) size: u64,
-    pub(crate) mode: u32,
-    pub(crate) uid: u32,
-    pub(crate) gid: u32,
+    pub size: u64,
+    /// Its permissions.
+    pub mode: u32,
+    /// Its owner.
+    pub uid: u32,
+    /// Its group.
+    pub gid: u32,
     /// The time of the last change: seconds and nanoseconds.
-    pub(crate) changed: (i64, i64),
-    pub(crate) attributes: Vec<(Vec<u8>, Vec<u8>)>,
-    pub(crate) sparse: Option<Sparse>,
+    pub changed: (i64, i64),
+    /// The names and values of its extended attributes.
+    pub attributes: Vec<(Vec<u8>, Vec<u8>)>,
+    /// Its layout, if it has holes.
+    pub sparse: Option<Sparse>,
     /// The major and the minor number of a device.
-    pub(crate) device: (u32, u32),
+    pub device: (u32, u32),
 }
 
 /// The entries of an archive.
-pub(crate) struct Entries<R> {
+pub struct Entries<R> {
     reader: R,
     /// The number of unread bytes in the current entry, and the number of padding bytes after them.
     unread: u64,
@@ -51,7 +59,7 @@ pub(crate) struct Entries<R> {
 }
 
 /// Skips content by reading and discarding it.
-pub(crate) fn read_over<R: Read>(reader: &mut R, count: u64) -> io::Result<()> {
+pub fn read_over<R: Read>(reader: &mut R, count: u64) -> io::Result<()> {
     let skipped = io::copy(&mut reader.by_ref().take(count), &mut io::sink())?;
     if skipped < count {
         return Err(io::ErrorKind::UnexpectedEof.into());
@@ -60,7 +68,8 @@ pub(crate) fn read_over<R: Read>(reader: &mut R, count: u64) -> io::Result<()> {
 }
 
 impl<R: Read> Entries<R> {
-    pub(crate) fn new(reader: R, skip: fn(&mut R, u64) -> io::Result<()>) -> Self {
+    /// Reads an archive. `skip` passes over a number of bytes.
+    pub fn new(reader: R, skip: fn(&mut R, u64) -> io::Result<()>) -> Self {
         Self {
             reader,
             unread: 0,
@@ -71,7 +80,11 @@ impl<R: Read> Entries<R> {
     }
 
     /// Returns the next entry. Skips any unread content of the previous entry.
-    pub(crate) fn next(&mut self) -> Result<Option<Entry>, Error> {
+    #[expect(
+        clippy::should_implement_trait,
+        reason = "the content is read between two calls"
+    )]
+    pub fn next(&mut self) -> Result<Option<Entry>, Error> {
         let mut name = None;
         let mut link = None;
         let mut extension = Extension::default();
@@ -106,21 +119,22 @@ impl<R: Read> Entries<R> {
     }
 
     /// Returns the content of the current entry.
-    pub(crate) fn content(&mut self) -> Content<'_, R> {
+    pub fn content(&mut self) -> Content<'_, R> {
         Content(self)
     }
 
     /// Returns the underlying reader. Right after [`next`](Self::next), it is at the content of the entry.
-    pub(crate) fn reader(&mut self) -> &mut R {
+    pub fn reader(&mut self) -> &mut R {
         &mut self.reader
     }
 
     /// Returns whether the archive has ended with a block of zeros, and was not merely cut off.
-    pub(crate) fn has_end_marker(&self) -> bool {
+    pub fn has_end_marker(&self) -> bool {
         self.has_end_marker
     }
 
-    pub(crate) fn into_inner(self) -> R {
+    /// Returns the underlying reader.
+    pub fn into_inner(self) -> R {
         self.reader
     }
 
@@ -195,7 +209,7 @@ impl<R: Read> Entries<R> {
 }
 
 /// The content of an entry. An archive that ends too early is an error.
-pub(crate) struct Content<'a, R>(&'a mut Entries<R>);
+pub struct Content<'a, R>(&'a mut Entries<R>);
 
 impl<R: Read> Read for Content<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {

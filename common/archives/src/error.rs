@@ -1,4 +1,4 @@
-//! Errors of this crate.
+//! The errors of operations on images.
 
 use std::io::ErrorKind;
 
@@ -45,7 +45,7 @@ impl Error {
 
 impl Error {
     /// Wraps an I/O error. A full disk gets its own variant, because removing images can fix it.
-    pub(crate) fn io(action: impl Into<String>, source: impl Into<std::io::Error>) -> Self {
+    pub fn io(action: impl Into<String>, source: impl Into<std::io::Error>) -> Self {
         let (action, source) = (action.into(), source.into());
         match source.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
@@ -56,12 +56,12 @@ impl Error {
     }
 
     /// Prefixes the message with the name of the affected object.
-    pub(crate) fn of(self, object: impl std::fmt::Display) -> Self {
+    pub fn of(self, object: impl std::fmt::Display) -> Self {
         self.map(|text| format!("{object}: {text}"))
     }
 
     /// Adds a remedy or a second reason to the message.
-    pub(crate) fn and(self, note: impl std::fmt::Display) -> Self {
+    pub fn and(self, note: impl std::fmt::Display) -> Self {
         self.map(|text| format!("{text}; {note}"))
     }
 
@@ -79,7 +79,8 @@ impl Error {
 }
 
 /// Makes an [`Error::Invalid`] from a format string.
+#[macro_export]
 macro_rules! invalid {
     ($($text:tt)*) => { $crate::Error::Invalid(format!($($text)*)) };
 }
-pub(crate) use invalid;
+pub use crate::invalid;

@@ -14,7 +14,7 @@ use crate::{Error, error::invalid};
 /// The largest window of a zstd or xz stream, which must be in memory. Docker has the same limit for zstd.
 const MAX_WINDOW: u32 = 512 << 20;
 /// The number of bytes that show how a stream is compressed.
-pub(crate) const MAGIC: u64 = 6;
+pub const MAGIC: u64 = 6;
 const BUFFER: usize = 64 << 10;
 
 enum Format {
@@ -37,7 +37,7 @@ fn format(start: &[u8]) -> Option<Format> {
 
 /// Returns a reader of the content. The first bytes of the stream say how it is compressed, because the media types of
 /// registries and archives are not always right.
-pub(crate) fn decompress<'a>(
+pub fn decompress<'a>(
     mut packed: impl Read + Send + 'a,
 ) -> Result<Box<dyn Read + Send + 'a>, Error> {
     let mut start = Vec::new();
@@ -65,7 +65,7 @@ pub(crate) fn decompress<'a>(
 }
 
 /// Returns whether a stream that begins with these bytes is compressed.
-pub(crate) fn is_compressed(start: &[u8]) -> bool {
+pub fn is_compressed(start: &[u8]) -> bool {
     format(start).is_some()
 }
 

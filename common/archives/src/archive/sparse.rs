@@ -6,11 +6,11 @@ use super::{BLOCK, MAX_EXTENSION, number};
 
 /// A file of which an archive has only the parts that are not holes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Sparse {
+pub struct Sparse {
     /// The size with the holes.
-    pub(crate) size: u64,
+    pub size: u64,
     /// The offset and the length of each part, in the order of the content.
-    pub(crate) parts: Vec<(u64, u64)>,
+    pub parts: Vec<(u64, u64)>,
 }
 
 /// The pax records whose keys begin with `GNU.sparse.`.
