@@ -13,7 +13,7 @@ mod mounts;
 pub mod name;
 pub mod network;
 pub mod payload;
-mod placement;
+pub mod placement;
 mod process;
 mod references;
 mod resources;

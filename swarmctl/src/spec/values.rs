@@ -2,8 +2,8 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use skep_model::executor::ULIMITS;
 pub use skep_model::units::memory;
+use skep_model::{executor::ULIMITS, validate::placement};
 use skep_proto::v1::{
     DiscreteGenericResource, PlacementPreference, SpreadOver, container_spec::Ulimit,
     placement_preference::Preference,
@@ -59,43 +59,15 @@ pub fn swap(text: &str) -> Result<i64, String> {
     }
 }
 
-/// Checks the key of a placement constraint. The managers accept unknown keys, but no node satisfies them, so
-/// tasks would wait for ever.
+/// Checks the key of a placement constraint.
 pub fn constraint(text: &str) -> Result<String, String> {
-    const KEYS: [&str; 6] = [
-        "node.id",
-        "node.hostname",
-        "node.ip",
-        "node.role",
-        "node.platform.os",
-        "node.platform.arch",
-    ];
-    let key = text.split(['=', '!']).next().unwrap_or_default().trim();
-    let name = key.to_ascii_lowercase();
-    let is_label = name.starts_with("node.labels.") || name.starts_with("engine.labels.");
-    if key.is_empty() || is_label || KEYS.contains(&name.as_str()) {
-        return Ok(text.to_owned());
-    }
-    Err(format!(
-        "no node can satisfy {key:?}: for a label of nodes write node.labels.{key}; other keys are {} and \
-         engine.labels.NAME",
-        KEYS.join(", ")
-    ))
+    placement::unknown_key(text).map_or_else(|| Ok(text.to_owned()), Err)
 }
 
-/// Reads a placement preference. The only strategy is to spread tasks over the values of a label. Managers accept
-/// other keys than labels, but then do not spread.
+/// Reads a placement preference. The only strategy is to spread tasks over the values of a label.
 pub fn preference(text: &str) -> Result<PlacementPreference, String> {
-    let is_label = |key: &str| {
-        let key = key.to_ascii_lowercase();
-        let mut prefixes = ["node.labels.", "engine.labels."].into_iter();
-        prefixes.any(|prefix| {
-            key.strip_prefix(prefix)
-                .is_some_and(|name| !name.is_empty())
-        })
-    };
     match text.split_once('=') {
-        Some(("spread", label)) if is_label(label) => Ok(PlacementPreference {
+        Some(("spread", label)) if placement::can_spread(label) => Ok(PlacementPreference {
             preference: Some(Preference::Spread(SpreadOver {
                 spread_descriptor: label.to_owned(),
             })),

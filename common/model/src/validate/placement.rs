@@ -1,17 +1,51 @@
-//! Validation of placement constraints.
+//! Validation of placement constraints and preferences.
 
-use skep_proto::v1::Placement;
+use skep_proto::v1::{Placement, ServiceSpec, placement_preference::Preference};
 
 use super::Error;
-use crate::constraint;
+use crate::constraint::{self, Subject};
 
-pub fn check(placement: Option<&Placement>) -> Result<(), Error> {
+pub(super) fn check(placement: Option<&Placement>) -> Result<(), Error> {
     let Some(placement) = placement else {
         return Ok(());
     };
     constraint::parse(&placement.constraints)
         .map(drop)
         .map_err(|err| Error::Plain(err.to_string()))
+}
+
+/// Returns why no node can satisfy a constraint, if its key is not known. Its tasks would wait for ever.
+pub fn unknown_key(constraint: &str) -> Option<String> {
+    let key = constraint.split(['=', '!']).next()?.trim();
+    (!key.is_empty() && Subject::parse(key) == Subject::Unknown).then(|| {
+        format!(
+            "no node can satisfy {key:?}: for a label of nodes write node.labels.{key}; other keys are node.id, \
+             node.hostname, node.ip, node.role, node.platform.os, node.platform.arch and engine.labels.NAME"
+        )
+    })
+}
+
+/// Whether a preference can spread tasks over the values of this key.
+pub fn can_spread(key: &str) -> bool {
+    matches!(
+        Subject::parse(key),
+        Subject::NodeLabel(_) | Subject::EngineLabel(_)
+    )
+}
+
+/// Returns a warning for each constraint and preference that the managers accept, although it cannot work.
+pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
+    let placement = || spec.task().placement.iter();
+    let constraints = placement().flat_map(|placement| &placement.constraints);
+    let preferences = placement().flat_map(|placement| &placement.preferences);
+    let keys = preferences.flat_map(|preference| &preference.preference);
+    let keys = keys.map(|Preference::Spread(over)| &over.spread_descriptor);
+    let useless = keys.filter(|key| !can_spread(key)).map(|key| {
+        format!("the placement preference for {key:?} has no effect; spread over node.labels.NAME or engine.labels.NAME")
+    });
+    constraints
+        .filter_map(|constraint| unknown_key(constraint))
+        .chain(useless)
 }
 
 #[cfg(test)]
@@ -73,5 +107,44 @@ mod tests {
         let refused = "label skep.placement.strategy: a global service runs on every node that meets its \
                        placement constraints; use these instead";
         check_one(STRATEGY, "spread", global(), refused);
+    }
+
+    #[test]
+    fn keys_that_cannot_work_are_accepted_with_a_warning() {
+        for (constraint, key, expected) in [
+            ("Node.Role == manager", "node.labels.zone", &[][..]),
+            (
+                "zone == a",
+                "engine.labels.disk",
+                &["write node.labels.zone"],
+            ),
+            (
+                "node.labels.zone != a",
+                "zone",
+                &["for \"zone\" has no effect"],
+            ),
+        ] {
+            let over = skep_proto::v1::SpreadOver {
+                spread_descriptor: key.to_owned(),
+            };
+            let mut spec = ServiceSpec::default();
+            spec.task_mut().placement = Some(Placement {
+                constraints: vec![constraint.to_owned()],
+                preferences: vec![skep_proto::v1::PlacementPreference {
+                    preference: Some(Preference::Spread(over)),
+                }],
+                ..Default::default()
+            });
+            assert_eq!(check(spec.task().placement.as_ref()), Ok(()));
+            let found = Vec::from_iter(warnings(&spec));
+            assert_eq!(found.len(), expected.len(), "{found:?}");
+            assert!(
+                found
+                    .iter()
+                    .zip(expected)
+                    .all(|(text, part)| text.contains(part)),
+                "{found:?}"
+            );
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use skep_model::{
     labels::{self, Settings},
-    volume,
+    validate, volume,
 };
 use skep_proto::v1::{
     Endpoint, RestartPolicy, Service, ServiceSpec, UpdateConfig,
@@ -55,6 +55,7 @@ pub fn warnings(snapshot: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
             .then(|| "nothing changes on nodes before `swarmctl cluster resume`".to_owned()),
     ];
     let warnings = warnings.into_iter().flatten();
+    let warnings = warnings.chain(validate::placement::warnings(spec));
     warnings.chain(labels::warnings(spec)).collect()
 }
 
