@@ -3,7 +3,7 @@
 //! A stream does not belong to the session. It ends with its client, or with its connection to the leader.
 
 mod exec;
-mod processes;
+pub(crate) mod processes;
 
 use std::{
     fs, io,
@@ -24,7 +24,6 @@ use skep_proto::skep::{AccessCall, AccessContent, AccessResult, access_request::
 use tokio::{sync::oneshot, task::spawn_blocking};
 use tonic::{Status, transport::Channel};
 
-pub(crate) use self::processes::end_leftovers;
 use crate::{
     executor::{
         entrance::{Entrance, MainProcess, NOT_RUNNING},

@@ -23,7 +23,7 @@ pub(crate) fn describe(
 ) -> v1::NodeDescription {
     let mut labels = labels.clone();
     labels.insert(features::VERSION.to_owned(), VERSION.to_owned());
-    labels.insert(features::FEATURES.to_owned(), features::ALL.join(","));
+    labels.insert(features::FEATURES.to_owned(), features::of_this_version());
     labels.extend(executor.networks().map(crate::overlays::encryption_label));
     let mut description = v1::NodeDescription {
         hostname: hostname.to_owned(),

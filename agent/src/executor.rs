@@ -25,7 +25,7 @@ use crate::{
     checkpoint::{CheckpointError, Description, Draft, Held, Saved},
     dependencies::Dependencies,
     disk,
-    volumes::VolumeDriver,
+    volumes::driver::VolumeDriver,
 };
 pub use crate::{
     failure::Failure,

@@ -2,22 +2,15 @@
 
 use std::sync::{Arc, LazyLock};
 
-use skep_metrics::{IntCounter, Sample, counter};
+use skep_metrics::Sample;
 use skep_proto::v1::TaskState;
 use tokio::sync::watch;
 
 use crate::{
     reporter::Reporter,
+    task::errors::EXECUTOR_ERRORS,
     usage::{self, Meter},
 };
-
-/// Counts failed steps of the executor. A task that runs and exits with an error does not count.
-pub(crate) static EXECUTOR_ERRORS: LazyLock<IntCounter> = LazyLock::new(|| {
-    counter(
-        "swarm_agent_executor_errors_total",
-        "Steps of tasks that failed in the executor. Some of them are retried.",
-    )
-});
 
 /// Reads the metrics of a running agent. Holding it does not keep the agent running.
 #[derive(Clone, Debug)]

@@ -4,6 +4,7 @@
 //! does its desired state.
 
 pub(crate) mod desired;
+pub(crate) mod errors;
 pub(crate) mod orders;
 pub(crate) mod runner;
 

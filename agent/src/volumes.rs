@@ -7,12 +7,12 @@
 //! - New content is staged beside a volume, and replaces it only after the cluster has recorded that.
 
 mod copy;
+pub(crate) mod driver;
 mod known;
 pub(crate) mod transfers;
 
-use std::{collections::BTreeMap, fmt, io, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
 
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use skep_model::{
     labels::START_EMPTY,
@@ -23,6 +23,7 @@ use skep_proto::v1::{Task, TaskState};
 use tokio::{sync::watch, task::spawn_blocking, time::timeout};
 use tonic::Status;
 
+pub use self::driver::VolumeDriver;
 use self::{copy::LocalCopy, known::Witness};
 pub(crate) use self::{
     copy::{STAGED, beside, has_generation},
@@ -32,34 +33,6 @@ use crate::{executor::Failure, task::desired::DesiredTask};
 
 /// How long a task waits for its generation before its status says so.
 const INSTALLATION: Duration = Duration::from_secs(2);
-
-/// Finds, creates and removes the volumes of an executor. Their directories must be reachable for the daemon.
-pub trait VolumeDriver: Send + Sync + 'static {
-    /// Returns the volume with this name, or all that have a name if it is empty.
-    fn list(&self, name: String) -> BoxFuture<'_, Result<Vec<NodeVolume>, Status>>;
-
-    /// Creates a volume unless it exists. Its path and time do not matter.
-    fn create(&self, volume: NodeVolume) -> BoxFuture<'_, Result<(), Status>>;
-
-    /// Deletes a volume that no task uses.
-    fn remove(&self, name: String) -> BoxFuture<'_, Result<(), Status>>;
-
-    /// Returns the name of a container that runs with the volume, if the executor can have other containers than tasks.
-    fn container_on(&self, name: String) -> BoxFuture<'_, Result<Option<String>, Status>> {
-        let _ = name;
-        Box::pin(async { Ok(None) })
-    }
-
-    /// Returns the state directory, in which the node remembers its volumes. Without one, a restart forgets them.
-    fn state_dir(&self) -> Option<&Path> {
-        None
-    }
-
-    /// Returns a directory that only disappears with the disk of the volume in `dir`, or by [`Self::remove`].
-    fn witness<'a>(&self, dir: &'a Path) -> &'a Path {
-        dir
-    }
-}
 
 /// The volumes of a node. Clones share them.
 #[derive(Clone)]

@@ -6,7 +6,7 @@
 //! All functions fail with [`Error::NotFound`] if no object matches, and with [`Error::Ambiguous`] if
 //! several objects have the name or the prefix.
 
-use skep_model::machine::Pairs;
+use skep_model::{machine::Pairs, node::own_hostname};
 use skep_proto::v1::{
     Cluster, Config, GetClusterRequest, GetConfigRequest, GetNetworkRequest, GetNodeRequest,
     GetSecretRequest, GetServiceRequest, GetTaskRequest, GetVolumeRequest, ListClustersRequest,
@@ -18,7 +18,10 @@ use skep_proto::v1::{
 };
 use tonic::{Code, Response, Status};
 
-use crate::{Client, Error, machines::Machine};
+use crate::{
+    Client, Error,
+    machines::{self, Machine},
+};
 
 macro_rules! lookup {
     ($(#[$doc:meta])* $visibility:vis $function:ident -> $object:ident, $kind:literal,
@@ -193,5 +196,22 @@ fn absent_as_none<T>(answer: Result<Response<T>, Status>) -> Result<Option<T>, E
         Ok(response) => Ok(Some(response.into_inner())),
         Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => Ok(None),
         Err(status) => Err(status.into()),
+    }
+}
+
+impl Machine {
+    /// Finds a machine as [`node`] finds a node. The ID of a `swarmd` means that node alone.
+    pub async fn find(client: &Client, wanted: &str) -> Result<Box<Self>, Error> {
+        let pairs = Box::pin(machines::pairs(client)).await?;
+        let node = Box::pin(self::node(client, wanted)).await?;
+        let pair = pairs.of(&node.id);
+        let is_named = pair.is_some_and(|it| [SELF, own_hostname(&it.swarmd)].contains(&wanted));
+        let pair = pair.filter(|it| is_named || it.engine.id == node.id);
+        Ok(Box::new(Self {
+            merged: pair.map_or_else(|| node.clone(), |it| it.merged()),
+            swarmd: pair.map(|it| it.swarmd.clone()),
+            node: pair.map_or(node, |it| it.engine.clone()),
+            is_named,
+        }))
     }
 }

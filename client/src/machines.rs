@@ -15,7 +15,7 @@ use skep_proto::{
 };
 use tonic::Code;
 
-use crate::{Client, Conflicts, Error, lookup};
+use crate::{Client, Conflicts, Error};
 
 /// Reads the machines with two nodes.
 pub async fn pairs(client: &Client) -> Result<Pairs, Error> {
@@ -72,22 +72,6 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Finds a machine as [`lookup::node`] finds a node. The ID of a `swarmd` means that node alone.
-    pub async fn find(client: &Client, wanted: &str) -> Result<Box<Self>, Error> {
-        let pairs = Box::pin(pairs(client)).await?;
-        let node = Box::pin(lookup::node(client, wanted)).await?;
-        let pair = pairs.of(&node.id);
-        let is_named =
-            pair.is_some_and(|it| [lookup::SELF, own_hostname(&it.swarmd)].contains(&wanted));
-        let pair = pair.filter(|it| is_named || it.engine.id == node.id);
-        Ok(Box::new(Self {
-            merged: pair.map_or_else(|| node.clone(), |it| it.merged()),
-            swarmd: pair.map(|it| it.swarmd.clone()),
-            node: pair.map_or(node, |it| it.engine.clone()),
-            is_named,
-        }))
-    }
-
     /// Returns its nodes.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.swarmd.iter().chain([&self.node])

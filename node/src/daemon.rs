@@ -37,7 +37,7 @@ use crate::{
     leave,
     local_engine::{self, LocalEngine},
     monitoring::{Endpoint, Observer},
-    opened::Opened,
+    node::opened::Opened,
     pairing::Pairing,
     readmission, shutdown,
 };

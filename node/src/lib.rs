@@ -32,7 +32,6 @@ mod manager_state;
 mod membership;
 pub mod monitoring;
 mod node;
-mod opened;
 mod pairing;
 mod readmission;
 mod renewal;

@@ -1,5 +1,7 @@
 //! A running node: its manager, its agent, and the renewal of its certificate.
 
+pub(crate) mod opened;
+
 use std::{collections::BTreeMap, io};
 
 use skep_agent::{Agent, end_leftovers};
@@ -19,7 +21,7 @@ use crate::{
     manager_state::ManagerState,
     membership::{self, Member, Stored},
     monitoring::Observer,
-    opened::Opened,
+    node::opened::Opened,
     renewal::Renewal,
     state_dir::StateDir,
     supervisor::Supervisor,

@@ -13,7 +13,7 @@ use skep_proto::{unknown_field, v1::StoreSnapshot};
 
 use crate::{
     Change, Error, Object, Snapshot, fields,
-    table::{Part, Table, Tables},
+    object::table::{Part, Table, Tables},
 };
 
 /// The smallest number of objects for which decoding starts another thread.

@@ -38,7 +38,6 @@ mod metrics;
 mod object;
 mod snapshot;
 mod store;
-mod table;
 mod task;
 #[doc(hidden)]
 pub mod testing;
@@ -50,16 +49,18 @@ mod wire;
 pub use attachment::Attachment;
 pub use batch::split;
 pub use by::{By, Index};
-pub use change::{AnyObject, Change};
+pub use change::Change;
 pub use error::Error;
 pub use image::Image;
+pub use object::any::AnyObject;
 pub use object::{Kind, Object};
 pub use snapshot::Snapshot;
-pub use store::{Entry, Proposal, Propose, Store};
+pub use store::{Proposal, Propose, Store};
 pub use task::Task;
 pub use tx::Tx;
 pub use watch::{Commit, Event, Route, Subscription};
 pub use wire::Action;
+pub use wire::Entry;
 
 /// The largest number of changes in one transaction of a batch. It equals SwarmKit's limit, because a
 /// group can contain managers of both programs.

@@ -1,5 +1,8 @@
 //! The kinds of objects, with the name and the index values of each.
 
+pub(crate) mod any;
+pub(crate) mod table;
+
 use std::sync::Arc;
 
 use prost::{DecodeError, Message};
@@ -11,7 +14,7 @@ use skep_proto::v1::{
 use crate::{
     AnyObject, Index, Task,
     by::Value::{self, Exact, NoCase, Slot},
-    table::{Table, Tables},
+    object::table::{Table, Tables},
 };
 
 /// The kind of an object. Each kind has a table of its own.

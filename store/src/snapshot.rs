@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::{By, Object, table::Tables};
+use crate::{By, Object, object::table::Tables};
 
 /// All objects in the state after one committed entry. Cloning is O(1). Holding a snapshot never
 /// blocks a writer.

@@ -9,9 +9,10 @@ use skep_proto::Timestamp;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::{
-    Change, Commit, Error, Image, MAX_PROPOSAL_BYTES, Route, Snapshot, Subscription, Tx, image,
+    Change, Commit, Entry, Error, Image, MAX_PROPOSAL_BYTES, Route, Snapshot, Subscription, Tx,
+    image,
     metrics::COUNTERS,
-    table::Tables,
+    object::table::Tables,
     watch::{self, Watchers},
     wire,
 };
@@ -34,15 +35,6 @@ pub struct Proposal {
 pub trait Propose: Send + Sync {
     /// Accepts the proposal, or fails with [`Error::Busy`] or [`Error::LostLeadership`].
     fn propose(&self, proposal: Proposal) -> Result<(), Error>;
-}
-
-/// A committed entry of the log.
-#[derive(Clone, Debug)]
-pub struct Entry {
-    /// Its index in the log.
-    pub index: u64,
-    /// Serialised `InternalRaftRequest`. Empty for entries that do not change the store.
-    pub data: Bytes,
 }
 
 /// The store of one manager. Clones share the same data.

@@ -7,7 +7,7 @@ use skep_proto::{
     v1::{Extension, Resource, Version},
 };
 
-use crate::{AnyObject, By, Change, Error, Kind, Object, table::Tables};
+use crate::{AnyObject, By, Change, Error, Kind, Object, object::table::Tables};
 
 /// A running transaction. It reads its own writes. Snapshots and subscribers see them after the
 /// commit.

@@ -12,7 +12,9 @@ use skep_proto::{
     v1::{InternalRaftRequest, StoreAction, StoreActionKind},
 };
 
-use crate::{AnyObject, Change, Entry, Error, Object, change::with_object, fields, table::Tables};
+use crate::{
+    AnyObject, Change, Error, Object, fields, object::any::with_object, object::table::Tables,
+};
 
 /// Field numbers of `InternalRaftRequest` and `StoreAction`.
 const REQUEST_ID: u32 = 1;
@@ -175,4 +177,13 @@ fn take<T: Object>(tables: &mut Tables, object: &Arc<T>) -> Option<Change> {
     T::table_mut(tables)
         .remove(object.id())
         .map(|old| Change::Remove(old.wrap()))
+}
+
+/// A committed entry of the log.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// Its index in the log.
+    pub index: u64,
+    /// Serialised `InternalRaftRequest`. Empty for entries that do not change the store.
+    pub data: Bytes,
 }

@@ -19,7 +19,7 @@ mod payload;
 mod quorum;
 pub(crate) mod secret;
 pub(crate) mod service;
-mod session;
+pub(crate) mod session;
 mod show;
 pub(crate) mod stack;
 pub(crate) mod stats;

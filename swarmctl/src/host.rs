@@ -5,7 +5,7 @@ mod contexts;
 mod failover;
 mod flags;
 
-use std::{ffi::OsString, path::PathBuf, str::FromStr};
+use std::{ffi::OsString, path::PathBuf, str::FromStr, time::Duration};
 
 use skep_client::Client;
 
@@ -235,6 +235,21 @@ impl Ssh {
         }
         command.push(format!("{remote} dial-stdio").into());
         command
+    }
+}
+
+/// The time limit for a login, in which the user may have to type, and for a step that waits for nothing.
+pub(crate) const QUICK: Duration = Duration::from_secs(120);
+
+impl Context {
+    /// Returns the manager of the context `name`.
+    pub(crate) fn manager(&self, name: &str) -> Result<Manager, Error> {
+        let host = self.host.parse::<Host>();
+        Ok(Manager {
+            host: host.map_err(|error| Error::Contexts(format!("{name}: {error}")))?,
+            files: self.files.clone(),
+            failover: Failover::of(name, self),
+        })
     }
 }
 

@@ -12,17 +12,18 @@ use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 
+pub(crate) use crate::host::QUICK;
 use crate::{
     Error,
-    commands::Session,
+    commands::session::Session,
     host::Ssh,
     output::{Format, Table},
 };
 pub(crate) use checks::Findings;
 pub(crate) use facts::{Facts, Member, Trial};
 pub(crate) use programs::{Method, NEEDRESTART, Programs, UNIT};
+pub(crate) use shell::SLOW;
 use shell::Shell;
-pub(crate) use shell::{QUICK, SLOW};
 pub(crate) use view::{View, votes};
 
 /// The most servers of one command. Each has an ssh process until the command ends.

@@ -32,6 +32,7 @@ use skep_proto::v1::{ContainerSpec, TaskSpec, task_spec::Runtime};
 
 use crate::Error;
 
+pub(crate) use lists::resolve_networks;
 pub use skep_model::executor::PROCESS_IMAGE;
 
 /// Returns the container of `task`. Adds one if the task has no runtime yet.

@@ -13,7 +13,6 @@ pub(crate) mod subnet;
 
 use std::{
     collections::BTreeMap,
-    fmt,
     fs::File,
     io,
     net::{IpAddr, Ipv4Addr},
@@ -28,6 +27,8 @@ use serde::{Deserialize, Serialize};
 use skep_proto::v1::{self, port_config};
 
 pub use self::connection::{Connection, Namespace, Request, create_namespace, path};
+pub use crate::names::Protocol;
+use crate::names::tag;
 use crate::{
     RUN_DIR, files,
     firewalls::{self, Firewalls},
@@ -76,15 +77,6 @@ fn largest_mtu() -> u32 {
     1500
 }
 
-/// The transport protocol of a port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Protocol {
-    /// TCP.
-    Tcp,
-    /// UDP.
-    Udp,
-}
-
 /// A published port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Port {
@@ -93,15 +85,6 @@ pub struct Port {
     pub(crate) target: u16,
     /// The port of the host.
     pub(crate) published: u16,
-}
-
-impl fmt::Display for Protocol {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Tcp => "tcp",
-            Self::Udp => "udp",
-        })
-    }
 }
 
 impl Port {
@@ -164,11 +147,6 @@ impl Bridge {
         let number = address.to_bits() & u32::MAX >> self.prefix;
         format!("{}-{number:x}", tag(&self.name))
     }
-}
-
-/// Returns the name prefix of the interfaces of containers. With a number, it fits the kernel's limit of 15 characters.
-pub(crate) fn tag(bridge: &str) -> String {
-    bridge.replacen("skep-", "sk", 1)
 }
 
 impl BridgeDriver {

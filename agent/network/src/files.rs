@@ -1,9 +1,8 @@
 //! Small files that describe the state of the kernel. They need not be durable, because that state is not either.
 
 use std::{
-    fs::{self, DirBuilder},
+    fs::{self},
     io,
-    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 

@@ -19,11 +19,9 @@ use self::{forward::USER_CHAIN, guard::Guard, ruleset::Ruleset};
 use crate::{
     bridge::forwarding::{self, Forwarding},
     kernel::{nft, program},
+    names::MARK,
 };
 
-/// A bit of the packet mark, with which our tables and our rules in iptables point packets out to each other. No packet
-/// keeps it. A forwarded packet has it if no rule has accepted it, and a received one if a relay will take it.
-pub(crate) const MARK: u32 = 0x1000_0000;
 /// The time until a failed change is repeated, unless the rules change earlier.
 const RETRY: Duration = Duration::from_secs(10);
 
@@ -195,7 +193,7 @@ impl Iptables {
 
     /// Accepts the packets of containers at the end of a chain that cannot be listed, because `nft` has written it.
     fn append(&self, bridge: &str) {
-        for rule in forward::exceptions(bridge) {
+        for rule in ruleset::exceptions(bridge) {
             let run = |action| {
                 self.run(&Vec::from_iter(
                     [action, "FORWARD"].into_iter().chain(rule.split(' ')),

@@ -10,8 +10,7 @@ use ipnet::Ipv4Net;
 use rustix::net::sockopt;
 
 use crate::{
-    bridge::{Bridge, Protocol, forwarding, tag},
-    firewalls::MARK,
+    bridge::{Bridge, Protocol, forwarding},
     kernel::{
         self,
         namespace::inside,
@@ -21,6 +20,8 @@ use crate::{
         routing::MAIN,
         sysctl,
     },
+    names::MARK,
+    names::tag,
     overlay::{Overlay, UPLINK},
     plan::ipv6,
     ports::HostPort,

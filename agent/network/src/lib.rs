@@ -24,6 +24,7 @@ mod firewalls;
 mod host;
 mod journal;
 mod kernel;
+mod names;
 mod networks;
 mod overlay;
 mod peers;

@@ -20,7 +20,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{bridge::Protocol, kernel::namespace::inside};
+use crate::{kernel::namespace::inside, names::Protocol};
 
 pub(crate) const MAX_DATAGRAM: usize = 65535;
 /// The connections or UDP flows that one port relays at a time.

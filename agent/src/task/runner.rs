@@ -25,15 +25,15 @@ use super::{
     orders::{self, TaskOrder},
 };
 use crate::{
-    access,
+    access::processes,
     checkpoint::{Checkpoints, Received},
     dependencies::Dependencies,
     executor::{
         Adopted, Controller, Entrance, Executor, Failure, TaskContext, Withdrawal, oci::volumes_dir,
     },
     host_paths,
-    metrics::EXECUTOR_ERRORS,
     reporter::Reporter,
+    task::errors::EXECUTOR_ERRORS,
     task_sockets,
     task_store::TaskStore,
     volumes::{Use, Volumes},
@@ -156,7 +156,8 @@ impl Runner {
             if let Some(entrance) = controller.entrance() {
                 if is_resumed {
                     let dir = self.shared.store.dir(&self.id);
-                    let _ = tokio::task::spawn_blocking(move || access::end_leftovers(&dir)).await;
+                    let _ =
+                        tokio::task::spawn_blocking(move || processes::end_leftovers(&dir)).await;
                 }
                 if is_resumed && !self.sockets.is_empty() {
                     let mounts = std::mem::take(&mut self.sockets);

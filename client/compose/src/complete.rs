@@ -6,11 +6,11 @@ use std::{
 };
 
 use crate::{
+    context::Variables,
     context::{Context, Scope},
     dotenv,
     problem::{Result, did_you_mean},
     tree::{Map, Node, Value},
-    variables::Variables,
 };
 
 /// The number of services of a project.

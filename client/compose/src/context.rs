@@ -1,6 +1,7 @@
 //! The state that all steps of loading share: files, limits and warnings.
 
 use std::{
+    collections::BTreeMap,
     collections::BTreeSet,
     io,
     path::{Path, PathBuf},
@@ -9,8 +10,10 @@ use std::{
 use crate::{
     files::{self, Files},
     problem::{Place, Problem, Result},
-    variables::Variables,
 };
+
+/// Variables by their names.
+pub type Variables = BTreeMap<String, String>;
 
 /// The size of the largest Compose file or file of variables, in bytes.
 const MAX_FILE_BYTES: usize = 4 << 20;

@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use crate::{
+    Variables,
     context::Context,
     problem::{Place, Result},
-    variables::{Variables, expand},
+    variables::expand,
 };
 
 /// A file of variables.

@@ -27,8 +27,8 @@ mod tree;
 mod variables;
 mod yaml;
 
+pub use context::Variables;
 pub use convert::{Build, Payload, PayloadKind, Stack};
 pub use files::{Entry, Files};
 pub use problem::{Place, Problem};
 pub use project::{Options, Project};
-pub use variables::Variables;

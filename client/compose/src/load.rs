@@ -7,13 +7,14 @@ use std::{
 };
 
 use crate::{
+    Variables,
     context::{Context, Scope},
     dotenv, files,
     merge::{merge, settle},
     problem::{Place, Result, did_you_mean},
     schema::{PROJECT, SERVICE},
     tree::{Node, Value},
-    variables::{Variables, interpolate},
+    variables::interpolate,
     yaml,
 };
 

@@ -1,9 +1,10 @@
 //! Merges a later tree into an earlier one. Both have their long forms.
 
-use std::{collections::HashMap, mem};
+use std::mem;
 
 use crate::{
     shape::Shape,
+    shape::unique,
     tree::{Node, Tag, Value},
 };
 
@@ -44,20 +45,4 @@ pub(crate) fn settle(node: &mut Node) {
         map.retain(|_, value| value.tag != Tag::Reset);
         map.values_mut().for_each(settle);
     }
-}
-
-/// In a set, puts the last item with each key at the position of the first one.
-pub(crate) fn unique(items: Vec<Node>, shape: Shape) -> Vec<Node> {
-    let Shape::Set(_, key) = shape else {
-        return items;
-    };
-    let (mut kept, mut positions) = (Vec::new(), HashMap::new());
-    for item in items {
-        let position = *positions.entry(key(&item)).or_insert(kept.len());
-        match kept.get_mut(position) {
-            Some(old) => *old = item,
-            None => kept.push(item),
-        }
-    }
-    kept
 }

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use skep_model::validate;
 
 use crate::{
-    complete,
+    Variables, complete,
     context::{Context, Scope},
     files::{self, Files},
     json, load,
     problem::{Place, Problem, Result},
     tree::Node,
-    variables::{Variables, expand},
+    variables::expand,
 };
 
 /// The files that are looked for, in this order. Each can have a file `….override.…` beside it.

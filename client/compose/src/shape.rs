@@ -1,6 +1,6 @@
 //! Checks a tree against the schema, and brings each value into its long form and its type.
 
-use std::mem;
+use std::{collections::HashMap, mem};
 
 use crate::{
     context::{Context, Scope},
@@ -129,7 +129,7 @@ impl Shape {
                     }
                     false => inner.apply(item, key, scope, context),
                 });
-                Value::List(crate::merge::unique(items.collect::<Result<_>>()?, self))
+                Value::List(unique(items.collect::<Result<_>>()?, self))
             }
             (Self::Map(_) | Self::Fields(_), Value::Map(map)) => {
                 let mut shaped = Map::new();
@@ -187,4 +187,20 @@ impl Shape {
             _ => format!("`{name}` is not a key of `{parent}`{hint}"),
         }
     }
+}
+
+/// In a set, puts the last item with each key at the position of the first one.
+pub(crate) fn unique(items: Vec<Node>, shape: Shape) -> Vec<Node> {
+    let Shape::Set(_, key) = shape else {
+        return items;
+    };
+    let (mut kept, mut positions) = (Vec::new(), HashMap::new());
+    for item in items {
+        let position = *positions.entry(key(&item)).or_insert(kept.len());
+        match kept.get_mut(position) {
+            Some(old) => *old = item,
+            None => kept.push(item),
+        }
+    }
+    kept
 }

@@ -1,15 +1,11 @@
 //! Replaces `$NAME` and `${NAME…}` with the values of variables.
 
-use std::collections::BTreeMap;
-
 use crate::{
+    Variables,
     context::Context,
     problem::{Place, Result},
     tree::{Node, Tag, Value},
 };
-
-/// Variables by their names.
-pub type Variables = BTreeMap<String, String>;
 
 /// The number of defaults inside of each other.
 const MAX_LEVELS: usize = 32;

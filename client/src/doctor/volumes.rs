@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use skep_model::{
     executor::HIDDEN_VOLUME,
+    features::VOLUMES,
     node,
-    volume::{has_local, is_aware, starts_empty},
+    volume::{has_local, starts_empty},
 };
 use skep_proto::v1::NodeRole;
 
@@ -32,7 +33,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     let unaware = facts
         .nodes
         .iter()
-        .filter(|it| it.role() == NodeRole::Manager && !is_aware(it));
+        .filter(|it| it.role() == NodeRole::Manager && !VOLUMES.is_on(it));
     let (unaware, ids): (Vec<&str>, Vec<&str>) =
         unaware.map(|it| (node::name(it), &*it.id)).unzip();
     if !unaware.is_empty() && services().next().is_some() {

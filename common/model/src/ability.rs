@@ -2,13 +2,14 @@
 
 use skep_proto::v1::{
     ContainerSpec, Driver, Mount, Node, NodeDescription, TaskSpec, container_spec::Isolation,
-    mount::bind_options::Propagation, privileges::seccomp_opts::SeccompMode,
+    privileges::seccomp_opts::SeccompMode,
 };
 
+pub use crate::service::is_shared;
 use crate::{
     executor::{self, ABILITIES, OCI, PLUGIN, PROCESS},
     host_access::HostAccess,
-    node::{has_plugin, label},
+    node::reported::{has_plugin, lists},
     service::container,
 };
 
@@ -135,8 +136,8 @@ impl Ability {
 
     /// Whether a node has this ability. A node without the label is a Docker engine or has an older version.
     pub fn is_on(self, node: &Node) -> bool {
-        match label(node, ABILITIES) {
-            Some(words) => words.split(',').any(|it| it == self.texts().0),
+        match lists(node, ABILITIES, self.texts().0) {
+            Some(has_it) => has_it,
             None => {
                 let has_engine =
                     !has_plugin(node, PLUGIN, OCI) && !has_plugin(node, PLUGIN, PROCESS);
@@ -148,12 +149,6 @@ impl Ability {
             }
         }
     }
-}
-
-/// Whether a bind mount passes the mounts of the container on to the host.
-pub fn is_shared(mount: &Mount) -> bool {
-    let propagation = mount.bind_options.unwrap_or_default().propagation();
-    matches!(propagation, Propagation::Shared | Propagation::Rshared)
 }
 
 fn has_volume_options(mount: &Mount) -> bool {

@@ -11,42 +11,19 @@ use skep_proto::v1::{
     task_spec::Runtime,
 };
 
+pub use crate::labels::socket::Socket;
 use crate::{
-    ability::is_shared,
     labels::{DOCKER_SOCKET, Value},
     machine,
     node::label,
     service::container,
+    service::is_shared,
 };
 
 /// The paths at which hosts have Docker's socket.
 const PATHS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 /// The ID of the reference that marks a spec, as in [`host_access`](crate::host_access).
 const MARK: &str = "skep.docker-socket";
-
-/// The socket that a container gets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Socket {
-    /// The Docker API of its node.
-    Full,
-    /// The same, without any change.
-    ReadOnly,
-    /// The file that the host has at this path.
-    Host,
-}
-
-impl Value for Socket {
-    const FORM: &'static str = "one of full, read-only, host";
-
-    fn parse(text: &str) -> Result<Self, String> {
-        match text {
-            "full" => Ok(Self::Full),
-            "read-only" => Ok(Self::ReadOnly),
-            "host" => Ok(Self::Host),
-            _ => Err(format!("'{text}' is not {}", Self::FORM)),
-        }
-    }
-}
 
 impl Socket {
     /// Returns the socket of a task that has such a mount.

@@ -6,7 +6,7 @@ use skep_proto::v1::Node;
 
 use crate::{
     executor,
-    node::{has_plugin, label},
+    node::reported::{has_plugin, label, lists},
     overlay::OVERLAY,
 };
 
@@ -16,35 +16,39 @@ pub const VERSION: &str = "skep.version";
 /// The label with the features of `swarmd`, separated by commas.
 pub const FEATURES: &str = "skep.features";
 
+/// Something that `swarmd` can do since some version. It has its word in the label [`FEATURES`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Feature(pub &'static str);
+
 /// As a leader, the node runs global services and jobs.
-pub const MODES: &str = "modes";
+pub const MODES: Feature = Feature("modes");
 
 /// The node obeys [`STOP_WHEN_ISOLATED`](crate::executor::STOP_WHEN_ISOLATED).
-pub const ISOLATION: &str = "isolation";
+pub const ISOLATION: Feature = Feature("isolation");
 
 /// As a manager, the node obeys the cluster labels [`MIX`](crate::labels::MIX) and [`ENCRYPT`](crate::labels::ENCRYPT).
-pub const NETWORKS: &str = "networks";
+pub const NETWORKS: Feature = Feature("networks");
 
 /// The node knows that the tmpfs options `null`, which engines store, mean none.
-pub const NULL_OPTIONS: &str = "null-options";
+pub const NULL_OPTIONS: Feature = Feature("null-options");
 
 /// As a manager, the node refuses the labels of [`host_access`](crate::host_access) to teams, and places tasks by them.
-pub const HOST_ACCESS: &str = "host-access";
+pub const HOST_ACCESS: Feature = Feature("host-access");
 
 /// As a leader, the node keeps tasks with their [local volumes](crate::volume).
-pub const VOLUMES: &str = "volumes";
+pub const VOLUMES: Feature = Feature("volumes");
 
 /// As a leader, the node places tasks with a [read-only socket](crate::docker_socket) where that is enforced.
-pub const DOCKER_SOCKET: &str = "docker-socket";
+pub const DOCKER_SOCKET: Feature = Feature("docker-socket");
 
 /// As a leader, the node gives an engine the role of its [machine](crate::machine).
-pub const MACHINES: &str = "machines";
+pub const MACHINES: Feature = Feature("machines");
 
 /// As a leader, the node runs jobs on their [schedules](crate::schedule).
-pub const SCHEDULES: &str = "schedules";
+pub const SCHEDULES: Feature = Feature("schedules");
 
 /// The features of this version.
-pub const ALL: &[&str] = &[
+pub const ALL: &[Feature] = &[
     MODES,
     ISOLATION,
     NETWORKS,
@@ -56,13 +60,26 @@ pub const ALL: &[&str] = &[
     SCHEDULES,
 ];
 
-/// Whether the node runs a version of Skep without this feature. That is false for Docker engines.
-pub fn lacks(node: &Node, feature: &str) -> bool {
-    match label(node, FEATURES) {
-        Some(features) => !features.split(',').any(|it| it == feature),
-        None if has_plugin(node, "Network", OVERLAY) => false,
-        None if [MODES, ISOLATION].contains(&feature) => is_first_release(node),
-        None => node.description.is_some(),
+/// Returns the value of [`FEATURES`] for this version.
+pub fn of_this_version() -> String {
+    Vec::from_iter(ALL.iter().map(|feature| feature.0)).join(",")
+}
+
+impl Feature {
+    /// Whether a node has this feature. Docker engines have none. [`Ability`](crate::ability::Ability) answers the same
+    /// for its executor.
+    pub fn is_on(self, node: &Node) -> bool {
+        lists(node, FEATURES, self.0) == Some(true)
+    }
+
+    /// Whether the node runs a version of Skep without this feature, so that an upgrade helps.
+    pub fn needs_upgrade(self, node: &Node) -> bool {
+        match lists(node, FEATURES, self.0) {
+            Some(has_it) => !has_it,
+            None if has_plugin(node, "Network", OVERLAY) => false,
+            None if [MODES, ISOLATION].contains(&self) => is_first_release(node),
+            None => node.description.is_some(),
+        }
     }
 }
 

@@ -2,7 +2,10 @@
 //! file can set them. The tables of `docs/labels.md` come from here.
 
 mod devices;
-mod values;
+pub(crate) mod schedule;
+pub(crate) mod socket;
+pub(crate) mod times;
+pub(crate) mod values;
 
 use std::{collections::BTreeMap, fmt, marker::PhantomData, net::IpAddr, time::Duration};
 
@@ -12,12 +15,15 @@ pub use self::{
     devices::{Device, Size},
     values::Value,
 };
+use self::{
+    schedule::{Concurrency, Missed},
+    socket::Socket,
+    times::{Times, Zone},
+};
 use crate::{
     constraint::Subject,
-    docker_socket::Socket,
     executor, features, machine, overlay,
     placement::{self, Rule, Strategy, Target},
-    schedule::{self, Concurrency, Missed, Times, Zone},
     service::container,
 };
 

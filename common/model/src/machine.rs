@@ -10,8 +10,7 @@ use skep_proto::v1::{Node, NodeRole, node_status::State};
 
 use crate::{
     features,
-    labels::Labels,
-    node::{label, own_hostname},
+    node::reported::{label, own_hostname},
 };
 
 /// The engine label with which a `swarmd` names the node of the engine on its machine.
@@ -67,7 +66,7 @@ pub fn was_worker(engine: &Node) -> bool {
 }
 
 /// Returns the node labels that a node must have, with the `swarmd` that vouches for it or without one.
-pub fn labels(node: &Node, swarmd: Option<&Node>) -> Labels {
+pub fn labels(node: &Node, swarmd: Option<&Node>) -> BTreeMap<String, String> {
     let mut labels = node.spec().annotations().labels.clone();
     labels.retain(|name, _| !name.starts_with(PREFIX));
     if let Some(swarmd) = swarmd {

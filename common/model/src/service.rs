@@ -1,8 +1,11 @@
 //! The parts of a service's spec.
 
-use skep_proto::v1::{
-    ContainerSpec, NetworkAttachmentConfig, ServiceSpec, TaskSpec, service_spec::Mode,
-    task_spec::Runtime,
+use skep_proto::{
+    v1::{
+        ContainerSpec, NetworkAttachmentConfig, ServiceSpec, TaskSpec, service_spec::Mode,
+        task_spec::Runtime,
+    },
+    v1::{Mount, mount::bind_options::Propagation},
 };
 
 /// Whether the tasks of the service run until they complete.
@@ -47,4 +50,10 @@ pub fn container(task: &TaskSpec) -> Option<&ContainerSpec> {
 #[allow(deprecated)]
 pub fn service_networks(spec: &ServiceSpec) -> &[NetworkAttachmentConfig] {
     &spec.networks
+}
+
+/// Whether a bind mount passes the mounts of the container on to the host.
+pub fn is_shared(mount: &Mount) -> bool {
+    let propagation = mount.bind_options.unwrap_or_default().propagation();
+    matches!(propagation, Propagation::Shared | Propagation::Rshared)
 }

@@ -121,7 +121,7 @@ pub fn labels(spec: &ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), Er
             )));
         }
     }
-    if let Some(problem) = crate::schedule::problem(spec, stored) {
+    if let Some(problem) = crate::labels::schedule::problem(spec, stored) {
         return Err(Error::Invalid(problem));
     }
     fn of_container(spec: &ServiceSpec) -> Option<&Labels> {

@@ -9,13 +9,7 @@ use skep_proto::{
     v1::{Mount, Node, ServiceSpec, Task, TaskSpec, mount::Type, service_spec::Mode},
 };
 
-use crate::{
-    features::{FEATURES, VOLUMES},
-    labels::START_EMPTY,
-    node, resource,
-    service::container,
-    template,
-};
+use crate::{labels::START_EMPTY, resource, service::container, template};
 
 /// The start of the labels of a task that have the generations of its volumes. Generation 0 has no label.
 pub const GENERATION: &str = "skep.generation.";
@@ -236,12 +230,6 @@ pub fn generation(task: &Task, volume: &str) -> u64 {
         .labels
         .get(&format!("{GENERATION}{volume}"));
     label.and_then(|it| it.parse().ok()).unwrap_or(0)
-}
-
-/// Whether a node knows the records of volumes. Docker engines and older versions do not.
-pub fn is_aware(node: &Node) -> bool {
-    let features = node::label(node, FEATURES).unwrap_or_default();
-    features.split(',').any(|it| it == VOLUMES)
 }
 
 #[cfg(test)]

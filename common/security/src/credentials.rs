@@ -23,7 +23,7 @@ use x509_parser::{certificate::X509Certificate, prelude::FromDer as _, time::ASN
 pub use request::CertificateRequest;
 
 use crate::{
-    Error, Identity, Kek, NodeKey, RootCa, UnlockKey,
+    Error, Identity, RootCa,
     crypto::{MAX_PEM_BYTES, certificates, provider},
     tls::config,
 };
@@ -119,33 +119,6 @@ impl Credentials {
     /// See [`Self::from_pem`].
     pub fn with_root(&self, root_pem: &[u8]) -> Result<Self, Error> {
         Self::from_pem(root_pem, &self.cert_pem, &self.key_pem)
-    }
-
-    /// Loads the credentials in `dir`, and the owner of their key file. Returns `None` if there is
-    /// no certificate and no key.
-    ///
-    /// `unlock` decrypts the key if it is locked. A certificate that has expired or is not valid yet is
-    /// loaded too, because the clock may be wrong, and because it can be replaced.
-    ///
-    /// This function reads files, so do not call it on an async thread.
-    ///
-    /// # Errors
-    /// [`Error::Locked`] if `unlock` is not the right key. Other errors if the files cannot be
-    /// read, are incomplete, or do not belong together.
-    pub fn load(dir: &Path, unlock: Option<&UnlockKey>) -> Result<Option<(Self, NodeKey)>, Error> {
-        let loaded = files::load(dir, unlock)?;
-        Ok(loaded.map(|(credentials, file)| {
-            let key = NodeKey::loaded(dir, file, credentials.identity.role);
-            (credentials, key)
-        }))
-    }
-
-    /// Saves the credentials of a new node without locking the key. See [`NodeKey::save`].
-    ///
-    /// # Errors
-    /// [`Error::File`]
-    pub fn save(&self, dir: &Path) -> Result<(), Error> {
-        NodeKey::new(dir, self, Kek::default())?.save(self)
     }
 
     /// Returns the identity in the certificate.

@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
-use skep_model::{constraint, reason::Ended};
-use skep_proto::v1::{Node, Service, TaskState, node_spec::Availability};
+use skep_model::reason::Ended;
+use skep_proto::v1::{Node, TaskState, node_spec::Availability};
 use skep_store::{By, Kind, Snapshot, Task};
 
 use super::facts::{affected_nodes, created_at, is_live, is_on_node};
 use crate::{
+    facts::meets_constraints,
     reconciler::{Plan, Reconciler, View},
     scheduler::Free,
     time::Time,
@@ -64,21 +65,6 @@ fn violating<'a>(snapshot: &'a Snapshot, node: &'a Node) -> Vec<&'a Arc<Task>> {
         !is_met
     });
     tasks
-}
-
-/// Whether the node meets the constraints of the task, or those that its service has now.
-///
-/// If only the service's constraints fail, the task is outdated, and an update replaces it. Rejecting it here would
-/// stop all such tasks at once, so a mistyped constraint would take the service down.
-pub(super) fn meets_constraints(snapshot: &Snapshot, node: &Node, task: &Task) -> bool {
-    let service = snapshot.get::<Service>(&task.service_id);
-    let current = service.map(|service| service.spec().task());
-    current.into_iter().chain([task.spec()]).any(|spec| {
-        let placement = spec.placement.as_ref();
-        let constraints = placement.and_then(|p| constraint::parse(&p.constraints).ok());
-        let mut constraints = constraints.iter().flatten();
-        constraints.all(|constraint| constraint.tolerates(node))
-    })
 }
 
 fn reject(task: &Arc<Task>, now: Time, plan: &mut Plan) {

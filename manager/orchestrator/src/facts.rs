@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use skep_model::constraint;
 use skep_proto::v1::{
     Cluster, Node, Service, TaskState, TaskStatus, node_spec::Availability, node_status,
     restart_policy::RestartCondition, update_status::UpdateState,
@@ -196,4 +197,19 @@ pub(super) fn affected_nodes<'a>(view: &View<'a>) -> impl Iterator<Item = &'a No
         .filter_map(|node| snapshot.get::<Node>(&node.id))
         .chain(all.into_iter().flatten())
         .map(|node| &**node)
+}
+
+/// Whether the node meets the constraints of the task, or those that its service has now.
+///
+/// If only the service's constraints fail, the task is outdated, and an update replaces it. Rejecting it here would
+/// stop all such tasks at once, so a mistyped constraint would take the service down.
+pub(crate) fn meets_constraints(snapshot: &Snapshot, node: &Node, task: &Task) -> bool {
+    let service = snapshot.get::<Service>(&task.service_id);
+    let current = service.map(|service| service.spec().task());
+    current.into_iter().chain([task.spec()]).any(|spec| {
+        let placement = spec.placement.as_ref();
+        let constraints = placement.and_then(|p| constraint::parse(&p.constraints).ok());
+        let mut constraints = constraints.iter().flatten();
+        constraints.all(|constraint| constraint.tolerates(node))
+    })
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skep_model::features::lacks;
+use skep_model::features::Feature;
 use skep_proto::v1::{Node, NodeRole};
 
 use crate::networks::native::names;
@@ -10,12 +10,12 @@ use crate::networks::native::names;
 /// Returns the names of the managers that lack a feature. Any of them can become the leader.
 pub fn managers_without<'a>(
     nodes: impl Iterator<Item = &'a Arc<Node>>,
-    feature: &str,
+    feature: Feature,
 ) -> Option<String> {
     let managers = nodes
         .map(|it| &**it)
         .filter(|it| it.role() == NodeRole::Manager);
-    names(managers.filter(|it| lacks(it, feature)))
+    names(managers.filter(|it| feature.needs_upgrade(it)))
 }
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
         ] {
             let node = described("n", plugins, label);
             assert_eq!(
-                [MODES, "later"].map(|it| lacks(&node, it)),
+                [MODES, Feature("later")].map(|feature| feature.needs_upgrade(&node)),
                 expected,
                 "{plugins}"
             );
@@ -96,7 +96,7 @@ mod tests {
             "{:?}",
             task(&world).status
         );
-        world.create(described("new", "", (FEATURES, ISOLATION)));
+        world.create(described("new", "", (FEATURES, ISOLATION.0)));
         world.rest();
         assert_eq!(
             (&*task(&world).node_id, state(&task(&world))),

@@ -10,7 +10,10 @@ use skep_model::{
 use skep_proto::v1::Node;
 use skep_store::{By, Snapshot, Task};
 
-use crate::{enforcer::meets_constraints, facts::is_live, features::managers_without};
+use crate::{
+    facts::{is_live, meets_constraints},
+    features::managers_without,
+};
 
 /// Returns the engine beside a `swarmd`.
 pub fn engine_of<'a>(snapshot: &'a Snapshot, swarmd: &Node) -> Option<&'a Arc<Node>> {

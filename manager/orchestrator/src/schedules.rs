@@ -10,7 +10,7 @@
 //! - A scheduled job gets tasks only while a run is open.
 //! - A record that a newer version has written is never changed. So its job gets no run until such a version leads.
 
-mod record;
+pub(crate) mod record;
 mod requests;
 mod timing;
 
@@ -23,8 +23,8 @@ use skep_proto::{
 };
 use skep_store::{By, Kind, Object as _, Task};
 
+pub(crate) use self::record::service_of;
 use self::record::{Stored, open_run};
-pub(crate) use self::record::{is_open, refusal, service_of};
 pub(crate) use self::requests::resume;
 pub use self::requests::{check_writable, is_running, store};
 use crate::{

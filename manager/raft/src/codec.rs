@@ -8,6 +8,7 @@
 //! its own, which are neither sent nor accepted.
 
 mod change;
+pub(crate) mod own_snapshot;
 
 use std::io::{self, Write};
 
@@ -23,7 +24,8 @@ pub(crate) use raft::eraftpb::{
     ConfState, Entry, EntryType, HardState, Message, MessageType, Snapshot, SnapshotMetadata,
 };
 
-use crate::{Error, OwnSnapshot};
+use self::own_snapshot::OwnSnapshot;
+use crate::Error;
 
 /// Serialises a message of the consensus library.
 pub(crate) fn encode<M: protobuf::Message>(message: &M) -> Result<Vec<u8>, Error> {

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::status::Quorum;
+use crate::quorum::Quorum;
 
 /// The reason why replication or a request to it has failed.
 #[derive(Debug, thiserror::Error)]
@@ -185,7 +185,7 @@ impl Error {
 
     /// Whether a gRPC status from a peer says that this manager was removed.
     pub(crate) fn tells_removal(status: &tonic::Status) -> bool {
-        status.code() == tonic::Code::NotFound && status.message() == crate::service::REMOVED
+        status.code() == tonic::Code::NotFound && status.message() == REMOVED
     }
 
     /// Whether the same request may succeed soon. The other manager cannot be reached or knows no leader.
@@ -226,3 +226,6 @@ impl Error {
         }
     }
 }
+
+/// The message of the status by which a member learns that it was removed. The code is `NotFound`.
+pub const REMOVED: &str = "raft: member was removed from the cluster";

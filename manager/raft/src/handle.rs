@@ -1,5 +1,8 @@
 //! The handle of a running member.
 
+pub(crate) mod reader;
+pub(crate) mod sender;
+
 use std::{sync::Arc, thread, time::Duration};
 
 use skep_security::Tls;
@@ -11,9 +14,9 @@ use crate::{
     codec::Incoming,
     command::{Command, MAX_COMMANDS},
     core::{MAX_READS, Read},
+    handle::sender::Lookups,
     log::LogStore,
     node::{ExitReason, FollowOnDrop, Inputs, MAX_INCOMING, Node},
-    sender::Lookups,
 };
 
 /// Replication on this manager. Clones refer to the same member. When the last one is dropped, the member

@@ -67,9 +67,8 @@ mod metrics;
 mod node;
 mod peer;
 mod peers;
-mod reader;
+mod quorum;
 mod replica;
-mod sender;
 mod service;
 mod settings;
 mod status;
@@ -80,16 +79,18 @@ pub use crate::{
     codec::Incoming,
     config::{Config, DEFAULT_TICK},
     error::Error,
+    error::REMOVED,
     force::{force_new_cluster, restore_cluster},
     handle::Raft,
+    handle::reader::Reader,
     join::request_join,
     log::{
         Batch, Keyring, Loaded, LogKind, LogStore, MemoryLog, OwnSnapshot, Rotation, SealedLog,
         SnapshotWriter, WrittenSnapshot, open_log,
     },
     member::LocalMember,
-    reader::Reader,
-    service::{REMOVED, RaftService},
+    quorum::Quorum,
+    service::RaftService,
     settings::Ticks,
-    status::{Positions, Quorum, Status},
+    status::{Positions, Status},
 };

@@ -11,7 +11,6 @@ mod entries;
 pub(crate) mod format;
 mod head;
 mod memory;
-mod own_snapshot;
 mod sealed;
 pub(crate) mod segments;
 pub(crate) mod sled;
@@ -22,14 +21,15 @@ use std::{path::Path, sync::Arc};
 use bytes::Bytes;
 use skep_security::DataKey;
 
+pub use crate::codec::own_snapshot::OwnSnapshot;
 pub use memory::MemoryLog;
-pub use own_snapshot::OwnSnapshot;
 pub use sealed::{Keyring, Rotation, SealedLog};
 
 use self::{dir::LogDir, segments::SegmentLog, sled::SledLog};
 use crate::{
-    Error, LocalMember,
+    Error, LocalMember, codec,
     codec::{Entry, HardState, Snapshot, SnapshotMetadata},
+    member::MembershipChange,
 };
 
 /// The storage format of a log. An existing log keeps its format.
@@ -331,3 +331,28 @@ fn check_consecutive(entries: &[Entry]) -> Result<(), Error> {
 
 #[cfg(test)]
 mod contract;
+
+impl LocalMember {
+    /// Returns the first entry of a new group. It adds this member and is already committed, in
+    /// term 1. Members that join later apply it too, so the log alone defines the membership.
+    pub(crate) fn bootstrap(&self) -> Batch {
+        let change = MembershipChange::Add(self.to_wire());
+        let entry = Entry {
+            entry_type: codec::EntryType::EntryConfChange,
+            index: 1,
+            term: 1,
+            data: codec::encode_change(1, &change),
+            ..Entry::default()
+        };
+        Batch {
+            snapshot: None,
+            key: None,
+            entries: vec![entry],
+            hard_state: Some(HardState {
+                term: 1,
+                commit: 1,
+                ..HardState::default()
+            }),
+        }
+    }
+}

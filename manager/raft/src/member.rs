@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::v1;
 
-use crate::{Error, codec};
+use crate::Error;
 
 /// The identity of this member, as its log stores it.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -149,29 +149,6 @@ impl LocalMember {
             node_id: self.node_id.clone(),
             addr: self.addr.clone(),
             status: Some(v1::RaftMemberStatus::default()),
-        }
-    }
-
-    /// Returns the first entry of a new group. It adds this member and is already committed, in
-    /// term 1. Members that join later apply it too, so the log alone defines the membership.
-    pub(crate) fn bootstrap(&self) -> crate::log::Batch {
-        let change = MembershipChange::Add(self.to_wire());
-        let entry = codec::Entry {
-            entry_type: codec::EntryType::EntryConfChange,
-            index: 1,
-            term: 1,
-            data: codec::encode_change(1, &change),
-            ..codec::Entry::default()
-        };
-        crate::log::Batch {
-            snapshot: None,
-            key: None,
-            entries: vec![entry],
-            hard_state: Some(codec::HardState {
-                term: 1,
-                commit: 1,
-                ..codec::HardState::default()
-            }),
         }
     }
 }

@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::{
-    Error, Raft,
+    Error, REMOVED, Raft,
     announce::announced,
     codec::{self, Incoming, Message, MessageType},
     command::Command,
@@ -38,8 +38,6 @@ use crate::{
     peer,
 };
 
-/// The message of the status by which a member learns that it was removed. The code is `NotFound`.
-pub const REMOVED: &str = "raft: member was removed from the cluster";
 /// The answer of a node that has not joined yet.
 const NOT_A_MEMBER: &str = "raft: node is not yet part of a raft cluster";
 /// The largest size of a snapshot in bytes. It bounds the memory that a peer can make this member

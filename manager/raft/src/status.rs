@@ -1,14 +1,11 @@
 //! The status of replication, and its quorum.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::v1::{self, raft_member_status::Reachability};
 use tokio::time::Instant;
 
-use crate::Error;
+use crate::{Error, Quorum};
 
 /// The status of replication, as this member sees it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -60,38 +57,6 @@ pub struct Positions {
     pub snapshot: u64,
     /// On the leader: the last entry up to which the log of each peer matches its own, by Raft ID.
     pub matched: BTreeMap<u64, u64>,
-}
-
-/// The voters of a group, or of the group without one of its members.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Quorum {
-    /// The number of voters that can be reached, including this member.
-    pub reachable: usize,
-    /// The number of voters.
-    pub voters: usize,
-    /// The number of voters that must be reachable.
-    pub needed: usize,
-}
-
-impl Quorum {
-    /// Whether enough voters can be reached.
-    pub fn is_there(&self) -> bool {
-        self.reachable >= self.needed
-    }
-}
-
-impl fmt::Display for Quorum {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            reachable,
-            voters,
-            needed,
-        } = self;
-        write!(
-            f,
-            "only {reachable} of the {voters} remaining managers can be reached, and a quorum is {needed}"
-        )
-    }
 }
 
 impl Status {

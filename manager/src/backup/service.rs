@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
-use skep_model::{node, volume::is_aware};
+use skep_model::{features::VOLUMES, node};
 use skep_orchestrator::restored::{self, Found};
 use skep_proto::{
     skep::{
@@ -105,7 +105,7 @@ impl Backups for CommandBroker {
         differences.extend(silent.iter().map(|node| Difference {
             node_id: node.id.clone(),
             subject: String::new(),
-            text: match is_aware(node) {
+            text: match VOLUMES.is_on(node) {
                 true => "does not answer; if it is up, run `swarmd reconnect ADDRESS` there. Otherwise its tasks will be replaced",
                 false => "cannot be asked; its tasks that the backup lacks will be stopped",
             }
@@ -122,7 +122,7 @@ impl Backups for CommandBroker {
         let (found, silent) = ask(&term).await?;
         if let Some(node) = silent
             .iter()
-            .find(|it| is_aware(it))
+            .find(|it| VOLUMES.is_on(it))
             .filter(|_| !request.get_ref().force)
         {
             return Err(Status::failed_precondition(format!(

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use skep_model::{
     cluster_image, docker_socket,
-    features::{DOCKER_SOCKET, HOST_ACCESS, MODES, NULL_OPTIONS, SCHEDULES, lacks},
+    features::{DOCKER_SOCKET, HOST_ACCESS, MODES, NULL_OPTIONS, SCHEDULES},
     forms, host_access,
     reason::Conflict,
     schedule::{has_seen_spec, is_scheduled},
@@ -161,7 +161,10 @@ pub(super) fn create_in(tx: &mut Tx, mut spec: ServiceSpec) -> Result<Arc<Servic
 }
 
 fn as_engines_store(tx: &Tx, spec: &mut ServiceSpec) {
-    let has_old_nodes = || tx.find::<Node>(By::All).any(|it| lacks(it, NULL_OPTIONS));
+    let has_old_nodes = || {
+        tx.find::<Node>(By::All)
+            .any(|it| NULL_OPTIONS.needs_upgrade(it))
+    };
     forms::as_engines_store(spec.task_mut(), has_old_nodes);
 }
 

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skep_model::volume::{is_aware, is_name};
+use skep_model::{features::VOLUMES, volume::is_name};
 use skep_proto::{
     skep::{
         AnswerCallResponse, CallAnswer, ListenCallsRequest, NodeCall, node_call::Call,
@@ -42,7 +42,7 @@ impl Term {
     ) -> Result<CallAnswer, Status> {
         let node = self.node(node_id)?;
         let named = NamedNode::of(&node);
-        let absent = || match is_aware(&node) {
+        let absent = || match VOLUMES.is_on(&node) {
             true => Status::unavailable(format!("{named} is not connected")),
             false => Status::failed_precondition(format!(
                 "{named} is a Docker engine or has an older swarmd, so its disk and its tasks cannot be reached"

@@ -19,7 +19,7 @@ use std::{
 };
 
 use skep_model::{
-    features::{NETWORKS, lacks},
+    features::NETWORKS,
     labels,
     overlay::{self, MANAGER_GOSSIP as PORT, OVERLAY},
 };
@@ -214,7 +214,7 @@ fn has_duty(snapshot: &Snapshot, status: &RaftStatus, node_id: &str) -> Option<b
         .members
         .iter()
         .filter_map(|it| snapshot.get::<Node>(&it.node_id));
-    let able = able.filter(|it| Side::of(it) == Side::Native && !lacks(it, NETWORKS));
+    let able = able.filter(|it| Side::of(it) == Side::Native && !NETWORKS.needs_upgrade(it));
     let first = able.min_by_key(|it| {
         (
             it.id != *leader,

@@ -3,7 +3,7 @@
 use std::{future::ready, sync::Arc};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use skep_model::{reason::Hold, volume::is_aware};
+use skep_model::{features::VOLUMES, reason::Hold};
 use skep_orchestrator::volumes::{self, Cause, Switch, Users};
 use skep_proto::skep::{
     CheckpointChunk, ExportLocalVolumeRequest, ImportLocalVolumeRequest, SendVolumeCall,
@@ -171,7 +171,7 @@ pub(super) async fn choose(
     let (operation, switch) = begin(term, &request.name, &request.node_id).await?;
     let has_copy = volumes::copy_on(&term.store.snapshot(), &switch.name, &switch.to).is_some();
     // For a stock engine, the record is all that changes. So only a volume that it lacks can be empty there.
-    let is_staged = is_aware(&*term.node(&switch.to)?) || request.empty && has_copy;
+    let is_staged = VOLUMES.is_on(&*term.node(&switch.to)?) || request.empty && has_copy;
     if is_staged {
         let content = if request.empty {
             VolumeContent::NoContent

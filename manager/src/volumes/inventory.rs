@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
-use skep_model::volume::is_aware;
+use skep_model::features::VOLUMES;
 use skep_orchestrator::volumes::{self, Users};
 use skep_proto::{
     skep::{
@@ -89,7 +89,7 @@ pub(super) async fn create(
             .map_err(Status::already_exists)?;
     }
     // A stock engine creates the volume for its first task.
-    if is_aware(&node) || !request.options.is_empty() || !request.labels.is_empty() {
+    if VOLUMES.is_on(&node) || !request.options.is_empty() || !request.labels.is_empty() {
         term.call(&node.id, Call::CreateVolume(request)).await?;
         match operation
             .find(&node.id, &name, false)

@@ -1,6 +1,7 @@
 //! Responses as engines write them.
 
 use axum::{body::Body, response::Response};
+use bytes::{BufMut as _, Bytes, BytesMut};
 use http::{HeaderValue, StatusCode, header::CONTENT_TYPE};
 use serde::Serialize;
 
@@ -70,6 +71,15 @@ pub fn empty(status: StatusCode) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;
     response
+}
+
+/// Prefixes a line with a frame header: the stream number, three zero bytes, and the big-endian length.
+pub(crate) fn framed(stream: u8, line: &[u8]) -> Bytes {
+    let mut frame = BytesMut::with_capacity(8 + line.len());
+    frame.put_u32(u32::from(stream) << 24);
+    frame.put_u32(u32::try_from(line.len()).unwrap_or(u32::MAX));
+    frame.put_slice(line);
+    frame.freeze()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The routes of the API. There is one module for each object.
 
 mod configs;
-mod containers;
+pub(crate) mod containers;
 mod disk_usage;
 mod distribution;
 mod events;
@@ -11,7 +11,7 @@ mod networks;
 mod node_volumes;
 mod nodes;
 mod secrets;
-mod services;
+pub(crate) mod services;
 mod swarm;
 mod system;
 mod tasks;
@@ -30,7 +30,6 @@ use axum::{
 use http::StatusCode;
 use tokio::{sync::Semaphore, time::timeout};
 
-pub(crate) use self::{containers::Execs, services::Cache as ServiceCache};
 use crate::{error::Error, shared::Shared, unread};
 
 /// The time limit for a request that concerns the cluster, until its response begins. It includes sending the body and

@@ -13,7 +13,7 @@ use crate::{
     engine::Engine,
     error::Error,
     local::{Change, LocalNode, NodeContainers, NodeVolumes, State},
-    routes::{Execs, ServiceCache},
+    routes::{containers::exec::Execs, services::cache::Cache as ServiceCache},
 };
 
 /// The time that a request waits for a manager that is starting. Engines give up after the same time.

@@ -8,7 +8,7 @@ use skep_access::Stream;
 use std::collections::BTreeSet;
 
 use skep_client::{Client, lookup};
-use skep_model::{executor, node, task, volume::is_aware};
+use skep_model::{executor, features::VOLUMES, node, task};
 use skep_proto::{
     skep::access_request::Purpose,
     v1::{ListNodesRequest, ListTasksRequest, Node, Task, TaskState, list_tasks_request::Filters},
@@ -104,7 +104,7 @@ pub(super) fn needs_docker(node: &Node) -> bool {
         .any(|it| node::has_plugin(node, executor::PLUGIN, it));
     // A team does not see the plugins of nodes.
     let engine = node.description.as_ref().and_then(|it| it.engine.as_ref());
-    engine.is_some_and(|it| !it.plugins.is_empty()) && !is_own && !is_aware(node)
+    engine.is_some_and(|it| !it.plugins.is_empty()) && !is_own && !VOLUMES.is_on(node)
 }
 
 /// Joins words to a command for a shell.

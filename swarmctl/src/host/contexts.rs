@@ -3,15 +3,14 @@
 
 use std::{
     collections::BTreeMap,
-    env, fs,
+    env,
     io::{self, Write as _},
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
 use serde::{Deserialize, Serialize};
 
-use super::{CertificateFiles, Failover, Host, Manager};
+use super::CertificateFiles;
 use crate::{Error, json_file};
 
 /// The name for the control socket of this machine. No context can have it.
@@ -115,18 +114,6 @@ impl Contexts {
     }
 }
 
-impl Context {
-    /// Returns the manager of the context `name`.
-    pub(crate) fn manager(&self, name: &str) -> Result<Manager, Error> {
-        let host = self.host.parse::<Host>();
-        Ok(Manager {
-            host: host.map_err(|error| Error::Contexts(format!("{name}: {error}")))?,
-            files: self.files.clone(),
-            failover: Failover::of(name, self),
-        })
-    }
-}
-
 /// Checks the name of a new context. The rules are those of Docker.
 pub(crate) fn check_name(name: &str) -> Result<String, String> {
     let is_valid = name.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -153,6 +140,8 @@ fn path() -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;

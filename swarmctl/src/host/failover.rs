@@ -191,7 +191,7 @@ impl Failover {
             let dial = move || dial(streams.take(), later.get().cloned());
             let client = Client::connect_by(&url, dial).await.map_err(|_| silent())?;
             let limit = match terminal {
-                Terminal::Allowed => crate::servers::QUICK,
+                Terminal::Allowed => super::QUICK,
                 Terminal::Forbidden => UNATTENDED,
             };
             match timeout(limit, self.examine(&client)).await {

@@ -9,16 +9,16 @@ use tokio::{
     time::timeout,
 };
 
-use crate::host::{SSH_OPTIONS, Ssh, ssh_program};
+use crate::{
+    host::QUICK,
+    host::{SSH_OPTIONS, Ssh, ssh_program},
+};
 
 /// The last line ends bash, so that it never reads a request as a command.
 const STEPS: &str = concat!(include_str!("steps.bash"), "serve; exit\n");
 
 /// The command for the login shell, which can be any shell. It contains no text of the user.
 const LOGIN: &str = r#"sh -c 'echo "@skep $(id -u) $SSH_CONNECTION"; [ "$(id -u)" = 0 ] || exec sudo -n bash -s; exec bash -s'"#;
-
-/// The time limit for a login, in which the user may have to type, and for a step that waits for nothing.
-pub(crate) const QUICK: Duration = Duration::from_secs(120);
 
 /// The time limit for sending a file, and for installing packages.
 pub(crate) const SLOW: Duration = Duration::from_secs(30 * 60);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use skep_client::{Client, lookup};
 use skep_proto::v1::{
     ConfigReference, ContainerSpec, DiscreteGenericResource, GenericResource, Mount,
     NetworkAttachmentConfig, PlacementPreference, PortConfig, SecretReference, ServiceSpec,
@@ -332,6 +333,32 @@ fn edit_words(list: &mut Vec<String>, add: &[String], rm: &[String]) {
 fn edit_map(map: &mut BTreeMap<String, String>, add: &[(String, String)], rm: &[String]) {
     map.retain(|key, _| !rm.contains(key));
     map.extend(add.iter().cloned());
+}
+
+/// Replaces network names with IDs in the edits of a service, because its spec contains only IDs. If the user removes a
+/// network that the service does not use, the name is kept for the warning.
+///
+/// # Errors
+/// Fails if there is no network with the name of an added one.
+pub(crate) async fn resolve_networks(
+    client: &Client,
+    edits: &mut ListEdits,
+    spec: &ServiceSpec,
+) -> Result<(), skep_client::Error> {
+    super::network::resolve(client, &mut edits.network_add).await?;
+    for wanted in &mut edits.network_rm {
+        match lookup::network(client, wanted).await {
+            Ok(found) if uses(spec, &found.id) => *wanted = found.id,
+            Ok(_) | Err(skep_client::Error::NotFound { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+fn uses(spec: &ServiceSpec, id: &str) -> bool {
+    let mut networks = spec.task().networks.iter();
+    networks.any(|network| network.target == id)
 }
 
 #[cfg(test)]

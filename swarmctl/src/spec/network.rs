@@ -1,9 +1,9 @@
 //! Reads the networks of a service from the command line: `NAME`, or `name=NAME,alias=ALIAS,driver-opt=KEY=VALUE`.
 
 use skep_client::{Client, Error, lookup};
-use skep_proto::v1::{NetworkAttachmentConfig, ServiceSpec};
+use skep_proto::v1::NetworkAttachmentConfig;
 
-use super::{ListEdits, pairs, values};
+use super::{pairs, values};
 
 const EXPECTED: &str = "expected NAME or name=NAME,alias=ALIAS,driver-opt=KEY=VALUE";
 
@@ -43,32 +43,6 @@ pub(crate) async fn resolve(
         network.target = lookup::network(client, &network.target).await?.id;
     }
     Ok(())
-}
-
-/// Replaces network names with IDs in the edits of a service, because its spec contains only IDs. If the user removes a
-/// network that the service does not use, the name is kept for the warning.
-///
-/// # Errors
-/// [`Error::NotFound`] if there is no network with the name of an added one.
-pub(crate) async fn resolve_edits(
-    client: &Client,
-    edits: &mut ListEdits,
-    spec: &ServiceSpec,
-) -> Result<(), Error> {
-    resolve(client, &mut edits.network_add).await?;
-    for wanted in &mut edits.network_rm {
-        match lookup::network(client, wanted).await {
-            Ok(network) if uses(spec, &network.id) => *wanted = network.id,
-            Ok(_) | Err(Error::NotFound { .. }) => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
-}
-
-fn uses(spec: &ServiceSpec, id: &str) -> bool {
-    let mut networks = spec.task().networks.iter();
-    networks.any(|network| network.target == id)
 }
 
 #[cfg(test)]

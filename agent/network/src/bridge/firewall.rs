@@ -8,11 +8,11 @@ use ipnet::Ipv4Net;
 
 use super::{Port, Protocol, tag};
 use crate::{
-    firewalls::MARK,
     kernel::{
         netfilter::forget_flows_to,
         nft::{self, apply},
     },
+    names::MARK,
 };
 
 /// Returns the commands that create a table, or replace its rules. Forwarded ports stay.

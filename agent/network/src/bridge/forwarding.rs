@@ -8,12 +8,12 @@ use std::{fs, io, os::unix::fs::MetadataExt as _, path::PathBuf};
 
 use crate::{
     RUN_DIR, files,
-    firewalls::MARK,
     kernel::{
         namespace,
         netfilter::{Family, has_rules},
         nft, sysctl, sysctl_is,
     },
+    names::MARK,
 };
 
 const TABLE: &str = "skep-forward";

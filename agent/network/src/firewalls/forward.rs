@@ -5,7 +5,8 @@
 
 use super::{
     MARK,
-    ruleset::{Condition, Rule, Ruleset, interfaces},
+    ruleset::exceptions,
+    ruleset::{Condition, Rule, Ruleset},
 };
 
 /// The chain in which Docker expects the administrator's rules.
@@ -21,12 +22,6 @@ pub(super) struct Place<'a> {
     pub(super) chain: &'a str,
     /// The number of rules that come before it.
     pub(super) index: usize,
-}
-
-/// Returns the rules that accept the packets from and to the containers of a bridge.
-pub(super) fn exceptions(bridge: &str) -> Vec<String> {
-    let both = |name| ["-i", "-o"].map(|direction| format!("{direction} {name} -j ACCEPT"));
-    interfaces(bridge).iter().flat_map(both).collect()
 }
 
 /// Returns the commands that bring the table `filter` into order. There are none if it is.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::bridge::tag;
+use crate::names::tag;
 
 /// The rules of each chain.
 #[derive(Debug, Default, PartialEq)]
@@ -113,7 +113,7 @@ impl Rule {
 
     /// Whether the rule leads to a chain of this bridge, or is one that earlier versions have put first in `FORWARD`.
     pub(super) fn belongs_to(&self, bridge: &str) -> bool {
-        let is_exception = || super::forward::exceptions(bridge).contains(&self.text);
+        let is_exception = || exceptions(bridge).contains(&self.text);
         self.target.starts_with(bridge) || (self.target == "ACCEPT" && is_exception())
     }
 }
@@ -132,6 +132,12 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
         character == ' ' && !is_quoted
     });
     words.filter(|word| !word.is_empty())
+}
+
+/// Returns the rules that accept the packets from and to the containers of a bridge.
+pub(super) fn exceptions(bridge: &str) -> Vec<String> {
+    let both = |name| ["-i", "-o"].map(|direction| format!("{direction} {name} -j ACCEPT"));
+    interfaces(bridge).iter().flat_map(both).collect()
 }
 
 #[cfg(test)]

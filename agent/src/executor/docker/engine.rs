@@ -20,7 +20,7 @@ use skep_model::image::Reference;
 use skep_proto::v1;
 use tokio::time::timeout;
 
-use super::{ports::published, request::Attachment};
+use super::{ports::published, request::Attachment, request::GATEWAY_NETWORK};
 use crate::{
     error::Error,
     executor::{
@@ -29,8 +29,6 @@ use crate::{
     },
 };
 
-/// The network through which an engine leads containers out of overlay networks. They cannot reach each other in it.
-pub(super) const GATEWAY_NETWORK: &str = "docker_gwbridge";
 /// The timeout of a call in seconds, until the first byte of the answer.
 const CALL_TIMEOUT: u64 = 120;
 /// The timeout for a pull in seconds. The engine answers only after the registry has answered.

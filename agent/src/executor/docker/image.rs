@@ -3,16 +3,8 @@
 use skep_images::Blobs;
 use skep_model::{cluster_image, image::Reference};
 
-use super::{engine::Engine, request::ContainerRequest};
+use super::{engine::Engine, request::ContainerRequest, request::local_name};
 use crate::{cluster_images::Fetcher, executor::Failure};
-
-/// Returns the name of an image in the engine. One from the cluster has its ID as its tag, because an engine with the
-/// store of containerd gives it another ID.
-pub(super) fn local_name(reference: &str) -> String {
-    let own = cluster_image::parse(reference);
-    let own = own.and_then(|it| Some(format!("{}:{}", it.name, it.digest?.split_once(':')?.1)));
-    own.unwrap_or_else(|| reference.to_owned())
-}
 
 /// Makes sure that the image of a task exists on this engine.
 ///

@@ -8,6 +8,15 @@ mod mounts;
 mod networks;
 mod resources;
 mod security;
+
+/// Returns the name of an image in the engine. One from the cluster has its ID as its tag, because an engine with the
+/// store of containerd gives it another ID.
+pub(super) fn local_name(reference: &str) -> String {
+    let own = cluster_image::parse(reference);
+    let own = own.and_then(|it| Some(format!("{}:{}", it.name, it.digest?.split_once(':')?.1)));
+    own.unwrap_or_else(|| reference.to_owned())
+}
+
 #[cfg(test)]
 mod tests;
 
@@ -20,7 +29,7 @@ use bollard::{
 use skep_proto::v1::{self, container_spec::Isolation, task_spec};
 
 pub(super) use self::networks::Attachment;
-use skep_model::{host_access::HostAccess, task::name};
+use skep_model::{cluster_image, host_access::HostAccess, task::name};
 
 use crate::{
     executor::container::{
@@ -30,6 +39,9 @@ use crate::{
     },
     overlays::{self, Joined},
 };
+
+/// The network through which an engine leads containers out of overlay networks. They cannot reach each other in it.
+pub(super) const GATEWAY_NETWORK: &str = "docker_gwbridge";
 
 /// The default grace period in seconds. It is also the default of Docker.
 const DEFAULT_GRACE: i32 = 10;
@@ -123,7 +135,7 @@ impl ContainerRequest {
         let access = HostAccess::granted(task.spec())?;
         devices::convert(access, cdi::reserved(task), &mut host, &mut requirements);
         let body = ContainerCreateBody {
-            image: Some(super::image::local_name(&spec.image)),
+            image: Some(local_name(&spec.image)),
             entrypoint: some(spec.command.clone()),
             cmd: some(spec.args.clone()),
             env: some(environment(task, spec)),

@@ -1,9 +1,12 @@
 use jiff::Timestamp;
 use proptest::prelude::*;
-use skep_proto::v1::{GlobalJob, GlobalService};
+use skep_proto::{
+    v1::service_spec::Mode,
+    v1::{GlobalJob, GlobalService},
+};
 
 use super::*;
-use crate::validate;
+use crate::{labels::Value as _, validate};
 
 fn job(labels: &[(&str, &str)]) -> ServiceSpec {
     let mut spec = ServiceSpec {

@@ -76,7 +76,7 @@ fn replace(dir: &Path, name: &str, mode: u32, contents: &[u8]) -> Result<(), Err
     sync(dir)
 }
 
-pub(super) fn load(
+pub(crate) fn load(
     dir: &Path,
     unlock: Option<&UnlockKey>,
 ) -> Result<Option<(Credentials, KeyFile)>, Error> {

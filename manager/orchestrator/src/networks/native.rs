@@ -1,7 +1,7 @@
 //! The overlay networks of Skep's own ("native") nodes: which nodes have them, and what they cannot do.
 
 use skep_model::{
-    features::{self, NETWORKS},
+    features::NETWORKS,
     node::{has_plugin, label},
     overlay::{self, OVERLAY},
 };
@@ -58,7 +58,7 @@ pub fn is_native(node: &Node) -> bool {
 pub(crate) fn unavailable<'a>(nodes: impl Iterator<Item = &'a Node> + Clone) -> Option<String> {
     let reason = |node| {
         // Every executor of the earlier releases has this driver for logs.
-        let is_old = has_plugin(node, "Log", "local") && features::lacks(node, NETWORKS);
+        let is_old = has_plugin(node, "Log", "local") && NETWORKS.needs_upgrade(node);
         label(node, overlay::UNAVAILABLE).or(is_old.then_some("swarmd is too old; upgrade it"))
     };
     let first = nodes.clone().filter_map(reason).min()?;

@@ -22,7 +22,7 @@ fn pair(world: &mut World, was: &str) {
         let labels = [
             (machine::ENGINE, "n0"),
             (machine::ENGINE_WAS, was),
-            (features::FEATURES, features::MACHINES),
+            (features::FEATURES, features::MACHINES.0),
         ];
         let engine = node
             .description

@@ -445,7 +445,7 @@ fn a_move_is_refused_if_the_task_could_not_follow_or_a_manager_would_not() {
             .contains("n2 would not know where volumes are")
     );
     world.change::<Node>("n2", |it| {
-        let labels = [(features::FEATURES.to_owned(), features::ALL.join(","))].into();
+        let labels = [(features::FEATURES.to_owned(), features::of_this_version())].into();
         it.description.as_mut().unwrap().engine = Some(EngineDescription {
             labels,
             ..Default::default()

@@ -6,7 +6,7 @@ use skep_model::{
     ability::Ability,
     constraint::{self, Constraint, Subject, go_architecture},
     executor::{self, Image},
-    features::{self, ISOLATION},
+    features::ISOLATION,
 };
 use skep_proto::v1::{Node, Platform, Resources, node_spec::Availability};
 use skep_store::{Snapshot, Task};
@@ -277,9 +277,7 @@ impl Needs {
             }
             Filter::Platform => self.platforms.is_empty() || self.supports_platform(info),
             Filter::Overlay => self.overlay_obstacle(&info.node).is_none(),
-            Filter::Version => {
-                !(self.stops_when_isolated && features::lacks(&info.node, ISOLATION))
-            }
+            Filter::Version => !(self.stops_when_isolated && ISOLATION.needs_upgrade(&info.node)),
             Filter::Volume => !self.closed.contains(info.id()),
             Filter::HostPort => info.has_ports(&self.host_ports),
             Filter::MaxReplicas => {

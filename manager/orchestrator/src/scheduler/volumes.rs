@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use skep_model::{
+    features::VOLUMES,
     reason::{Absence, Hold, Obstacle, Waiting as Reason},
-    volume::is_aware,
 };
 use skep_proto::v1::{TaskState, node_spec::Availability, node_status::State};
 use skep_store::{Snapshot, Task};
@@ -79,7 +79,7 @@ impl Scheduler {
         self.nodes.infos().iter().find(|other| {
             !is_down(Some(&other.node))
                 && other.name() == old.name()
-                && is_aware(&other.node) == is_aware(&old.node)
+                && VOLUMES.is_on(&other.node) == VOLUMES.is_on(&old.node)
         })
     }
 

@@ -14,7 +14,6 @@ use super::{
     context::Context,
     new_task::new_task_like,
     slots::{Slot, tasks_in},
-    volumes,
     wait::Wait,
 };
 use crate::{
@@ -26,6 +25,7 @@ use crate::{
     reconciler::Plan,
     slot_id::SlotId,
     time::{Time, duration_or},
+    volumes::mounted,
 };
 
 /// The default delay before a restart.
@@ -230,7 +230,7 @@ fn held_until(context: &Context<'_>, slot: &Slot<'_>, task: &Task) -> Option<Tim
     }
     if until <= context.now && has_local(task.spec()) && !is_lost(context, task) {
         let others = tasks_in(context.snapshot, ServiceId::of(context.service), &slot.id);
-        if volumes::is_occupied(context, &others, task) {
+        if is_occupied(context, &others, task) {
             until = context.now + STOP_TIMEOUT;
         }
     }
@@ -319,6 +319,19 @@ pub(super) fn is_leaving(context: &Context<'_>, task: &Task) -> bool {
     state(task) == TaskState::Running
         && context.job_iteration().is_none()
         && is_drained(node_of(context.snapshot, task))
+}
+
+/// Whether an earlier task of the slot still has a volume of this one. It may need any time to stop.
+fn is_occupied(context: &Context<'_>, others: &[&Arc<Task>], task: &Task) -> bool {
+    let own = mounted(context.snapshot, task);
+    let mut stopping = others
+        .iter()
+        .filter(|it| !is_live(it) && is_on_node(it) && it.node_id == task.node_id);
+    stopping.any(|other| {
+        mounted(context.snapshot, other)
+            .iter()
+            .any(|it| own.iter().any(|own| own.name == it.name))
+    })
 }
 
 #[cfg(test)]

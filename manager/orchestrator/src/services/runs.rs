@@ -2,14 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skep_model::{
-    features::{SCHEDULES, lacks},
-    labels::SCHEDULE,
-    node::has_plugin,
-    overlay::OVERLAY,
-    reason::no_node,
-    schedule::is_scheduled,
-};
+use skep_model::{features::SCHEDULES, labels::SCHEDULE, reason::no_node, schedule::is_scheduled};
 use skep_proto::{
     skep::job_run::State,
     v1::{Node, NodeRole, Service, ServiceSpec, TaskState, node_status, service_spec::Mode},
@@ -21,7 +14,7 @@ use crate::{
     facts::{is_live, state, status_at},
     networks::native::names,
     reconciler::Plan,
-    schedules,
+    schedules::record,
     slot_id::has_slot_per_node,
     time::Time,
 };
@@ -37,7 +30,7 @@ const MAX_ERROR: usize = 300;
 /// A task with an old spec is removed first if it has no node yet. Otherwise a corrected constraint could not end a run.
 pub(super) fn prepare(context: &Context<'_>, tasks: &[&Arc<Task>], plan: &mut Plan) -> bool {
     let mut live = tasks.iter().filter(|task| is_live(task)).peekable();
-    let is_open = live.peek().is_some() || schedules::is_open(context.snapshot, context.service);
+    let is_open = live.peek().is_some() || record::is_open(context.snapshot, context.service);
     for task in live.filter(|task| state(task) < TaskState::Assigned && context.is_dirty(task)) {
         remove(task, plan);
     }
@@ -91,18 +84,14 @@ fn awaits_nodes(context: &Context<'_>) -> bool {
 /// Warns if the job of this name gets no runs, because a newer version has written its record.
 pub(super) fn newer_record(snapshot: &Snapshot, spec: &ServiceSpec) -> Option<String> {
     let mut named = snapshot.find::<Service>(By::name(&spec.annotations().name));
-    let refusal = schedules::refusal(snapshot, named.next()?)?;
+    let refusal = record::refusal(snapshot, named.next()?)?;
     Some(format!("the job gets no run under this leader: {refusal}"))
 }
 
 /// Warns about the managers that would ignore the schedule of a job: Docker engines, and older versions of Skep.
 pub(super) fn warning(snapshot: &Snapshot, spec: &ServiceSpec) -> Option<String> {
     let managers = snapshot.find::<Node>(By::role(NodeRole::Manager));
-    let is_engine = |node: &Node| {
-        has_plugin(node, "Network", OVERLAY)
-            && skep_model::node::label(node, skep_model::features::FEATURES).is_none()
-    };
-    let others = managers.filter(|node| is_engine(node) || lacks(node, SCHEDULES));
+    let others = managers.filter(|node| !SCHEDULES.is_on(node) && node.description.is_some());
     let names = is_scheduled(spec).then(|| names(others.map(|it| &**it)))??;
     Some(format!(
         "the label {SCHEDULE} means nothing to {names}: under such a leader, the job runs once after each change, and \

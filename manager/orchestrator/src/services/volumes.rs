@@ -9,9 +9,9 @@ use skep_store::Task;
 
 use super::{context::Context, demand::Demand, restart, slots::Slot, wait::Wait};
 use crate::{
-    facts::{desire, is_live, is_on_node},
+    facts::{desire, is_on_node},
     reconciler::Plan,
-    volumes::{Site, closed_copy, first_copy, mounted, of_service},
+    volumes::{Site, closed_copy, first_copy, of_service},
 };
 
 /// Replaces the tasks whose copy of a volume is held or outdated. Returns whether there were any.
@@ -93,21 +93,4 @@ pub(super) fn stays(context: &Context<'_>, task: &Task) -> Option<Wait> {
         ),
         None,
     ))
-}
-
-/// Whether an earlier task of the slot still has a volume of this one. It may need any time to stop.
-pub(super) fn is_occupied(
-    context: &Context<'_>,
-    others: &[&std::sync::Arc<Task>],
-    task: &Task,
-) -> bool {
-    let own = mounted(context.snapshot, task);
-    let mut stopping = others
-        .iter()
-        .filter(|it| !is_live(it) && is_on_node(it) && it.node_id == task.node_id);
-    stopping.any(|other| {
-        mounted(context.snapshot, other)
-            .iter()
-            .any(|it| own.iter().any(|own| own.name == it.name))
-    })
 }

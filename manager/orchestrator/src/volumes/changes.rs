@@ -6,8 +6,9 @@ use std::{
 };
 
 use skep_model::{
+    features::VOLUMES,
     reason::{Hold, no_node},
-    volume::{GENERATION, is_ancestor, is_aware},
+    volume::{GENERATION, is_ancestor},
 };
 use skep_proto::{
     skep::{StoredVolume, VolumeRecord},
@@ -75,12 +76,8 @@ impl Switch {
 /// # Errors
 /// Names the other managers.
 pub fn check_managers(snapshot: &Snapshot) -> Result<(), String> {
-    match names(
-        snapshot
-            .all::<Node>()
-            .map(|it| &**it)
-            .filter(|it| it.role() == NodeRole::Manager && !is_aware(it)),
-    ) {
+    let nodes = snapshot.all::<Node>().map(|node| &**node);
+    match names(nodes.filter(|node| node.role() == NodeRole::Manager && !VOLUMES.is_on(node))) {
         None => Ok(()),
         Some(names) => Err(format!(
             "as a leader, {names} would not know where volumes are; upgrade or demote all such managers first"
@@ -113,7 +110,7 @@ pub fn plan_move(
         return Err(format!("it is on {} already", node_name(snapshot, to)));
     }
     let source = snapshot.get::<Node>(&from);
-    if source.is_some_and(|it| !is_aware(it) && obstacle(it).is_some()) {
+    if source.is_some_and(|it| !VOLUMES.is_on(it) && obstacle(it).is_some()) {
         return Err(format!(
             "{} is a Docker engine or has an older swarmd, so its disk cannot be reached",
             node_name(snapshot, &from)

@@ -2,7 +2,7 @@
 //! change them.
 
 mod describe;
-mod exec;
+pub(crate) mod exec;
 mod images;
 mod list;
 mod stats;
@@ -16,7 +16,6 @@ use skep_images::{ImageConfig, Store};
 use skep_model::{node_container::NodeContainer, task};
 
 pub(super) use self::describe::{Container, Phase};
-pub(crate) use self::exec::Execs;
 use crate::{
     convert::task::container_id, error::Error, local::NodeContainers, peer::Peer, request::Query,
     response::json, shared::Shared,
@@ -99,7 +98,9 @@ pub async fn answer(
             &find(&*node, &id.join("/"), peer).await?.details(),
         )),
         (Method::GET, ["containers", id, "logs"]) => {
-            super::logs::of_container(&*node, &find(&*node, id, peer).await?, &query).await
+            let container = find(&*node, id, peer).await?;
+            super::logs::of_container(&*node, &container.local.task.id, container.spec.tty, &query)
+                .await
         }
         (Method::GET, ["containers", id, "stats"]) => {
             let container = find(&*node, id, peer).await?;

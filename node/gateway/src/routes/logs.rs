@@ -7,7 +7,7 @@ use axum::{
     extract::{Path, State},
     response::Response,
 };
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;
 use skep_client::{LogReader, lookup};
@@ -16,9 +16,9 @@ use skep_proto::v1::{
 };
 use tonic::Status;
 
-use super::containers::Container;
 use crate::{
-    error::Error, local::NodeContainers, request::Query, response::streamed, shared::Shared,
+    error::Error, local::NodeContainers, request::Query, response::framed, response::streamed,
+    shared::Shared,
 };
 
 /// The number of the stream for errors of the server itself. Clients print them and end with an error.
@@ -91,10 +91,11 @@ async fn answer(
 /// Answers `GET /containers/{id}/logs` on a node without an engine.
 pub async fn of_container(
     node: &dyn NodeContainers,
-    container: &Container,
+    task_id: &str,
+    has_terminal: bool,
     query: &Query,
 ) -> Result<Response, Error> {
-    let (format, mut options) = (Format::new(query, container.spec.tty), options(query)?);
+    let (format, mut options) = (Format::new(query, has_terminal), options(query)?);
     let until = match query.get("until") {
         "" | "0" => Timestamp::MAX,
         until => time(until)
@@ -105,7 +106,7 @@ pub async fn of_container(
         true => Timestamp::now().duration_until(until).unsigned_abs(),
         false => std::time::Duration::MAX,
     };
-    let messages = node.logs(&container.local.task.id, options).await;
+    let messages = node.logs(task_id, options).await;
     let messages = messages.map_err(|status| Error::unimplemented(status.message()))?;
     let is_wanted = move |it: &LogMessage| {
         it.timestamp.is_none_or(|it| {
@@ -222,15 +223,6 @@ impl Format {
             false => framed(SYSTEM_ERROR, text.as_bytes()),
         }
     }
-}
-
-/// Prefixes a line with a frame header: the stream number, three zero bytes, and the big-endian length.
-pub(super) fn framed(stream: u8, line: &[u8]) -> Bytes {
-    let mut frame = BytesMut::with_capacity(8 + line.len());
-    frame.put_u32(u32::from(stream) << 24);
-    frame.put_u32(u32::try_from(line.len()).unwrap_or(u32::MAX));
-    frame.put_slice(line);
-    frame.freeze()
 }
 
 /// Returns the origin of a message and its attributes, sorted, as `key=value,key=value`.

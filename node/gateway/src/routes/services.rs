@@ -1,6 +1,6 @@
 //! Services.
 
-mod cache;
+pub(crate) mod cache;
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -18,7 +18,7 @@ use skep_proto::v1::{
 };
 use tonic::{Code, Request, Status};
 
-pub(crate) use self::cache::Cache;
+use self::cache::Cache;
 use self::cache::Found;
 use super::{names, networks};
 use crate::{

@@ -1,10 +1,7 @@
 //! The data on a node that is drained: what stays, and moving it away.
 
 use skep_client::{Client, lookup, resources};
-use skep_model::{
-    task::slot_name,
-    volume::{is_aware, starts_empty},
-};
+use skep_model::{features::VOLUMES, task::slot_name, volume::starts_empty};
 use skep_proto::{
     skep::{
         ForecastNodeRequest, LocalVolume, MoveLocalVolumeRequest, VolumeRecord,
@@ -83,7 +80,7 @@ pub(super) async fn warn(
     client: &Client,
     node: &Node,
 ) -> Result<(), Error> {
-    let moving = match is_aware(node) {
+    let moving = match VOLUMES.is_on(node) {
         true => format!(
             ". To move them: swarmctl node drain --move-volumes {}",
             node_name(node)
@@ -120,7 +117,7 @@ pub(super) async fn forecast(
     will_move: bool,
 ) -> Result<(), Error> {
     let copies = Copies::read(client, "", &node.id).await?;
-    let can_send = is_aware(&node);
+    let can_send = VOLUMES.is_on(&node);
     node.spec_mut().set_availability(Availability::Drain);
     let update = Some(UpdateNodeRequest {
         node_version: node.meta().version,

@@ -43,7 +43,7 @@ impl Update {
     pub(crate) async fn run(mut self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
         let found = lookup::service(&client, &self.service).await?;
-        spec::network::resolve_edits(&client, &mut self.edits.lists, found.spec()).await?;
+        spec::resolve_networks(&client, &mut self.edits.lists, found.spec()).await?;
         let unmatched = self.edits.unmatched(found.spec()).into_iter();
         let unmatched = unmatched
             .map(|removal| format!("{removal} changes nothing: the service has no such entry"));

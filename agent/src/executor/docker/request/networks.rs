@@ -15,7 +15,7 @@ use skep_proto::v1::{
 
 use super::{map, some};
 use crate::{
-    executor::{container::is_isolated, docker::engine::GATEWAY_NETWORK},
+    executor::{container::is_isolated, docker::request::GATEWAY_NETWORK},
     overlays::is_overlay,
 };
 

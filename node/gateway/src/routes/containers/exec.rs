@@ -32,8 +32,7 @@ use crate::{
     json::{self as go, object},
     local::NodeContainers,
     request::{Query, read},
-    response::{self, empty, streamed},
-    routes::logs::framed,
+    response::{self, empty, framed, streamed},
 };
 
 /// The largest number of commands that are remembered. The oldest one that does not run makes room.

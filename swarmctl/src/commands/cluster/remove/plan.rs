@@ -3,11 +3,8 @@
 use std::fmt;
 
 use skep_model::{
-    ability::Ability,
-    cluster_image, machine,
-    node::label,
-    task::slot_name,
-    volume::{is_ancestor, is_aware},
+    ability::Ability, cluster_image, features::VOLUMES, machine, node::label, task::slot_name,
+    volume::is_ancestor,
 };
 use skep_proto::{
     skep::{ClusterImage, LocalVolume, StoredVolume},
@@ -151,7 +148,8 @@ fn volumes(situation: &Situation, node: &Node, host: &str, findings: &mut Findin
     let (view, copies) = (&situation.view, &situation.copies);
     let moving = last_volumes(view, copies, &node.id);
     let is_active = |other: &&Node| other.spec().availability() == Availability::Active;
-    let can_receive = |other: &&Node| other.id != node.id && is_ready(other) && is_aware(other);
+    let can_receive =
+        |other: &&Node| other.id != node.id && is_ready(other) && VOLUMES.is_on(other);
     let receivers = Vec::from_iter(view.nodes.iter().filter(is_active).filter(can_receive));
     for name in &moving {
         let has_other_data = |other: &&Node| {
@@ -163,7 +161,7 @@ fn volumes(situation: &Situation, node: &Node, host: &str, findings: &mut Findin
                 "its node is down; start it, restore the volume with `swarmctl volume import {name} FILE --node NODE`, \
                  or give it up with `swarmctl volume use {name} --empty --node NODE`"
             )
-        } else if !is_aware(node) {
+        } else if !VOLUMES.is_on(node) {
             "its swarmd is too old to send it; run `swarmctl cluster upgrade` first".to_owned()
         } else if receivers.is_empty() {
             "no other node is ready and active; add or activate one".to_owned()

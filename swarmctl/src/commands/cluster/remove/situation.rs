@@ -1,7 +1,7 @@
 //! Reads everything on which the plan of a removal depends.
 
 use skep_client::{Client, resources};
-use skep_model::{task::slot_name, volume::is_aware};
+use skep_model::{features::VOLUMES, task::slot_name};
 use skep_proto::{
     skep::{ClusterImage, ForecastNodeRequest, LocalVolume, forecast_client::ForecastClient},
     v1::{ListTasksRequest, Node, Task, TaskState, UpdateNodeRequest, node_spec::Availability},
@@ -82,7 +82,7 @@ impl Situation {
     pub fn older_managers(&self) -> Vec<&str> {
         let ids = self.view.members.iter().map(|member| &*member.node_id);
         let up = ids.filter(|id| self.view.check_up(id, false).is_ok());
-        let older = up.filter(|id| !self.view.node(id).is_some_and(is_aware));
+        let older = up.filter(|id| !self.view.node(id).is_some_and(|node| VOLUMES.is_on(node)));
         older.map(|id| self.view.name(id)).collect()
     }
 }

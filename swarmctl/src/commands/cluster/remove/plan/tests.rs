@@ -14,7 +14,10 @@ fn situation(letters: &str) -> Situation {
             .engine
             .get_or_insert_default()
             .labels;
-        labels.insert(features::FEATURES.to_owned(), features::VOLUMES.to_owned());
+        labels.insert(
+            features::FEATURES.to_owned(),
+            features::VOLUMES.0.to_owned(),
+        );
         labels.insert(executor::ABILITIES.to_owned(), "cluster-images".to_owned());
     }
     let is_up = view.check_up("n2", false).is_ok();

@@ -164,7 +164,7 @@ impl Times {
         matches!(self.rule, Rule::Every(_))
     }
 
-    pub(super) fn after(&self, time: i64, origin: i64, Zone(zone): &Zone) -> Option<i64> {
+    pub(crate) fn after(&self, time: i64, origin: i64, Zone(zone): &Zone) -> Option<i64> {
         let instant = Timestamp::from_second(time).ok()?;
         match &self.rule {
             Rule::Every(interval) => {
