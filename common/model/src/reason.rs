@@ -58,7 +58,7 @@ impl Conflict {
     }
 }
 
-/// The start of another message on which a program acts. Details follow it.
+/// The fixed part of another message on which a program acts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// A manager waits for its unlock key.
@@ -69,6 +69,12 @@ pub enum Notice {
     DuplicateIdentity,
     /// What a global service without any task waits for.
     NoNodeForService,
+    /// The status of a node that has no session yet. Its address follows.
+    Joining,
+    /// A service publishes ports in a cluster without a routing mesh.
+    NoIngress,
+    /// A node cannot be removed without force. Its ID comes first.
+    NodeIsUp,
 }
 
 impl fmt::Display for Notice {
@@ -78,6 +84,9 @@ impl fmt::Display for Notice {
             Self::IncompleteLogs => "warning: incomplete log stream",
             Self::DuplicateIdentity => "two machines use the identity of this node",
             Self::NoNodeForService => "a node that can run its tasks",
+            Self::Joining => "joining from ",
+            Self::NoIngress => "service needs ingress network, but no ingress network is present",
+            Self::NodeIsUp => "is not down and can't be removed",
         })
     }
 }

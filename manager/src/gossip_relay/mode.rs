@@ -2,21 +2,18 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use skep_model::executor;
+use skep_model::{executor, reason::Notice};
 use skep_orchestrator::time::Time;
 use skep_proto::v1::{Node, node_status::State};
 
 /// The time limit for a new node to open its first session. Until then, the relay assumes that the node is an engine.
 const JOINING: Duration = Duration::from_secs(60);
 
-/// The beginning of the message of a node that has no session yet.
-const JOINING_FROM: &str = "joining from ";
-
 /// Returns the message of a new node. It tells users, and the manager on the same host, where the node joins from.
 ///
 /// The node may be an engine, which needs the port as soon as it has a session.
 pub fn joining_message(address: &str) -> String {
-    format!("{JOINING_FROM}{address}")
+    format!("{}{address}", Notice::Joining)
 }
 
 /// The way in which a manager uses the gossip port.
@@ -37,7 +34,7 @@ pub fn mode<'a>(
     let mut ready = Vec::new();
     for node in nodes {
         let status = node.status();
-        let joining_from = status.message.strip_prefix(JOINING_FROM);
+        let joining_from = Notice::Joining.rest(&status.message);
         let Ok(address) = joining_from.unwrap_or(&status.addr).parse::<IpAddr>() else {
             continue;
         };

@@ -4,23 +4,26 @@
 use std::path::PathBuf;
 
 use skep_client::{Error, convergence::NotConverged};
+use skep_model::reason::Notice;
+use tonic::Status;
 
-/// Parts of the managers' messages, and the advice for each.
-const ADVICE: [(&str, &str); 3] = [
-    (
-        "unknown service skep.",
-        "a Docker engine leads the cluster, and this works only after the takeover: `swarmctl takeover`",
-    ),
-    (
-        "service needs ingress network",
-        "create one with `swarmctl network create --ingress ingress`, or publish the ports of the nodes themselves: \
-         --publish published=8080,target=80,mode=host",
-    ),
-    (
-        "is not down and can't be removed",
-        "run `swarmd leave` on it (`docker swarm leave` on an engine) or stop it first, or add --force",
-    ),
-];
+/// Returns the advice for a refusal of a manager.
+fn for_refusal(status: &Status) -> Option<&'static str> {
+    let has = |notice: Notice| notice.rest(status.message()).is_some();
+    // This text is that of gRPC for Go.
+    if status.message().contains("unknown service skep.") {
+        Some(
+            "a Docker engine leads the cluster, and this works only after the takeover: `swarmctl takeover`",
+        )
+    } else if has(Notice::NoIngress) {
+        Some(
+            "create one with `swarmctl network create --ingress ingress`, or publish the ports of the nodes themselves: \
+             --publish published=8080,target=80,mode=host",
+        )
+    } else {
+        has(Notice::NodeIsUp).then_some("run `swarmd leave` on it (`docker swarm leave` on an engine) or stop it first, or add --force")
+    }
+}
 
 /// Whether the manager is on another machine, and reached without ssh.
 fn is_remote(sockets: &[PathBuf]) -> bool {
@@ -62,10 +65,7 @@ pub(super) fn with_advice(error: &Error) -> String {
             "check that swarmd runs and that this node is a manager, or name another socket with --socket or \
              SWARM_SOCKET; `swarmctl cluster setup` creates a cluster, or connects to one through ssh",
         ),
-        Error::Refused(_) => {
-            let known = ADVICE.iter().find(|(part, _)| text.contains(part));
-            known.map(|(_, advice)| *advice)
-        }
+        Error::Refused(status) => for_refusal(status),
         _ => None,
     };
     match advice {

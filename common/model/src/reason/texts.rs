@@ -24,9 +24,14 @@ impl Conflict {
 }
 
 impl Notice {
-    /// Whether a message is this notice.
+    /// Whether a message begins with this notice.
     pub fn begins(self, message: &str) -> bool {
         message.starts_with(&self.to_string())
+    }
+
+    /// Returns what follows this notice, if a message has it.
+    pub fn rest(self, message: &str) -> Option<&str> {
+        message.split_once(&self.to_string()).map(|(_, rest)| rest)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use prost::Message as _;
+use skep_model::reason::Notice;
 use skep_proto::{
     Timestamp,
     v1::{
@@ -57,7 +58,8 @@ fn check(node: &Node, force: bool, raft: &RaftStatus) -> Result<(), ApiError> {
     }
     if !force && node.status().state() == node_status::State::Ready {
         return Err(ApiError::FailedPrecondition(format!(
-            "node {id} is not down and can't be removed"
+            "node {id} {}",
+            Notice::NodeIsUp
         )));
     }
     Ok(())

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use skep_model::reason::Notice;
 use skep_orchestrator::networks::is_ingress;
 use skep_proto::v1::{Network, PortConfig, Service, ServiceSpec, port_config::PublishMode};
 use skep_store::{By, Tx};
@@ -44,9 +45,7 @@ pub fn check(tx: &Tx, spec: &ServiceSpec, own: Option<&str>) -> Result<(), ApiEr
             .find::<Network>(By::All)
             .any(|network| is_ingress(network))
     {
-        return Err(ApiError::FailedPrecondition(
-            "service needs ingress network, but no ingress network is present".to_owned(),
-        ));
+        return Err(ApiError::FailedPrecondition(Notice::NoIngress.to_string()));
     }
     Ok(())
 }
