@@ -3,6 +3,8 @@
 mod examples;
 mod hints;
 mod image;
+#[cfg(test)]
+mod reference;
 
 use std::ffi::{OsStr, OsString};
 

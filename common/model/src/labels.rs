@@ -146,7 +146,7 @@ settings! {
     DOCKER_SOCKET: Socket = "skep.docker-socket", Container,
         "What a mount of `/var/run/docker.sock` leads to: the Docker API of the node, the same without changes, or the file of the host.";
     MIX: bool = "skep.mix-networks", Cluster,
-        "Skep's nodes and Docker engines share networks.";
+        "Skep nodes and stock engines share networks.";
     ENCRYPT: bool = "skep.encrypt-networks", Cluster,
         "All overlay networks are encrypted.";
     ADDRESS: IpAddr = "skep.data-path-addr", Node,

@@ -36,7 +36,7 @@ pub(crate) struct Remove {
     /// Check the server and show the plan, but change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Time that each step gets, such as moving the tasks. The moves of volumes have no limit
+    /// Time that each step gets, such as moving the tasks. It does not limit the moves of volumes
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = time_limit)]
     timeout: Duration,
 }

@@ -46,7 +46,7 @@ pub(crate) struct Update {
     /// Placement strategy for services that do not set one
     #[arg(long, value_name = "NAME", value_parser = STRATEGIES)]
     strategy: Option<String>,
-    /// Let Skep's own nodes and Docker engines in the swarm share overlay networks
+    /// Let Skep nodes and stock engines share overlay networks
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     mix_networks: Option<bool>,
     /// Encrypt all overlay networks with WireGuard, including the routing mesh
