@@ -24,6 +24,9 @@ use crate::support::{Bench, TIMEOUT, bench, benches, executor, skip, until};
 /// A server that answers each connection with a line.
 const SERVER: &str = "nc -ll -p 80 -e echo hello";
 
+/// An address on another host.
+const ELSEWHERE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 77));
+
 /// Whether this host can have a bridge.
 pub(crate) fn has_bridge(bench: &Bench) -> bool {
     let mut description = v1::NodeDescription {
@@ -85,11 +88,23 @@ pub(crate) async fn answers(ip: Ipv4Addr, port: u16) {
 
 /// Returns the address with which this host reaches others.
 fn host() -> Ipv4Addr {
+    address_towards(ELSEWHERE).unwrap_or(Ipv4Addr::LOCALHOST)
+}
+
+fn address_towards(other: IpAddr) -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     // This sends nothing.
-    match socket.connect("192.0.2.77:9").and(socket.local_addr()) {
-        Ok(SocketAddr::V4(address)) => *address.ip(),
-        _ => Ipv4Addr::LOCALHOST,
+    match socket.connect((other, 9)).and(socket.local_addr()) {
+        Ok(SocketAddr::V4(address)) => Some(*address.ip()),
+        _ => None,
+    }
+}
+
+/// Returns the address of this host for a shell in a container. Without a route, the host has only that of the gateway.
+fn host_from_inside() -> String {
+    match host() {
+        Ipv4Addr::LOCALHOST => r"$(ip route | sed -n 's/^default via \([^ ]*\).*/\1/p')".to_owned(),
+        address => address.to_string(),
     }
 }
 
@@ -156,10 +171,15 @@ async fn a_published_port_is_reached_from_everywhere() {
         }
         assert_eq!(ask((address, 80).into()).unwrap(), "hello\n", "directly");
 
-        let line = format!("nc {} {tcp} </dev/null; nc {address} 80 </dev/null", host());
+        let line = format!(
+            "nc {} {tcp} </dev/null; nc {address} 80 </dev/null",
+            host_from_inside()
+        );
         let other = bench.shell(&line);
         assert_eq!(bench.output(&other).await, "hello\nhello\n");
-        let outside = host();
+        let outside = address_towards(ELSEWHERE)
+            .or_else(|| address_towards(address))
+            .unwrap();
         let own = inside(&*web, move || ask((outside, tcp).into()));
         assert_eq!(own.as_deref(), Some("hello\n"), "from the container itself");
 
@@ -206,19 +226,22 @@ async fn a_container_reaches_the_host_and_knows_its_own_name() {
     if !has_bridge(&bench) {
         return;
     }
-    let listener = TcpListener::bind("0.0.0.0:0").unwrap();
+    let listener = tokio::net::TcpListener::bind("0.0.0.0:0").await.unwrap();
     let number = listener.local_addr().unwrap().port();
-    let answer = thread::spawn(move || {
-        let (mut stream, from) = listener.accept().unwrap();
-        stream.write_all(b"from the host\n").unwrap();
+    let answer = tokio::time::timeout(TIMEOUT, async {
+        let (stream, from) = listener.accept().await.unwrap();
+        stream
+            .into_std()
+            .unwrap()
+            .write_all(b"from the host\n")
+            .unwrap();
         from.ip()
     });
-    let line = format!(
-        "nc {} {number} </dev/null; cat /etc/hosts; hostname",
-        host()
-    );
-    let text = bench.output(&server(&bench, &line, &[])).await;
-    let own = answer.join().unwrap();
+    let address = host_from_inside();
+    let line = format!("nc {address} {number} </dev/null; cat /etc/hosts; hostname");
+    let task = server(&bench, &line, &[]);
+    let (own, text) = tokio::join!(answer, bench.output(&task));
+    let own = own.expect(&text);
     assert!(text.starts_with("from the host\n"), "{text}");
     assert!(text.contains(&format!("{own}\tbox\n")), "{text}");
     assert!(text.ends_with("\nbox\n"), "{text}");
@@ -351,7 +374,7 @@ async fn two_daemons_on_a_host_do_not_clash() {
     let (_, address) = connection(&task);
     let line = format!(
         "nc {} {number} </dev/null; nc -w 1 {address} 80 </dev/null 2>/dev/null",
-        host()
+        host_from_inside()
     );
     let client = one.shell(&format!("{line}; true"));
     assert_eq!(one.output(&client).await, "hello\n", "only published ports");
