@@ -8,6 +8,8 @@ mod wait;
 
 #[path = "cli/audit.rs"]
 mod audit;
+#[path = "cli/autolock.rs"]
+mod autolock;
 #[path = "cli/checkpoints.rs"]
 mod checkpoints;
 #[path = "cli/damage.rs"]

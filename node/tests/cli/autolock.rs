@@ -1,8 +1,4 @@
 //! A locked `swarmd`, as a user of `swarmctl` sees it.
-#![allow(clippy::unwrap_used)] // Test helpers may panic.
-
-#[path = "dev/wait.rs"]
-mod wait;
 
 use std::{
     ffi::OsString,

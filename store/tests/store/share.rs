@@ -1,5 +1,4 @@
 //! Tasks share their equal parts in memory, whichever way they came into the store, and have the bytes of the wire type.
-#![allow(clippy::unwrap_used)] // A test that cannot go on should stop.
 
 use std::{
     collections::HashSet,

@@ -1,7 +1,6 @@
 //! Data of a newer version is stored completely or refused. If this manager dropped an unknown
 //! field, its object would differ from the leader's, and a later write would delete the field
 //! everywhere.
-#![allow(clippy::unwrap_used)] // A test that cannot go on should stop.
 
 use prost::{Message as _, encoding};
 use skep_proto::{

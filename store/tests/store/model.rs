@@ -1,10 +1,7 @@
 //! Compares three stores with a model of plain maps, under random sequences of transactions,
 //! commits, changes of leader and restored snapshots.
-#![allow(clippy::unwrap_used)] // A test that cannot go on should stop.
 
-#[path = "model/plain.rs"]
 mod plain;
-#[path = "model/reader.rs"]
 mod reader;
 
 use std::{

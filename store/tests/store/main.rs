@@ -1,6 +1,11 @@
 //! The guarantees of the store, one test for each.
 #![allow(clippy::unwrap_used)] // A test that cannot go on should stop.
 
+mod head;
+mod model;
+mod newer;
+mod share;
+
 use std::{
     future::Future,
     pin::pin,

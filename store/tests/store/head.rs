@@ -1,6 +1,5 @@
 //! The head is changed in place, and is published when nothing is pending. That must not change a snapshot that
 //! somebody holds.
-#![allow(clippy::unwrap_used)] // A test that cannot go on should stop.
 
 use std::{
     collections::VecDeque,
