@@ -250,3 +250,44 @@ fn route_mtu(to: SocketAddr) -> io::Result<u32> {
         sockopt::ipv6_mtu(&socket)
     }?)
 }
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect_file;
+
+    use super::*;
+
+    fn rules(members: &[&str], has_ipv6: bool) -> HostRules {
+        HostRules {
+            port: 4789,
+            vnis: [4097, 4098].into(),
+            members: members
+                .iter()
+                .map(|member| member.parse().unwrap())
+                .collect(),
+            uplink: Some(Uplink {
+                address: Ipv4Addr::new(172, 30, 0, 2),
+                has_ipv6,
+                subnets: vec!["10.0.0.0/24".parse().unwrap()],
+            }),
+            published: [(Protocol::Tcp, 443), (Protocol::Udp, 53)].into(),
+            relayed: [(Protocol::Tcp, 443)].into(),
+        }
+    }
+
+    #[test]
+    fn only_members_send_to_our_networks_and_published_ports_lead_to_the_mesh() {
+        let rules = rules(&["192.0.2.1", "192.0.2.2", "2001:db8::3"], true);
+        expect_file!["snapshots/host.nft"].assert_eq(&(rules.filter("skep-1") + &rules.mesh()));
+    }
+
+    #[test]
+    fn what_a_node_lacks_gets_no_rule() {
+        let mut rules = rules(&["192.0.2.1"], false);
+        // nft refuses an empty set.
+        let text = rules.filter("skep-1") + &rules.mesh();
+        assert!(!text.contains("ip6 ") && !text.contains("{  }"), "{text}");
+        rules.published.clear();
+        assert_eq!(rules.mesh(), "");
+    }
+}

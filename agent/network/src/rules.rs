@@ -234,3 +234,76 @@ fn elements(layout: &Layout, item: &Item) -> Vec<(&'static str, String, String)>
         | Item::VirtualIp(_) => Vec::new(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect_file;
+    use skep_proto::{
+        skep::{OverlayEndpoint, TableChanges},
+        v1::PortConfig,
+    };
+
+    use super::*;
+    use crate::{
+        plan::Plan,
+        table::{
+            Changed, Table,
+            tests::{change, sample, task},
+        },
+    };
+
+    /// Returns all commands of the node `here`: for a new network with three tasks, and after one has been withdrawn.
+    fn commands(ingress: bool) -> String {
+        let ports = Vec::from_iter(ingress.then(|| PortConfig {
+            published_port: 443,
+            target_port: 8443,
+            ..Default::default()
+        }));
+        let task = |number, serving| OverlayEndpoint {
+            ports: ports.clone(),
+            ..task(number, serving)
+        };
+        let balancer = |node_id: &str, address: &str| OverlayEndpoint {
+            id: node_id.into(),
+            node_id: node_id.into(),
+            network_id: "n".into(),
+            address: address.into(),
+            ..Default::default()
+        };
+        let balancers = [balancer("here", "10.1.9.1"), balancer("there", "10.1.9.2")];
+        let mut first: TableChanges =
+            sample((1..=3).map(|number| task(number, true)).chain(balancers));
+        first.networks[0].ingress = ingress;
+        first.services[0].ports = ports.clone();
+        let (mut table, mut plan, mut pickers) =
+            (Table::default(), Plan::default(), BTreeSet::new());
+        let mut text = String::new();
+        for (title, step) in [
+            ("three tasks", first),
+            ("the first one is withdrawn", change(task(1, false))),
+        ] {
+            table.apply(step, &mut Changed::default());
+            let network = &table.networks["n"];
+            let layout = Layout::of(&table, network, "here").unwrap();
+            if text.is_empty() {
+                text = tables(&layout);
+            }
+            let difference = plan.update(&table, network, "here", plan.all_keys(network));
+            text += &format!(
+                "\n# {title}\n{}",
+                changes(&layout, &difference, &mut pickers)
+            );
+        }
+        text
+    }
+
+    #[test]
+    fn a_virtual_ip_leads_to_the_tasks_that_serve() {
+        expect_file!["snapshots/overlay.nft"].assert_eq(&commands(false));
+    }
+
+    #[test]
+    fn a_published_port_leads_to_them_and_replies_return_to_their_entry() {
+        expect_file!["snapshots/ingress.nft"].assert_eq(&commands(true));
+    }
+}

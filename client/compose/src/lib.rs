@@ -32,3 +32,6 @@ pub use convert::{Build, Payload, PayloadKind, Stack};
 pub use files::{Entry, Files};
 pub use problem::{Place, Problem};
 pub use project::{Options, Project};
+
+#[cfg(test)]
+mod tests;

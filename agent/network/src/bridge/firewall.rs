@@ -190,4 +190,21 @@ mod tests {
             "add element ip t ports { tcp . 8080 : 10.0.0.2 . 80, udp . 53 : 10.0.0.2 . 80 }\n"
         );
     }
+
+    #[test]
+    fn other_hosts_reach_only_the_published_ports_of_containers() {
+        let ports = [(Protocol::Tcp, 8080, 80), (Protocol::Udp, 53, 5353)];
+        let ports = ports.map(|(protocol, published, target)| Port {
+            protocol,
+            published,
+            target,
+        });
+        let commands = [
+            rules("skep-1", "172.30.0.0/24".parse().unwrap()),
+            forwarding("skep-1", &ports, Ipv4Addr::new(172, 30, 0, 5)),
+            relay_rules("skep-1"),
+            relaying("skep-1", &ports),
+        ];
+        expect_test::expect_file!["../snapshots/bridge.nft"].assert_eq(&commands.concat());
+    }
 }
