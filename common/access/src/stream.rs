@@ -106,6 +106,12 @@ impl Stream {
         let ((ours, one), (theirs, other)) = (Opening::new(None), Opening::new(None));
         (one.complete(theirs.map(Ok)), other.complete(ours.map(Ok)))
     }
+
+    /// Returns an end that receives these frames, whatever the rules allow. This is for fuzzing.
+    #[doc(hidden)]
+    pub fn reading(frames: Vec<AccessFrame>) -> Self {
+        Opening::new(None).1.complete(stream::iter(frames).map(Ok))
+    }
 }
 
 /// A stream whose other end has not answered yet.

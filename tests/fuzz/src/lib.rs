@@ -22,6 +22,7 @@
     reason = "the valid inputs are built from valid data"
 )]
 
+mod access;
 mod compose;
 mod control;
 mod dispatcher;
@@ -37,6 +38,7 @@ mod requests;
 mod seeds;
 mod socket;
 mod targets;
+mod volumes;
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},

@@ -14,8 +14,8 @@ use skep_security::{Credentials, Identity, JoinToken, Role, RootCa, UnlockKey};
 use skep_store::{Entry, Store};
 
 use crate::{
-    Target, compose, control, dispatcher, dns, engine, gateway, gossip, images, logs, replica,
-    requests, seeds, socket,
+    Target, access, compose, control, dispatcher, dns, engine, gateway, gossip, images, logs,
+    replica, requests, seeds, socket, volumes,
 };
 
 /// All targets.
@@ -51,6 +51,8 @@ pub const TARGETS: &[Target] = &[
     target("gossip", gossip::run, gossip::seeds),
     target("image_layer", images::layer, images::layers),
     target("image_archive", images::archive, images::archives),
+    target("volume_stream", volumes::run, volumes::seeds),
+    target("access_frames", access::run, access::seeds),
     target("unlock_key", unlock_key, seeds::unlock_keys),
     target("key_file", key_file, seeds::key_files),
     target("sealed_record", sealed_record, seeds::sealed_records),
