@@ -120,7 +120,9 @@ async fn the_settings_of_the_spec_apply_inside_the_container() {
 #[tokio::test]
 async fn limits_apply_and_the_exit_reports_a_lack_of_memory() {
     let Some(bench) = bench().await else { return };
-    let mut task = with(bench.shell("tail /dev/zero"), |spec| spec.pids_limit = 20);
+    // An engine can miss a kill in the first or the last moment of a container, so there are several.
+    let line = "for _ in $(seq 10); do tail /dev/zero; done";
+    let mut task = with(bench.shell(line), |spec| spec.pids_limit = 20);
     task.spec_mut().resources = Some(v1::ResourceRequirements {
         limits: Some(v1::Resources {
             memory_bytes: 16 << 20,
