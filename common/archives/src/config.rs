@@ -13,7 +13,7 @@ pub struct ImageConfig {
     pub env: Vec<String>,
     /// The working directory. It is absolute. `/` if the image has none.
     pub working_dir: String,
-    /// The user, as [`find_user`](crate::find_user) reads it. Empty means root.
+    /// The user, as `skep_images::find_user` reads it. Empty means root.
     pub user: String,
     /// The signal that stops a container, as a name or a number, such as `SIGQUIT`.
     pub stop_signal: Option<String>,

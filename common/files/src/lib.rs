@@ -17,7 +17,7 @@ pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     draft.commit()
 }
 
-/// Like [`write`], but not durably. This is for files that have no meaning after a restart of the machine.
+/// Like [`write()`], but not durably. This is for files that have no meaning after a restart of the machine.
 pub fn write_volatile(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut draft = Draft::create(path, "tmp")?;
     draft.write_all(bytes)?;
