@@ -1,4 +1,4 @@
-//! What an executor does for the volumes of a node.
+//! The operations on volumes that each executor provides.
 
 use std::path::Path;
 

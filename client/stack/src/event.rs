@@ -1,4 +1,4 @@
-//! What a deploy reports while it runs.
+//! The events that a running deploy reports.
 
 /// A step of a deploy. Its texts can come from tasks, so a client must treat them as untrusted.
 #[derive(Clone, Debug, PartialEq, Eq)]

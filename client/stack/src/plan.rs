@@ -45,7 +45,7 @@ pub struct Plan {
     pub steps: Vec<Step>,
     /// The services that `--prune` removes.
     pub removed: Vec<Service>,
-    /// What the user should know before the deploy.
+    /// The warnings that a client shows before the deploy.
     pub warnings: Vec<String>,
     /// The spec that the history records.
     pub(crate) record: StackSpec,

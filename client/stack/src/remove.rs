@@ -21,7 +21,7 @@ use crate::{
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What is left of a removed stack.
+/// The objects that remain after the removal of a stack.
 #[derive(Debug)]
 pub struct Removal {
     /// The names of its volumes, which stay.

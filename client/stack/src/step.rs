@@ -1,4 +1,4 @@
-//! What a deploy does with one service.
+//! The change that a deploy makes to one service.
 
 use skep_proto::{
     skep::StackDependency,

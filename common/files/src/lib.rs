@@ -55,7 +55,7 @@ impl Draft {
                 .mode(0o600)
                 .open(&temporary)
         };
-        // What a crash has left may have other permissions, or be a link.
+        // A temporary file from before a crash may have other permissions, or be a link.
         let file = create().or_else(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => fs::remove_file(&temporary).and_then(|()| create()),
             _ => Err(error),

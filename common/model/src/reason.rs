@@ -67,7 +67,7 @@ pub enum Notice {
     IncompleteLogs,
     /// The status of a node whose state directory was copied to another machine.
     DuplicateIdentity,
-    /// What a global service without any task waits for.
+    /// A global service has no task, because no node suits it.
     NoNodeForService,
     /// The status of a node that has no session yet. Its address follows.
     Joining,

@@ -16,7 +16,7 @@ pub struct Rpc {
     /// The type of the call.
     pub call: CallType,
     effect: Effect,
-    /// What a caller with limits may do, such as a team or a read-only socket.
+    /// The rights of a caller with limits, such as a team or a read-only socket.
     pub limited: Limited,
     /// Whether the call transfers logs, checkpoints or volumes. A reader may pause for hours, so they
     /// need a connection of their own.

@@ -1,4 +1,4 @@
-//! What a node reports about itself.
+//! Reads the host name, the engine labels and the plugins that a node reports.
 
 use skep_proto::v1::Node;
 

@@ -29,7 +29,7 @@ pub enum Waiting {
         name: String,
         /// The name of its node.
         node: String,
-        /// What keeps the task from that node.
+        /// The reason why the task cannot run on that node.
         obstacle: Obstacle,
     },
     /// An operation has stopped the tasks of the volume with this name.
