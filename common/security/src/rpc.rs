@@ -435,6 +435,24 @@ mod tests {
         }
     }
 
+    /// One word in the table opens an RPC. The guard does not filter the first group, and the relay passes on the second
+    /// one with any registry logins that it does not know.
+    #[test]
+    fn only_reviewed_rpcs_are_unfiltered_or_relayed() {
+        let methods = |limited| {
+            let rpcs = table().into_values().filter(|rpc| rpc.limited == limited);
+            Vec::from_iter(rpcs.map(Rpc::method)).join(" ")
+        };
+        assert_eq!(
+            methods(Limited::Unfiltered),
+            "ExplainNode ExplainService ForecastNode ForecastService"
+        );
+        assert_eq!(
+            methods(Limited::Relayed),
+            "GetNode GetService GetTask ListNodes ListServices ListTasks EnterTask ReadUsage"
+        );
+    }
+
     #[test]
     fn unknown_paths_are_not_found() {
         for path in [
