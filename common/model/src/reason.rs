@@ -27,6 +27,9 @@ pub enum Ended {
 }
 
 impl Ended {
+    /// The text of [`Self::OutOfMemory`] from the executor `docker`.
+    pub const OUT_OF_MEMORY_IN_ENGINE: &str = ": out of memory: the kernel killed it at its limit";
+
     /// Returns the text.
     pub const fn text(self) -> &'static str {
         match self {

@@ -5,6 +5,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use bollard::models::{Mount, MountType};
 use futures_util::future::{BoxFuture, FutureExt as _};
+use skep_model::reason::Ended;
 use skep_proto::v1::{self, TaskState};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -405,7 +406,7 @@ fn exit(state: &ContainerState) -> Exit {
     let code = state.exit_code;
     let mut reason = format!("task: non-zero exit ({code})");
     if state.oom_killed {
-        reason += ": out of memory: the kernel killed it at its limit";
+        reason += Ended::OUT_OF_MEMORY_IN_ENGINE;
     }
     if !state.error.is_empty() {
         reason = format!("{reason}: {}", state.error);

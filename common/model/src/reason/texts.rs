@@ -10,6 +10,9 @@ use super::{
 impl Ended {
     /// Reads the error of a task.
     pub fn of(error: &str) -> Option<Self> {
+        if error.contains(Self::OUT_OF_MEMORY_IN_ENGINE) {
+            return Some(Self::OutOfMemory);
+        }
         let mut all = [Self::OutOfMemory, Self::Constraints].into_iter();
         all.find(|reason| error.contains(reason.text()))
     }

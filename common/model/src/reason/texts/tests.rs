@@ -114,6 +114,8 @@ fn the_texts_of_swarmkit_and_of_earlier_versions_are_known() {
     assert_eq!(Conflict::of("service x not found"), None);
     let killed = "task: non-zero exit (137): it used more memory than its limit";
     assert_eq!(Ended::of(killed), Some(Ended::OutOfMemory));
+    let in_engine = "task: non-zero exit (137): out of memory: the kernel killed it at its limit";
+    assert_eq!(Ended::of(in_engine), Some(Ended::OutOfMemory));
     assert_eq!(Ended::of("task: non-zero exit (137)"), None);
     assert!(Notice::Locked.begins("Swarm is encrypted and needs to be unlocked"));
 }
