@@ -144,7 +144,7 @@ fn wrong_decisions_about_services_are_found() {
         ),
         (
             Mutation::KeepSurplus,
-            33,
+            72,
             "a service has no more tasks than its replicas and its parallelism",
         ),
     ];
