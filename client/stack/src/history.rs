@@ -47,8 +47,8 @@ pub fn earlier(state: &State, number: Option<u64>) -> Result<&StackRevision, Err
     }
     let is_wanted = |it: &&StackRevision| match (number, last) {
         (Some(number), _) => it.number == number,
-        // A repeated rollback continues an interrupted one.
-        (_, Some(last)) if last.rollback_to != 0 && last.outcome() == Outcome::Unfinished => {
+        // A repeated rollback continues one that has failed or was interrupted.
+        (_, Some(last)) if last.rollback_to != 0 && !has_succeeded(last) => {
             it.number == last.rollback_to
         }
         (_, Some(last)) if !has_succeeded(last) => has_succeeded(it),

@@ -118,11 +118,15 @@ pub(crate) async fn run(
             match result {
                 Err(Error::Rollout(why)) => {
                     let mut text = service.explain(client, &why, &waiting, report).await;
-                    text += "\nThe other changes stay. Correct the cause and deploy again";
-                    if state.history.iter().any(history::has_succeeded) {
-                        text += ", or use `swarmctl stack rollback`";
-                    }
-                    return Err(Error::Rollout(text + "."));
+                    text += "\nThe other changes stay. Correct the cause and ";
+                    text += if plan.rollback_to.is_some() {
+                        "repeat the rollback, or choose another revision with `--to`."
+                    } else if state.history.iter().any(history::has_succeeded) {
+                        "deploy again, or use `swarmctl stack rollback`."
+                    } else {
+                        "deploy again."
+                    };
+                    return Err(Error::Rollout(text));
                 }
                 other => other?,
             }

@@ -59,8 +59,24 @@ fn a_rollback_neither_runs_a_job_nor_waits_for_it() {
 }
 
 #[test]
-fn a_repeated_rollback_continues_an_interrupted_one_and_follows_a_finished_one() {
-    for (outcome, expected) in [(Outcome::Unfinished, 2), (Outcome::Done, 1)] {
+fn only_a_deploy_waits_for_a_service_that_it_keeps() {
+    let file = |version: u32| {
+        format!(
+            "services: {{db: {{image: db}}, web: {{image: 'app:{version}', depends_on: [db]}}}}"
+        )
+    };
+    let cluster = Cluster::after(&[&file(1), &file(2)]);
+    let is_web_due = |plan: Plan| crate::order::is_due(&plan.steps[1], &plan, &[]);
+    assert!(!is_web_due(
+        cluster.plan(&file(3), Choices::default()).unwrap()
+    ));
+    assert!(is_web_due(rollback(&cluster, None).unwrap()));
+}
+
+#[test]
+fn a_repeated_rollback_keeps_its_revision_until_it_has_succeeded() {
+    use Outcome::*;
+    for (outcome, expected) in [(Unfinished, 2), (Failed, 2), (Done, 1)] {
         let mut cluster = deployed(&[Outcome::Done; 3]);
         cluster.apply(&rollback(&cluster, None).unwrap(), outcome);
         assert_eq!(
