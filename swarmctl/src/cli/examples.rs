@@ -46,6 +46,8 @@ mod tests {
     #[test]
     fn every_example_is_a_valid_command_line() {
         for line in EXAMPLES.lines() {
+            // The help indents an example, and breaks lines at 100 columns.
+            assert!(line.len() <= 98, "{line}");
             let call = &line[line.find("swarmctl").unwrap()..];
             let call = call.split(['<', '>', '|', ')']).next().unwrap();
             let words = shlex::split(call).unwrap();

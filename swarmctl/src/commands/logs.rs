@@ -77,7 +77,7 @@ async fn task(client: &Client, wanted: &str) -> Result<LogSelector, ClientError>
 /// The options of both commands.
 #[derive(Debug, Args)]
 struct Options {
-    /// Keep printing new lines until the task has ended
+    /// Keep printing new lines
     #[arg(short, long)]
     follow: bool,
     /// Only show lines since this time (2026-01-02T03:04:05Z, 2026-01-02, Unix seconds), or from this last
