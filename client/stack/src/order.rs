@@ -14,16 +14,11 @@ pub(crate) struct Begun<'a> {
 
 /// Whether all services that a step depends on are far enough.
 pub(crate) fn is_due(step: &Step, plan: &Plan, begun: &[Begun<'_>]) -> bool {
-    // A rollback has no steps for jobs. It must also work while a service that it keeps is down.
-    let holds_up = |other: &Step| plan.rollback_to.is_none() || other.action != Action::Keep;
-    let is_awaited = |name: &str| {
-        let mut others = plan.steps.iter();
-        others.any(|other| other.name() == name && holds_up(other))
-    };
+    let has_step = |name: &str| plan.steps.iter().any(|other| other.name() == name);
     let mut dependencies = step
         .dependencies
         .iter()
-        .filter(|dependency| is_awaited(&dependency.service));
+        .filter(|dependency| has_step(&dependency.service));
     step.action == Action::Keep
         || dependencies.all(|dependency| {
             let other = begun

@@ -18,7 +18,7 @@ use skep_proto::{
 use crate::{
     Error, compare, ownership,
     state::State,
-    step::{Action, Step},
+    step::{Action, Step, ignore_kept},
     versions, volumes,
 };
 
@@ -126,6 +126,9 @@ impl Plan {
             }
         }
         plan.record.services = services;
+        if choices.rollback_to.is_some() {
+            ignore_kept(&mut plan.steps);
+        }
         errors.extend(plan.port_conflicts(state));
         errors.sort();
         errors.dedup();
