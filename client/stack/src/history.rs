@@ -68,15 +68,18 @@ pub(crate) fn has_succeeded(revision: &StackRevision) -> bool {
     matches!(revision.outcome(), Outcome::Done | Outcome::Detached)
 }
 
-/// Takes the revisions that are too old out of `history`. The last one that is known to work always stays.
+/// Takes the revisions that are too old out of `history`. The last one that is known to work always stays,
+/// and so does the one that a failed rollback has not reached yet.
 pub(crate) fn take_old(history: &mut Vec<StackRevision>) -> Vec<StackRevision> {
     let good = history
         .iter()
         .rfind(|it| it.outcome() == Outcome::Done)
         .map(|it| it.number);
+    let failed = history.last().filter(|last| !has_succeeded(last));
+    let needed = [good, failed.map(|revision| revision.rollback_to)];
     let old = ..history.len().saturating_sub(KEPT);
     history
-        .extract_if(old, |it| Some(it.number) != good)
+        .extract_if(old, |revision| !needed.contains(&Some(revision.number)))
         .collect()
 }
 

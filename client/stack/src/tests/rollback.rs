@@ -74,6 +74,14 @@ fn only_a_deploy_waits_for_a_service_that_it_keeps() {
 }
 
 #[test]
+fn a_full_history_keeps_the_revision_of_a_failed_rollback() {
+    let mut cluster = deployed(&[Outcome::Done; 10]);
+    cluster.apply(&rollback(&cluster, Some(1)).unwrap(), Outcome::Failed);
+    history::take_old(&mut cluster.0.history);
+    assert_eq!(rollback(&cluster, None).unwrap().rollback_to, Some(1));
+}
+
+#[test]
 fn a_repeated_rollback_keeps_its_revision_until_it_has_succeeded() {
     use Outcome::*;
     for (outcome, expected) in [(Unfinished, 2), (Failed, 2), (Done, 1)] {
