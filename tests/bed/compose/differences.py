@@ -1,0 +1,77 @@
+"""The deliberate differences between Skep and Compose."""
+
+from typing import NamedTuple
+
+from .data import LINES
+from .probes import Probe, Stage, deploys, keeps, refuses, running, sees
+from .runs import COUNT
+
+
+class Difference(NamedTuple):
+    # The manual has these two texts.
+    subject: str
+    text: str
+    # The probes that replace those of a case on Skep.
+    cases: dict[str, list[Probe]]
+
+
+DIFFERENCES = [
+    Difference(
+        "an anonymous volume, or `VOLUME` of an image",
+        "It also survives `stack rm` and a new deploy. Compose starts with an empty one, which looks like lost data.",
+        {name: [keeps(LINES, "app")] for name in ("anonymous-volume", "image-volume")},
+    ),
+    Difference(
+        "a volume that a renamed service or project still writes to",
+        "The second writer does not start, because two databases on one volume destroy it.",
+        {
+            "renamed-project": [refuses("fixed-one"), running("db", 0)],
+            "renamed-service": [refuses("fixed-two"), running("db", 0)],
+        },
+    ),
+    Difference(
+        "a service that has exited with 0",
+        "A later deploy runs it again only if it has changed, because an unchanged file changes nothing.",
+        {"unchanged-one-shot": [sees("app", COUNT, {Stage.START: "1", Stage.REDEPLOY: "2"})]},
+    ),
+    Difference(
+        "no `restart`",
+        "A task returns after a crash or a reboot, because nobody watches a server to start it by hand.",
+        {name: [running("app")] for name in ("crash-without-restart", "reboot-without-restart")},
+    ),
+    Difference(
+        "`healthcheck`",
+        "A task that was healthy and turns unhealthy is replaced, so that the service recovers by itself.",
+        {"turns-unhealthy": [running("app"), sees("app", COUNT, "2")]},
+    ),
+    Difference(
+        "a name that two stacks have in the `networks` of a service",
+        "It leads to the service of the own stack, and the deploy warns. Under Compose, the names of the networks decide.",
+        {
+            "same-name-in-two-stacks": [
+                deploys(r"\bdb\b"),
+                sees("web", "wget -qO- http://db/", "same-name-in-two-stacks/db"),
+            ]
+        },
+    ),
+    Difference(
+        "a secret with a `driver`",
+        "It is accepted, as by `docker stack deploy`. Compose has no plugins for secrets.",
+        {"secret-of-a-plugin": [deploys()]},
+    ),
+    Difference(
+        "`labels` with rules for Traefik",
+        "The deploy says what to change, because the socket of a node shows only the containers of that node.",
+        {"proxy-with-labels": [deploys("(?i)traefik")]},
+    ),
+    Difference(
+        "`deploy.placement` that spreads tasks with shared data",
+        "The deploy warns, because a volume is on one node. Compose ignores the key.",
+        {"spread-replicas-share-volume": [deploys("data")]},
+    ),
+    Difference(
+        "`deploy.placement.preferences`",
+        "A `spread` that names no label of a node gets a warning, because it has no effect. Compose ignores the key.",
+        {"spread-without-label": [deploys("zone")]},
+    ),
+]
