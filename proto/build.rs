@@ -21,10 +21,11 @@ const FILES: [&str; 12] = [
 ];
 
 /// The files of our own package, with messages that SwarmKit does not have.
-const OWN_FILES: [&str; 16] = [
+const OWN_FILES: [&str; 17] = [
     "access",
     "backup",
     "checkpoint",
+    "deploy",
     "explain",
     "forecast",
     "image",
@@ -42,7 +43,7 @@ const OWN_FILES: [&str; 16] = [
 
 /// Messages with secrets. `src/hidden.rs` implements their `Debug`. A name without a leading dot does not
 /// include the messages that are declared inside of the message.
-const HIDING: [&str; 23] = [
+const HIDING: [&str; 24] = [
     "docker.swarmkit.v1.AcceptancePolicy.RoleAdmissionPolicy.Secret",
     "docker.swarmkit.v1.CAConfig",
     "docker.swarmkit.v1.ContainerSpec.PullOptions",
@@ -58,6 +59,7 @@ const HIDING: [&str; 23] = [
     "docker.swarmkit.v1.StreamRaftMessageRequest",
     "skep.v1.AccessContent",
     "skep.v1.CheckpointChunk",
+    "skep.v1.DescribeImageRequest",
     "skep.v1.CreateBackupRequest",
     "skep.v1.CreateBackupResponse",
     "skep.v1.CreateLocalVolumeRequest",

@@ -9,8 +9,8 @@ use std::fmt;
 use crate::{
     skep::{
         AccessContent, CheckpointChunk, CreateBackupRequest, CreateBackupResponse,
-        CreateLocalVolumeRequest, ExecRequest, ImportBlobRequest, ImportLocalVolumeRequest,
-        RaftMessage, UnlockRequest,
+        CreateLocalVolumeRequest, DescribeImageRequest, ExecRequest, ImportBlobRequest,
+        ImportLocalVolumeRequest, RaftMessage, UnlockRequest,
     },
     v1::{
         CaConfig, EncryptionKey, GetUnlockKeyResponse, IssueNodeCertificateRequest, JoinTokens,
@@ -51,6 +51,7 @@ hide! {
     CreateBackupRequest { | key }
     CreateBackupResponse { | key data }
     CreateLocalVolumeRequest { name node_id labels | options }
+    DescribeImageRequest { reference | registry_auth }
     EncryptionKey { subsystem algorithm lamport_time | key }
     ExecRequest { user dir terminal | command env }
     GetUnlockKeyResponse { version | unlock_key }

@@ -1,7 +1,7 @@
 //! The settings of containers that not every node supports. The scheduler places a task where its settings work.
 
 use skep_proto::v1::{
-    ContainerSpec, Driver, Mount, Node, NodeDescription, TaskSpec, container_spec::Isolation,
+    ContainerSpec, Mount, Node, NodeDescription, TaskSpec, container_spec::Isolation,
     privileges::seccomp_opts::SeccompMode,
 };
 
@@ -38,11 +38,13 @@ pub enum Ability {
     ReadOnlySocket,
     /// An image that the [cluster stores](crate::cluster_image).
     ClusterImages,
+    /// The rules of [Compose](crate::compose).
+    Compose,
 }
 
 impl Ability {
     /// All abilities.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::HostAccess,
         Self::Terminal,
         Self::VolumeOptions,
@@ -54,6 +56,7 @@ impl Ability {
         Self::Windows,
         Self::ReadOnlySocket,
         Self::ClusterImages,
+        Self::Compose,
     ];
 
     /// Returns the word in the label, the name for users, and the nodes that have the ability.
@@ -85,6 +88,11 @@ impl Ability {
                 "an image that was pushed to the cluster",
                 "a current swarmd, because engines in a swarm cannot get it",
             ),
+            Self::Compose => (
+                "compose",
+                "the rules of Compose",
+                "a current swarmd, because engines in a swarm would lose its data",
+            ),
         }
     }
 
@@ -99,13 +107,14 @@ impl Ability {
         let Some(spec) = container(task) else {
             return Vec::new();
         };
-        let is_needed = |it: &Self| it.is_needed(spec, task.log_driver.as_ref());
+        let is_needed = |it: &Self| it.is_needed(task, spec);
         Self::ALL.into_iter().filter(is_needed).collect()
     }
 
-    fn is_needed(self, spec: &ContainerSpec, log: Option<&Driver>) -> bool {
-        let privileges = spec.privileges.as_ref();
+    fn is_needed(self, task: &TaskSpec, spec: &ContainerSpec) -> bool {
+        let (privileges, log) = (spec.privileges.as_ref(), task.log_driver.as_ref());
         match self {
+            Self::Compose => crate::compose::follows(task),
             Self::HostAccess => !HostAccess::asked(spec).is_empty(),
             Self::ReadOnlySocket => crate::docker_socket::is_read_only(spec),
             Self::ClusterImages => crate::cluster_image::parse(&spec.image).is_some(),
@@ -144,7 +153,10 @@ impl Ability {
                 has_engine
                     && !matches!(
                         self,
-                        Self::HostAccess | Self::ReadOnlySocket | Self::ClusterImages
+                        Self::HostAccess
+                            | Self::ReadOnlySocket
+                            | Self::ClusterImages
+                            | Self::Compose
                     )
             }
         }

@@ -12,6 +12,7 @@ use crate::{
     image::{DOCKER_HUB, Reference},
     resource::Kind,
     service::container,
+    upload,
 };
 
 /// The registry in references to images of the cluster. No node connects to it.
@@ -59,6 +60,12 @@ pub fn parse(reference: &str) -> Option<Reference<'_>> {
 /// Returns the ID of the image of a task, if the cluster stores that image.
 pub fn of_task(task: &TaskSpec) -> Option<&str> {
     parse(&container(task)?.image)?.digest
+}
+
+/// Returns the IDs of the stored image and of the uploads that a task needs.
+pub fn needed(task: &TaskSpec) -> impl Iterator<Item = String> {
+    let uploads = upload::of_task(task).map(|(_, upload)| upload.id);
+    uploads.chain(of_task(task).map(str::to_owned))
 }
 
 /// Makes a task use the first of `images` that has the name of its image, on nodes with the right processor. A name that
@@ -114,7 +121,8 @@ pub fn check(image: &ClusterImage) -> Result<(), String> {
             "an image needs a configuration, and can have {MAX_LAYERS} layers"
         ));
     }
-    if image.names.is_empty() || image.names.len() > MAX_NAMES {
+    // Everybody can use an image by its name. So an upload has none.
+    if image.names.is_empty() != upload::is_upload(image) || image.names.len() > MAX_NAMES {
         return Err(format!("an image needs 1 to {MAX_NAMES} names"));
     }
     let is_name = |it: &String| name(&format!("{DOMAIN}/{it}")).as_ref() == Some(it);

@@ -47,6 +47,9 @@ pub const MACHINES: Feature = Feature("machines");
 /// As a leader, the node runs jobs on their [schedules](crate::schedule).
 pub const SCHEDULES: Feature = Feature("schedules");
 
+/// As a manager, the node knows the rules of [Compose](crate::compose).
+pub const COMPOSE: Feature = Feature("compose");
+
 /// The features of this version.
 pub const ALL: &[Feature] = &[
     MODES,
@@ -58,6 +61,7 @@ pub const ALL: &[Feature] = &[
     DOCKER_SOCKET,
     MACHINES,
     SCHEDULES,
+    COMPOSE,
 ];
 
 /// Returns the value of [`FEATURES`] for this version.

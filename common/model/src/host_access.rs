@@ -8,7 +8,10 @@
 use skep_proto::v1::{ContainerSpec, ResourceReference, TaskSpec};
 
 use crate::{
-    labels::{DEVICES, Device, Owner, PRIVILEGED, SETTINGS, SHM_SIZE, problem},
+    compose,
+    labels::{
+        COMPOSE, DEVICES, Device, NETWORK_OF, Owner, PRIVILEGED, SETTINGS, SHM_SIZE, problem,
+    },
     service::container,
 };
 
@@ -50,7 +53,7 @@ impl HostAccess {
         }
         if rights(task).is_some() && !is_marked(task) {
             return Err(format!(
-                "a Docker manager or an older swarmd has stored the label {PRIVILEGED} or {DEVICES} without checking who \
+                "a Docker manager or an older swarmd has stored the label {PRIVILEGED}, {DEVICES} or {NETWORK_OF} without checking who \
                  set it; remove it from the service, and set it again"
             ));
         }
@@ -63,18 +66,36 @@ impl HostAccess {
     }
 }
 
-/// Returns the first of these labels that a container has, with any value.
+/// Returns the first label of Skep that a container has, with any value, besides those that only mark its rules.
 pub fn first_label(spec: &ContainerSpec) -> Option<&'static str> {
     let settings = SETTINGS.iter();
-    let mut settings = settings.filter(|it| it.owners.contains(&Owner::Container));
+    let mut settings =
+        settings.filter(|it| it.owners.contains(&Owner::Container) && it.name != COMPOSE.name);
     let found = settings.find(|it| spec.labels.contains_key(it.name));
     found.map(|it| it.name)
 }
 
-/// Returns the settings that give rights on the host, if there are any.
-fn rights(task: &TaskSpec) -> Option<(bool, Vec<Device>)> {
-    let access = HostAccess::asked(container(task)?);
-    (access.privileged || !access.devices.is_empty()).then_some((access.privileged, access.devices))
+/// The settings that give rights on the host, or in the network of another task.
+#[derive(Default, PartialEq)]
+struct Rights {
+    privileged: bool,
+    devices: Vec<Device>,
+    network_of: Option<String>,
+}
+
+fn rights(task: &TaskSpec) -> Option<Rights> {
+    let HostAccess {
+        privileged,
+        devices,
+        ..
+    } = HostAccess::asked(container(task)?);
+    let network_of = compose::network_owner(task);
+    Some(Rights {
+        privileged,
+        devices,
+        network_of,
+    })
+    .filter(|rights| *rights != Rights::default())
 }
 
 fn is_marked(task: &TaskSpec) -> bool {

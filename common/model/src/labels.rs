@@ -123,6 +123,18 @@ settings! {
         "A task stops by itself if its node has not reached the managers for this time.";
     START_EMPTY: bool = "skep.volumes.start-empty", Service,
         "A task whose node is not available starts on another one, without the data of its local volumes.";
+    TOGETHER: bool = "skep.volumes.together", Service,
+        "With `false`, a service with the rules of Compose does not follow other tasks to their data. Each node has a copy of its own.";
+    NEAR: String = "skep.volumes.near", Service,
+        "The tasks run on the node of this volume or directory. A deploy sets it on services that share data.";
+    SHARES: Vec<String> = "skep.volumes.shares", Service,
+        "Other services of the stack may write to these volumes and directories too. A deploy sets it.";
+    UNLESS_WRITTEN: bool = "skep.update.unless-written", Service,
+        "After a write to an uploaded directory, updates stop the old task first, and pause if they fail. A deploy sets it.";
+    IMAGE_FACTS: String = "skep.image", Service,
+        "The digest, the volumes and the health check that a deploy has found in the image.";
+    STOPPED: String = "skep.stopped", Service,
+        "The replicas that `swarmctl stack start` gives back to the service.";
     STRATEGY: Strategy = skep_proto::placement::STRATEGY, Service | Cluster,
         "The order in which nodes receive tasks. The cluster's value is the default of all services.";
     CONSTRAINTS: Vec<Rule<Subject>> = skep_proto::placement::CONSTRAINTS, Service,
@@ -137,6 +149,12 @@ settings! {
         "If the previous run has not ended, the new one is skipped (the default), waits for it, or stops it.";
     MISSED: Missed = "skep.schedule.missed", Service,
         "The times that have passed without a leader get one run together (the default), or none.";
+    COMPOSE: bool = "skep.compose", Container,
+        "The service follows the rules of Compose for data, names and health. A deploy sets it.";
+    SHARED: Vec<String> = "skep.volumes.shared", Container,
+        "These volumes and directories of the host are the same on all nodes, so they bind no task.";
+    NETWORK_OF: String = "skep.network-of", Container,
+        "The container shares the network of a task of this service. A deploy sets it for `network_mode`.";
     PRIVILEGED: bool = "skep.privileged", Container,
         "The container has all capabilities and devices of its node, as with `docker run --privileged`.";
     DEVICES: Vec<Device> = "skep.devices", Container,

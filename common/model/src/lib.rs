@@ -7,6 +7,7 @@
 pub mod ability;
 pub mod caller;
 pub mod cluster_image;
+pub mod compose;
 pub mod constraint;
 pub mod docker_socket;
 pub mod executor;
@@ -33,5 +34,6 @@ pub mod task;
 pub mod team;
 pub mod template;
 pub mod units;
+pub mod upload;
 pub mod validate;
 pub mod volume;

@@ -13,7 +13,12 @@ use skep_proto::v1::{
     task_spec::Runtime,
 };
 
-use crate::{executor::PROCESS_IMAGE, host_access, labels::STACK};
+use crate::{
+    executor::PROCESS_IMAGE,
+    host_access,
+    labels::{NEAR, STACK},
+    volume::anonymous,
+};
 
 /// The ports below 1024 that a stack may publish. All others can belong to services of the hosts, such as SSH.
 const LOW_PORTS: [u32; 2] = [80, 443];
@@ -84,6 +89,13 @@ pub fn check_service<'a>(spec: &'a ServiceSpec, stack: &str) -> Result<Reference
         ports.iter().try_for_each(check_port)?;
     }
     attach(networks, &mut references)?;
+    if let Some(near) = spec.annotations().labels.get(NEAR.name) {
+        refuse(
+            &format!("the label {NEAR} for data of others"),
+            !is_volume_of(near, stack),
+        )?;
+        references.volumes.push(near);
+    }
     let Some(task) = task else {
         return Ok(references);
     };
@@ -287,7 +299,8 @@ fn check_mount<'a>(
             if source.is_empty() {
                 return Ok(());
             }
-            // Nodes expand templates, so the result is not known here.
+            // Nodes expand templates, so the result is not known here. A slot adds only digits.
+            let source = source.strip_suffix(anonymous::SLOT).unwrap_or(source);
             refuse("templates in the names of volumes", source.contains("{{"))?;
             if !is_volume_of(source, stack) {
                 return Err(format!(

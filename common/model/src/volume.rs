@@ -1,15 +1,31 @@
 //! Local volumes: which ones a task has, whose data they are, and the names of their records.
 //!
 //! A volume is local if it has a name, the driver `local` and no options. Everything else may be shared storage.
+//! Under the rules of Compose, a [`directory`] of the host counts as a local volume too.
 
-use std::{collections::BTreeMap, path::PathBuf, time::SystemTime};
+pub mod anonymous;
+pub mod directory;
+pub mod writers;
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
 
 use skep_proto::{
     skep::{StoredVolume, VolumeRecord},
-    v1::{Mount, Node, ServiceSpec, Task, TaskSpec, mount::Type, service_spec::Mode},
+    v1::{Annotations, Mount, Node, ServiceSpec, Task, TaskSpec, mount::Type, service_spec::Mode},
 };
 
-use crate::{labels::START_EMPTY, resource, service::container, template};
+use crate::{
+    compose,
+    labels::{NEAR, SHARED, START_EMPTY, TOGETHER},
+    resource,
+    service::{container, is_global},
+    template,
+    upload::{self, Upload},
+};
 
 /// The start of the labels of a task that have the generations of its volumes. Generation 0 has no label.
 pub const GENERATION: &str = "skep.generation.";
@@ -55,6 +71,27 @@ pub struct Mounted {
     pub scope: Scope,
     /// Whether the task can only read it.
     pub is_readonly: bool,
+    /// Whose data it is.
+    pub sharing: Sharing,
+    /// Whether it follows an upload, so that it may never get data of its own.
+    pub is_uploaded: bool,
+}
+
+/// The tasks that must have the same copy of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sharing {
+    /// The rule of Swarm: replicas on different nodes have different copies.
+    PerNode,
+    /// The same, and the service does not follow others to their copy either.
+    Apart,
+    /// All replicas have one copy.
+    Common,
+    /// It belongs to a slot, and binds only a single replica.
+    Anonymous,
+    /// The task only reads what others write.
+    Borrowed,
+    /// The task does not mount it, but shares data with those that do.
+    Neighbour,
 }
 
 /// The tasks for which a template gives the same name.
@@ -69,9 +106,22 @@ pub enum Scope {
 }
 
 impl Mounted {
-    /// Whether this is the data of a single slot of a service with this spec.
+    /// Whether a slot of a service with this spec must stay with its copy.
     pub fn belongs_to_slot(&self, spec: &ServiceSpec) -> bool {
-        self.scope == Scope::Slot || self.scope == Scope::Service && is_single(spec)
+        match self.sharing {
+            Sharing::PerNode | Sharing::Apart => {
+                self.scope == Scope::Slot || self.scope == Scope::Service && is_single(spec)
+            }
+            Sharing::Common | Sharing::Neighbour => self.scope != Scope::Node && !is_global(spec),
+            Sharing::Anonymous => is_single(spec),
+            Sharing::Borrowed => false,
+        }
+    }
+
+    /// Whether a task creates a record for it. Each node has directories that tasks only read.
+    pub fn is_recorded(&self, spec: &ServiceSpec) -> bool {
+        !directory::is_directory(&self.name)
+            || !(self.sharing == Sharing::Borrowed || is_global(spec))
     }
 }
 
@@ -96,49 +146,126 @@ pub fn named(spec: &TaskSpec) -> impl Iterator<Item = &Mount> {
     mounts.filter(|it| it.r#type() == Type::Volume && !it.source.is_empty())
 }
 
-fn local(spec: &TaskSpec) -> impl Iterator<Item = &Mount> {
-    named(spec).filter(|mount| {
-        let options = mount.volume_options.as_ref();
-        let driver = options.and_then(|it| it.driver_config.as_ref());
-        driver.is_none_or(|it| matches!(&*it.name, "" | "local") && it.options.is_empty())
+/// Returns each mount whose data is on its node, with the name or the path of that data.
+pub fn local(spec: &TaskSpec) -> impl Iterator<Item = (&Mount, &str)> {
+    let container = container(spec);
+    let follows_compose = compose::follows(spec);
+    let shared = container.filter(|_| follows_compose);
+    let shared = shared.and_then(|container| SHARED.get(&container.labels));
+    let mounts = container
+        .into_iter()
+        .flat_map(|container| &container.mounts);
+    mounts.filter_map(move |mount| {
+        let source = match directory::of(mount) {
+            Some(path) => {
+                Some(path).filter(|path| follows_compose && directory::name(path).is_some())?
+            }
+            None => Some(&*mount.source).filter(|_| is_plain(mount))?,
+        };
+        let covers = |name: &String| *name == mount.source || Path::new(source).starts_with(name);
+        (!shared.iter().flatten().any(covers)).then_some((mount, source))
     })
 }
 
-/// Whether [`of_task`] can find anything. This is fast.
+/// Whether a mount is that of a named volume without a plugin and options.
+fn is_plain(mount: &Mount) -> bool {
+    let options = mount.volume_options.as_ref();
+    let driver = options.and_then(|options| options.driver_config.as_ref());
+    mount.r#type() == Type::Volume
+        && !mount.source.is_empty()
+        && driver
+            .is_none_or(|driver| matches!(&*driver.name, "" | "local") && driver.options.is_empty())
+}
+
+/// Whether a task can write data to a mount that outlives it, on any kind of storage.
+pub fn holds_data(mount: &Mount) -> bool {
+    !mount.readonly
+        && match directory::of(mount) {
+            Some(path) => directory::name(path).is_some(),
+            None => {
+                matches!(mount.r#type(), Type::Volume | Type::Cluster) && !mount.source.is_empty()
+            }
+        }
+}
+
+/// Whether a task mounts local data. This is fast.
 pub fn has_local(spec: &TaskSpec) -> bool {
     local(spec).next().is_some()
 }
 
-/// Returns the local volumes that a task has on a node, ordered by name. Volumes that are new for each task are left out.
-pub fn of_task(task: &Task, node: Option<&Node>) -> Vec<Mounted> {
-    expand_all(local(task.spec()), task, node)
+/// Whether [`of_task`] can find anything for a task of a service with these annotations. This is fast.
+pub fn is_tied(spec: &TaskSpec, service: &Annotations) -> bool {
+    has_local(spec) || neighbour(spec, service).is_some()
 }
 
-/// Like [`of_task`], with the volumes of any driver.
+fn neighbour(spec: &TaskSpec, service: &Annotations) -> Option<String> {
+    NEAR.get(&service.labels)
+        .filter(|name| compose::follows(spec) && (is_name(name) || directory::is_directory(name)))
+}
+
+/// Returns the local volumes that a task has on a node, ordered by name. Volumes that are new for each task are left out.
+pub fn of_task(task: &Task, node: Option<&Node>) -> Vec<Mounted> {
+    let mut all = expand_all(local(task.spec()), task, node);
+    if let Some(name) = neighbour(task.spec(), task.service_annotations()) {
+        match all.binary_search_by(|mounted| mounted.name.cmp(&name)) {
+            Ok(index) if all[index].sharing == Sharing::Borrowed => {
+                all[index].sharing = Sharing::Common
+            }
+            Ok(_) => {}
+            Err(index) => {
+                let near = Mounted {
+                    name,
+                    scope: Scope::Service,
+                    is_readonly: true,
+                    sharing: Sharing::Neighbour,
+                    is_uploaded: false,
+                };
+                all.insert(index, near);
+            }
+        }
+    }
+    all
+}
+
+/// Returns the volumes of any driver that a task mounts on a node.
 pub fn named_of_task(task: &Task, node: Option<&Node>) -> Vec<Mounted> {
-    expand_all(named(task.spec()), task, node)
+    let mounts = named(task.spec()).map(|mount| (mount, &*mount.source));
+    expand_all(mounts, task, node)
 }
 
 fn expand_all<'a>(
-    mounts: impl Iterator<Item = &'a Mount>,
+    mounts: impl Iterator<Item = (&'a Mount, &'a str)>,
     task: &Task,
     node: Option<&Node>,
 ) -> Vec<Mounted> {
-    let mounts = mounts.filter_map(|mount| {
-        let (name, scope) = match mount.source.contains("{{") {
-            true => expand(&mount.source, task, node)?,
-            false => (mount.source.clone(), Scope::Service),
+    let mounts = mounts.filter_map(|(mount, source)| {
+        let (name, scope) = match source.contains("{{") {
+            true => expand(source, task, node)?,
+            false => (source.to_owned(), Scope::Service),
         };
-        is_name(&name).then_some(Mounted {
-            name,
+        Some(Mounted {
+            name: directory::name(&name).or_else(|| is_name(&name).then_some(name))?,
             scope,
             is_readonly: mount.readonly,
+            sharing: sharing(mount, task),
+            is_uploaded: Upload::of(mount)
+                .is_some_and(|upload| upload.mode == upload::Mode::Follow),
         })
     });
     let mut mounts: Vec<Mounted> = mounts.collect();
     mounts.sort_by(|a, b| (&a.name, a.is_readonly).cmp(&(&b.name, b.is_readonly)));
     mounts.dedup_by(|a, b| a.name == b.name);
     mounts
+}
+
+fn sharing(mount: &Mount, task: &Task) -> Sharing {
+    match () {
+        () if anonymous::is_kept(mount) => Sharing::Anonymous,
+        () if !compose::follows(task.spec()) => Sharing::PerNode,
+        () if TOGETHER.get(&task.service_annotations().labels) == Some(false) => Sharing::Apart,
+        () if mount.readonly => Sharing::Borrowed,
+        () => Sharing::Common,
+    }
 }
 
 /// Expands a name. Its scope follows from other values, because a template can use each field in many ways.
@@ -201,10 +328,24 @@ pub fn record_name(volume: &str, node_id: &str) -> String {
     // The store ignores the case of names, and file systems do not.
     let mut name = String::new();
     for letter in volume.chars() {
-        name.extend(letter.is_ascii_uppercase().then_some('^'));
-        name.push(letter);
+        name.extend(letter.is_uppercase().then_some('^'));
+        match letter {
+            '/' | '%' | '^' => name += &format!("%{:02x}", u32::from(letter)),
+            letter => name.push(letter),
+        }
     }
     resource::name::<VolumeRecord>(&format!("{name}/{node_id}"))
+}
+
+/// Reverses [`record_name`]. Returns the volume and the ID of the node.
+pub fn split_record_name(name: &str) -> Option<(String, &str)> {
+    let name = name.strip_prefix(&resource::name::<VolumeRecord>(""))?;
+    let (volume, node_id) = name.split_once('/')?;
+    let volume = volume
+        .replace('^', "")
+        .replace("%2f", "/")
+        .replace("%5e", "^");
+    Some((volume.replace("%25", "%"), node_id))
 }
 
 /// Whether moves have carried the data of the copy `old` to `present`. Only such a copy may go without a command that

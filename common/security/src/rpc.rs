@@ -317,6 +317,10 @@ static RPCS: &[(&str, &[Rpc])] = {
         rpc("RemoveImage",           Managers, LeaderForSocket, Unary,        Change, Refused),
         rpc("FetchImage",            Nodes,    Leader,          ServerStream, Other,  Refused),
     ]),
+    ("skep.v1.Deploys", &[
+        rpc("DescribeImage",         Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("CompareUpload",         Managers, LeaderForSocket, Unary,        Change, Refused),
+    ]),
     ("skep.v1.Backups", &[
         rpc("CreateBackup",          Managers, LeaderForSocket, ServerStream, Change, Refused).with_data(),
         rpc("CompareWithNodes",      Managers, LeaderForSocket, Unary,        Other,  Refused),

@@ -31,6 +31,23 @@ impl Value for bool {
     }
 }
 
+impl Value for String {
+    const FORM: &'static str = "a text";
+
+    fn parse(text: &str) -> Result<Self, String> {
+        or_form(Some(text.to_owned()).filter(|text| !text.is_empty()), text)
+    }
+}
+
+impl Value for Vec<String> {
+    const FORM: &'static str = "names and paths, separated by commas";
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let names = text.split(',').map(|name| String::parse(name.trim()).ok());
+        or_form(names.collect(), text)
+    }
+}
+
 impl Value for Duration {
     const FORM: &'static str = "a duration such as 30s or 5m";
 

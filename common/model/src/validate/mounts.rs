@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use skep_proto::v1::{Mount, mount::Type};
 
 use super::{Error, is_absolute};
+use crate::upload::Upload;
 
 pub fn check(mounts: &[Mount]) -> Result<(), Error> {
     let mut targets = BTreeSet::new();
@@ -42,7 +43,7 @@ fn wrong(mount: &Mount) -> Option<&'static str> {
         Type::Volume if is_absolute(source) => {
             Some("the source of a volume is its name; use the type bind for a path")
         }
-        Type::Volume if source.is_empty() && mount.readonly => {
+        Type::Volume if source.is_empty() && mount.readonly && Upload::of(mount).is_none() => {
             Some("a volume without a name is new and empty, so it cannot be read-only")
         }
         Type::Tmpfs if !source.is_empty() => Some("a tmpfs has no source"),

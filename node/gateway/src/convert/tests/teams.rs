@@ -151,9 +151,17 @@ fn nothing_of_the_nodes_and_of_other_stacks_is_in_reach() {
         "shop_/../../etc",
         "{{.Service.Name}}",
         "shop_{{.Service.Name}}",
+        "shop{{.Task.Slot}}",
     ] {
         refusal(&volume(source));
     }
+    let mut deployed = volume("shop_db.data.{{.Task.Slot}}");
+    deployed["TaskTemplate"]["ContainerSpec"]["Labels"] = json!({"skep.compose": "true"});
+    deployed["Labels"] = json!({"skep.volumes.near": "shop_data"});
+    assert!(check_service(&service(&deployed), "shop").is_ok());
+    deployed["Labels"] = json!({"skep.volumes.near": "other_data"});
+    refusal(&deployed);
+    refusal(&with(json!({"Labels": {"skep.network-of": "other_vpn"}})));
     let task = |name: &str, value: Value| {
         let mut body = with(json!({}));
         body["TaskTemplate"][name] = value;
