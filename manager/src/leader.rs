@@ -147,7 +147,10 @@ impl Leader {
         let (broker, restored) = (self.command_broker.clone(), store.clone());
         tasks.spawn("images", async move {
             backup::resumed(&restored).await;
-            keep_images(broker).await;
+            tokio::join!(
+                keep_images(broker.clone()),
+                crate::volumes::watch_unwritten(broker)
+            );
         });
         let of_the_ca: [Box<dyn Reconciler>; 2] = [
             Box::new(Signer::new(cluster_id.clone())),

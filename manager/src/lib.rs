@@ -29,6 +29,7 @@ pub mod ca;
 mod checkpoints;
 mod commit;
 pub mod control;
+mod deploys;
 pub mod dispatcher;
 mod first_node;
 mod gossip_relay;

@@ -4,9 +4,10 @@ mod archives;
 mod inventory;
 mod moving;
 mod operation;
+mod unwritten;
 
 use futures_util::StreamExt as _;
-use skep_model::volume::check_name;
+use skep_model::volume::{check_name, directory::is_directory};
 use skep_orchestrator::volumes;
 use skep_proto::skep::{
     BindLocalVolumesRequest, BindLocalVolumesResponse, CheckpointChunk, CreateLocalVolumeRequest,
@@ -16,11 +17,22 @@ use skep_proto::skep::{
 };
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-pub(crate) use self::operation::{greet, release_all};
+pub(crate) use self::{
+    operation::{greet, release_all},
+    unwritten::watch_unwritten,
+};
 use crate::{broker::Messages, node_commands::CommandBroker};
 
 fn check(name: &str) -> Result<(), Status> {
     check_name(name).map_err(Status::invalid_argument)
+}
+
+/// Like [`check`], for the calls that also take a directory of a host.
+fn check_recorded(name: &str) -> Result<(), Status> {
+    match is_directory(name) {
+        true => Ok(()),
+        false => check(name),
+    }
 }
 
 fn on(node_id: String) -> Response<LocalVolumeResponse> {
@@ -38,7 +50,7 @@ impl LocalVolumes for CommandBroker {
     ) -> Result<Response<ListLocalVolumesResponse>, Status> {
         let request = request.into_inner();
         if !request.name.is_empty() {
-            check(&request.name)?;
+            check_recorded(&request.name)?;
         }
         let volumes = inventory::list(&self.term()?, request).await;
         Ok(Response::new(ListLocalVolumesResponse { volumes }))
@@ -48,7 +60,7 @@ impl LocalVolumes for CommandBroker {
         &self,
         request: Request<CreateLocalVolumeRequest>,
     ) -> Result<Response<LocalVolumeResponse>, Status> {
-        check(&request.get_ref().name)?;
+        check_recorded(&request.get_ref().name)?;
         inventory::create(&self.term()?, request.into_inner())
             .await
             .map(on)
@@ -58,7 +70,7 @@ impl LocalVolumes for CommandBroker {
         &self,
         request: Request<RemoveLocalVolumeRequest>,
     ) -> Result<Response<LocalVolumeResponse>, Status> {
-        check(&request.get_ref().name)?;
+        check_recorded(&request.get_ref().name)?;
         inventory::remove(&self.term()?, request.into_inner())
             .await
             .map(on)
@@ -68,7 +80,7 @@ impl LocalVolumes for CommandBroker {
         &self,
         request: Request<UseLocalVolumeRequest>,
     ) -> Result<Response<LocalVolumeResponse>, Status> {
-        check(&request.get_ref().name)?;
+        check_recorded(&request.get_ref().name)?;
         archives::choose(&self.term()?, request.into_inner())
             .await
             .map(on)
@@ -100,7 +112,7 @@ impl LocalVolumes for CommandBroker {
         &self,
         request: Request<MoveLocalVolumeRequest>,
     ) -> Result<Response<Self::MoveLocalVolumeStream>, Status> {
-        check(&request.get_ref().name)?;
+        check_recorded(&request.get_ref().name)?;
         moving::start(self.term()?, &request.into_inner())
             .await
             .map(Response::new)

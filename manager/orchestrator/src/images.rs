@@ -11,7 +11,7 @@ use std::{
 
 use skep_model::{
     ability::Ability,
-    cluster_image::{DOMAIN, id, of_task},
+    cluster_image::{DOMAIN, id, needed},
     labels::STACK,
     resource::{self, Record},
     service::container,
@@ -107,10 +107,10 @@ pub fn has_prospects(snapshot: &Snapshot, image: &ClusterImage) -> bool {
     })
 }
 
-/// Returns the IDs of the images that the tasks of a node have.
-pub fn of_tasks<'a>(snapshot: &'a Snapshot, node_id: &'a str) -> BTreeSet<&'a str> {
+/// Returns the IDs of the images and uploads that the tasks of a node have.
+pub fn of_tasks(snapshot: &Snapshot, node_id: &str) -> BTreeSet<String> {
     let tasks = snapshot.find::<Task>(By::node(node_id));
-    tasks.filter_map(|it| of_task(it.spec())).collect()
+    tasks.flat_map(|task| needed(task.spec())).collect()
 }
 
 /// Returns those of `images` whose blobs a node must not delete.
@@ -140,7 +140,7 @@ fn service_with<'a>(snapshot: &'a Snapshot, name: &str) -> Option<&'a str> {
 
 /// Describes something that needs an image.
 pub fn user(snapshot: &Snapshot, image_id: &str) -> Option<String> {
-    let is_it = |task: &_| of_task(task) == Some(image_id);
+    let is_it = |task: &_| needed(task).any(|id| id == image_id);
     let service = snapshot.all::<Service>().find(|it| {
         let mut specs = it.spec.iter().chain(&it.previous_spec);
         specs.any(|it| is_it(it.task()))

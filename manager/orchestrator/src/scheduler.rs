@@ -41,7 +41,7 @@ pub(super) use self::{
     resources::Free,
     single::{Choice, assign, choose, spreads_evenly, would_leave_for},
 };
-use skep_model::{machine, placement::Strategy, reason, volume};
+use skep_model::{machine, placement::Strategy, reason};
 
 use super::facts;
 use crate::{
@@ -52,7 +52,7 @@ use crate::{
     },
     reconciler::{Plan, Reconciler, Trigger, View},
     time::Time,
-    volumes::{Ledger, closed_copy, survey},
+    volumes::{Ledger, closed_copy, is_tied, survey},
 };
 
 /// The head start of an engine's load balancer over a container that attaches to its network. The engine receives both
@@ -287,7 +287,7 @@ impl Scheduler {
         let Some(ById(first, _)) = waiting.tasks.first().cloned() else {
             return false;
         };
-        if volume::has_local(first.spec()) && self.place_at_data(&first, waiting, view, plan) {
+        if is_tied(&first) && self.place_at_data(&first, waiting, view, plan) {
             return false;
         }
         let (group, closed) = (group(&first), waiting.closed.clone());

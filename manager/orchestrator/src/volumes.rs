@@ -25,15 +25,15 @@ use skep_store::{By, Snapshot, Task};
 
 pub use self::{
     changes::{
-        Cause, Move, Switch, adopt, bind, check_managers, condemn, forget, hold, plan_move,
-        release, switch,
+        Cause, Move, Switch, adopt, bind, check_managers, condemn, forget, hold, mark_written,
+        plan_move, release, switch,
     },
     users::Users,
 };
 pub(crate) use self::{
     changes::{fence, follow},
     ledger::{Ledger, survey},
-    site::{Anchor, Site, Tie, first_copy, of_service},
+    site::{Anchor, Site, Tie, first_copy, has_written, of_service},
 };
 use crate::{
     facts::{is_on_node, node_of},
@@ -59,15 +59,11 @@ impl Deref for Recorded {
 impl Recorded {
     /// Reads a resource, if it is the record of a volume.
     pub fn of(resource: &Arc<Resource>) -> Option<Self> {
-        let name = resource
-            .annotations()
-            .name
-            .strip_prefix(&resource::name::<VolumeRecord>(""))?;
-        let (name, node_id) = name.split_once('/')?;
+        let (name, node_id) = volume::split_record_name(&resource.annotations().name)?;
         // Even a record that cannot be read keeps tasks with their data.
         let stored = Record::of(resource);
         let mut record = VolumeRecord {
-            name: name.replace('^', ""),
+            name,
             node_id: node_id.to_owned(),
             ..VolumeRecord::clone(&stored)
         };
@@ -160,9 +156,14 @@ pub(crate) fn closed_copy(snapshot: &Snapshot, task: &Task) -> Option<Recorded> 
         .find(Recorded::is_closed)
 }
 
+/// Whether volumes can decide about the node of a task. This is fast.
+pub(crate) fn is_tied(task: &Task) -> bool {
+    volume::is_tied(task.spec(), task.service_annotations())
+}
+
 /// Returns the local volumes of a task.
 pub(crate) fn mounted(snapshot: &Snapshot, task: &Task) -> Vec<Mounted> {
-    match volume::has_local(task.spec()) {
+    match is_tied(task) {
         true => volume::of_task(&task.to_wire(), node_of(snapshot, task)),
         false => Vec::new(),
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use skep_model::{
     cluster_image, docker_socket,
-    features::{DOCKER_SOCKET, HOST_ACCESS, MODES, NULL_OPTIONS, SCHEDULES},
+    features::{COMPOSE, DOCKER_SOCKET, HOST_ACCESS, MODES, NULL_OPTIONS, SCHEDULES},
     forms, host_access,
     reason::Conflict,
     schedule::{has_seen_spec, is_scheduled},
@@ -230,11 +230,15 @@ fn admit(tx: &Tx, spec: &mut ServiceSpec, stored: Option<&ServiceSpec>) -> Resul
             "the version of swarmd on {names} would not enforce a read-only Docker socket; upgrade all managers first"
         )));
     }
-    let old = is_new.then(|| managers_without(tx.find(By::All), HOST_ACCESS));
+    let (feature, what) = match skep_model::compose::network_owner(spec.task()) {
+        Some(_) => (COMPOSE, "shared network namespaces"),
+        None => (HOST_ACCESS, "privileged containers and devices"),
+    };
+    let old = is_new.then(|| managers_without(tx.find(By::All), feature));
     match old.flatten() {
         None => Ok(()),
         Some(names) => Err(ApiError::FailedPrecondition(format!(
-            "the version of swarmd on {names} has no privileged containers and devices; upgrade all managers first"
+            "the version of swarmd on {names} has no {what}; upgrade all managers first"
         ))),
     }
 }

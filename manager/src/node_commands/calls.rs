@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skep_model::{features::VOLUMES, volume::is_name};
+use skep_model::{
+    features::VOLUMES,
+    volume::{directory::is_directory, is_name},
+};
 use skep_proto::{
     skep::{
         AnswerCallResponse, CallAnswer, ListenCallsRequest, NodeCall, node_call::Call,
@@ -66,7 +69,9 @@ impl Term {
                 format!("{named}: {}", shorten(answer.error)),
             ));
         }
-        answer.volumes.retain(|it| is_name(&it.name));
+        answer
+            .volumes
+            .retain(|stored| is_name(&stored.name) || is_directory(&stored.name));
         Ok(answer)
     }
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use skep_model::{executor, labels, overlay};
+use skep_model::{compose, executor, labels, overlay, volume::is_single};
 use skep_orchestrator::networks::{
     is_ingress, load_balancers,
     native::{self, Side},
@@ -125,12 +125,19 @@ pub(super) fn service(snapshot: &Snapshot, id: &str, is_native: bool) -> Vec<Ove
             ..Default::default()
         })
     };
+    let stack = spec
+        .annotations()
+        .labels
+        .get(labels::STACK)
+        .filter(|_| compose::follows(spec.task()));
     let named = requested(spec.task(), Some(service)).iter();
     let named = named.filter_map(|config| {
         let name = &spec.annotations().name;
         let aliases = config.aliases.iter().filter(|alias| *alias != name);
         Some(OverlayService {
             names: [name].into_iter().chain(aliases).cloned().collect(),
+            stack: stack.cloned().unwrap_or_default(),
+            single: stack.is_some() && is_single(spec),
             ..entry(&config.target)?
         })
     });
@@ -138,8 +145,12 @@ pub(super) fn service(snapshot: &Snapshot, id: &str, is_native: bool) -> Vec<Ove
         .filter_map(|ip| snapshot.get::<Network>(&ip.network_id))
         .filter(|network| is_native && is_ingress(network))
         .filter_map(|network| {
+            let ports = native::mesh_ports(service.endpoint.as_ref()).into_iter();
+            let (ports, limited_ports) =
+                ports.partition(|port| compose::port_addresses(port).is_none());
             Some(OverlayService {
-                ports: native::mesh_ports(service.endpoint.as_ref()),
+                ports,
+                limited_ports,
                 ..entry(&network.id)?
             })
         });
@@ -176,9 +187,11 @@ pub(super) fn task(snapshot: &Snapshot, task: &Arc<Task>) -> Vec<OverlayEndpoint
         let mut entry = endpoint(snapshot, &task.id, node, network, &attachment.addresses)?;
         entry.service_id.clone_from(&task.service_id);
         // The desired state of a job's task is COMPLETE.
-        entry.serving = status.state() == TaskState::Running
-            && task.desired_state() <= TaskState::Complete
-            && status.message != overlay::STOPPING;
+        let stays =
+            task.desired_state() <= TaskState::Complete && status.message != overlay::STOPPING;
+        entry.serving = stays && status.state() == TaskState::Running;
+        entry.starting =
+            stays && status.state() == TaskState::Starting && compose::follows(task.spec());
         match is_ingress(network) {
             true => entry.ports = native::mesh_ports(task.endpoint.as_deref()),
             false => entry.names = names(task, node),

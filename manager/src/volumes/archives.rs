@@ -172,6 +172,8 @@ pub(super) async fn choose(
     let has_copy = volumes::copy_on(&term.store.snapshot(), &switch.name, &switch.to).is_some();
     // For a stock engine, the record is all that changes. So only a volume that it lacks can be empty there.
     let is_staged = VOLUMES.is_on(&*term.node(&switch.to)?) || request.empty && has_copy;
+    // The files in a directory of the host are the user's.
+    let is_staged = is_staged && !skep_model::volume::directory::is_directory(&switch.name);
     if is_staged {
         let content = if request.empty {
             VolumeContent::NoContent

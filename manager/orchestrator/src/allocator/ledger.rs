@@ -8,6 +8,7 @@ use std::{
 };
 
 use ipnet::IpNet;
+use skep_model::compose::FIXED_ADDRESSES;
 use skep_proto::v1::{Network, Node, Service, port_config::Protocol};
 use skep_store::{Snapshot, Task};
 
@@ -165,7 +166,17 @@ impl Ledger {
         let nodes = self.nodes.len() as u64;
         let (key, entry) = self.entry(network);
         let has_room = entry.pool.free() > entry.reserved(user, nodes);
-        let address = has_room.then(|| entry.pool.next(now)).flatten();
+        let fixed = network.spec().annotations().labels.get(FIXED_ADDRESSES);
+        let fixed = Vec::from_iter(
+            fixed
+                .iter()
+                .flat_map(|list| list.split(','))
+                .filter_map(holdings::parse),
+        );
+        let mut next = (0..=fixed.len())
+            .filter(|_| has_room)
+            .map_while(|_| entry.pool.next(now));
+        let address = next.find(|address| !fixed.contains(&address.addr()));
         let address = address.ok_or_else(|| entry.full())?;
         self.add(id, Claim::Address(key, address.addr(), user));
         Ok(address)

@@ -37,6 +37,7 @@ pub fn warnings(
     let key = |port: &PortConfig| (port.protocol, port.published_port);
     let ports = service.spec().endpoint.iter().flat_map(|it| &it.ports);
     let ports = ports
+        .filter(|port| skep_model::compose::port_addresses(port).is_none())
         .filter(|port| port.published_port != 0 && !old.clone().any(|it| key(it) == key(port)));
     let ports: Vec<_> = ports.collect();
     if networks.is_empty() && ports.is_empty() {

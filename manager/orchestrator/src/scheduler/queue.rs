@@ -6,7 +6,6 @@ use std::{
     sync::Arc,
 };
 
-use skep_model::volume;
 use skep_proto::v1::TaskState;
 use skep_store::Task;
 
@@ -130,7 +129,7 @@ impl GroupKey {
     fn parts(&self) -> (Group<'_>, Option<&TaskId>) {
         let group = group(&self.0);
         let alone =
-            (group.1.is_none() || volume::has_local(self.0.spec())).then(|| TaskId::of(&self.0));
+            (group.1.is_none() || crate::volumes::is_tied(&self.0)).then(|| TaskId::of(&self.0));
         (group, alone)
     }
 }

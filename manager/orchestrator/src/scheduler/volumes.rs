@@ -5,6 +5,7 @@ use std::sync::Arc;
 use skep_model::{
     features::VOLUMES,
     reason::{Absence, Hold, Obstacle, Waiting as Reason},
+    volume::{Scope, is_single},
 };
 use skep_proto::v1::{TaskState, node_spec::Availability, node_status::State};
 use skep_store::{Snapshot, Task};
@@ -171,7 +172,10 @@ impl Scheduler {
 fn must_wait(snapshot: &Snapshot, task: &Task, info: &NodeInfo, is_full: bool) -> bool {
     let spec = ServiceId::of_task(task).find(snapshot).map(|it| it.spec());
     mounted(snapshot, task).iter().any(|volume| {
-        let is_own = spec.is_some_and(|it| volume.belongs_to_slot(it));
+        // Replicas that share a copy do not wait for each other.
+        let is_own = spec.is_some_and(|spec| {
+            volume.belongs_to_slot(spec) && (is_single(spec) || volume.scope == Scope::Slot)
+        });
         tasks_on(snapshot, &volume.name, &info.node.id).any(|other| {
             let is_predecessor = other.service_id == task.service_id && other.slot == task.slot;
             !is_live(other)

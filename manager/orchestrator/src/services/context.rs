@@ -15,7 +15,9 @@ use crate::{
     facts::{self, is_rollback, node_of},
     networks::sides::Sides,
     time::{Time, duration_or},
+    volumes,
 };
+use skep_model::labels;
 
 /// The default time for which a new task is monitored during an update.
 pub(super) const DEFAULT_MONITOR: Duration = Duration::from_secs(5);
@@ -86,7 +88,7 @@ impl<'a> Context<'a> {
     }
 
     /// Returns the update settings. During a rollback, these are the rollback settings.
-    pub fn update(&self) -> &'a UpdateConfig {
+    pub fn update(&self) -> UpdateConfig {
         static DEFAULT: LazyLock<UpdateConfig> = LazyLock::new(|| UpdateConfig {
             parallelism: 1,
             failure_action: FailureAction::Pause.into(),
@@ -97,7 +99,14 @@ impl<'a> Context<'a> {
             true => &spec.rollback,
             false => &spec.update,
         };
-        config.as_ref().unwrap_or(&DEFAULT)
+        let mut config = config.unwrap_or(*DEFAULT);
+        if labels::UNLESS_WRITTEN.get(&spec.annotations().labels) == Some(true)
+            && volumes::has_written(self.snapshot, self.service)
+        {
+            config.set_order(UpdateOrder::StopFirst);
+            config.set_failure_action(FailureAction::Pause);
+        }
+        config
     }
 
     /// Whether a new task starts before the old one stops.

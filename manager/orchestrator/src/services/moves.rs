@@ -7,7 +7,6 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use skep_model::volume::has_local;
 use skep_proto::v1::{Node, TaskState};
 use skep_store::Task;
 
@@ -21,7 +20,7 @@ use super::{
     volumes,
     wait::{self, Wait},
 };
-use crate::{facts::state, reconciler::Plan, scheduler, slot_id::SlotId};
+use crate::{facts::state, reconciler::Plan, scheduler, slot_id::SlotId, volumes::is_tied};
 
 /// The slots of a service whose tasks must leave drained nodes.
 struct Moves<'a, 'b> {
@@ -136,7 +135,7 @@ fn crowded<'a, 'b>(
         node_id: task.node_id.clone(),
         ..restart::successor(context, slot, task)
     };
-    if has_local(successor.spec()) || !scheduler::spreads_evenly(context.snapshot, &successor) {
+    if is_tied(&successor) || !scheduler::spreads_evenly(context.snapshot, &successor) {
         return None;
     }
     let requirements = Requirements::of(context);

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skep_model::{schedule::is_scheduled, volume::has_local};
+use skep_model::{compose, schedule::is_scheduled, volume::has_local};
 use skep_proto::v1::{Node, TaskState, update_status::UpdateState};
 use skep_store::Task;
 
@@ -19,7 +19,7 @@ use super::{
 use crate::{
     facts::{
         created_at, desire, has_failed, is_down, is_drained, is_live, is_on_node, is_over, node_of,
-        state, status_at,
+        state, status, status_at,
     },
     ids::ServiceId,
     reconciler::Plan,
@@ -115,6 +115,13 @@ pub(super) fn shut_down(context: &Context<'_>, task: &Arc<Task>, plan: &mut Plan
     let node = context.snapshot.get::<Node>(&task.node_id);
     if let Some(node) = node.filter(|node| is_down(Some(node))) {
         plan.expect(node);
+        // A task keeps its addresses until it has ended, and its successor needs the same one.
+        if compose::has_fixed_address(task.spec()) && is_on_node(task) {
+            let mut task = Task::clone(task);
+            task.set_desired_state(TaskState::Shutdown);
+            task.status = Some(status(TaskState::Orphaned, "its node is down", context.now));
+            return plan.update(task);
+        }
     }
     desire(plan, task, TaskState::Shutdown);
 }

@@ -1,9 +1,6 @@
 //! The decisions about a slot that depend on its local volumes.
 
-use skep_model::{
-    reason::free_from_volume,
-    volume::{Scope, has_local},
-};
+use skep_model::{reason::free_from_volume, volume::Scope};
 use skep_proto::v1::{ReplicatedService, TaskState, service_spec::Mode};
 use skep_store::Task;
 
@@ -11,7 +8,7 @@ use super::{context::Context, demand::Demand, restart, slots::Slot, wait::Wait};
 use crate::{
     facts::{desire, is_on_node},
     reconciler::Plan,
-    volumes::{Site, closed_copy, first_copy, of_service},
+    volumes::{Site, closed_copy, first_copy, is_tied, of_service},
 };
 
 /// Replaces the tasks whose copy of a volume is held or outdated. Returns whether there were any.
@@ -83,7 +80,7 @@ pub(super) fn lowest_slots<'a, 'b>(
 /// Returns why a task stays on its drained node.
 pub(super) fn stays(context: &Context<'_>, task: &Task) -> Option<Wait> {
     let site = Some(task)
-        .filter(|it| has_local(it.spec()))
+        .filter(|task| is_tied(task))
         .map(|it| Site::of(context.snapshot, it))?;
     let name = &site.bound().filter(|it| it.node_id == task.node_id)?.name;
     Some(Wait::new(

@@ -24,14 +24,19 @@ use crate::{
     time::duration_or,
     volumes,
 };
+use skep_model::{
+    compose,
+    service::{container, is_global, is_job},
+    volume::directory,
+};
+use skep_proto::v1::mount::Type;
 
 /// The default time between the signal to stop and the end of a task. SwarmKit uses the same value.
 const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
 
 /// Returns the warnings about a spec, for the cluster in the snapshot.
 pub fn warnings(snapshot: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
-    let is_job = skep_model::service::is_job(spec);
-    let update = if is_job {
+    let update = if is_job(spec) {
         None
     } else {
         Some(spec.update.unwrap_or_default())
@@ -49,6 +54,7 @@ pub fn warnings(snapshot: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
         isolation(snapshot, spec, &restart),
         two_writers(spec),
         second_replica(snapshot, spec),
+        forgotten_data(spec),
         super::runs::warning(snapshot, spec),
         super::runs::newer_record(snapshot, spec),
         restored::is_waiting(snapshot)
@@ -102,11 +108,39 @@ fn two_writers(spec: &ServiceSpec) -> Option<String> {
         .into(),
         None,
     );
-    let name = &volumes.iter().find(|it| !it.is_readonly)?.name;
+    let is_guarded = labels::UNLESS_WRITTEN.get(&spec.annotations().labels) == Some(true);
+    let name = &volumes
+        .iter()
+        .find(|it| !it.is_readonly && !is_guarded)?
+        .name;
     Some(format!(
         "with the order start-first, two tasks write to the volume {name} at the same time during {what}. That destroys most \
          databases: use stop-first"
     ))
+}
+
+/// Warns about mounts whose data a task with the rules of Swarm leaves behind.
+fn forgotten_data(spec: &ServiceSpec) -> Option<String> {
+    let task = Some(spec.task()).filter(|task| !compose::follows(task) && !is_job(spec))?;
+    let is_pinned = is_global(spec)
+        || task
+            .placement
+            .iter()
+            .any(|placement| !placement.constraints.is_empty());
+    let mut mounts = container(task)?
+        .mounts
+        .iter()
+        .filter(|mount| !mount.readonly);
+    mounts.find_map(|mount| match directory::of(mount) {
+        Some(path) => directory::name(path).filter(|_| !is_pinned).map(|path| {
+            format!("a task on another node does not see the files in {path}; unless all nodes share it, add a constraint")
+        }),
+        None if mount.r#type() == Type::Volume && mount.source.is_empty() => Some(format!(
+            "each new task gets an empty volume at {}, and the old one is deleted; for data, use a named volume",
+            mount.target
+        )),
+        None => None,
+    })
 }
 
 /// Warns that more replicas do not share the data that the only one has.
@@ -116,8 +150,8 @@ fn second_replica(snapshot: &Snapshot, spec: &ServiceSpec) -> Option<String> {
         .next()?;
     let mut specs = stored.spec.iter().chain(&stored.previous_spec);
     let was_single = specs.any(volume::is_single);
-    let copy =
-        volumes::first_copy(snapshot, stored).filter(|_| was_single && !volume::is_single(spec))?;
+    let copy = volumes::first_copy(snapshot, stored)
+        .filter(|_| was_single && !volume::is_single(spec) && !compose::follows(spec.task()))?;
     Some(format!(
         "tasks on other nodes start with an empty volume {}, and none waits for the present data until the service has one replica again",
         copy.name

@@ -8,7 +8,7 @@ use std::{
 use skep_model::{
     features::VOLUMES,
     reason::{Hold, no_node},
-    volume::{GENERATION, is_ancestor},
+    volume::{GENERATION, directory::is_directory, is_ancestor},
 };
 use skep_proto::{
     skep::{StoredVolume, VolumeRecord},
@@ -134,6 +134,11 @@ pub fn plan_move(
                 tasks.push(&user.task);
             }
         }
+    }
+    if let Some(path) = names.iter().find(|name| is_directory(name)) {
+        return Err(format!(
+            "{path} is a directory of the host; stop its services, copy it to the new node, and run `swarmctl volume use {path} --node NODE`"
+        ));
     }
     names
         .iter()
@@ -342,7 +347,10 @@ pub(crate) fn follow(snapshot: &Snapshot, newer: &[(&String, &StoredVolume)]) ->
 /// Keeps tasks from creating copies that their nodes have lost. A node creates only copies of generation 0.
 pub(crate) fn fence(snapshot: &Snapshot, lost: &[Recorded], plan: &mut Plan) {
     let mut tasks = BTreeMap::new();
-    for copy in lost.iter().filter(|it| it.generation == 0) {
+    for copy in lost
+        .iter()
+        .filter(|it| it.generation == 0 && !is_directory(&it.name))
+    {
         copy.change(plan, |record| record.generation = 1);
         for task in tasks_on(snapshot, &copy.name, &copy.node_id) {
             let task = tasks.entry(&task.id).or_insert_with(|| Task::clone(task));
@@ -404,6 +412,18 @@ pub fn condemn(
             "the volume {name} is in use by {services}; remove that first"
         )),
     }
+}
+
+/// Records that tasks have written to these copies on a node.
+pub fn mark_written(snapshot: &Snapshot, names: &[String], node_id: &str) -> Plan {
+    let mut plan = Plan::default();
+    for copy in names
+        .iter()
+        .filter_map(|name| copy_on(snapshot, name, node_id))
+    {
+        copy.change(&mut plan, |record| record.unwritten = false);
+    }
+    plan
 }
 
 /// Removes the record of a copy.

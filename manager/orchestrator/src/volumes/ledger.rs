@@ -53,7 +53,7 @@ impl Ledger {
     /// Adds the writes that belong to the assignment of `task`, and gives it the generations of its volumes. Returns
     /// `false` without any write if the assignment depends on another one of this plan, which can still fail.
     pub fn record(&mut self, snapshot: &Snapshot, task: &mut Task, plan: &mut Plan) -> bool {
-        let volumes = mounted(snapshot, task);
+        let mut volumes = mounted(snapshot, task);
         let Some(service) = ServiceId::of_task(task)
             .find(snapshot)
             .filter(|_| !volumes.is_empty())
@@ -61,6 +61,7 @@ impl Ledger {
             return true;
         };
         let (spec, node_id) = (service.spec(), task.node_id.clone());
+        volumes.retain(|mounted| mounted.is_recorded(spec));
         let depends = volumes.iter().any(|it| {
             let written = self.written.get(&it.name);
             self.claimed.contains(&it.name)
@@ -107,6 +108,7 @@ impl Ledger {
                 }
                 None => {
                     let mut record = new(&mounted.name, &node_id);
+                    record.unwritten = mounted.is_uploaded;
                     claim(&mut record);
                     create(
                         plan,
@@ -191,7 +193,8 @@ pub(crate) fn survey(snapshot: &Snapshot, plan: &mut Plan) -> bool {
             .into(),
             None,
         );
-        for mounted in mounted(snapshot, task) {
+        let mounted = mounted(snapshot, task).into_iter();
+        for mounted in mounted.filter(|mounted| mounted.is_recorded(spec)) {
             if is_first && runs && mounted.belongs_to_slot(spec) {
                 has_moved |= reclaim(snapshot, task, &mounted.name, plan);
             }

@@ -6,14 +6,14 @@ use skep_model::{
     node,
     reason::{Hold, Obstacle, Waiting},
     service::is_global,
-    volume::{self, Mounted, starts_empty},
+    volume::{self, Mounted, Sharing, starts_empty},
 };
 use skep_proto::v1::{Node, Service};
 use skep_store::{By, Snapshot, Task};
 
 use super::{Recorded, copies, mounts};
 use crate::{
-    facts::{created_at, is_live, node_of},
+    facts::{created_at, is_down, is_live, node_of},
     ids::{NodeId, ServiceId},
 };
 
@@ -65,7 +65,9 @@ impl Site {
         let last = last_placed(snapshot, task);
         for mounted in volume::of_task(&task.to_wire(), last.and_then(|it| node_of(snapshot, it))) {
             let copies = copies(&mounted.name);
-            let last = last.filter(|it| mounts(snapshot, it, &mounted.name));
+            // The data of an anonymous volume is with the last task, even if that had no name for it.
+            let is_anonymous = mounted.sharing == Sharing::Anonymous;
+            let last = last.filter(|task| is_anonymous || mounts(snapshot, task, &mounted.name));
             site.anchors
                 .extend(anchor(snapshot, service, &mounted, &copies, last));
             for copy in copies.iter() {
@@ -159,8 +161,23 @@ fn anchor(
     let current = || copies.iter().filter(|it| !it.outdated);
     let (spec, name) = (service.spec(), &service.spec().annotations().name);
     let is_own = mounted.belongs_to_slot(spec);
-    let of_another = |copy: &&Recorded| owner(snapshot, copy).is_some_and(|it| it.id != service.id);
+    let is_apart = mounted.sharing == Sharing::Apart;
+    let of_another = |copy: &&Recorded| {
+        !is_apart && owner(snapshot, copy).is_some_and(|other| other.id != service.id)
+    };
     let at_last = current().find(|it| last.is_some_and(|last| last.node_id == it.node_id));
+    // Another node can make the same copy of an upload. All its users must then agree on the new one.
+    let is_replaceable = |copy: &&Recorded| {
+        copy.unwritten && is_down(snapshot.get::<Node>(&copy.node_id).map(|node| &**node))
+    };
+    let at_last = at_last.filter(|copy| !is_replaceable(copy));
+    let current = || current().filter(|copy| !is_replaceable(copy));
+    // A reader belongs with the writer, wherever it has run before.
+    let at_last = at_last.filter(|copy| {
+        mounted.sharing != Sharing::Borrowed
+            || of_another(copy)
+            || !current().any(|other| of_another(&other))
+    });
     let claimed = current().find(|it| is_own && it.services.contains(name));
     // These differ only after the service had several replicas for a while.
     let returns = !last.is_some_and(is_live) && claimed.is_some_and(|it| has_node(snapshot, it));
@@ -170,7 +187,7 @@ fn anchor(
         .or_else(|| current().find(of_another))
         .or_else(|| {
             current()
-                .filter(|_| is_own)
+                .filter(|copy| is_own && !(is_apart && owner(snapshot, copy).is_some()))
                 .min_by_key(|it| it.services.is_empty())
         })?;
     let tie = match () {
@@ -184,6 +201,14 @@ fn anchor(
 
 fn has_node(snapshot: &Snapshot, copy: &Recorded) -> bool {
     snapshot.get::<Node>(&copy.node_id).is_some()
+}
+
+/// Whether a service has an uploaded directory that may hold data by now.
+pub(crate) fn has_written(snapshot: &Snapshot, service: &Service) -> bool {
+    let volumes = of_service(service).into_iter();
+    let uploaded = volumes.filter(|mounted| mounted.is_uploaded && !mounted.is_readonly);
+    let mut copies = uploaded.flat_map(|mounted| copies(snapshot, &mounted.name));
+    copies.any(|copy| !copy.unwritten && !copy.services.is_empty())
 }
 
 /// Returns the copy that a service had as its only replica, if its node is still in the cluster.

@@ -6,6 +6,7 @@ use std::{
 };
 
 use skep_model::{
+    compose,
     service::is_global,
     volume::{self, Mounted},
 };
@@ -49,7 +50,8 @@ pub struct Users<'a> {
 impl<'a> Users<'a> {
     /// Reads all tasks and services.
     pub fn of(snapshot: &'a Snapshot) -> Self {
-        let has_named = |spec: &TaskSpec| volume::named(spec).next().is_some();
+        let has_named =
+            |spec: &TaskSpec| volume::named(spec).next().is_some() || compose::follows(spec);
         let tasks = snapshot
             .all::<Task>()
             .filter(|it| is_live(it) || is_on_node(it));

@@ -96,7 +96,14 @@ fn task(catalog: &Catalog, endpoint: &OverlayEndpoint) -> Option<EndpointRecord>
         name,
         aliases,
         address: endpoint.address.clone(),
-        ports: endpoint.ports.clone(),
+        // An engine would open a port on all its addresses.
+        ports: Vec::from_iter(
+            endpoint
+                .ports
+                .iter()
+                .filter(|port| skep_model::compose::port_addresses(port).is_none())
+                .cloned(),
+        ),
         ..Default::default()
     };
     if !endpoint.service_id.is_empty() {

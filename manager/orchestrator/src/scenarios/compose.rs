@@ -1,0 +1,194 @@
+//! Services with the rules of Compose.
+
+use skep_model::{
+    ability::{self, Ability},
+    compose::FIXED_ADDRESSES,
+    labels,
+    upload::{self, Upload},
+    volume::anonymous,
+};
+use skep_proto::v1::{
+    Mount, Node, Service, TaskState, UpdateConfig, mount::Type, node_status::State,
+    task_spec::Runtime, update_config::UpdateOrder,
+};
+
+use super::{
+    SECOND,
+    volumes::{commit, force, named, nodes, nodes_of},
+};
+use crate::{
+    volumes,
+    world::{World, attach, network, service},
+};
+
+/// Returns three nodes, of which the first `able` follow the rules.
+fn world(able: usize) -> World {
+    let mut world = World::with_nodes(3);
+    for number in 0..able {
+        world.change::<Node>(&format!("n{number}"), |node| {
+            let description = node.description.get_or_insert_default();
+            description.engine.get_or_insert_default();
+            ability::report(description, Ability::ALL);
+        });
+    }
+    world
+}
+
+fn mount(source: &str) -> Mount {
+    let kind = if source.starts_with('/') {
+        Type::Bind
+    } else {
+        Type::Volume
+    };
+    Mount {
+        r#type: kind.into(),
+        source: source.to_owned(),
+        ..Mount::default()
+    }
+}
+
+fn ruled(replicas: u64, mounts: impl IntoIterator<Item = Mount>) -> Service {
+    let mut service = service(replicas);
+    if let Some(Runtime::Container(container)) = &mut service.spec_mut().task_mut().runtime {
+        container
+            .labels
+            .insert(labels::COMPOSE.name.into(), "true".into());
+        container.mounts.extend(mounts);
+    }
+    service
+}
+
+fn labelled(mut service: Service, label: &str, value: &str) -> Service {
+    service
+        .spec_mut()
+        .annotations_mut()
+        .labels
+        .insert(label.into(), value.into());
+    service
+}
+
+fn uploaded() -> Mount {
+    let mut mount = mount("settings");
+    Upload {
+        id: String::new(),
+        mode: upload::Mode::Follow,
+    }
+    .set(&mut mount);
+    mount
+}
+
+#[test]
+fn no_task_goes_to_a_node_that_would_ignore_the_rules() {
+    let mut world = world(1);
+    world.create(ruled(3, []));
+    world.rest();
+    assert_eq!(nodes(&world), ["n0"; 3]);
+}
+
+#[test]
+fn only_data_that_would_be_lost_keeps_tasks_waiting_for_a_dead_node() {
+    let kept = || anonymous::mount("/data", "web", None);
+    for (replicas, mount, spread, is_bound) in [
+        (1, mount("/srv/db"), 1, true),
+        (3, mount("/srv/db"), 1, true),
+        (3, mount("data"), 1, true),
+        (1, kept(), 1, true),
+        (3, kept(), 3, false),
+        (
+            1,
+            Mount {
+                readonly: true,
+                ..mount("/srv/db")
+            },
+            1,
+            false,
+        ),
+        (3, mount("/var/log/app"), 3, false),
+        (3, uploaded(), 1, false),
+    ] {
+        let mut world = world(3);
+        world.create(ruled(replicas, [mount.clone()]));
+        world.rest();
+        let before = nodes(&world);
+        assert_eq!(super::by_node(&world).len(), spread, "{mount:?}");
+        if is_bound || mount == kept() {
+            force(&mut world);
+            assert_eq!(nodes(&world), before, "{mount:?}");
+        }
+        world.node_state("n0", State::Down);
+        world.pass(600 * SECOND);
+        let expected = if is_bound { 0 } else { before.len() };
+        assert_eq!(nodes(&world).len(), expected, "{replicas} {mount:?}");
+    }
+}
+
+#[test]
+fn a_write_makes_data_of_an_uploaded_directory() {
+    let overlaps = |world: &mut World| {
+        world.update_service(|service| service.spec_mut().task_mut().force_update += 1);
+        let mut most = 0;
+        world.settle_with(|world| {
+            let tasks = world.tasks();
+            let started = tasks.iter().filter(|task| {
+                (TaskState::Starting..=TaskState::Running).contains(&task.status().state())
+            });
+            most = most.max(started.count());
+        });
+        world.rest();
+        most > 1
+    };
+    let (mut world, mut service) = (
+        world(3),
+        labelled(ruled(1, [uploaded()]), labels::UNLESS_WRITTEN.name, "true"),
+    );
+    service.spec_mut().update = Some(UpdateConfig {
+        order: UpdateOrder::StartFirst.into(),
+        ..Default::default()
+    });
+    world.create(service);
+    world.rest();
+    assert!(overlaps(&mut world));
+    let plan = volumes::mark_written(&world.snapshot(), &["settings".to_owned()], "n0");
+    commit(&mut world, plan);
+    assert!(!overlaps(&mut world));
+    world.node_state("n0", State::Down);
+    world.pass(600 * SECOND);
+    assert!(nodes(&world).is_empty());
+}
+
+#[test]
+fn neighbours_meet_on_one_node_before_the_service_that_needs_both() {
+    let mut world = world(3);
+    for (name, sources) in [("app", &["b"][..]), ("db", &["a"]), ("backup", &["a", "b"])] {
+        let service = named(name, ruled(1, sources.iter().map(|source| mount(source))));
+        world.create(labelled(service, labels::NEAR.name, "a"));
+        world.rest();
+        assert_eq!(nodes_of(&world, name), ["n0"], "{name}");
+    }
+}
+
+#[test]
+fn a_fixed_address_waits_for_its_task_and_follows_it_from_a_dead_node() {
+    let (mut world, mut blue) = (world(3), network("blue", "10.9.0.0/24"));
+    blue.spec_mut()
+        .annotations_mut()
+        .labels
+        .insert(FIXED_ADDRESSES.into(), "10.9.0.4".into());
+    world.create(blue);
+    let (mut others, mut resolver) = (named("others", ruled(6, [])), ruled(1, []));
+    for service in [&mut others, &mut resolver] {
+        service.spec_mut().task_mut().networks = attach(&["blue"]);
+    }
+    resolver.spec_mut().task_mut().networks[0].addresses = vec!["10.9.0.4".into()];
+    for service in [others, resolver] {
+        world.create(service);
+        world.rest();
+    }
+    let address = |world: &World| world.running()[0].networks[0].addresses.concat();
+    assert_eq!(address(&world), "10.9.0.4/24");
+    force(&mut world);
+    assert_eq!(address(&world), "10.9.0.4/24");
+    world.node_state(&nodes(&world)[0], State::Down);
+    world.pass(60 * SECOND);
+    assert_eq!(address(&world), "10.9.0.4/24");
+}
