@@ -1,24 +1,30 @@
 //! Keeps the kernel and the resolver in step with the table and with the containers of this node. All calls block.
 
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     fs, io,
+    net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use skep_model::overlay::{ENGINE_GOSSIP, MANAGER_GOSSIP};
+use skep_model::{
+    compose,
+    overlay::{ENGINE_GOSSIP, MANAGER_GOSSIP},
+};
 use skep_proto::skep::TableChanges;
 
 use self::engine_rules::EngineRules;
 use crate::{
-    bridge::{BridgeDriver, Protocol},
+    bridge::{BridgeDriver, Port, Protocol},
     files,
     host::{self, HostRules, Uplink},
     journal::Journal,
+    kernel,
     overlay::Overlay,
     plan::{self, Layout},
-    ports::{HostPort, Ports},
+    ports::{HostPort, Limits, Ports},
     resolver::Resolver,
     sandbox::{Attachment, Sandbox},
     table::{Changed, Table, Unreachable},
@@ -266,10 +272,9 @@ impl Driver {
         let has_engines = self.table.nodes.values().any(|it| it.engine);
         let own = self.table.address(&self.node_id);
         let own = own.map(|it| [it.port(), tunnel::endpoint(it).port()]);
-        let ports = ingress
-            .services
-            .values()
-            .flat_map(|it| plan::ports(&it.ports));
+        let ports = ingress.services.values().flat_map(|service| {
+            plan::ports(&service.ports).chain(plan::ports(&service.limited_ports))
+        });
         ports
             .map(|it| (it.protocol, it.published))
             .filter(|it| it.1 != 0)
@@ -278,6 +283,31 @@ impl Driver {
                 Protocol::Tcp => ingress.spec.reserved_ports.contains(&(*port).into()),
                 Protocol::Udp => own.is_some_and(|it| it.contains(port)),
             })
+    }
+
+    /// Returns those addresses of the limited ports that this host has.
+    fn limits(&self) -> Limits {
+        let services = self
+            .table
+            .networks
+            .values()
+            .flat_map(|network| network.services.values());
+        let mut limits = Limits::new();
+        let own = LazyCell::new(kernel::own_addresses);
+        let is_own = |address: &IpAddr| {
+            address.is_ipv4() && (address.is_loopback() || address.is_unspecified())
+                || own.iter().any(|(own, _)| own == address)
+        };
+        for config in services.flat_map(|service| &service.limited_ports) {
+            let addresses = compose::port_addresses(config).into_iter().flatten();
+            if let Ok(port) = Port::of(config) {
+                limits.insert(
+                    (port.protocol, port.published),
+                    addresses.filter(is_own).collect(),
+                );
+            }
+        }
+        limits
     }
 
     /// Returns the ports of the routing mesh that lead to a task on a Docker engine.
@@ -298,7 +328,7 @@ impl Driver {
     }
 
     fn load_host_rules(&mut self, wanted: &BTreeMap<String, Layout>) -> io::Result<()> {
-        self.ports.hold(&self.mesh_ports().1);
+        self.ports.hold(&self.mesh_ports().1, self.limits());
         let layouts = || {
             wanted
                 .values()
@@ -318,6 +348,7 @@ impl Driver {
                     .collect(),
                 uplink: self.uplink.clone(),
                 published: self.ports.held.keys().copied().collect(),
+                limits: self.ports.limits.clone(),
                 relayed: self.ports_of_engines(),
             });
         if self.host_rules.as_ref() != Some(&rules) {

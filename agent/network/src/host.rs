@@ -24,7 +24,7 @@ use crate::{
     names::tag,
     overlay::{Overlay, UPLINK},
     plan::ipv6,
-    ports::HostPort,
+    ports::{HostPort, Limits},
     rules::set,
     table::Table,
 };
@@ -43,6 +43,7 @@ pub(crate) struct HostRules {
     pub(crate) members: BTreeSet<IpAddr>,
     pub(crate) uplink: Option<Uplink>,
     pub(crate) published: BTreeSet<HostPort>,
+    pub(crate) limits: Limits,
     /// The published ports with a task on a Docker engine. It has no IPv6 address, so the daemon relays such clients.
     pub(crate) relayed: BTreeSet<HostPort>,
 }
@@ -177,7 +178,30 @@ impl HostRules {
                 .iter()
                 .map(|(protocol, port)| format!("{protocol} . {port}")))
         };
-        let ports = list(&self.published);
+        let (limited, open): (BTreeSet<_>, _) = self
+            .published
+            .iter()
+            .partition(|port| self.limits.contains_key(port));
+        let ports = match open.is_empty() {
+            true => String::new(),
+            false => format!("elements = {};", list(&open)),
+        };
+        let (mut inside, mut outside) = (String::new(), String::new());
+        for (protocol, port) in limited {
+            for address in self.limits[&(protocol, port)]
+                .iter()
+                .filter(|address| address.is_ipv4())
+            {
+                let target = match address.is_unspecified() {
+                    true => "meta nfproto ipv4 fib daddr type local".to_owned(),
+                    false => format!("ip daddr {address}"),
+                };
+                let rule = format!("{target} {protocol} dport {port} dnat ip to {v4}\n");
+                inside += &rule;
+                // A neighbour can send a packet for 127.0.0.1 to this host.
+                outside += if address.is_loopback() { "" } else { &rule };
+            }
+        }
         let direct = match self.relayed.is_empty() {
             true => String::new(),
             false => format!("meta l4proto . th dport != {}", list(&self.relayed)),
@@ -188,15 +212,15 @@ impl HostRules {
             .then(|| format!("ip6 saddr != fe80::/10 {published} {direct} dnat ip6 to {v6}"));
         let (ipv6, others) = (ipv6.unwrap_or_default(), !MARK);
         format!(
-            "set published {{ type inet_proto . inet_service; elements = {ports}; }}
+            "set published {{ type inet_proto . inet_service; {ports} }}
             chain received {{
                 type nat hook prerouting priority -100;
                 meta nfproto ipv4 {published} dnat ip to {v4}
-                {ipv6}
+                {outside}{ipv6}
             }}
             chain local {{
                 type nat hook output priority -100;
-                meta nfproto ipv4 {published} dnat ip to {v4}
+                {inside}meta nfproto ipv4 {published} dnat ip to {v4}
             }}
             # The table mangle of ip6tables checks the marked packets. Its priority is -150.
             chain relayed {{
@@ -270,7 +294,17 @@ mod tests {
                 has_ipv6,
                 subnets: vec!["10.0.0.0/24".parse().unwrap()],
             }),
-            published: [(Protocol::Tcp, 443), (Protocol::Udp, 53)].into(),
+            published: [
+                (Protocol::Tcp, 443),
+                (Protocol::Udp, 53),
+                (Protocol::Tcp, 8000),
+            ]
+            .into(),
+            limits: [(
+                (Protocol::Tcp, 8000),
+                [[127, 0, 0, 1].into(), [192, 0, 2, 1].into()].into(),
+            )]
+            .into(),
             relayed: [(Protocol::Tcp, 443)].into(),
         }
     }

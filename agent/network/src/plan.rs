@@ -155,7 +155,9 @@ fn of_endpoint(
 ) -> Option<BTreeSet<Item>> {
     let address = endpoint.address.parse().ok()?;
     let is_balancer = endpoint.id == endpoint.node_id;
-    let mut items = BTreeSet::from_iter(endpoint.serving.then_some(Item::Serving(address)));
+    let mut items = BTreeSet::from_iter(
+        (endpoint.serving || endpoint.starting).then_some(Item::Serving(address)),
+    );
     if endpoint.node_id == node_id {
         items.extend((!is_balancer).then_some(Item::Local(address)));
         items.extend(
@@ -189,9 +191,10 @@ fn of_service(network: &Network, service: &OverlayService, old: &BTreeSet<Item>)
     let mut backends = BTreeMap::<Frontend, Vec<Backend>>::new();
     if network.spec.ingress {
         let frontend = |port: &Port| Frontend::Port(port.protocol, port.published);
-        backends.extend(ports(&service.ports).map(|port| (frontend(&port), Vec::new())));
+        let all = ports(&service.ports).chain(ports(&service.limited_ports));
+        backends.extend(all.map(|port| (frontend(&port), Vec::new())));
         // During an update, only some tasks have a new port. So the choice is made for each port.
-        for tasks in network.healthy(&service.id) {
+        for tasks in network.choices(&service.id) {
             let mut offers = BTreeMap::<Frontend, Vec<Backend>>::new();
             for task in tasks {
                 let Ok(address) = task.address.parse() else {

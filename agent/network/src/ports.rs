@@ -7,7 +7,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs::File,
     io::{self, BufRead as _, BufReader},
-    net::{Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
     path::PathBuf,
     time::{Duration, Instant},
 };
@@ -29,14 +29,21 @@ const BOOT: Duration = Duration::from_secs(120);
 
 pub(crate) type HostPort = (Protocol, u16);
 
+/// The only addresses on which some ports are open.
+pub(crate) type Limits = BTreeMap<HostPort, BTreeSet<IpAddr>>;
+
+type Relay = AbortOnDropHandle<io::Result<()>>;
+
 pub(crate) struct Ports {
     /// The file with the keys of `taken`.
     path: PathBuf,
-    pub(crate) held: BTreeMap<HostPort, AbortOnDropHandle<io::Result<()>>>,
+    pub(crate) held: BTreeMap<HostPort, Vec<Relay>>,
+    /// The limits with which the ports are held.
+    pub(crate) limits: Limits,
     /// The wanted ports that other programs use, with the earliest time at which each may be tried again.
     pub(crate) taken: BTreeMap<HostPort, Instant>,
     /// Starts the relays that wait for [`Self::serve`].
-    waiting: BTreeMap<HostPort, oneshot::Sender<()>>,
+    waiting: Vec<oneshot::Sender<()>>,
 }
 
 impl Ports {
@@ -45,7 +52,8 @@ impl Ports {
         Self {
             path,
             held: BTreeMap::new(),
-            waiting: BTreeMap::new(),
+            limits: Limits::new(),
+            waiting: Vec::new(),
             taken: taken
                 .into_iter()
                 .map(|port| (port, Instant::now() + BOOT))
@@ -56,7 +64,11 @@ impl Ports {
     /// Notes which of the taken ports are still in use.
     pub(crate) fn inspect(&mut self) {
         if !self.taken.is_empty() {
-            for port in listening() {
+            // Another program can have the same port on another address.
+            for port in listening()
+                .into_iter()
+                .filter(|port| !self.limits.contains_key(port))
+            {
                 self.taken
                     .entry(port)
                     .and_modify(|it| *it = Instant::now() + RESTART);
@@ -65,19 +77,26 @@ impl Ports {
     }
 
     /// Holds those of the ports that are free, and releases all others.
-    pub(crate) fn hold(&mut self, wanted: &BTreeSet<HostPort>) {
+    pub(crate) fn hold(&mut self, wanted: &BTreeSet<HostPort>, limits: Limits) {
         let before: Vec<_> = self.taken.keys().copied().collect();
-        self.held.retain(|port, _| wanted.contains(port));
+        self.held
+            .retain(|port, _| wanted.contains(port) && limits.get(port) == self.limits.get(port));
+        self.limits = limits;
         self.taken
             .retain(|port, until| wanted.contains(port) && *until > Instant::now());
         for port in wanted {
             if !self.held.contains_key(port) && !self.taken.contains_key(port) {
-                let (start, started) = oneshot::channel();
-                match bind(*port, started) {
-                    Ok(relay) => {
-                        self.held.insert(*port, relay);
-                        self.waiting.insert(*port, start);
-                    }
+                let addresses = match self.limits.get(port) {
+                    Some(addresses) => Vec::from_iter(addresses.iter().copied().map(Some)),
+                    None => vec![None],
+                };
+                let relays = addresses.into_iter().map(|address| {
+                    let (start, started) = oneshot::channel();
+                    self.waiting.push(start);
+                    bind(*port, address, started)
+                });
+                match relays.collect() {
+                    Ok(relays) => drop(self.held.insert(*port, relays)),
                     Err(error) => {
                         tracing::warn!(port = port.1, %error, "cannot publish a port");
                         self.taken.insert(*port, Instant::now() + RESTART);
@@ -85,6 +104,7 @@ impl Ports {
                 }
             }
         }
+        self.waiting.retain(|start| !start.is_closed());
         if !self.taken.keys().eq(&before)
             && let Err(error) = files::save(&self.path, &Vec::from_iter(self.taken.keys()))
         {
@@ -94,7 +114,7 @@ impl Ports {
 
     /// Relays the clients of the held ports from now on. The firewall must already check them.
     pub(crate) fn serve(&mut self) {
-        for start in std::mem::take(&mut self.waiting).into_values() {
+        for start in std::mem::take(&mut self.waiting) {
             let _ = start.send(());
         }
     }
@@ -102,16 +122,26 @@ impl Ports {
 
 fn bind(
     (protocol, port): HostPort,
+    address: Option<IpAddr>,
     started: oneshot::Receiver<()>,
-) -> io::Result<AbortOnDropHandle<io::Result<()>>> {
+) -> io::Result<Relay> {
     let host = Sockets::default();
-    let socket = match host.listen(protocol, (Ipv6Addr::UNSPECIFIED, port).into()) {
-        Err(error) if Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
+    let own = address.unwrap_or(Ipv6Addr::UNSPECIFIED.into());
+    let socket = match host.listen(protocol, (own, port).into()) {
+        Err(error)
+            if address.is_none() && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) =>
+        {
             host.listen(protocol, (Ipv4Addr::UNSPECIFIED, port).into())
         }
         other => other,
     }?;
-    let to = (Ipv4Addr::LOCALHOST, port).into();
+    let to = (
+        address
+            .filter(|address| address.is_ipv4() && !address.is_unspecified())
+            .unwrap_or(Ipv4Addr::LOCALHOST.into()),
+        port,
+    )
+        .into();
     Ok(AbortOnDropHandle::new(tokio::spawn(async move {
         started.await.map_err(io::Error::other)?;
         relay::turn_away(protocol, &socket);
@@ -155,11 +185,11 @@ mod tests {
         let program = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let wanted = BTreeSet::from([(Protocol::Tcp, program.local_addr().unwrap().port())]);
         let mut ports = Ports::open(dir.path().join("ports"));
-        ports.hold(&wanted);
+        ports.hold(&wanted, Limits::new());
         drop(program);
         for mut ports in [ports, Ports::open(dir.path().join("ports"))] {
             ports.inspect();
-            ports.hold(&wanted);
+            ports.hold(&wanted, Limits::new());
             assert!(ports.held.is_empty() && ports.taken.keys().eq(&wanted));
         }
     }

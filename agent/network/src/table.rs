@@ -28,6 +28,7 @@ pub(crate) struct Network {
     endpoints_by_name: Index,
     endpoints_by_address: Index,
     serving_by_service: Index,
+    starting_by_service: Index,
 }
 
 /// The nodes that this node does not reach in a network.
@@ -132,7 +133,7 @@ impl Table {
                     .chain([&endpoint]);
                 keys.extend(
                     versions
-                        .filter(|it| it.serving)
+                        .filter(|it| it.serving || it.starting)
                         .map(|it| Key::Service(it.service_id.clone())),
                 );
                 network.put_endpoint(endpoint);
@@ -228,6 +229,8 @@ impl Network {
             .set(&endpoint.address, id, present);
         self.serving_by_service
             .set(&endpoint.service_id, id, present && endpoint.serving);
+        self.starting_by_service
+            .set(&endpoint.service_id, id, present && endpoint.starting);
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = Key> {
@@ -240,26 +243,40 @@ impl Network {
         self.endpoints.get(node_id)?.address.parse().ok()
     }
 
-    /// Returns the tasks of a service that get new connections. Those on unreachable nodes do only if there is no other.
+    /// Returns the tasks of a service that get new connections: the first of its [choices](Self::choices) that has any.
     pub(crate) fn serving(
         &self,
         service_id: &str,
     ) -> impl Iterator<Item = &OverlayEndpoint> + use<'_> {
-        let [reachable, unreachable] = self.healthy(service_id);
-        let has_choice = reachable.clone().next().is_some();
-        if has_choice { reachable } else { unreachable }
+        let mut choices = self.choices(service_id).into_iter();
+        choices
+            .find(|tasks| tasks.clone().next().is_some())
+            .into_iter()
+            .flatten()
     }
 
-    /// Returns the healthy tasks of a service on reachable nodes, and those on the others.
-    pub(crate) fn healthy(
+    /// Returns the healthy tasks of a service on reachable nodes, then those that are starting, and then the healthy ones
+    /// on other nodes.
+    pub(crate) fn choices(
         &self,
         service_id: &str,
-    ) -> [impl Iterator<Item = &OverlayEndpoint> + Clone + use<'_>; 2] {
-        [false, true].map(|is_unreachable| {
-            let ids = self.serving_by_service.get(service_id);
+    ) -> [impl Iterator<Item = &OverlayEndpoint> + Clone + use<'_>; 3] {
+        let (healthy, starting) = (&self.serving_by_service, &self.starting_by_service);
+        [(healthy, false), (starting, false), (healthy, true)].map(|(index, is_unreachable)| {
+            let ids = index.get(service_id);
             ids.map(|id| &self.endpoints[id])
                 .filter(move |task| self.unreachable.contains(&task.node_id) == is_unreachable)
         })
+    }
+
+    /// Returns the tasks of a service that are not healthy yet.
+    pub(crate) fn starting(
+        &self,
+        service_id: &str,
+    ) -> impl Iterator<Item = &OverlayEndpoint> + use<'_> {
+        self.starting_by_service
+            .get(service_id)
+            .map(|id| &self.endpoints[id])
     }
 
     /// Whether a node without containers is listed with a task. That is so after a boot, until the managers know of it.

@@ -50,7 +50,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 
 pub(crate) fn run(input: &[u8]) {
     if let Answer::Reply(reply) | Answer::Forward(reply) =
-        answer(&TABLE, ["n"].into_iter(), input, Protocol::Udp)
+        answer(&TABLE, "t1", ["n"].into_iter(), input, Protocol::Udp)
     {
         assert!(reply[..2] == input[..2] && reply.len() <= 4096);
     }

@@ -8,6 +8,7 @@ use hickory_proto::{
     serialize::binary::BinDecodable as _,
 };
 use rand::seq::SliceRandom as _;
+use skep_proto::skep::OverlayEndpoint;
 
 use crate::{
     bridge::Protocol,
@@ -35,9 +36,11 @@ pub enum Answer {
     Ignore,
 }
 
-/// Answers the query of a container. The first of its networks that knows the name decides.
+/// Answers the query of the container with this ID. The first of its networks that knows the name decides, unless the
+/// stack of the container has the name.
 pub fn answer<'a>(
     table: &Table,
+    asker: &str,
     network_ids: impl Iterator<Item = &'a str>,
     query: &[u8],
     protocol: Protocol,
@@ -75,8 +78,10 @@ pub fn answer<'a>(
     let question = &reply.queries[0];
     let is_ordinary =
         query.metadata.op_code == OpCode::Query && question.query_class == DNSClass::IN;
-    let networks = network_ids.filter_map(|id| table.networks.get(id));
-    let Some((code, mut records)) = is_ordinary.then(|| look_up(networks, question)).flatten()
+    let networks = Vec::from_iter(network_ids.filter_map(|id| table.networks.get(id)));
+    let Some((code, mut records)) = is_ordinary
+        .then(|| look_up(&networks, asker, question))
+        .flatten()
     else {
         reply.metadata.response_code = ResponseCode::ServFail;
         return reply.to_vec().map_or(Answer::Ignore, Answer::Forward);
@@ -117,8 +122,9 @@ pub(super) fn leads_to_ingress(table: &Table, reply: &[u8]) -> bool {
 }
 
 /// Returns `None` if the question is for other servers.
-fn look_up<'a>(
-    mut networks: impl Iterator<Item = &'a Network>,
+fn look_up(
+    networks: &[&Network],
+    asker: &str,
     question: &Query,
 ) -> Option<(ResponseCode, Vec<RData>)> {
     let mut name = String::from_utf8(question.name.iter().collect::<Vec<_>>().join(&b'.')).ok()?;
@@ -126,16 +132,30 @@ fn look_up<'a>(
     if question.query_type == RecordType::PTR {
         let reversed: Ipv4Addr = name.strip_suffix(".in-addr.arpa")?.parse().ok()?;
         let address = Ipv4Addr::from_bits(reversed.to_bits().swap_bytes());
-        return networks.find_map(|network| name_of(network, address));
+        return networks
+            .iter()
+            .find_map(|network| name_of(network, address));
     }
-    let addresses = networks.find_map(|network| {
-        addresses(network, &name).or_else(|| {
-            let short = name
-                .strip_suffix(&network.spec.name.to_ascii_lowercase())?
-                .strip_suffix('.')?;
-            addresses(network, short)
+    let own = networks.iter().find_map(|network| {
+        network
+            .services
+            .get(&network.endpoints.get(asker)?.service_id)
+            .filter(|service| !service.stack.is_empty())
+    });
+    let find = |stack: Option<&str>| {
+        networks.iter().find_map(|network| {
+            let asker = own.and(network.endpoints.get(asker));
+            addresses(network, &name, asker, stack).or_else(|| {
+                let short = name
+                    .strip_suffix(&network.spec.name.to_ascii_lowercase())?
+                    .strip_suffix('.')?;
+                addresses(network, short, asker, stack)
+            })
         })
-    })?;
+    };
+    let addresses = own
+        .and_then(|service| find(Some(&service.stack)))
+        .or_else(|| find(None))?;
     let records = addresses
         .iter()
         .filter_map(|it| Some(RData::A(it.parse::<Ipv4Addr>().ok()?.into())));
@@ -148,11 +168,28 @@ fn look_up<'a>(
     }
 }
 
-/// Returns `None` if the network does not have the name, and no address if no task serves it.
-fn addresses<'a>(network: &'a Network, name: &str) -> Option<Vec<&'a String>> {
+/// Returns `None` if the network does not have the name, and no address if no task serves it. `asker` is a task with
+/// the rules of Compose. With `stack`, only the services of that stack count.
+fn addresses<'a>(
+    network: &'a Network,
+    name: &str,
+    asker: Option<&'a OverlayEndpoint>,
+    stack: Option<&str>,
+) -> Option<Vec<&'a String>> {
+    let named = |name| {
+        network
+            .services_named(name)
+            .filter(|service| stack.is_none_or(|stack| service.stack == stack))
+    };
+    // Programs listen on the address of their own name.
+    if let Some(own) = asker
+        .filter(|own| named(name).any(|service| service.single && service.id == own.service_id))
+    {
+        return Some(vec![&own.address]);
+    }
     let mut found: Option<Vec<_>> = None;
     let tasks = |id| network.serving(id).map(|it| &it.address);
-    let services: Vec<_> = network.services_named(name).collect();
+    let services: Vec<_> = named(name).collect();
     // Services can share an alias. One without tasks must not take clients from the others.
     let is_served = services.iter().any(|it| tasks(&it.id).next().is_some());
     for service in services {
@@ -163,14 +200,18 @@ fn addresses<'a>(network: &'a Network, name: &str) -> Option<Vec<&'a String>> {
             found.push(&service.virtual_ip);
         }
     }
-    for service in name
-        .strip_prefix("tasks.")
-        .into_iter()
-        .flat_map(|it| network.services_named(it))
-    {
-        found.get_or_insert_default().extend(tasks(&service.id));
+    for service in name.strip_prefix("tasks.").into_iter().flat_map(named) {
+        let found = found.get_or_insert_default();
+        found.extend(tasks(&service.id));
+        // The replicas of a service may have to find each other before they are healthy.
+        if asker.is_some_and(|own| own.service_id == service.id) {
+            found.extend(network.starting(&service.id).map(|task| &task.address));
+            found.sort();
+            found.dedup();
+        }
     }
     found.or_else(|| {
+        stack.is_none().then_some(())?;
         // A task has its own names before it is healthy, because members of a cluster must find each other first.
         let is_served = network.endpoints_named(name).map(|it| it.serving).max()?;
         let best = network
@@ -233,7 +274,11 @@ mod tests {
     }
 
     fn ask(table: &Table, network: &str, query: &[u8]) -> String {
-        let reply = match answer(table, [network].into_iter(), query, Protocol::Udp) {
+        ask_as("", table, network, query)
+    }
+
+    fn ask_as(task: &str, table: &Table, network: &str, query: &[u8]) -> String {
+        let reply = match answer(table, task, [network].into_iter(), query, Protocol::Udp) {
             Answer::Reply(reply) => Message::from_vec(&reply).unwrap(),
             Answer::Forward(_) => return "forward".into(),
             Answer::Ignore => return "ignore".into(),
@@ -281,13 +326,58 @@ mod tests {
     }
 
     #[test]
+    fn members_find_each_other_before_they_are_healthy() {
+        let starting = |number| OverlayEndpoint {
+            starting: true,
+            ..task(number, false)
+        };
+        for (first, single, asker, name, expected) in [
+            (starting(1), false, "", "tasks.web", "10.1.0.1 10.1.0.2"),
+            (task(1, true), false, "", "tasks.web", "10.1.0.1"),
+            (task(1, true), false, "t1", "tasks.web", "10.1.0.1 10.1.0.2"),
+            (task(1, true), false, "t2", "web", "10.1.255.1"),
+            (task(1, true), true, "t2", "web", "10.1.0.2"),
+            (task(1, true), true, "", "web", "10.1.255.1"),
+        ] {
+            let mut table = sample([first, starting(2)]);
+            (table.services[0].stack, table.services[0].single) = ("shop".into(), single);
+            assert_eq!(
+                ask_as(asker, &table.into(), "n", &query(name, A)),
+                expected,
+                "{asker} {name}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_name_of_the_own_stack_wins() {
+        for (stack, expected) in [("shop", "10.1.255.2"), ("", "10.1.255.2 10.1.255.3")] {
+            let mut table = sample([task(1, true)]);
+            table.services[0].stack = stack.into();
+            for (stack, last) in [(stack, 2), ("blog", 3)] {
+                let mut db = table.services[0].clone();
+                (db.id, db.names, db.stack) =
+                    (format!("db{last}"), vec!["db".into()], stack.into());
+                db.virtual_ip = format!("10.1.255.{last}");
+                table.services.push(db);
+            }
+            assert_eq!(ask_as("t1", &table.into(), "n", &query("db", A)), expected);
+        }
+    }
+
+    #[test]
     fn a_long_answer_is_truncated_in_a_datagram_and_whole_in_a_stream() {
         let table = sample((1..=1000).map(|number| task(number, true))).into();
-        let ask =
-            |protocol| match answer(&table, ["n"].into_iter(), &query("tasks.web", A), protocol) {
-                Answer::Reply(reply) => (reply.len(), Message::from_vec(&reply).unwrap()),
-                other => panic!("{other:?}"),
-            };
+        let ask = |protocol| match answer(
+            &table,
+            "",
+            ["n"].into_iter(),
+            &query("tasks.web", A),
+            protocol,
+        ) {
+            Answer::Reply(reply) => (reply.len(), Message::from_vec(&reply).unwrap()),
+            other => panic!("{other:?}"),
+        };
         let (size, short) = ask(Protocol::Udp);
         assert!(size <= 512 && short.metadata.truncation && short.answers.len() > 20);
         assert_eq!(ask(Protocol::Tcp).1.answers.len(), 1000);

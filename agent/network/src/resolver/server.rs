@@ -51,7 +51,7 @@ impl Server {
     fn answer(&self, query: &[u8], protocol: Protocol) -> Answer {
         let sandbox = self.sandbox.read();
         let networks = sandbox.attachments.iter().map(|it| &*it.network_id);
-        answer(&self.table.read(), networks, query, protocol)
+        answer(&self.table.read(), &sandbox.id, networks, query, protocol)
     }
 
     pub(super) async fn datagrams(
