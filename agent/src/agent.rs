@@ -145,7 +145,8 @@ impl Agent {
             let running = networks.run(config.node_id.clone(), stop.clone().cancelled_owned());
             parts.spawn(running.in_current_span());
         }
-        let volumes = config.executor.volumes(&config.state_dir).map(Volumes::new);
+        let volumes = config.executor.volumes(&config.state_dir);
+        let volumes = volumes.map(|driver| Volumes::new(driver, &config.state_dir));
         let shared = RunnerContext {
             volumes: volumes.clone(),
             executor: Arc::clone(&config.executor),

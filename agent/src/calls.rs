@@ -12,7 +12,8 @@ use tokio::task::{AbortHandle, JoinSet};
 use tonic::{Code, Status, transport::Channel};
 
 use crate::{
-    access, cluster_images, error::Error, usage::Meter, volumes::transfers::Transfers, worker,
+    access, cluster_images, error::Error, executor::Executor, usage::Meter,
+    volumes::transfers::Transfers, worker,
 };
 
 const CALL: &str = "calls";
@@ -24,6 +25,7 @@ const MAX_TASKS: usize = 10_000;
 
 /// The parts of the agent that calls use.
 pub(crate) struct Callee {
+    pub executor: Arc<dyn Executor>,
     pub worker: worker::Handle,
     pub meter: Meter,
     /// The connection for streams into tasks.
@@ -92,6 +94,24 @@ impl Callee {
             Some(Call::FindBlobs(call)) => answer.blobs = cluster_images::find(blobs, call).await?,
             Some(Call::SendBlob(call)) => cluster_images::send(blobs, data, call).await?,
             Some(Call::StoreBlob(call)) => cluster_images::store(blobs, data, call).await?,
+            Some(Call::DescribeImage(request)) => {
+                answer.image = Some(
+                    match cluster_images::describe(blobs, &request.reference).await? {
+                        Some(facts) => facts,
+                        None => self
+                            .executor
+                            .describe_image(request)
+                            .await
+                            .map_err(|failure| Status::not_found(failure.to_string()))?,
+                    },
+                );
+            }
+            Some(Call::CompareUpload(request)) => {
+                answer.changes = Some(transfers?.compare(request).await?)
+            }
+            Some(Call::FindWritten(call)) => {
+                answer.written = transfers?.written(call.names).await?
+            }
             Some(Call::ListRunningTasks(_)) => answer.tasks = self.running_tasks().await,
             Some(Call::ReadUsage(request)) => {
                 answer.usage = Some(self.meter.measure(request.service_ids).await)
@@ -127,6 +147,7 @@ impl Callee {
                 .unwrap_or_default(),
             volumes: volume::of_task(&task, None)
                 .into_iter()
+                .filter(|mounted| mounted.sharing != volume::Sharing::Neighbour)
                 .map(|it| it.name)
                 .collect(),
         };

@@ -3,11 +3,11 @@
 use std::{path::Path, sync::Arc};
 
 use parking_lot::Mutex;
-use skep_images::{Blobs, Error, Turns};
-use skep_model::image::Reference;
+use skep_images::{Blobs, Error, ImageConfig, Turns};
+use skep_model::{cluster_image, image::Reference};
 use skep_proto::skep::{
-    Blob, FetchImageRequest, FindBlobsCall, TransferBlobCall, images_client::ImagesClient,
-    node_commands_client::NodeCommandsClient,
+    Blob, FetchImageRequest, FindBlobsCall, ImageFacts, TransferBlobCall,
+    images_client::ImagesClient, node_commands_client::NodeCommandsClient,
 };
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
@@ -46,6 +46,29 @@ pub(crate) async fn find(blobs: Blobs, mut call: FindBlobsCall) -> Result<Vec<Bl
         Ok(call.blobs)
     })
     .await
+}
+
+/// Returns what a deploy needs to know about an image.
+pub(crate) fn facts(digest: String, config: ImageConfig) -> ImageFacts {
+    let test = config
+        .health_check
+        .and_then(|check| check.test.into_iter().next());
+    ImageFacts {
+        digest,
+        volumes: config.volumes,
+        has_health_check: test.is_some_and(|kind| kind != "NONE"),
+        entrypoint: config.entrypoint,
+        command: config.command,
+    }
+}
+
+/// Describes an image from its blobs. `None` if the reference is that of a registry.
+pub(crate) async fn describe(blobs: Blobs, reference: &str) -> Result<Option<ImageFacts>, Status> {
+    let Some(id) = cluster_image::parse(reference).and_then(|image| image.digest) else {
+        return Ok(None);
+    };
+    let id = id.to_owned();
+    blocking(move || Ok(Some(facts(String::new(), blobs.config(&id)?)))).await
 }
 
 pub(crate) async fn send(
@@ -132,7 +155,8 @@ impl Fetcher {
         ))
     }
 
-    async fn fetch(&self, id: &str) -> Result<Vec<String>, Status> {
+    /// Brings the blobs of an image or an upload to this node, and returns their digests.
+    pub(crate) async fn fetch(&self, id: &str) -> Result<Vec<String>, Status> {
         let channel = self.channel.lock().clone();
         let channel = channel.ok_or_else(|| Status::unavailable("no manager is connected"))?;
         let request = FetchImageRequest { id: id.to_owned() };

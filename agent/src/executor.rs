@@ -17,7 +17,11 @@ use futures_util::{
     stream::BoxStream,
 };
 use skep_network::Networks;
-use skep_proto::{Timestamp, v1};
+use skep_proto::{
+    Timestamp,
+    skep::{DescribeImageRequest, ImageFacts},
+    v1,
+};
 use tonic::transport::Channel;
 
 pub use self::entrance::Entrance;
@@ -107,6 +111,16 @@ pub trait Executor: Send + Sync + 'static {
         None
     }
 
+    /// Looks an image of a registry up, as a task would.
+    #[doc(hidden)]
+    fn describe_image(
+        &self,
+        request: DescribeImageRequest,
+    ) -> BoxFuture<'_, Result<ImageFacts, Failure>> {
+        let _ = request;
+        std::future::ready(Ok(ImageFacts::default())).boxed()
+    }
+
     /// Receives the connection of each new session, for the executor's own calls to managers.
     fn connected(&self, channel: &Channel) {
         let _ = channel;
@@ -194,6 +208,16 @@ pub trait Controller: Send + 'static {
         let _ = withdrawal;
     }
 
+    /// Receives the rule for a task that is unhealthy before it has ever been healthy.
+    fn set_patience(&mut self, patience: Patience) {
+        let _ = patience;
+    }
+
+    /// Lets the task share the network namespace of the task with this ID. The agent calls this before `prepare`.
+    fn share_network(&mut self, task_id: &str) {
+        let _ = task_id;
+    }
+
     /// Returns the way into the task, if it has one. The agent calls this once, before the other methods.
     fn entrance(&self) -> Option<Entrance> {
         None
@@ -231,6 +255,33 @@ pub trait Controller: Send + 'static {
     /// Returns the published ports of the task, or `None` if it has none.
     fn ports(&self) -> Option<v1::PortStatus> {
         None
+    }
+}
+
+/// Decides whether a task that has never been healthy keeps running. A database that is killed during its first start can
+/// return without its password.
+#[derive(Clone, Default)]
+pub struct Patience(Option<Arc<dyn Fn() -> bool + Send + Sync>>);
+
+impl Patience {
+    pub(crate) fn new(has_data: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self(Some(Arc::new(has_data)))
+    }
+
+    /// Returns the result of [`Controller::start`] for a task that must keep running, although it is unhealthy.
+    pub fn spares(&self, why: &str) -> Option<Failure> {
+        let has_data = self.0.as_ref().is_some_and(|has_data| has_data());
+        has_data.then(|| {
+            Failure::Temporary(format!(
+                "{why}; it keeps running, because it may be setting up its data"
+            ))
+        })
+    }
+}
+
+impl std::fmt::Debug for Patience {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Patience").finish_non_exhaustive()
     }
 }
 

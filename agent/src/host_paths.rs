@@ -11,8 +11,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use skep_model::service::container;
-use skep_proto::v1::{self, mount::Type};
+use skep_model::{service::container, volume::directory};
+use skep_proto::v1;
 use tokio::{sync::watch, time::timeout};
 
 use crate::executor::Failure;
@@ -25,21 +25,7 @@ pub(crate) fn of(task: &v1::Task) -> Vec<PathBuf> {
     let mounts = container(task.spec())
         .into_iter()
         .flat_map(|spec| &spec.mounts);
-    let sources = mounts.filter_map(|mount| match mount.r#type() {
-        Type::Bind => Some(&mount.source),
-        _ => {
-            let options = &mount
-                .volume_options
-                .as_ref()?
-                .driver_config
-                .as_ref()?
-                .options;
-            let mut words = options.get("o")?.split(',');
-            options
-                .get("device")
-                .filter(|_| words.any(|word| matches!(word, "bind" | "rbind")))
-        }
-    });
+    let sources = mounts.filter_map(directory::of);
     sources.map(PathBuf::from).collect()
 }
 

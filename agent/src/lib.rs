@@ -44,6 +44,7 @@ mod failure;
 mod host_paths;
 mod isolation;
 mod leftovers;
+mod local_tasks;
 mod logs;
 mod metrics;
 mod overlays;

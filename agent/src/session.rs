@@ -259,6 +259,7 @@ impl Sessions {
             Err(error) => return SessionEnd::Failed(error),
         };
         let callee = calls::Callee {
+            executor: Arc::clone(&self.node.executor),
             worker: self.worker.clone(),
             meter: self.meter.clone(),
             transfers: self
@@ -268,6 +269,9 @@ impl Sessions {
             data,
         };
         self.node.executor.connected(channel);
+        self.volumes
+            .iter()
+            .for_each(|volumes| volumes.connected(channel));
         let networks = self.node.executor.networks();
         let networks = overlays::serve(networks, channel, &self.node.tls, self.latest.subscribe());
         let (latest, remotes, contact) = (&self.latest, &mut self.remotes, &self.contact);

@@ -4,81 +4,75 @@
 //! - A task is prepared only if each of its volumes has the generation that the scheduler has named, and is not outdated.
 //! - A task waits while a volume that this node has had is missing, unless a command has removed it.
 //! - A task starts only after an earlier one of its slot has left its volumes.
+//! - A task with the rules of Compose does not start beside a [second writer](volume::writers).
 //! - New content is staged beside a volume, and replaces it only after the cluster has recorded that.
 
 mod copy;
 pub(crate) mod driver;
+mod heritage;
+mod host_directory;
 mod known;
 pub(crate) mod transfers;
+mod uploaded;
+pub(crate) mod uploads;
+pub(crate) mod usage;
 
-use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
+use std::{fmt, path::Path, sync::Arc};
 
-use parking_lot::Mutex;
-use skep_model::{
-    labels::START_EMPTY,
-    template,
-    volume::{self, NodeVolume},
-};
-use skep_proto::v1::{Task, TaskState};
-use tokio::{sync::watch, task::spawn_blocking, time::timeout};
-use tonic::Status;
+use skep_model::volume::{self, NodeVolume, directory::is_directory};
+use tokio::{sync::watch, task::spawn_blocking};
+use tonic::{Status, transport::Channel};
 
 pub use self::driver::VolumeDriver;
-use self::{copy::LocalCopy, known::Witness};
+use self::{copy::LocalCopy, known::Witness, uploads::Uploads};
 pub(crate) use self::{
     copy::{STAGED, beside, has_generation},
+    driver::blocking,
     known::Known,
 };
-use crate::{executor::Failure, task::desired::DesiredTask};
-
-/// How long a task waits for its generation before its status says so.
-const INSTALLATION: Duration = Duration::from_secs(2);
+use crate::{
+    cluster_images,
+    local_tasks::{LocalTask, LocalTasks},
+};
 
 /// The volumes of a node. Clones share them.
 #[derive(Clone)]
 pub struct Volumes {
     driver: Arc<dyn VolumeDriver>,
-    /// The tasks that have named volumes, by ID.
-    users: Arc<Mutex<BTreeMap<String, User>>>,
+    tasks: LocalTasks,
     /// Changes when content was installed.
     installed: Arc<watch::Sender<()>>,
     known: Arc<Known>,
+    uploads: Arc<Uploads>,
 }
 
-struct User {
-    /// With its templates expanded.
-    task: Arc<Task>,
-    desired: watch::Receiver<DesiredTask>,
-    state: watch::Receiver<TaskState>,
-}
-
-impl User {
-    fn has(&self, name: &str) -> bool {
-        volume::named(self.task.spec()).any(|it| it.source == name)
-    }
-
-    fn has_ended(&self) -> bool {
-        *self.state.borrow() > TaskState::Running
-    }
-}
-
-/// The use of volumes by one task. It ends when this is dropped.
-pub(crate) struct Use {
-    volumes: Volumes,
-    task: Arc<Task>,
+fn has(local: &LocalTask, name: &str) -> bool {
+    volume::named(local.task.spec()).any(|mount| mount.source == name)
 }
 
 impl Volumes {
-    pub(crate) fn new(driver: Arc<dyn VolumeDriver>) -> Self {
+    pub(crate) fn new(driver: Arc<dyn VolumeDriver>, state_dir: &Path) -> Self {
+        let uploads = Uploads {
+            driver: Arc::clone(&driver),
+            fetcher: Default::default(),
+            blobs: cluster_images::blobs(state_dir),
+            turns: Default::default(),
+        };
         let volumes = Self {
             known: Arc::new(Known::open(driver.state_dir())),
             driver,
-            users: Arc::default(),
+            tasks: LocalTasks::default(),
+            uploads: Arc::new(uploads),
             installed: Arc::default(),
         };
         let all = volumes.clone();
         tokio::spawn(async move { all.remember("").await });
         volumes
+    }
+
+    /// Receives the connection of each new session.
+    pub(crate) fn connected(&self, channel: &Channel) {
+        self.uploads.fetcher.connected(channel);
     }
 
     /// Remembers a volume that a task has got. With an empty name, adds those of earlier versions.
@@ -88,8 +82,13 @@ impl Volumes {
         let _ = spawn_blocking(move || {
             volumes.known.change(|known| {
                 for NodeVolume { name, path, .. } in found {
+                    let witness = if is_directory(&name) {
+                        &path
+                    } else {
+                        volumes.driver.witness(&path)
+                    };
                     if !(is_all && known.contains_key(&name))
-                        && let Ok(witness) = Witness::of(volumes.driver.witness(&path))
+                        && let Ok(witness) = Witness::of(witness)
                     {
                         known.insert(name, witness);
                     }
@@ -104,31 +103,15 @@ impl Volumes {
         let _ = spawn_blocking(move || known.change(|known| drop(known.remove(&name)))).await;
     }
 
-    /// Registers a task, if it has named volumes.
-    pub(crate) fn enter(
-        &self,
-        desired: &watch::Receiver<DesiredTask>,
-        state: &watch::Receiver<TaskState>,
-        node: &template::Node,
-    ) -> Option<Use> {
-        let task = Arc::clone(&desired.borrow().task);
-        volume::named(task.spec()).next()?;
-        let task = template::expand_task(&task, node).ok()?;
-        let user = User {
-            task: Arc::clone(&task),
-            desired: desired.clone(),
-            state: state.clone(),
-        };
-        self.users.lock().insert(task.id.clone(), user);
-        let volumes = self.clone();
-        Some(Use { volumes, task })
-    }
-
     /// Returns the volume with this name, or all if it is empty.
     ///
     /// # Errors
     /// Fails if the disk or the engine cannot be read.
     pub async fn list(&self, name: &str) -> Result<Vec<NodeVolume>, Status> {
+        if is_directory(name) {
+            let name = name.to_owned();
+            return blocking(move || Ok(Vec::from_iter(host_directory::describe(name)))).await;
+        }
         match name.is_empty() || volume::is_name(name) {
             true => self.driver.list(name.to_owned()).await,
             false => Ok(Vec::new()),
@@ -154,10 +137,10 @@ impl Volumes {
 
     /// Returns the IDs of the tasks on this node that have a volume, also of those that have ended.
     pub fn tasks(&self, name: &str) -> Vec<String> {
-        let users = self.users.lock();
+        let users = self.tasks.lock();
         users
             .values()
-            .filter(|it| it.has(name))
+            .filter(|local| has(local, name))
             .map(|it| it.task.id.clone())
             .collect()
     }
@@ -176,6 +159,8 @@ impl Volumes {
         }
         self.driver.remove(name.to_owned()).await?;
         self.forget(name).await;
+        let copy = LocalCopy::at(found.path.clone());
+        blocking(move || copy.forget_upload()).await?;
         Ok(found)
     }
 
@@ -202,10 +187,10 @@ impl Volumes {
 
     async fn check_unused(&self, name: &str) -> Result<(), Status> {
         let task = self
-            .users
+            .tasks
             .lock()
             .values()
-            .find(|it| it.has(name) && !it.has_ended())
+            .find(|local| has(local, name) && !local.has_ended())
             .map(|it| skep_model::task::name(&it.task));
         let user = match task {
             None => self.driver.container_on(name.to_owned()).await?,
@@ -219,114 +204,8 @@ impl Volumes {
     }
 }
 
-impl Use {
-    /// Remembers the volumes of a task that was prepared.
-    pub(crate) async fn remember(&self) {
-        for mounted in volume::of_task(&self.task, None) {
-            self.volumes.remember(&mounted.name).await;
-        }
-    }
-
-    /// Remembers the volumes of a task that ran under the last daemon, even if they are missing now.
-    pub(crate) async fn remember_earlier(&self) {
-        for mounted in volume::of_task(&self.task, None) {
-            let name = mounted.name;
-            if !self.volumes.known.has(&name)
-                && self
-                    .volumes
-                    .list(&name)
-                    .await
-                    .is_ok_and(|found| found.is_empty())
-            {
-                let known = Arc::clone(&self.volumes.known);
-                let missing =
-                    move || known.change(|known| drop(known.insert(name, Witness::default())));
-                let _ = spawn_blocking(missing).await;
-            }
-        }
-    }
-
-    /// Checks that the volumes have the content that the task must get.
-    pub(crate) async fn check_content(&self) -> Result<(), Failure> {
-        let mut installed = self.volumes.installed.subscribe();
-        while let Err(why) = self.compare().await {
-            if timeout(INSTALLATION, installed.changed()).await.is_err() {
-                return Err(Failure::Temporary(why.message().to_owned()));
-            }
-        }
-        Ok(())
-    }
-
-    async fn compare(&self) -> Result<(), Status> {
-        for mounted in volume::of_task(&self.task, None) {
-            let (wanted, name) = (volume::generation(&self.task, &mounted.name), mounted.name);
-            let found = self.volumes.list(&name).await?.pop();
-            let is_external = found.as_ref().is_some_and(|found| !found.is_local());
-            let copy = found
-                .filter(|_| !is_external)
-                .map(|found| LocalCopy::at(found.path));
-            let may_be_new = is_external
-                || START_EMPTY.get(&self.task.service_annotations().labels) == Some(true);
-            if !may_be_new {
-                self.volumes.check_present(&name, copy.clone()).await?;
-            }
-            let problem = blocking(move || copy::problem(copy.as_ref(), wanted)).await?;
-            if let Some(problem) = problem {
-                return Err(Status::failed_precondition(format!(
-                    "the copy of the volume {name} on this node {problem}; see `swarmctl volume inspect {name}`, and choose a copy \
-                     with `swarmctl volume use`"
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    /// Checks that no earlier task of the slot is still stopping. The managers may have given it up.
-    pub(crate) fn check_predecessors(&self) -> Result<(), Failure> {
-        let place = |task: &Task| (task.service_annotations().name.clone(), task.slot);
-        let users = self.volumes.users.lock();
-        let mut stopping = users
-            .values()
-            .filter(|it| !it.has_ended() && it.desired.borrow().stops());
-        let shares = |user: &User| volume::named(self.task.spec()).any(|it| user.has(&it.source));
-        match stopping.find(|it| {
-            it.task.id != self.task.id && place(&it.task) == place(&self.task) && shares(it)
-        }) {
-            Some(user) => Err(Failure::Temporary(format!(
-                "the earlier task {} still uses its volume",
-                user.task.id
-            ))),
-            None => Ok(()),
-        }
-    }
-}
-
-impl Drop for Use {
-    fn drop(&mut self) {
-        self.volumes.users.lock().remove(&self.task.id);
-    }
-}
-
 impl fmt::Debug for Volumes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Volumes").finish_non_exhaustive()
-    }
-}
-
-/// Runs work on the disk.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> Result<T, Status> {
-    let done = spawn_blocking(work).await;
-    done.map_err(io::Error::from).flatten().map_err(status)
-}
-
-fn status(error: io::Error) -> Status {
-    match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Status::resource_exhausted(
-            format!("{error}; make room on the disk, or choose another node"),
-        ),
-        io::ErrorKind::InvalidInput => Status::invalid_argument(error.to_string()),
-        _ => Status::internal(error.to_string()),
     }
 }

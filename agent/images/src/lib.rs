@@ -52,7 +52,9 @@ pub use fill::fill_volume;
 pub use login::Credentials;
 pub use lookup::{Published, check_login, look_up};
 pub use settings::Settings;
-pub use skep_archives::{Archive, Error, HealthCheck, ImageConfig, Limits, Packed, Platform};
+pub use skep_archives::{
+    Archive, Error, HealthCheck, ImageConfig, Limits, Packed, Platform, digest::Measured,
+};
 use skep_archives::{archive, compression, digest, error, json, manifest, source};
 pub use store::{Blobs, Image, Removed, Root, Store, Summary};
 pub use tree::copy_tree;

@@ -6,6 +6,7 @@
 //! the engine.
 
 mod checkpoint;
+mod completion;
 mod controller;
 mod engine;
 mod engine_info;
@@ -29,6 +30,7 @@ use futures_util::{
     stream::BoxStream,
 };
 use skep_network::Networks;
+use skep_proto::skep::{DescribeImageRequest, ImageFacts};
 use skep_proto::v1;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
@@ -100,6 +102,13 @@ impl Executor for DockerExecutor {
             engine: self.engine.clone(),
             state_dir: state_dir.to_owned(),
         }))
+    }
+
+    fn describe_image(
+        &self,
+        request: DescribeImageRequest,
+    ) -> BoxFuture<'_, Result<ImageFacts, Failure>> {
+        image::describe(&self.engine, request).boxed()
     }
 
     fn connected(&self, channel: &Channel) {

@@ -54,6 +54,11 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
     /// Checks that the task can run on this host, and prepares its start.
     fn prepare(&self, spec: Self::Spec) -> BoxFuture<'static, Result<(), Failure>>;
 
+    /// See [`Controller::share_network`](super::Controller::share_network).
+    fn share_network(&mut self, task_id: &str) {
+        let _ = task_id;
+    }
+
     /// Starts the task. Returns its process, and the pipes with its output if the task has a log.
     fn start(&self, spec: &Self::Spec) -> Result<(ProcessHandle, Option<Pipes>), String>;
 

@@ -42,6 +42,7 @@ use rustix::process::geteuid;
 use skep_images::Store;
 use skep_model::{ability, executor};
 use skep_network::Networks;
+use skep_proto::skep::{DescribeImageRequest, ImageFacts};
 use skep_proto::v1::{self, task_spec};
 
 pub(crate) use self::leftovers::{end_leftovers, has_container};
@@ -206,6 +207,30 @@ pub(crate) fn bridge_address(state_dir: &Path, task_id: &str) -> Option<std::net
 impl Executor for OciExecutor {
     fn images(&self) -> Option<Store> {
         Some(self.host.images.clone())
+    }
+
+    fn describe_image(
+        &self,
+        request: DescribeImageRequest,
+    ) -> BoxFuture<'_, Result<ImageFacts, Failure>> {
+        let described = async move {
+            let login = skep_images::Credentials::from_registry_auth(&request.registry_auth)?;
+            let platform = skep_images::Platform::host();
+            let (digest, config) = self
+                .host
+                .images
+                .describe(&request.reference, &login, &platform)
+                .await?;
+            Ok(crate::cluster_images::facts(
+                digest.unwrap_or_default(),
+                config,
+            ))
+        };
+        described
+            .map(|facts: Result<_, skep_images::Error>| {
+                facts.map_err(|error| Failure::Fatal(error.to_string()))
+            })
+            .boxed()
     }
 
     fn connected(&self, channel: &tonic::transport::Channel) {

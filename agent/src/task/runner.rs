@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use skep_model::compose;
 use skep_proto::{
     Timestamp,
     v1::{self, TaskState, task_status::RuntimeStatus},
@@ -21,7 +22,7 @@ use tokio::{
 use super::{
     Outcome, Step,
     desired::{DesiredTask, Teardown, unless_stopped},
-    next,
+    network_owner, next,
     orders::{self, TaskOrder},
 };
 use crate::{
@@ -32,11 +33,12 @@ use crate::{
         Adopted, Controller, Entrance, Executor, Failure, TaskContext, Withdrawal, oci::volumes_dir,
     },
     host_paths,
+    local_tasks::LocalTask,
     reporter::Reporter,
     task::errors::EXECUTOR_ERRORS,
     task_sockets,
     task_store::TaskStore,
-    volumes::{Use, Volumes},
+    volumes::{Volumes, uploads, usage::Use},
 };
 
 /// The pause before a step is retried after a temporary failure.
@@ -91,6 +93,10 @@ pub(crate) struct Runner {
     dependencies: Dependencies,
     withdrawal: Withdrawal,
     volumes: Option<Use>,
+    /// The task whose network this one shares.
+    owner: Option<LocalTask>,
+    /// Whether the machine or its engine may have stopped the task.
+    was_interrupted: bool,
     /// The mounts of this daemon's sockets.
     sockets: Vec<v1::Mount>,
     host_paths: Vec<PathBuf>,
@@ -113,10 +119,17 @@ impl Runner {
         (
             Self {
                 withdrawal: Withdrawal::new(shared.executor.networks(), &shared.reporter, &task),
-                volumes: shared
-                    .volumes
-                    .as_ref()
-                    .and_then(|it| it.enter(&desired, &watched, &shared.node)),
+                volumes: shared.volumes.as_ref().and_then(|volumes| {
+                    Use::new(
+                        volumes,
+                        &desired,
+                        &watched,
+                        &shared.node,
+                        shared.store.dir(&task.id),
+                    )
+                }),
+                owner: None,
+                was_interrupted: origin == Origin::Disk && is_before_boot(&status),
                 shared,
                 desired,
                 id: task.id.clone(),
@@ -310,39 +323,22 @@ impl Runner {
         controller: &mut dyn Controller,
     ) -> Option<Result<Outcome, String>> {
         let state = self.status.state();
-        let desired = &mut self.desired;
+        let mut desired = self.desired.clone();
         let (done, result) = match step {
             Step::Hold => return None,
             Step::Enter(state) => return Some(Ok(Outcome::entered(state))),
-            Step::Prepare => {
-                let prepare = async {
-                    self.dependencies.check()?;
-                    host_paths::check(&self.host_paths).await?;
-                    if let Some(volumes) = &self.volumes {
-                        volumes.check_content().await?;
-                    }
-                    controller.prepare().await?;
-                    if let Some(volumes) = &self.volumes {
-                        volumes.remember().await;
-                    }
-                    Ok(())
-                };
-                (TaskState::Ready, unless_stopped(desired, prepare).await?)
-            }
-            Step::Start => {
-                let start = async {
-                    host_paths::check(&self.host_paths).await?;
-                    if let Some(volumes) = &self.volumes {
-                        volumes.check_predecessors()?;
-                        // The machine may have restarted since the task was prepared.
-                        volumes.check_content().await?;
-                    }
-                    controller.start().await
-                };
-                (TaskState::Running, unless_stopped(desired, start).await?)
-            }
-            Step::Wait => match unless_stopped(desired, controller.wait()).await? {
-                Ok(exit) => return Some(Ok(Outcome::exited(&exit))),
+            Step::Prepare => (
+                TaskState::Ready,
+                unless_stopped(&mut desired, self.prepare(controller)).await?,
+            ),
+            Step::Start => (
+                TaskState::Running,
+                unless_stopped(&mut desired, self.start(controller)).await?,
+            ),
+            Step::Wait => match unless_stopped(&mut desired, self.wait(controller)).await? {
+                Ok(Some(outcome)) => return Some(Ok(outcome)),
+                // The namespace has lost its interfaces. The next task of the slot gets that of the next owner.
+                Ok(None) => (TaskState::Shutdown, controller.shutdown().await),
                 Err(failure) => (TaskState::Failed, Err(failure)),
             },
             // This step is never cancelled, because its grace period would start again.
@@ -355,6 +351,67 @@ impl Runner {
             EXECUTOR_ERRORS.inc();
         }
         Some(Outcome::of(state, done, result))
+    }
+
+    async fn prepare(&mut self, controller: &mut dyn Controller) -> Result<(), Failure> {
+        self.dependencies.check()?;
+        host_paths::check(&self.host_paths).await?;
+        let Some(volumes) = &self.volumes else {
+            return controller.prepare().await;
+        };
+        volumes.provide().await?;
+        if let Some(service) = self.owner_service() {
+            let owner = self
+                .owner
+                .insert(network_owner::find(volumes.tasks(), &service).await?);
+            controller.share_network(&owner.task.id);
+        }
+        controller.prepare().await?;
+        volumes.remember().await;
+        Ok(())
+    }
+
+    async fn start(&mut self, controller: &mut dyn Controller) -> Result<(), Failure> {
+        host_paths::check(&self.host_paths).await?;
+        if self.owner_service().is_some() && self.owner.as_ref().is_none_or(LocalTask::has_ended) {
+            return Err(Failure::Fatal(
+                "the task whose network it shares has ended".to_owned(),
+            ));
+        }
+        if let Some(volumes) = &self.volumes {
+            volumes.begin().await?;
+            controller.set_patience(volumes.patience().await);
+        }
+        controller.start().await
+    }
+
+    /// Waits for the end of the task. Returns `None` if the task whose network it shares has ended first.
+    async fn wait(&mut self, controller: &mut dyn Controller) -> Result<Option<Outcome>, Failure> {
+        let owner = self.owner_service().map(|_| self.owner.clone());
+        let owner_ended = async {
+            match owner {
+                Some(Some(owner)) => owner.ended().await,
+                Some(None) => {}
+                None => std::future::pending().await,
+            }
+        };
+        let exit = tokio::select! {
+            biased;
+            exit = controller.wait() => exit.inspect_err(|_| self.was_interrupted = true)?,
+            () = owner_ended => return Ok(None),
+        };
+        let task = &self.desired.borrow().task;
+        // A program that is told to stop often exits with 0. It must return all the same.
+        let was_stopped =
+            self.was_interrupted && compose::follows(task.spec()) && task.job_iteration.is_none();
+        Ok(Some(match was_stopped && exit.is_success() {
+            true => Outcome::entered(TaskState::Shutdown),
+            false => Outcome::exited(&exit),
+        }))
+    }
+
+    fn owner_service(&self) -> Option<String> {
+        compose::network_owner(self.desired.borrow().task.spec())
     }
 
     /// Creates the controller of the task. Returns `None` if that failed; then the task has failed too.
@@ -374,6 +431,7 @@ impl Runner {
             }
         };
         self.host_paths = host_paths::of(&task);
+        let task = uploads::bind_copies(task, &self.shared.store.dir(&self.id));
         if self.volumes.is_some() {
             self.host_paths.push(volumes_dir(&self.shared.state_dir));
         }
@@ -418,6 +476,13 @@ impl Runner {
         let state = self.status.state();
         if state <= TaskState::Accepted || state >= TaskState::Complete {
             return;
+        }
+        if let (Some(volumes), Some(service)) = (&self.volumes, self.owner_service()) {
+            // The runner of the owner may have been created after this one.
+            self.owner = network_owner::find(volumes.tasks(), &service).await.ok();
+            self.owner
+                .iter()
+                .for_each(|owner| controller.share_network(&owner.task.id));
         }
         let adopted = loop {
             match controller.adopt(state).await {
@@ -467,6 +532,9 @@ impl Runner {
         self.save_status().await;
         if state >= TaskState::Complete {
             self.remove_checkpoints().await;
+            if let Some(volumes) = &self.volumes {
+                volumes.end().await;
+            }
         }
     }
 
@@ -555,6 +623,11 @@ impl Runner {
                     .await
                     .map_err(|failure| failure.to_string())?;
             }
+            if let Some(volumes) = &self.volumes {
+                self.state
+                    .send_modify(|state| *state = TaskState::Shutdown.max(*state));
+                volumes.bequeath().await?;
+            }
             controller
                 .remove()
                 .await
@@ -563,6 +636,15 @@ impl Runner {
         let removed = self.shared.store.remove(&self.id).await;
         removed.map_err(|error| error.to_string())
     }
+}
+
+/// Whether a status is older than the last start of the machine.
+fn is_before_boot(status: &v1::TaskStatus) -> bool {
+    let uptime = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    let now = Timestamp::from(std::time::SystemTime::now());
+    status
+        .timestamp
+        .is_some_and(|time| time.seconds < now.seconds - uptime.tv_sec)
 }
 
 fn status(outcome: Outcome, facts: RuntimeFacts) -> v1::TaskStatus {

@@ -3,6 +3,7 @@
 //! ```text
 //! DIR             the content
 //! DIR~state       its generation, and whether it is outdated; absent for generation 0
+//! DIR~upload      the manifest of its last upload, if it has had one
 //! DIR~staged/ID   the next content, locked while it is written; an empty file means that the content stays
 //! ```
 
@@ -19,6 +20,7 @@ use skep_proto::skep::VolumeRecord;
 use crate::disk;
 
 pub(crate) const STAGED: &str = "~staged";
+pub(super) const UPLOAD: &str = "~upload";
 const STATE: &str = "~state";
 const MAX_STATE: u64 = 4096;
 
@@ -100,8 +102,24 @@ impl LocalCopy {
 
     /// Deletes the state of a volume that was removed.
     pub fn forget(&self) -> io::Result<()> {
-        match fs::remove_file(beside(&self.dir, STATE)) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        self.remove(STATE)
+    }
+
+    /// Forgets which files the volume has had from an upload.
+    pub fn forget_upload(&self) -> io::Result<()> {
+        self.remove(UPLOAD)
+    }
+
+    fn remove(&self, suffix: &str) -> io::Result<()> {
+        match fs::remove_file(beside(&self.dir, suffix)) {
+            Err(error)
+                if !matches!(
+                    error.kind(),
+                    ErrorKind::NotFound | ErrorKind::InvalidFilename
+                ) =>
+            {
+                Err(error)
+            }
             _ => Ok(()),
         }
     }
@@ -171,6 +189,7 @@ impl LocalCopy {
                 outdated: false,
             })?;
             if staged.is_dir() {
+                self.forget_upload()?;
                 if self.dir.exists() {
                     fs::rename(
                         &self.dir,

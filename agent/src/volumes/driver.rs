@@ -1,9 +1,14 @@
 //! The operations on volumes that each executor provides.
 
-use std::path::Path;
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use futures_util::future::BoxFuture;
 use skep_model::volume::NodeVolume;
+use skep_proto::v1::Task;
+use tokio::task::spawn_blocking;
 use tonic::Status;
 
 /// Finds, creates and removes the volumes of an executor. Their directories must be reachable for the daemon.
@@ -23,6 +28,16 @@ pub trait VolumeDriver: Send + Sync + 'static {
         Box::pin(async { Ok(None) })
     }
 
+    /// Returns the directory of the anonymous volume that a task has or had at `target`.
+    fn anonymous<'a>(
+        &'a self,
+        task: &'a Task,
+        target: &'a str,
+    ) -> BoxFuture<'a, Result<Option<PathBuf>, Status>> {
+        let _ = (task, target);
+        Box::pin(async { Ok(None) })
+    }
+
     /// Returns the state directory, in which the node remembers its volumes. Without one, a restart forgets them.
     fn state_dir(&self) -> Option<&Path> {
         None
@@ -31,5 +46,23 @@ pub trait VolumeDriver: Send + Sync + 'static {
     /// Returns a directory that only disappears with the disk of the volume in `dir`, or by [`Self::remove`].
     fn witness<'a>(&self, dir: &'a Path) -> &'a Path {
         dir
+    }
+}
+
+/// Runs work on the disk.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, Status> {
+    let done = spawn_blocking(work).await;
+    done.map_err(io::Error::from).flatten().map_err(status)
+}
+
+pub(super) fn status(error: io::Error) -> Status {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Status::resource_exhausted(
+            format!("{error}; make room on the disk, or choose another node"),
+        ),
+        io::ErrorKind::InvalidInput => Status::invalid_argument(error.to_string()),
+        _ => Status::internal(error.to_string()),
     }
 }

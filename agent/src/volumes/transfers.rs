@@ -9,18 +9,19 @@ use std::{
 
 use parking_lot::Mutex;
 use skep_images::volume::{self as content, Sender};
-use skep_model::volume::NodeVolume;
+use skep_model::volume::{NodeVolume, directory::is_directory};
 use skep_proto::{
     id,
     skep::{
-        CreateLocalVolumeRequest, ListLocalVolumesRequest, SendVolumeCall, SettleVolumesCall,
-        StageVolumeCall, StoredVolume, VolumeContent, node_commands_client::NodeCommandsClient,
+        CompareUploadRequest, CreateLocalVolumeRequest, ListLocalVolumesRequest, SendVolumeCall,
+        SettleVolumesCall, StageVolumeCall, StoredVolume, UploadChanges, VolumeContent,
+        node_commands_client::NodeCommandsClient,
     },
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, transport::Channel};
 
-use super::{LocalCopy, Volumes, blocking, status};
+use super::{LocalCopy, Volumes, blocking, driver::status, uploaded::Uploaded};
 use crate::commands::pipes;
 
 /// The time in which the sizes of all listed volumes are counted.
@@ -83,6 +84,9 @@ impl Transfers {
     }
 
     pub async fn create(&self, request: CreateLocalVolumeRequest) -> Result<(), Status> {
+        if is_directory(&request.name) {
+            return Ok(());
+        }
         let volume = NodeVolume {
             name: request.name,
             labels: request.labels,
@@ -92,7 +96,41 @@ impl Transfers {
         self.volumes.create(volume).await.map(drop)
     }
 
+    pub async fn compare(&self, request: CompareUploadRequest) -> Result<UploadChanges, Status> {
+        let uploads = &self.volumes.uploads;
+        let turn = uploads.turns.of(request.volume.clone()).lock_owned().await;
+        let volume = Uploaded(local(self.volumes.find(&request.volume).await?)?.dir);
+        blocking(move || {
+            let _turn = turn;
+            volume.preview(
+                &request.manifest.unwrap_or_default().files,
+                request.overwrite,
+            )
+        })
+        .await
+    }
+
+    /// Returns those of the volumes that differ from their uploads. One that is being filled does not.
+    pub async fn written(&self, names: Vec<String>) -> Result<Vec<String>, Status> {
+        let mut written = Vec::new();
+        for name in names {
+            if let Ok(_turn) = self.volumes.uploads.turns.of(name.clone()).try_lock_owned()
+                && let Some(NodeVolume { path, .. }) = self.volumes.list(&name).await?.pop()
+            {
+                let (copy, volume) = (LocalCopy::at(path.clone()), Uploaded(path));
+                let is_written = blocking(move || Ok(!copy.is_empty() && volume.is_written()));
+                written.extend(is_written.await?.then_some(name));
+            }
+        }
+        Ok(written)
+    }
+
+    /// Only forgets a directory of the host, because its files are the user's.
     pub async fn remove(&self, name: &str) -> Result<(), Status> {
+        if is_directory(name) {
+            self.volumes.forget(name).await;
+            return Ok(());
+        }
         let removed = self.volumes.remove(name).await;
         if removed
             .as_ref()
@@ -198,6 +236,11 @@ impl Transfers {
             .retain(|(id, _), _| *id != call.ended_id);
         let mut found = Vec::new();
         for name in call.names.iter().filter(|it| !it.is_empty()) {
+            if is_directory(name) {
+                // A command has chosen the directory, whatever it has now.
+                self.volumes.forget(name).await;
+                continue;
+            }
             for volume in self
                 .volumes
                 .list(name)

@@ -12,9 +12,10 @@ use std::{
 
 use super::{Cancelled, Store, check_space};
 use crate::{
-    Error,
+    Error, ImageConfig, Limits,
     digest::{Digest, Measured},
     error::invalid,
+    manifest::parse_config,
     source::{Found, Source},
 };
 
@@ -35,7 +36,11 @@ impl Blobs {
         Ok(self.0.join(Digest::parse(digest)?.hex()))
     }
 
-    fn open(&self, digest: &str) -> Result<File, Error> {
+    /// Opens a blob without checking it.
+    ///
+    /// # Errors
+    /// If it is missing.
+    pub fn open(&self, digest: &str) -> Result<File, Error> {
         let opened = File::open(self.path(digest)?);
         opened.map_err(|error| Error::io(format!("cannot read the blob {digest}"), error))
     }
@@ -89,6 +94,15 @@ impl Blobs {
         }
         fs::remove_file(self.path(digest)?).map_err(failed)?;
         Err(invalid!("the blob {digest} was damaged on the disk"))
+    }
+
+    /// Returns the configuration of the image with this ID.
+    ///
+    /// # Errors
+    /// If it is missing or damaged.
+    pub fn config(&self, id: &str) -> Result<ImageConfig, Error> {
+        let bytes = Source::Directory(self.0.clone()).document(Digest::parse(id)?.hex())?;
+        Ok(parse_config(&bytes, &Limits::default())?.0)
     }
 
     /// Deletes all other blobs and the remains of interrupted transfers, unless they were used recently.

@@ -10,10 +10,10 @@ use super::{
     find, parse_reference,
 };
 use crate::{
-    Credentials, Error, Platform,
+    Credentials, Error, ImageConfig, Platform,
     digest::Digest,
     error::invalid,
-    manifest::{Document, Manifest, check_config},
+    manifest::{Document, Manifest, check_config, parse_config},
     registry::{DOCUMENT_TIMEOUT, Registry, SHORT_TIMEOUT},
 };
 
@@ -50,6 +50,41 @@ impl Store {
                 }))
             }
         }
+    }
+
+    /// Returns the configuration that [`Self::ensure`] would give, without any layer. Also returns the digest, if the
+    /// registry has named one.
+    pub async fn describe(
+        &self,
+        reference: &str,
+        credentials: &Credentials,
+        platform: &Platform,
+    ) -> Result<(Option<String>, ImageConfig), Error> {
+        let local = self
+            .get(reference)
+            .await?
+            .map(|image| image.config().clone());
+        let named = parse_reference(reference)?;
+        if let Some(config) = local
+            .clone()
+            .filter(|_| named.digest.is_some() || named.is_id())
+        {
+            return Ok((named.digest.map(str::to_owned), config));
+        }
+        let read = |registry: Arc<Registry>| async move {
+            let digest = registry.digest(named.version(), SHORT_TIMEOUT).await?;
+            let digest = digest.map(|digest| digest.to_string());
+            let version = digest.clone().unwrap_or_else(|| named.version().to_owned());
+            let (manifest, _) = resolve(&registry, version, platform).await?;
+            let bytes = registry.document(&manifest.config.digest).await?;
+            Ok((digest, parse_config(&bytes, &self.inner.settings.limits)?.0))
+        };
+        let found = Box::pin(self.inner.registries.ask(&named, credentials, read)).await;
+        found.or_else(|error| {
+            local
+                .map(|config| (None, config))
+                .ok_or(error.of(reference))
+        })
     }
 
     /// Pulls an image from its registry. Downloads only the missing layers.

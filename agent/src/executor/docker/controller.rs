@@ -24,7 +24,7 @@ use crate::{
     cluster_images::{self, Fetcher},
     dependencies::Dependencies,
     executor::{
-        Adopted, Controller, Entrance, Exit, Failure, TaskContext, Withdrawal,
+        Adopted, Controller, Entrance, Exit, Failure, Patience, TaskContext, Withdrawal,
         container::{
             LABEL_TASK,
             files::{self, FileError, FileMount},
@@ -44,7 +44,11 @@ pub(super) struct DockerController {
     fetcher: Fetcher,
     blobs: skep_images::Blobs,
     task_id: String,
+    task: Arc<v1::Task>,
     withdrawal: Withdrawal,
+    patience: Patience,
+    /// The ID of the task whose network this one shares.
+    owner: Option<String>,
     dir: PathBuf,
     dependencies: Dependencies,
     checkpoints: Checkpoints,
@@ -83,7 +87,10 @@ impl DockerController {
             checkpoints: Checkpoints::new(&context.state_dir, &context.dir),
             dir: context.dir,
             dependencies: context.dependencies,
+            task: context.task,
             withdrawal: Withdrawal::default(),
+            patience: Patience::default(),
+            owner: None,
             plugin,
             container: None,
             call: None,
@@ -132,6 +139,10 @@ impl DockerController {
             return Ok(());
         }
         let mut request = self.request.clone().map_err(Failure::Fatal)?;
+        super::completion::bind_subpaths(&self.engine, &self.task, &mut request).await?;
+        if let Some(owner) = &self.owner {
+            super::completion::share_network(&self.engine, owner, &mut request).await?;
+        }
         request.check(&self.engine.api()).map_err(Failure::Fatal)?;
         for network in request.networks() {
             if !self.engine.has_network(&network).await? {
@@ -156,6 +167,7 @@ impl DockerController {
             );
         }
         image::ensure(&self.engine, &request, &self.fetcher, &self.blobs).await?;
+        super::completion::keep_volumes(&self.engine, &self.task, &mut request).await?;
         if let Some(id) = self.find().await? {
             // An earlier daemon created this container just before it stopped. It may be
             // incomplete.
@@ -223,6 +235,9 @@ impl DockerController {
                 Ok(())
             }
             Event::Unhealthy => {
+                if let Some(report) = self.patience.spares("unhealthy container") {
+                    return Err(report);
+                }
                 let exit = self.end_unhealthy(&id).await?;
                 Err(Failure::Fatal(exit.reason))
             }
@@ -449,6 +464,14 @@ impl Controller for DockerController {
 
     fn set_withdrawal(&mut self, withdrawal: Withdrawal) {
         self.withdrawal = withdrawal;
+    }
+
+    fn set_patience(&mut self, patience: Patience) {
+        self.patience = patience;
+    }
+
+    fn share_network(&mut self, task_id: &str) {
+        self.owner = Some(task_id.to_owned());
     }
 
     fn container(&self) -> Option<v1::ContainerStatus> {

@@ -3,7 +3,13 @@
 use skep_images::Blobs;
 use skep_model::{cluster_image, image::Reference};
 
-use super::{engine::Engine, request::ContainerRequest, request::local_name};
+use skep_proto::skep::{DescribeImageRequest, ImageFacts};
+
+use super::{
+    engine::{Engine, found},
+    request::ContainerRequest,
+    request::local_name,
+};
 use crate::{cluster_images::Fetcher, executor::Failure};
 
 /// Makes sure that the image of a task exists on this engine.
@@ -47,4 +53,54 @@ pub(super) async fn ensure(
         }
         pulled => pulled,
     }
+}
+
+/// Pulls an image, because an engine describes only those that it has.
+pub(super) async fn describe(
+    engine: &Engine,
+    request: DescribeImageRequest,
+) -> Result<ImageFacts, Failure> {
+    let text = &request.reference;
+    let image = Reference::parse(text)
+        .ok_or_else(|| Failure::Fatal(format!("{text:?} is not the reference of an image")))?;
+    let pulled = engine.pull(image, &request.registry_auth).await;
+    let Some(mut facts) = inspect(engine, text).await? else {
+        return Err(pulled
+            .err()
+            .unwrap_or_else(|| Failure::Fatal(format!("No such image: {text}"))));
+    };
+    if pulled.is_err() {
+        facts.digest.clear();
+    }
+    Ok(facts)
+}
+
+/// Describes an image that the engine has.
+pub(super) async fn inspect(
+    engine: &Engine,
+    reference: &str,
+) -> Result<Option<ImageFacts>, Failure> {
+    let Some(image) = found(engine.docker().inspect_image(reference).await, "image")? else {
+        return Ok(None);
+    };
+    let repository = |text: &str| {
+        Reference::parse(text).map(|name| (name.registry().to_owned(), name.repository()))
+    };
+    let mut digests = image.repo_digests.into_iter().flatten();
+    let digest = digests.find(|other| repository(other) == repository(reference));
+    let config = image.config.unwrap_or_default();
+    let test = config
+        .healthcheck
+        .and_then(|check| check.test?.into_iter().next());
+    let mut volumes = config.volumes.unwrap_or_default();
+    volumes.sort();
+    Ok(Some(ImageFacts {
+        digest: digest
+            .and_then(|text| Some(text.split_once('@')?.1.to_owned()))
+            .unwrap_or_default(),
+        volumes,
+        has_health_check: test.is_some_and(|kind| kind != "NONE"),
+        entrypoint: config.entrypoint.unwrap_or_default(),
+        command: config.cmd.unwrap_or_default(),
+    }))
 }

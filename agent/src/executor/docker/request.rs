@@ -67,7 +67,7 @@ pub(super) struct ContainerRequest {
     /// Seconds between the stop signal and the kill.
     pub(super) grace: i32,
     /// The settings that older engines ignore.
-    requirements: Vec<Requirement>,
+    pub(super) requirements: Vec<Requirement>,
 }
 
 /// A setting that needs a newer version of the engine's API. Older engines ignore it silently.
@@ -76,7 +76,7 @@ pub(super) struct Requirement {
     /// The name for users.
     what: &'static str,
     /// The first minor version of the API 1.x with this setting.
-    since: usize,
+    pub(super) since: usize,
 }
 
 impl ContainerRequest {

@@ -11,6 +11,7 @@ use bollard::{
 };
 use futures_util::future::{BoxFuture, FutureExt as _};
 use skep_model::volume::NodeVolume;
+use skep_proto::v1::Task;
 use tonic::Status;
 
 use super::engine::{Engine, failure, found};
@@ -133,6 +134,40 @@ impl VolumeDriver for EngineVolumes {
                 .remove_volume(&name, None::<RemoveVolumeOptions>)
                 .await;
             found(removed, "volume").map(drop).map_err(status)
+        }
+        .boxed()
+    }
+
+    fn anonymous<'a>(
+        &'a self,
+        task: &'a Task,
+        target: &'a str,
+    ) -> BoxFuture<'a, Result<Option<PathBuf>, Status>> {
+        async move {
+            let containers = self
+                .engine
+                .labelled(LABEL_TASK, &task.id)
+                .await
+                .map_err(status)?;
+            let mut mounts = containers
+                .into_iter()
+                .flat_map(|container| container.mounts.unwrap_or_default());
+            let found = mounts.find(|mount| {
+                mount.destination.as_deref().map(Path::new) == Some(Path::new(target))
+            });
+            // The engine gives an anonymous volume a random name of this length.
+            let Some(name) = found
+                .and_then(|mount| mount.name)
+                .filter(|name| name.len() == 64)
+            else {
+                return Ok(None);
+            };
+            Ok(self
+                .list(name)
+                .await?
+                .pop()
+                .map(|volume| volume.path)
+                .filter(|path| path.is_dir()))
         }
         .boxed()
     }

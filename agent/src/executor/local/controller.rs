@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     checkpoint::{CheckpointError, Description, Draft, Held, Saved},
-    executor::{Adopted, Controller, Entrance, Exit, Failure, Withdrawal},
+    executor::{Adopted, Controller, Entrance, Exit, Failure, Patience, Withdrawal},
 };
 
 /// How long a killed process may take to end. It cannot end during a blocked disk access.
@@ -41,6 +41,9 @@ pub(crate) struct LocalController<B: Backend> {
     backend: B,
     task_id: String,
     withdrawal: Withdrawal,
+    patience: Patience,
+    /// The report for a task that is unhealthy and keeps running. It stays the same, so that it is stored once.
+    spared: Option<Failure>,
     /// The directory of the task, with its log.
     dir: PathBuf,
     /// The program or container to run, or the reason why the task cannot run here.
@@ -88,6 +91,8 @@ impl<B: Backend> LocalController<B> {
             backend,
             task_id,
             withdrawal: Withdrawal::default(),
+            patience: Patience::default(),
+            spared: None,
             dir,
             spec,
             settings: Settings::default(),
@@ -188,7 +193,13 @@ impl<B: Backend> LocalController<B> {
                 None => return Ok(false),
                 Some(Health::Healthy) => return Ok(true),
                 Some(Health::Unknown) => {}
-                Some(Health::Unhealthy(why)) => return Err(self.end_unhealthy(why).await),
+                Some(Health::Unhealthy(why)) => {
+                    self.spared = self.spared.take().or_else(|| self.patience.spares(&why));
+                    return Err(match self.spared.clone() {
+                        Some(report) => report,
+                        None => self.end_unhealthy(why).await,
+                    });
+                }
             }
         }
     }
@@ -435,6 +446,14 @@ impl<B: Backend> Controller for LocalController<B> {
 
     fn set_withdrawal(&mut self, withdrawal: Withdrawal) {
         self.withdrawal = withdrawal;
+    }
+
+    fn set_patience(&mut self, patience: Patience) {
+        self.patience = patience;
+    }
+
+    fn share_network(&mut self, task_id: &str) {
+        self.backend.share_network(task_id);
     }
 
     fn container(&self) -> Option<v1::ContainerStatus> {

@@ -88,6 +88,8 @@ pub(super) struct OciBackend {
     busy: Arc<tokio::sync::Mutex<()>>,
     /// The number of failed attempts to pull the image.
     failed_pulls: Arc<AtomicU32>,
+    /// The bundle of the container whose network this one shares.
+    owner: Option<PathBuf>,
 }
 
 impl OciBackend {
@@ -112,6 +114,7 @@ impl OciBackend {
             busy: Arc::default(),
             blobs: crate::cluster_images::blobs(&context.state_dir),
             failed_pulls: Arc::default(),
+            owner: None,
         }
     }
 
@@ -258,6 +261,10 @@ impl OciBackend {
 
 impl Backend for OciBackend {
     type Spec = ContainerSetup;
+
+    fn share_network(&mut self, task_id: &str) {
+        self.owner = Some(self.container.bundle.with_file_name(task_id));
+    }
 
     fn settings(&self, setup: &ContainerSetup) -> Settings {
         let prepared = self.prepared.lock();

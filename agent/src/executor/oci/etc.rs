@@ -49,7 +49,7 @@ pub(super) fn write(
             (LOCAL.to_owned(), found.unwrap_or(&files[0]).clone())
         }
         Network::Overlay => (LOCAL.to_owned(), read("resolv.conf")?),
-        Network::None => (LOCAL.to_owned(), String::new()),
+        Network::None | Network::Shared => (LOCAL.to_owned(), String::new()),
     };
     let mut resolv = with_dns(setup, resolv);
     if setup.network == Network::Overlay {

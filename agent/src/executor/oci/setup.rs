@@ -47,6 +47,8 @@ pub(super) enum Network {
     Overlay,
     /// Only a loopback interface.
     None,
+    /// The namespace of another container.
+    Shared,
 }
 
 /// A container, without the settings that its image adds.
@@ -166,6 +168,7 @@ pub(super) fn abilities(is_built_in: bool) -> impl Iterator<Item = Ability> {
             | Ability::VolumeOptions
             | Ability::ReadOnlySocket
             | Ability::ClusterImages
+            | Ability::Compose
             | Ability::LogOptions => true,
             Ability::SeccompProfiles | Ability::SharedMounts => !is_built_in,
             Ability::Selinux | Ability::SyslogTls | Ability::Windows => false,
@@ -235,6 +238,7 @@ fn network(task: &v1::Task, has_bridge: bool) -> Result<Network, String> {
     }
     match found {
         Some(network) => Ok(network),
+        None if skep_model::compose::network_owner(task.spec()).is_some() => Ok(Network::Shared),
         None if has_bridge => Ok(Network::Bridge),
         // A stack can belong to a team that is not allowed to use the network of the host.
         None if task.service_annotations().labels.contains_key(STACK) => Err(

@@ -1,6 +1,11 @@
 //! Connects a container to its networks.
 
-use std::{fs::File, net::Ipv4Addr};
+use std::{
+    fs::{self, File},
+    io,
+    net::Ipv4Addr,
+    os::unix::fs::symlink,
+};
 
 use skep_network::{
     Attachment, Sandbox, Upstream,
@@ -36,6 +41,36 @@ impl OciBackend {
         Ok(all)
     }
 
+    /// Waits until the container whose network this one shares has that network.
+    pub(super) async fn owner_network(&self, setup: &ContainerSetup) -> Result<(), Failure> {
+        let Some(owner) = self
+            .owner
+            .as_ref()
+            .filter(|_| setup.network == Network::Shared)
+        else {
+            return Ok(());
+        };
+        match bridge::path(owner).exists() {
+            true => Ok(()),
+            false => Err(Failure::Temporary(
+                "the task whose network it shares has not started yet".to_owned(),
+            )),
+        }
+    }
+
+    /// Gives the container the namespace and the name servers of its owner.
+    fn share(&self) -> io::Result<()> {
+        let (owner, bundle) = (
+            self.owner.as_ref().ok_or(io::ErrorKind::NotFound)?,
+            &self.container.bundle,
+        );
+        for name in ["etc/hosts", "etc/resolv.conf"] {
+            fs::copy(owner.join(name), bundle.join(name))?;
+        }
+        let _ = fs::remove_file(bridge::path(bundle));
+        symlink(bridge::path(owner), bridge::path(bundle))
+    }
+
     /// Takes the running container of a task off the bridge, if an earlier version has put it there.
     pub(in super::super) fn isolate(&self, task: &v1::Task) {
         if is_isolated(task)
@@ -61,7 +96,11 @@ impl OciBackend {
         setup: &ContainerSetup,
         network: Network,
     ) -> Result<(Option<Request>, Option<File>), String> {
-        if network == Network::Host {
+        if network == Network::Shared {
+            self.share()
+                .map_err(|error| format!("cannot share the network of another task: {error}"))?;
+        }
+        if matches!(network, Network::Host | Network::Shared) {
             return Ok((None, None));
         }
         let attachments = Handle::current()

@@ -12,6 +12,7 @@ use skep_images::{Credentials, Image, Platform};
 use skep_model::{
     cluster_image,
     image::{Reference, without_digest},
+    volume::anonymous,
 };
 use tokio::{runtime::Handle, time::sleep};
 
@@ -32,7 +33,7 @@ use crate::{
             devices::Devices,
             mounts, rootfs,
             setup::{self, ContainerSetup, Network},
-            volumes::{self, Source, attached},
+            volumes::{self, Nested, Source, attached},
         },
     },
 };
@@ -86,6 +87,7 @@ impl OciBackend {
         let login = Credentials::from_registry_auth(login)
             .map_err(|error| Failure::Fatal(error.to_string()))?;
         self.attachments(&setup).await?;
+        self.owner_network(&setup).await?;
         let image = self.pull(&spec.image, &login).await?;
         let busy = Arc::clone(&self.busy).lock_owned().await;
         let backend = self.clone();
@@ -190,8 +192,15 @@ impl OciBackend {
             files::FileError::Missing(why) | files::FileError::Other(why) => why,
         })?;
         rootfs::complete(root, &config::working_dir(setup, image))?;
+        let unexpected = image.volumes.iter().filter(|target| {
+            !spec.mounts.iter().any(|mount| {
+                rootfs::clean(Path::new(target)) == rootfs::clean(Path::new(&mount.target))
+            }) && Nested::find(&spec.mounts, target, &self.volumes, Some(root)).is_none()
+        });
+        let unexpected = unexpected.filter_map(|target| anonymous::unexpected(&setup.task, target));
+        let own = Vec::from_iter(spec.mounts.iter().cloned().chain(unexpected));
         let asked = mounts::of_service(
-            &spec.mounts,
+            &own,
             &image.volumes,
             &self.volumes,
             &self.dir.join("volumes"),
@@ -203,7 +212,7 @@ impl OciBackend {
             let settled = self.resident.settle();
             settled.map_err(|error| format!("cannot write to {}: {error}", self.dir.display()))?;
         }
-        let image_volumes = asked.into_iter().skip(spec.mounts.len());
+        let image_volumes = asked.into_iter().skip(own.len());
         let image_volumes = image_volumes.filter_map(|(mount, source)| match source {
             Source::Volume(volume) => Some((mount.destination().clone(), volume.dir)),
             _ => None,

@@ -9,13 +9,17 @@ use std::{
 };
 
 use futures_util::future::{BoxFuture, FutureExt as _};
-use skep_model::volume::{NodeVolume, is_name};
+use skep_model::{
+    service::container,
+    volume::{NodeVolume, is_name},
+};
+use skep_proto::v1::Task;
 use tonic::Status;
 
 use super::{Driver, MAX_FILE, Options, Volume, lock};
 use crate::{
     disk,
-    executor::oci::host::Host,
+    executor::oci::{host::Host, rootfs::clean},
     volumes::{STAGED, VolumeDriver, blocking},
 };
 
@@ -86,6 +90,28 @@ fn names(dir: &Path) -> io::Result<BTreeSet<String>> {
     Ok(names.filter(|it| is_name(it)).collect())
 }
 
+impl Directories {
+    /// Returns the name of the directory that a task has for a `VOLUME` of its image.
+    async fn image_volume(
+        &self,
+        task: &Task,
+        is_at: impl Fn(&str) -> bool,
+    ) -> Result<Option<String>, Status> {
+        let images = &self.host.images;
+        let tag = container(task.spec())
+            .map(|spec| spec.image.clone())
+            .unwrap_or_default();
+        let image = images.get(&images.image_of(&task.id).unwrap_or(tag)).await;
+        let image = image.map_err(|error| Status::internal(error.to_string()))?;
+        let number = match image {
+            Some(image) => image.config().volumes.iter().position(|path| is_at(path)),
+            // Most images have one at most.
+            None => Some(0),
+        };
+        Ok(number.map(|number| format!("image-{number}")))
+    }
+}
+
 impl VolumeDriver for Directories {
     fn state_dir(&self) -> Option<&Path> {
         Some(&self.state_dir)
@@ -104,6 +130,32 @@ impl VolumeDriver for Directories {
                 .filter_map(|it| at(dir.join(it)).describe().transpose())
                 .collect()
         })
+        .boxed()
+    }
+
+    fn anonymous<'a>(
+        &'a self,
+        task: &'a Task,
+        target: &'a str,
+    ) -> BoxFuture<'a, Result<Option<PathBuf>, Status>> {
+        async move {
+            let Some(spec) = container(task.spec()) else {
+                return Ok(None);
+            };
+            let own = self
+                .state_dir
+                .join("worker")
+                .join("tasks")
+                .join(&task.id)
+                .join("volumes");
+            let is_at = |other: &str| clean(Path::new(other)) == clean(Path::new(target));
+            let name = match spec.mounts.iter().position(|mount| is_at(&mount.target)) {
+                Some(number) => Some(number.to_string()),
+                None if !own.exists() => None,
+                None => self.image_volume(task, is_at).await?,
+            };
+            Ok(name.map(|name| own.join(name)).filter(|dir| dir.is_dir()))
+        }
         .boxed()
     }
 
