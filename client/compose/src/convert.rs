@@ -1,22 +1,27 @@
 //! Converts a project to the specs of a stack.
 //!
 //! Each service first gets the spec that `docker stack deploy` would give it (`swarm.rs`). Then it gets the settings
-//! that only Compose knows (`extras.rs`). A deploy needs both forms to adopt a stack without a restart.
+//! that only Compose knows (`extras.rs`). The rules of Compose come last (`meaning.rs`). A deploy needs each
+//! of these forms to adopt a stack without a restart.
 
 mod builds;
+mod copies;
 mod extras;
+mod locals;
+mod meaning;
 mod mounts;
 mod networks;
 mod order;
 mod payloads;
+mod ports;
 mod swarm;
 mod unused;
-mod uploads;
 mod view;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::{
+    compose,
     labels::{self, Labels, SCHEDULE, STACK},
     schedule::is_scheduled,
     service::{container, is_job},
@@ -27,11 +32,13 @@ use skep_proto::{
     v1::{Annotations, ContainerSpec, Service, ServiceSpec, task_spec::Runtime},
 };
 
-use self::view::View;
 pub use self::{
     builds::Build,
+    locals::Source,
+    meaning::Chosen,
     payloads::{Payload, PayloadKind},
 };
+use self::{locals::Locals, view::View};
 use crate::{Files, Problem, Project, context::Context, problem::Result};
 
 /// The specs, secrets and configs of a project.
@@ -43,45 +50,122 @@ pub struct Stack {
     pub payloads: Vec<Payload>,
     /// The images to build, each once.
     pub builds: Vec<Build>,
+    /// The files to upload. The upload of a mount has its position here as its ID.
+    pub sources: Vec<Source>,
+    /// The specs with the rules of Swarm, by name, for the services that run with these rules.
+    pub earlier: BTreeMap<String, ServiceSpec>,
+    /// The update policies of the file, by the name of the service.
+    pub chosen: BTreeMap<String, Chosen>,
     /// The keys that have no effect, or another one than on a single machine.
     pub warnings: Vec<Problem>,
+}
+
+impl Stack {
+    /// Returns all forms of all services.
+    pub fn specs_mut(&mut self) -> impl Iterator<Item = &mut ServiceSpec> {
+        let services = self.spec.services.iter_mut();
+        let forms =
+            services.flat_map(|service| service.spec.iter_mut().chain(&mut service.docker_spec));
+        forms.chain(self.earlier.values_mut())
+    }
+}
+
+/// The rules by which a service treats its data, names and ports.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rules {
+    Compose,
+    Swarm,
 }
 
 struct Converter<'a> {
     project: &'a Project,
     root: View<'a>,
     context: Context<'a>,
-    /// The services of the cluster.
-    running: &'a [Service],
+    rules: Rules,
+    /// The services of the stack in the cluster, by name.
+    running: BTreeMap<&'a str, &'a Service>,
+    /// The names of the volumes that hold data.
+    written: &'a BTreeSet<String>,
+    /// Whether any service has the key `deploy`, so that the file is meant for a cluster.
+    has_deploy: bool,
+    /// The services for whose end others wait.
+    awaited: BTreeSet<&'a str>,
+    /// The further names that `links` give to each service.
+    linked: BTreeMap<&'a str, Vec<&'a str>>,
+    locals: Locals,
     builds: Vec<Build>,
     payloads: Vec<Payload>,
     /// The positions in `payloads`, by their kind and their key or path.
     positions: BTreeMap<(&'static str, String), usize>,
 }
 
+/// A stack, or the first mistake of each service and network, and each key that a service cannot do without.
+type Converted = std::result::Result<Stack, Vec<Problem>>;
+
 impl Project {
-    /// Converts the project. A service in `running` keeps the directories of its node that it mounts.
+    /// Converts the project. A service in `running` keeps the directories of its node that it mounts. `written` has the
+    /// names of the volumes that hold data.
     ///
     /// # Errors
-    /// Returns the first mistake of each service and network, and each key that a service cannot do without.
+    /// Returns all mistakes.
     pub fn stack(
         &self,
         files: &dyn Files,
         running: &[Service],
-    ) -> std::result::Result<Stack, Vec<Problem>> {
+        written: &BTreeSet<String>,
+    ) -> Converted {
+        self.convert(Rules::Compose, files, running, written)
+    }
+
+    /// Like [`Self::stack`], with the rules of Swarm.
+    ///
+    /// # Errors
+    /// Also fails for the mounts and ports that need the rules of Compose.
+    pub fn swarm_stack(&self, files: &dyn Files, running: &[Service]) -> Converted {
+        self.convert(Rules::Swarm, files, running, &BTreeSet::new())
+    }
+
+    /// Returns the name that a service of the file has in the cluster.
+    pub fn full_name(&self, service: &str) -> String {
+        compose::service_name(&self.name, service)
+    }
+
+    fn convert(
+        &self,
+        rules: Rules,
+        files: &dyn Files,
+        running: &[Service],
+        written: &BTreeSet<String>,
+    ) -> Converted {
         let root = View::of(&self.tree);
+        let own = running
+            .iter()
+            .filter(|service| service.spec().annotations().labels.get(STACK) == Some(&self.name));
         let mut converter = Converter {
             project: self,
             root,
             context: Context::new(files, &self.working_directory),
-            running,
+            rules,
+            running: own
+                .map(|service| (&*service.spec().annotations().name, service))
+                .collect(),
+            written,
+            has_deploy: self
+                .tree
+                .entries("services")
+                .any(|(_, service)| service.get("deploy").is_some()),
+            awaited: order::awaited(&self.tree),
+            linked: networks::linked(root),
+            locals: Locals::default(),
             builds: Vec::new(),
             payloads: Vec::new(),
             positions: BTreeMap::new(),
         };
+        converter.survey_locals();
+        let (mut earlier, mut chosen) = (BTreeMap::new(), BTreeMap::new());
         let (mut spec, mut errors) = (StackSpec::default(), Vec::new());
-        for (_, network) in root.part("networks").entries() {
-            match converter.network(network) {
+        for (key, network) in root.part("networks").entries() {
+            match converter.network(key, network) {
                 Ok(network) => spec.networks.extend(network),
                 Err(error) => errors.push(error),
             }
@@ -91,6 +175,8 @@ impl Project {
                 Ok(services) => spec.services.extend(services),
                 Err(error) => errors.push(error),
             }
+            earlier.extend(converter.earlier(name, service));
+            chosen.insert(self.full_name(name), Chosen::of(service));
         }
         if spec.services.is_empty() && errors.is_empty() {
             errors.push(root.problem(match self.inactive.is_empty() {
@@ -116,6 +202,9 @@ impl Project {
             spec,
             builds: converter.builds,
             payloads: converter.payloads,
+            sources: converter.locals.sources,
+            earlier,
+            chosen,
             warnings: converter.context.warnings.into_iter().collect(),
         })
     }
@@ -128,6 +217,9 @@ impl<'a> Converter<'a> {
         let docker_spec = self.swarm_spec(name, service)?;
         let mut spec = docker_spec.clone();
         self.add_extras(name, service, &mut spec)?;
+        if self.rules == Rules::Compose {
+            self.add_meaning(service, &mut spec)?;
+        }
         if is_job(&spec)
             && !is_scheduled(&spec)
             && let Some(mistake) = labels::warnings(&spec).find(|it| it.contains(SCHEDULE.name))
@@ -149,7 +241,25 @@ impl<'a> Converter<'a> {
     }
 
     fn full_name(&self, service: &str) -> String {
-        format!("{}_{service}", self.project.name)
+        self.project.full_name(service)
+    }
+
+    /// Returns the specs of a service and its steps with the rules of Swarm, if it runs with those rules.
+    fn earlier(&mut self, name: &str, service: View<'a>) -> Vec<(String, ServiceSpec)> {
+        let running = self.running.get(&*self.full_name(name));
+        if self.rules == Rules::Swarm
+            || running.is_none_or(|stored| compose::follows(stored.spec().task()))
+        {
+            return Vec::new();
+        }
+        let warnings = std::mem::take(&mut self.context.warnings);
+        self.rules = Rules::Swarm;
+        let services = self.service(name, service).unwrap_or_default();
+        (self.rules, self.context.warnings) = (Rules::Compose, warnings);
+        let specs = services.into_iter().filter_map(|service| service.spec);
+        specs
+            .map(|spec| (spec.annotations().name.clone(), spec))
+            .collect()
     }
 
     /// Returns the labels under the key `labels`, and that of the stack.
@@ -169,12 +279,7 @@ impl<'a> Converter<'a> {
 
     /// Returns the container that the service has in the cluster.
     fn running(&self, name: &str) -> Option<&'a ContainerSpec> {
-        let name = self.full_name(name);
-        let service = self
-            .running
-            .iter()
-            .find(|it| it.spec().annotations().name == name)?;
-        container(service.spec().task())
+        container(self.running.get(&*self.full_name(name))?.spec().task())
     }
 }
 

@@ -17,6 +17,15 @@ pub enum Entry {
     Other,
 }
 
+/// The owner of a file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Owner {
+    /// The ID of the user.
+    pub uid: u32,
+    /// The ID of the group.
+    pub gid: u32,
+}
+
 /// The files of the user's machine. All paths are absolute.
 pub trait Files {
     /// Returns the content of a file, but no more than `limit` bytes.
@@ -24,6 +33,12 @@ pub trait Files {
 
     /// Tells what is at `path`. A link at its end is followed only if `follow` is set.
     fn entry(&self, path: &Path, follow: bool) -> io::Result<Entry>;
+
+    /// Returns the owner of a file.
+    fn owner(&self, path: &Path) -> Owner {
+        let _ = path;
+        Owner::default()
+    }
 }
 
 /// Files in memory, which everybody may read.

@@ -2,7 +2,7 @@
 //!
 //! [`Project::load`] parses each file into a tree with lines, replaces variables, and brings all values into their long
 //! forms. Then it merges the trees. One table, in `schema.rs`, describes every key for checking, merging and writing.
-//! [`Project::stack`] converts the result.
+//! [`Project::stack`] converts the result, and [`Project::swarm_stack`] does so for a cluster without the rules of Compose.
 //!
 //! - This crate does no I/O. The caller provides the [`Files`] and the variables.
 //! - Each error and each warning has a file and a line.
@@ -28,8 +28,8 @@ mod variables;
 mod yaml;
 
 pub use context::Variables;
-pub use convert::{Build, Payload, PayloadKind, Stack};
-pub use files::{Entry, Files};
+pub use convert::{Build, Chosen, Payload, PayloadKind, Source, Stack};
+pub use files::{Entry, Files, Owner};
 pub use problem::{Place, Problem};
 pub use project::{Options, Project};
 

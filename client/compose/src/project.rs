@@ -56,26 +56,39 @@ pub struct Project {
     pub(crate) variables: Variables,
     pub(crate) working_directory: PathBuf,
     /// The directory at which relative paths start.
-    pub(crate) directory: PathBuf,
+    pub directory: PathBuf,
 }
 
-impl Project {
-    /// Reads a project.
-    ///
-    /// # Errors
-    /// Returns the first mistake.
-    pub fn load(options: &Options, files: &dyn Files) -> Result<Self> {
-        let (context, nowhere) = (
-            &mut Context::new(files, &options.directory),
-            Place::default(),
-        );
+/// The files of a project, before their variables are replaced.
+struct Opened {
+    name: String,
+    paths: Vec<PathBuf>,
+    documents: Vec<Node>,
+    directory: PathBuf,
+    variables: Variables,
+}
+
+impl Opened {
+    fn new(options: &Options, context: &mut Context<'_>) -> Result<Self> {
+        let nowhere = Place::default();
         let absolute = |paths: &[PathBuf]| -> Vec<_> {
             paths
                 .iter()
                 .map(|it| files::join(&options.directory, it))
                 .collect()
         };
-        let env_files = absolute(&options.env_files);
+        let mut env_files = absolute(&options.env_files);
+        if let Some(list) = options
+            .variables
+            .get("COMPOSE_ENV_FILES")
+            .filter(|_| env_files.is_empty())
+        {
+            env_files = absolute(&Vec::from_iter(
+                list.split(',')
+                    .filter(|path| !path.is_empty())
+                    .map(PathBuf::from),
+            ));
+        }
         let mut paths = absolute(&options.files);
         if paths.is_empty() {
             let variables = load::variables(
@@ -132,6 +145,38 @@ impl Project {
             );
             return Err(nowhere.problem(text));
         }
+        Ok(Self {
+            name,
+            paths,
+            documents,
+            directory,
+            variables,
+        })
+    }
+}
+
+impl Project {
+    /// Returns the name of a project, even if its services have mistakes.
+    ///
+    /// # Errors
+    /// Fails if there is no Compose file, or it is no YAML.
+    pub fn name_of(options: &Options, files: &dyn Files) -> Result<String> {
+        Ok(Opened::new(options, &mut Context::new(files, &options.directory))?.name)
+    }
+
+    /// Reads a project.
+    ///
+    /// # Errors
+    /// Returns the first mistake.
+    pub fn load(options: &Options, files: &dyn Files) -> Result<Self> {
+        let context = &mut Context::new(files, &options.directory);
+        let Opened {
+            name,
+            paths,
+            documents,
+            directory,
+            mut variables,
+        } = Opened::new(options, context)?;
         variables.insert(PROJECT_NAME.to_owned(), name.clone());
         let scope = Scope {
             directory,

@@ -245,7 +245,7 @@ pub(crate) fn device_request(mut node: Node, _: &Scope<'_>, _: &mut Context<'_>)
 }
 
 /// Reads `[SOURCE:]TARGET[:OPTIONS]`. Marks a source that is a path of the user's machine.
-pub(crate) fn mount(mut node: Node, scope: &Scope<'_>, _: &mut Context<'_>) -> Result<Node> {
+pub(crate) fn mount(mut node: Node, scope: &Scope<'_>, context: &mut Context<'_>) -> Result<Node> {
     if let Some(text) = node.as_str() {
         let (source, target, options) = match text.split(':').collect::<Vec<_>>()[..] {
             [target] => ("", target, ""),
@@ -275,7 +275,10 @@ pub(crate) fn mount(mut node: Node, scope: &Scope<'_>, _: &mut Context<'_>) -> R
                 "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => {
                     (long.or_insert("bind", Value::Null), "propagation", option)
                 }
-                _ => return Err(node.problem(format!("`{option}` is not an option of a mount; use `ro`, `rw` or `nocopy`, for example"))),
+                _ => {
+                    context.warn(node.problem(format!("`{option}` is not an option of a mount and has no effect; use `ro`, `rw` or `nocopy`, for example")));
+                    continue;
+                }
             };
             part.or_insert(key, Value::Text(value.to_owned()));
         }

@@ -132,7 +132,7 @@ fn each_mistake_and_warning_has_its_place_and_its_remedy() {
         let found = load(&compose, "")
             .map_err(|error| vec![error])
             .and_then(|project| {
-                let stack = project.stack(&files(&compose, ""), &[])?;
+                let stack = project.swarm_stack(&files(&compose, ""), &[])?;
                 Ok([project.warnings, stack.warnings].concat())
             });
         let (kind, problems) =

@@ -41,7 +41,7 @@ fn stack(compose: &str, others: &[(&str, &str)]) -> Result<Stack, String> {
         .collect();
     let project = load("/p", &tree).map_err(|it| it.to_string())?;
     project
-        .stack(&tree, &[])
+        .swarm_stack(&tree, &[])
         .map_err(|all| all.iter().map(Problem::to_string).collect())
 }
 

@@ -37,7 +37,8 @@ pub(crate) fn run(input: &[u8]) {
         let files: BTreeMap<PathBuf, _> = files.collect();
         if let Ok(project) = Project::load(&options, &files) {
             project.to_yaml();
-            drop(project.stack(&files, &[]));
+            drop(project.stack(&files, &[], &Default::default()));
+            drop(project.swarm_stack(&files, &[]));
         }
     }
 }

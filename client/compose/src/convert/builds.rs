@@ -1,6 +1,6 @@
 //! Converts the key `build` to the flags that docker, podman and buildah have in common.
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use super::{Converter, view::View};
 use crate::problem::Result;
@@ -16,6 +16,8 @@ pub struct Build {
     pub context: String,
     /// The flags of the builder, besides those for the name and the platform.
     pub flags: Vec<String>,
+    /// The values of the variables that its secrets name. The builder does not read `.env`.
+    pub variables: BTreeMap<String, String>,
     /// The text of the Dockerfile, if the Compose file has it.
     pub dockerfile: Option<String>,
     /// Such as `linux/arm64`. `None` leaves the choice to the deploy.
@@ -61,7 +63,18 @@ impl<'a> Converter<'a> {
             .running(name)
             .map(|it| skep_model::image::without_digest(&it.image));
         let same = skep_model::image::Reference::parse(&image).map(|it| it.to_string());
+        let secrets = build
+            .items("secrets")
+            .map(|secret| self.root.part("secrets").part(secret.peek("source")));
+        let variables = secrets.filter_map(|secret| {
+            self.project
+                .variables
+                .get_key_value(secret.peek("environment"))
+        });
         let new = Build {
+            variables: variables
+                .map(|(name, value)| (name.clone(), value.clone()))
+                .collect(),
             is_pulled: running
                 .and_then(skep_model::image::Reference::parse)
                 .map(|it| it.to_string())

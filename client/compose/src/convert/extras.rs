@@ -36,7 +36,7 @@ impl<'a> Converter<'a> {
             }
             service::scale(spec, tasks).map_err(|why| service.part("scale").problem(why))?;
         }
-        let is_awaited = self.is_awaited(name);
+        let is_awaited = self.awaited.contains(name);
         match &spec.mode {
             Some(Mode::Replicated(it)) if is_awaited => spec.mode = Some(swarm::job(it.replicas)),
             Some(Mode::Global(_)) if is_awaited => {

@@ -1,12 +1,14 @@
 //! Volumes, bind mounts and file systems in memory.
 
+use std::path::Path;
+
 use skep_model::units;
 use skep_proto::v1::{
     ContainerSpec, Driver, Mount,
     mount::{BindOptions, TmpfsOptions, Type, VolumeOptions, bind_options::Propagation},
 };
 
-use super::{Converter, view::View};
+use super::{Converter, Rules, view::View};
 use crate::{problem::Result, tree::Value};
 
 impl<'a> Converter<'a> {
@@ -23,8 +25,11 @@ impl<'a> Converter<'a> {
             readonly: entry.flag("read_only"),
             ..Default::default()
         };
-        // This has an effect only on macOS.
-        entry.part("consistency");
+        // These have an effect only on macOS, and with SELinux.
+        let _ = (
+            entry.part("consistency"),
+            entry.part("bind").part("selinux"),
+        );
         let declared = self.root.part("volumes").part(entry.peek("source"));
         match entry.peek("type") {
             "image" => {
@@ -84,6 +89,14 @@ impl<'a> Converter<'a> {
             .zip(std::mem::take(&mut container.mounts))
         {
             add_options(entry, &mut mount)?;
+            if self.rules == Rules::Compose {
+                self.create_host_path(entry, &mut mount);
+                match self.is_local(entry) {
+                    true => uploads.push((entry, mount)),
+                    false => container.mounts.push(mount),
+                }
+                continue;
+            }
             if mount.r#type() == Type::Volume && mount.source.is_empty() {
                 self.context.warn(entry.problem(format!(
                     "each new task gets an empty volume at {}, and the old one is deleted; for data, use a named volume",
@@ -102,12 +115,46 @@ impl<'a> Converter<'a> {
         }
         for entry in service.items("tmpfs") {
             container.mounts.push(tmpfs(entry)?);
+            let options = entry.as_str().split([':', ',']);
+            for option in options.filter(|option| IDLE.contains(option)) {
+                self.context.warn(
+                    entry.problem(format!("`{option}` has no effect on the tmpfs of a task")),
+                );
+            }
         }
         // An inner mount hides the files of an outer one, so it goes first.
         uploads.sort_by(|a, b| b.1.target.cmp(&a.1.target));
         uploads
-            .iter()
-            .try_for_each(|(entry, mount)| self.upload(*entry, mount, container))
+            .into_iter()
+            .try_for_each(|(entry, mount)| match self.rules {
+                Rules::Compose => self.add_local(entry, mount, container),
+                Rules::Swarm => self.copy(entry, &mount, container),
+            })
+    }
+
+    /// Lets the node create a missing directory where Compose does.
+    fn create_host_path(&mut self, entry: View<'a>, mount: &mut Mount) {
+        if mount.r#type() != Type::Bind {
+            return;
+        }
+        let is_socket = mount.source.ends_with(".sock");
+        let bind = entry.node.and_then(|node| node.get("bind"));
+        if bind.is_some()
+            && entry.part("bind").boolean("create_host_path") != Some(false)
+            && !is_socket
+        {
+            mount.bind_options.get_or_insert_default().createmountpoint = true;
+        }
+        let directory = &self.project.directory;
+        if !self.is_local(entry)
+            && directory.parent().is_some()
+            && Path::new(&mount.source).starts_with(directory)
+        {
+            self.context.warn(entry.problem(format!(
+                "{} is a path of the nodes; to upload your own files, write a relative path",
+                mount.source
+            )));
+        }
     }
 }
 
@@ -138,6 +185,13 @@ fn add_options(entry: View<'_>, mount: &mut Mount) -> Result<()> {
     Ok(())
 }
 
+/// The options that each tmpfs has.
+const DEFAULTS: [&str; 8] = [
+    "", "rw", "noexec", "nosuid", "nodev", "relatime", "async", "defaults",
+];
+/// The options that Swarm has no field for. A file system in memory gains nothing from them.
+const IDLE: [&str; 3] = ["noatime", "nodiratime", "sync"];
+
 /// Reads `TARGET[:OPTIONS]`.
 fn tmpfs(entry: View<'_>) -> Result<Mount> {
     let (target, list) = entry
@@ -162,7 +216,7 @@ fn tmpfs(entry: View<'_>) -> Result<Mount> {
             Some((name @ ("uid" | "gid"), id)) => others.push(vec![name, id]),
             None if option == "exec" => others.push(vec![option]),
             None if option == "ro" => mount.readonly = true,
-            None if ["", "rw", "noexec", "nosuid", "nodev"].contains(&option) => {}
+            None if DEFAULTS.contains(&option) || IDLE.contains(&option) => {}
             _ => return Err(wrong()),
         }
     }

@@ -1,37 +1,49 @@
-//! Networks, the names of services in them, and published ports.
+//! Networks, and the names of services in them.
 
-use std::net::IpAddr;
+use std::collections::BTreeMap;
 
-use skep_model::{overlay::OVERLAY, validate};
+use skep_model::{compose::FIXED_ADDRESSES, overlay::OVERLAY, validate};
 use skep_proto::v1::{
-    Driver, EndpointSpec, IpamConfig, IpamOptions, NetworkAttachmentConfig, NetworkSpec,
-    PortConfig, ServiceSpec,
-    endpoint_spec::ResolutionMode,
-    port_config::{Protocol, PublishMode},
+    Driver, IpamConfig, IpamOptions, NetworkAttachmentConfig, NetworkSpec, ServiceSpec,
 };
 
-use super::{Converter, view::View};
-use crate::{problem::Result, short};
+use super::{Converter, Rules, view::View};
+use crate::problem::Result;
 
 /// The networks of each node. They have no names for services.
 const PREDEFINED: [&str; 3] = ["host", "bridge", "none"];
 
+/// Returns the further names that `links` give to each service.
+pub(super) fn linked(root: View<'_>) -> BTreeMap<&str, Vec<&str>> {
+    let mut names = BTreeMap::<_, Vec<_>>::new();
+    let links = root
+        .part("services")
+        .entries()
+        .flat_map(|(_, service)| service.items("links"));
+    for (service, name) in links.filter_map(|link| link.as_str().split_once(':')) {
+        names.entry(service).or_default().push(name);
+    }
+    names
+}
+
 impl<'a> Converter<'a> {
+    /// Returns the name that a network of the file has in the cluster, where names have no dots.
+    pub(super) fn network_name(&self, key: &str) -> String {
+        self.root
+            .part("networks")
+            .part(key)
+            .text("name")
+            .replace('.', "-")
+    }
+
     /// Returns `None` for an external network.
-    pub(super) fn network(&mut self, network: View<'a>) -> Result<Option<NetworkSpec>> {
-        let name = network.text("name");
+    pub(super) fn network(&mut self, key: &str, network: View<'a>) -> Result<Option<NetworkSpec>> {
+        let name = self.network_name(key);
         if network.flag("external") {
             return Ok(None);
         }
         let driver = match network.part("driver").as_str() {
-            "bridge" => {
-                let text = format!(
-                    "{name} becomes an overlay network, because a bridge does not reach other nodes"
-                );
-                self.context.warn(network.part("driver").problem(text));
-                OVERLAY
-            }
-            "" => OVERLAY,
+            "" | "bridge" => OVERLAY,
             other => other,
         };
         if network.boolean("enable_ipv4") == Some(false) {
@@ -46,7 +58,7 @@ impl<'a> Converter<'a> {
             gateway: it.text("gateway"),
             reserved: it.pairs("aux_addresses"),
         };
-        let spec = NetworkSpec {
+        let mut spec = NetworkSpec {
             annotations: self.annotations(name.clone(), network),
             driver_config: Some(Driver {
                 name: driver.to_owned(),
@@ -67,6 +79,25 @@ impl<'a> Converter<'a> {
             }),
             ..Default::default()
         };
+        // Only a network with a subnet of its own can have fixed addresses.
+        let services = self
+            .project
+            .tree
+            .entries("services")
+            .take_while(|_| spec.ipam.is_some());
+        let fixed = services.filter_map(|(_, service)| {
+            service
+                .get("networks")?
+                .get(key)?
+                .get("ipv4_address")?
+                .as_str()
+        });
+        let fixed = Vec::from_iter(fixed.filter(|_| self.rules == Rules::Compose)).join(",");
+        if !fixed.is_empty() {
+            spec.annotations_mut()
+                .labels
+                .insert(FIXED_ADDRESSES.to_owned(), fixed);
+        }
         validate::network::check(&spec)
             .map_err(|error| network.problem(format!("the network {name}: {error}")))?;
         Ok(Some(spec))
@@ -90,7 +121,7 @@ impl<'a> Converter<'a> {
                 addresses: Vec::new(),
             }
         };
-        let declared = |key| self.root.part("networks").part(key).text("name");
+        let declared = |key| self.network_name(key);
         let mut all: Vec<_> = service
             .part("networks")
             .entries()
@@ -127,13 +158,13 @@ impl<'a> Converter<'a> {
                 }
             }
             "none" => return Err(mode.problem("a task always has a network; use one with `internal: true` instead")),
-            _ => return Err(mode.problem("a task cannot use the network of another one, which may run on another node; put both in a network")),
+            other if other.starts_with("service:") && self.rules == Rules::Compose => {}
+            other if other.starts_with("service:") => return Err(mode.problem("only a current swarmd lets a task use the network of another one; upgrade the cluster")),
+            _ => return Err(mode.problem("a task cannot use the network of a container; name a service, as in `service:NAME`")),
         }
         // All ports are open inside of a network.
         service.part("expose");
-        let services = self.root.part("services").entries();
-        let links = services.flat_map(|(_, other)| other.items("links"));
-        let linked = links.filter_map(|it| it.as_str().strip_prefix(name)?.strip_prefix(':'));
+        let linked = self.linked.get(name).into_iter().flatten().copied();
         let names: Vec<_> = linked
             .chain(service.present("container_name").map(View::as_str))
             .collect();
@@ -150,70 +181,5 @@ impl<'a> Converter<'a> {
             }
         }
         Ok(())
-    }
-
-    pub(super) fn endpoint(&mut self, name: &str, service: View<'a>) -> Result<EndpointSpec> {
-        let mut ports = Vec::new();
-        for port in service.items("ports") {
-            let published = match port.part("published").as_str() {
-                "" => 0..=0,
-                text => short::range(text)
-                    .ok_or_else(|| port.problem(format!("`{text}` is not a port")))?,
-            };
-            let config = PortConfig {
-                name: String::new(),
-                protocol: port.word("protocol", Protocol::from_str_name, ""),
-                target_port: port.number_or_zero("target")?,
-                published_port: (*published.start()).into(),
-                publish_mode: port.word("mode", PublishMode::from_str_name, ""),
-            };
-            let address = port.text("host_ip");
-            // These only describe the port.
-            let _ = (port.part("name"), port.part("app_protocol"));
-            match address.parse::<IpAddr>().map(|it| it.to_canonical()) {
-                Ok(ip) if ip.is_loopback() => {
-                    let (service, target) = (self.full_name(name), config.target_port);
-                    let local = if config.published_port == 0 {
-                        target
-                    } else {
-                        config.published_port
-                    };
-                    self.context.warn(port.problem(format!(
-                        "this port is not published, because a cluster would open it on all addresses and not only on {address}; \
-                         `swarmctl port-forward {service} {local}:{target}` reaches it"
-                    )));
-                    continue;
-                }
-                Ok(ip) if ip.is_unspecified() => {}
-                _ if address.is_empty() => {}
-                _ => {
-                    let text = format!(
-                        "a cluster would open this port on all addresses and not only on {address}; remove the address if you want that"
-                    );
-                    return Err(port.problem(text));
-                }
-            }
-            if published.len() > 1 {
-                self.context.warn(port.problem(format!(
-                    "the service gets the first port of this range, {}",
-                    published.start()
-                )));
-            }
-            ports.push(config);
-        }
-        ports.sort_by_key(|it| {
-            (
-                it.target_port,
-                it.published_port,
-                it.protocol,
-                it.publish_mode,
-            )
-        });
-        // A file can name a port once for IPv4 and once for IPv6.
-        ports.dedup();
-        let mode = service
-            .part("deploy")
-            .word("endpoint_mode", ResolutionMode::from_str_name, "");
-        Ok(EndpointSpec { mode, ports })
     }
 }

@@ -1,32 +1,31 @@
 //! The order in which services start: `depends_on`, and the jobs of `pre_start`.
 
-use std::mem;
+use std::{collections::BTreeSet, mem};
 
-use skep_model::{labels, stack::IMAGE};
+use skep_model::{compose, labels, stack::IMAGE};
 use skep_proto::{
     skep::{StackDependency, StackService, stack_dependency::Condition},
     v1::{HealthConfig, RestartPolicy, ServiceSpec},
 };
 
-use super::{Converter, container_of, swarm, view::View};
-use crate::problem::Result;
+use super::{Converter, Rules, container_of, swarm, view::View};
+use crate::{problem::Result, tree::Node};
 
 const COMPLETED: &str = "service_completed_successfully";
 
 /// The number of steps of one service. Each is a copy of its spec.
 const MAX_STEPS: usize = 20;
 
-impl<'a> Converter<'a> {
-    /// Whether another service waits for the end of this one, which makes it a job.
-    pub(super) fn is_awaited(&self, name: &str) -> bool {
-        let mut services = self.project.tree.entries("services");
-        services.any(|(_, it)| {
-            it.get("depends_on")
-                .and_then(|it| it.get(name))
-                .is_some_and(|it| it.text("condition") == COMPLETED)
-        })
-    }
+/// Returns the services for whose end another one waits, which makes them jobs.
+pub(super) fn awaited(tree: &Node) -> BTreeSet<&str> {
+    let dependencies = tree
+        .entries("services")
+        .flat_map(|(_, service)| service.entries("depends_on"));
+    let awaited = dependencies.filter(|(_, entry)| entry.text("condition") == COMPLETED);
+    awaited.map(|(name, _)| &**name).collect()
+}
 
+impl<'a> Converter<'a> {
     pub(super) fn dependencies(&self, service: View<'a>) -> Vec<StackDependency> {
         let dependency = |(name, entry): (&str, View<'_>)| {
             entry.part("required");
@@ -84,7 +83,7 @@ impl<'a> Converter<'a> {
 
     /// Makes a job of a service. Nothing must take it for the service, so it has no ports, names and labels of proxies.
     fn step(&self, mut spec: ServiceSpec, step: View<'_>, number: usize) -> ServiceSpec {
-        let name = format!("{}-pre-start-{number}", spec.annotations().name);
+        let name = compose::shortened(format!("{}-pre-start-{number}", spec.annotations().name));
         let container = container_of(&mut spec);
         if !step.text("image").is_empty() {
             container.image = step.text("image");
@@ -118,7 +117,9 @@ impl<'a> Converter<'a> {
         container.env.extend(swarm::environment(step));
         let mut task = spec.task().clone();
         task.restart = Some(RestartPolicy::default());
-        task.networks.iter_mut().for_each(|it| it.aliases.clear());
+        for network in &mut task.networks {
+            (network.aliases, network.addresses) = Default::default();
+        }
         let mut job = ServiceSpec {
             annotations: self.annotations(name, step),
             task: Some(task),
@@ -126,7 +127,10 @@ impl<'a> Converter<'a> {
             ..Default::default()
         };
         let mut inherited = mem::take(&mut spec.annotations_mut().labels);
-        inherited.retain(|name, _| name == labels::CONSTRAINTS.name);
+        inherited.retain(|name, _| {
+            name == labels::CONSTRAINTS.name
+                || name == labels::AFFINITIES.name && self.rules == Rules::Compose
+        });
         inherited.insert(IMAGE.to_owned(), image);
         job.annotations_mut().labels.extend(inherited);
         job

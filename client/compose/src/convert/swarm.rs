@@ -30,6 +30,16 @@ impl<'a> Converter<'a> {
                 spread_descriptor: it.text("spread"),
             })),
         };
+        for entry in placement.items("preferences") {
+            if !["node.labels.", "engine.labels."]
+                .iter()
+                .any(|start| entry.peek("spread").to_lowercase().starts_with(start))
+            {
+                self.context.warn(entry.problem(
+                    "this preference has no effect; name a label, such as node.labels.zone",
+                ));
+            }
+        }
         let task = TaskSpec {
             resources: Some(ResourceRequirements {
                 limits: resources.present("limits").map(amounts).transpose()?,

@@ -27,14 +27,14 @@ const REFUSED: [(&str, &str); 5] = [
 ];
 
 /// Why other keys have no effect.
-const REASONS: [(&str, &str); 8] = [
+const REASONS: [(&str, &str); 7] = [
     (
         "develop attach",
         "it is for `docker compose` on one machine",
     ),
     (
         "pull_policy pull_refresh_after",
-        "a node checks the tag at each start of a task",
+        "a node checks the tag at each start of a task, and `deploy --pull` follows it",
     ),
     (
         "ipc pid uts userns_mode cgroup cgroup_parent",
@@ -56,7 +56,6 @@ const REASONS: [(&str, &str); 8] = [
         "restart",
         "tasks reach a replaced dependency by the same name",
     ),
-    ("selinux", "nodes do not relabel files"),
 ];
 
 /// Returns the refused keys. The others become warnings.

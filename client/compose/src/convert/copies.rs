@@ -1,4 +1,5 @@
-//! Replaces a bind mount of the user's own files with configs, because the nodes do not have these files.
+//! Replaces a bind mount of the user's own files with configs, because the nodes do not have these files. The rules of
+//! Compose do this only for a small file that no service can change.
 
 use std::{
     io,
@@ -47,7 +48,47 @@ const DATA_WORDS: [&str; 14] = [
 const DATABASE: &[u8] = b"SQLite format";
 
 impl<'a> Converter<'a> {
-    pub(super) fn upload(
+    /// Adds a copy of one file, with its mode. Its owner matters only if not everybody may read it.
+    pub(super) fn copy_file(
+        &mut self,
+        entry: View<'a>,
+        mount: &Mount,
+        container: &mut ContainerSpec,
+    ) -> Result<()> {
+        let path = Path::new(&mount.source);
+        let Ok(Entry::File(mode)) = self.context.files.entry(path, true) else {
+            return Ok(());
+        };
+        let name = self.context.name(path);
+        let refuse = |why: &str| entry.problem(format!("{name} {why}"));
+        let position = self.position("files", &mount.source, |this| {
+            this.file(path, mode, entry, &refuse)
+        })?;
+        let owner = Some(self.context.files.owner(path))
+            .filter(|_| mode & 0o004 == 0)
+            .unwrap_or_default();
+        let file = FileTarget {
+            name: mount.target.clone(),
+            uid: owner.uid.to_string(),
+            gid: owner.gid.to_string(),
+            // The umask of a checkout must not replace tasks.
+            mode: mode & 0o757,
+        };
+        self.refer(position, file, container);
+        Ok(())
+    }
+
+    fn refer(&self, position: usize, file: FileTarget, container: &mut ContainerSpec) {
+        let Payload { kind, spec } = &self.payloads[position];
+        let reference = (position.to_string(), spec.annotations().name.clone(), file);
+        match kind {
+            PayloadKind::Secret => container.secrets.push(payloads::secret(reference)),
+            PayloadKind::Config => container.configs.push(payloads::config(reference)),
+        }
+    }
+
+    /// Adds read-only copies of a file or a directory, as the rules of Swarm need them.
+    pub(super) fn copy(
         &mut self,
         entry: View<'a>,
         mount: &Mount,
@@ -78,7 +119,7 @@ impl<'a> Converter<'a> {
             let position = self.position("files", &path.to_string_lossy(), |this| {
                 this.file(&path, mode, entry, &refuse)
             })?;
-            let Payload { kind, spec } = &self.payloads[position];
+            let spec = &self.payloads[position].spec;
             bytes += spec.data.len();
             has_content |= spec.templating.is_none();
             if bytes > MAX_TOTAL_BYTES {
@@ -96,11 +137,7 @@ impl<'a> Converter<'a> {
                 gid: "0".to_owned(),
                 mode: if mode & 0o100 == 0 { 0o444 } else { 0o555 },
             };
-            let reference = (position.to_string(), spec.annotations().name.clone(), file);
-            match kind {
-                PayloadKind::Secret => container.secrets.push(payloads::secret(reference)),
-                PayloadKind::Config => container.configs.push(payloads::config(reference)),
-            }
+            self.refer(position, file, container);
         }
         if !mount.readonly {
             if !has_content {

@@ -1,0 +1,267 @@
+//! Mounts of the user's own files under the rules of Compose. A path to which a service can write becomes a volume, and
+//! any other one a read-only copy.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+};
+
+use skep_model::{
+    labels::STACK,
+    service::container,
+    upload::{Mode, Upload},
+    volume::anonymous::name_part,
+};
+use skep_proto::v1::{ContainerSpec, Mount, mount::Type};
+
+use super::{Converter, view::View};
+use crate::{Entry, Place, problem::Result, tree::Value};
+
+/// The size of the largest file that becomes a secret or a config, in bytes.
+const MAX_PAYLOAD: usize = 256 << 10;
+
+/// A file or directory that must be uploaded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Source {
+    /// Its absolute path.
+    pub path: PathBuf,
+    /// Its path for people.
+    pub name: String,
+    /// The volume that it fills. `None` for a read-only copy.
+    pub volume: Option<String>,
+    /// The relative paths in it that no container sees, because other mounts are there.
+    pub hidden: BTreeSet<PathBuf>,
+    /// Its first mount.
+    pub place: Place,
+}
+
+/// The user's paths in all services of a project.
+#[derive(Default)]
+pub(super) struct Locals {
+    /// Those that running services mount from their nodes. Their data is there, so no copy may take their place.
+    of_nodes: BTreeSet<PathBuf>,
+    writable: BTreeSet<PathBuf>,
+    /// The paths that have volumes of their own.
+    roots: BTreeSet<PathBuf>,
+    pub sources: Vec<Source>,
+    /// The positions in `sources`.
+    positions: BTreeMap<PathBuf, usize>,
+}
+
+/// Returns the path of a mount of the user's files.
+fn local_path(entry: View<'_>) -> Option<&Path> {
+    match &entry.node?.get("source")?.value {
+        Value::Local(path) => Some(Path::new(path)),
+        _ => None,
+    }
+}
+
+impl<'a> Converter<'a> {
+    /// Decides which paths get volumes.
+    pub(super) fn survey_locals(&mut self) {
+        let running = self
+            .running
+            .values()
+            .filter_map(|service| container(service.spec().task()));
+        let bound = running
+            .flat_map(|spec| &spec.mounts)
+            .filter(|mount| mount.r#type() == Type::Bind);
+        let bound = BTreeSet::from_iter(bound.map(|mount| Path::new(&mount.source)));
+        let services = self.root.part("services").entries();
+        let mut paths = Vec::new();
+        for entry in services.flat_map(|(_, service)| service.items("volumes")) {
+            match local_path(entry) {
+                Some(path) if bound.contains(path) => {
+                    self.locals.of_nodes.insert(path.to_owned());
+                }
+                Some(path) => {
+                    self.locals
+                        .writable
+                        .extend((!entry.flag("read_only")).then(|| path.to_owned()));
+                    paths.push(path);
+                }
+                None => {}
+            }
+        }
+        self.locals.roots = paths
+            .into_iter()
+            .filter_map(|path| self.root_of(path))
+            .collect();
+    }
+
+    /// Whether a mount is one of the user's files, and not of the node's.
+    pub(super) fn is_local(&self, entry: View<'_>) -> bool {
+        local_path(entry).is_some_and(|path| !self.locals.of_nodes.contains(path))
+    }
+
+    /// Returns the path whose volume has `path`. Data stays in the volume that has it, whatever the file mounts later.
+    fn root_of(&self, path: &Path) -> Option<PathBuf> {
+        let mut above = path.ancestors();
+        let holder = above.find(|other| self.written.contains(&self.volume_name(other)));
+        let outermost = || {
+            path.ancestors()
+                .filter(|other| self.locals.writable.contains(*other))
+                .last()
+        };
+        holder.or_else(outermost).map(Path::to_owned)
+    }
+
+    /// Returns a name that is the same in each checkout of the project.
+    fn volume_name(&self, path: &Path) -> String {
+        let home = self.project.variables.get("HOME").map(Path::new);
+        let mut above = self.project.directory.ancestors().enumerate();
+        let (steps, below) = above
+            .find_map(|(steps, base)| Some((steps, path.strip_prefix(base).ok()?)))
+            .unwrap_or((0, path));
+        let relative = match home.and_then(|home| path.strip_prefix(home).ok()) {
+            Some(own) if steps > 1 => Path::new("~").join(own),
+            _ => Path::new(&"../".repeat(steps)).join(below),
+        };
+        format!(
+            "{}_local.{}",
+            self.project.name,
+            name_part(&relative.to_string_lossy())
+        )
+    }
+
+    /// Adds the mount of a local path. All mounts inside it must be in `container` already.
+    pub(super) fn add_local(
+        &mut self,
+        entry: View<'a>,
+        mount: Mount,
+        container: &mut ContainerSpec,
+    ) -> Result<()> {
+        let path = PathBuf::from(&mount.source);
+        let name = self.context.name(&path);
+        match self.context.files.entry(&path, true) {
+            Ok(Entry::File(_)) if self.root_of(&path).is_none() && self.is_small(&path) => {
+                return self.copy_file(entry, &mount, container);
+            }
+            Ok(Entry::File(_) | Entry::Directory(_)) => {}
+            Ok(Entry::Other) => {
+                return Err(entry.problem(format!(
+                    "{name} is a socket or a device, which cannot be uploaded; for one that the nodes have, write its absolute path"
+                )));
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                if !mount
+                    .bind_options
+                    .is_some_and(|options| options.createmountpoint)
+                {
+                    return Err(entry.problem(format!(
+                        "{name} does not exist; create it, or set `create_host_path: true`"
+                    )));
+                }
+                if mount.readonly && self.root_of(&path).is_none()
+                    || Path::new(&mount.target)
+                        .extension()
+                        .is_some_and(|end| end != "d")
+                {
+                    self.context.warn(entry.problem(format!(
+                        "{name} does not exist, so the service gets an empty directory"
+                    )));
+                }
+            }
+            // The directory of a local database often belongs to its user.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied && !mount.readonly => {}
+            Err(error) => return Err(self.context.unreadable(&path, &error, entry.place)),
+        }
+        let inner = self
+            .locals
+            .roots
+            .iter()
+            .filter(|root| root.starts_with(&path) && **root != path);
+        for root in inner.cloned().rev().collect::<Vec<_>>() {
+            let target = Path::new(&mount.target).join(root.strip_prefix(&path).unwrap_or(&root));
+            if !container.mounts.iter().any(|other| {
+                target.starts_with(&other.target) && other.target.len() > mount.target.len()
+            }) {
+                let inner = self.local_mount(entry, &root, &target, mount.readonly, container);
+                container.mounts.push(inner);
+            }
+        }
+        let own = self.local_mount(
+            entry,
+            &path,
+            Path::new(&mount.target),
+            mount.readonly,
+            container,
+        );
+        container.mounts.push(own);
+        Ok(())
+    }
+
+    fn is_small(&self, path: &Path) -> bool {
+        let data = self.context.files.read(path, MAX_PAYLOAD + 1);
+        !data.is_ok_and(|data| data.len() > MAX_PAYLOAD)
+    }
+
+    /// Returns a mount whose upload has the position of its source as its ID.
+    fn local_mount(
+        &mut self,
+        entry: View<'_>,
+        path: &Path,
+        target: &Path,
+        readonly: bool,
+        container: &ContainerSpec,
+    ) -> Mount {
+        let root = self.root_of(path);
+        let volume = root.as_deref().map(|root| self.volume_name(root));
+        let root = root.unwrap_or_else(|| path.to_owned());
+        let below = path.strip_prefix(&root).unwrap_or(path);
+        let targets = container
+            .mounts
+            .iter()
+            .map(|other| Path::new(&other.target));
+        let covered =
+            targets.filter_map(|other| Some(below.join(other.strip_prefix(target).ok()?)));
+        let covered = BTreeSet::from_iter(covered);
+        let position = *self
+            .locals
+            .positions
+            .entry(root.clone())
+            .or_insert(self.locals.sources.len());
+        if position == self.locals.sources.len() {
+            self.locals.sources.push(Source {
+                name: self.context.name(&root),
+                path: root.clone(),
+                volume: volume.clone(),
+                hidden: covered.clone(),
+                place: entry.place.clone(),
+            });
+        }
+        self.locals.sources[position].hidden.retain(|hidden| {
+            covered.contains(hidden) || !(hidden.starts_with(below) || below.starts_with(hidden))
+        });
+        let mut mount = Mount {
+            r#type: Type::Volume.into(),
+            target: target.to_string_lossy().into_owned(),
+            readonly,
+            ..Mount::default()
+        };
+        let options = mount.volume_options.get_or_insert_default();
+        // The upload of a file is a directory with that file.
+        let is_file = matches!(self.context.files.entry(&root, true), Ok(Entry::File(_)));
+        let subpath = root
+            .file_name()
+            .filter(|_| is_file)
+            .map_or(below, Path::new);
+        (options.subpath, options.nocopy) = (subpath.to_string_lossy().into_owned(), true);
+        options
+            .labels
+            .insert(STACK.to_owned(), self.project.name.clone());
+        let mode = if volume.is_some() {
+            Mode::Follow
+        } else {
+            Mode::Copy
+        };
+        Upload {
+            id: position.to_string(),
+            mode,
+        }
+        .set(&mut mount);
+        mount.source = volume.unwrap_or_default();
+        mount
+    }
+}
