@@ -47,12 +47,23 @@ const KEEPALIVE: Duration = Duration::from_secs(15);
 #[derive(Debug, Clone)]
 pub struct Client {
     channel: Channel,
+    /// The stack whose services [`lookup`](crate::lookup) also finds by their short names.
+    pub(crate) stack: Option<String>,
 }
 
 impl Client {
     /// Creates a client that uses an open connection.
     pub fn new(channel: Channel) -> Self {
-        Self { channel }
+        Self {
+            channel,
+            stack: None,
+        }
+    }
+
+    /// Lets lookups find the service `STACK_NAME` as `NAME`, unless another service has that name.
+    #[must_use]
+    pub fn in_stack(self, stack: Option<String>) -> Self {
+        Self { stack, ..self }
     }
 
     /// Connects to the manager at `socket`.
@@ -99,7 +110,7 @@ impl Client {
             .connect_with_connector(dial)
             .await
             .map_err(|error| Error::unreachable(sockets, &error))?;
-        Ok(Self { channel })
+        Ok(Self::new(channel))
     }
 
     /// Connects through the standard streams of a program, such as `ssh HOST swarmctl dial-stdio`. Starts the program
@@ -134,7 +145,7 @@ impl Client {
             .connect_with_connector(dial)
             .await
             .map_err(|error| Error::unreachable(&[PathBuf::from(name)], &error))?;
-        Ok(Self { channel })
+        Ok(Self::new(channel))
     }
 
     /// Connects with TLS to the port of a manager on another machine. `addr` is `HOST:PORT`. The certificate of the
@@ -156,7 +167,7 @@ impl Client {
             .connect_with_connector(dial)
             .await
             .map_err(|error| Error::unreachable(&[format!("tcp://{addr}").into()], &error))?;
-        Ok(Self { channel })
+        Ok(Self::new(channel))
     }
 
     /// Returns the connection, for services that have no method here.

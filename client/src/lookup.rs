@@ -61,8 +61,7 @@ macro_rules! lookup {
 }
 
 lookup!(
-    /// Finds a service.
-    pub service -> Service, "service",
+    listed_service -> Service, "service",
     get_service(GetServiceRequest { service_id, insert_defaults: false } -> service),
     list_services(ListServicesRequest, list_services_request -> services)
 );
@@ -110,6 +109,36 @@ lookup!(
     list_volumes(ListVolumesRequest, list_volumes_request -> volumes)
 );
 
+/// Finds a service.
+pub async fn service(client: &Client, wanted: &str) -> Result<Service, Error> {
+    let short = match client.stack {
+        Some(_) => named_service(client, wanted).await?,
+        None => None,
+    };
+    match short {
+        Some(service) => Ok(service),
+        None => listed_service(client, wanted).await,
+    }
+}
+
+/// Finds a service by its name, or else by its short name in the stack of the client.
+async fn named_service(client: &Client, name: &str) -> Result<Option<Service>, Error> {
+    let long = client
+        .stack
+        .iter()
+        .map(|stack| skep_model::compose::service_name(stack, name));
+    let filters = Some(list_services_request::Filters {
+        names: long.chain([name.to_owned()]).collect(),
+        ..Default::default()
+    });
+    let found = client
+        .control()
+        .list_services(ListServicesRequest { filters })
+        .await?;
+    let found = found.into_inner().services.into_iter();
+    Ok(found.min_by_key(|service| service.spec().annotations().name.len()))
+}
+
 /// Keeps only the engine if both nodes of a machine were found.
 fn one_per_machine(nodes: &mut Vec<Node>) {
     let pairs = Pairs::among(&*nodes);
@@ -145,16 +174,8 @@ pub async fn task(client: &Client, wanted: &str) -> Result<Task, Error> {
     let Some((service, place)) = wanted.rsplit_once('.') else {
         return Err(not_found);
     };
-    let filters = list_services_request::Filters {
-        names: vec![service.to_owned()],
-        ..Default::default()
-    };
-    let request = ListServicesRequest {
-        filters: Some(filters),
-    };
     let mut control = client.control();
-    let services = control.list_services(request).await?.into_inner().services;
-    let [service] = &services[..] else {
+    let Some(service) = named_service(client, service).await? else {
         return Err(not_found);
     };
     let filters = list_tasks_request::Filters {

@@ -17,11 +17,12 @@ pub(super) struct Tracker {
     expects_rollback: bool,
     /// The reason for the rollback that was seen last. Managers drop it when the rollback completes.
     rollback: Option<String>,
+    is_rolling_back: bool,
     /// The time since which all tasks have been ready.
     stable_since: Option<Instant>,
     /// The time since which the service has been stuck: all missing tasks have failed and have no replacement.
     stuck_since: Option<Instant>,
-    /// The number of ready tasks, and the time since which it has been the same.
+    /// The largest number of ready tasks, and the time at which it was reached.
     ready: Option<(u64, Instant)>,
 }
 
@@ -49,15 +50,19 @@ impl Tracker {
         let state = status.map_or(UpdateState::Unknown, |status| status.state());
         let message = || status.map_or_else(String::new, |status| status.message.clone());
         let is_rolling_back = state == UpdateState::RollbackStarted;
+        let was_rolling_back = std::mem::replace(&mut self.is_rolling_back, is_rolling_back);
         if is_rolling_back {
             self.rollback = Some(message());
         }
         let ready = count.ready();
-        let unchanged_since = match self.ready {
-            Some((before, since)) if before == ready => since,
-            _ => now,
+        // A task that ends and starts again is no progress. A rollback begins anew.
+        let (most, unchanged_since) = match self.ready {
+            Some((most, since)) if ready <= most && is_rolling_back == was_rolling_back => {
+                (most, since)
+            }
+            _ => (ready, now),
         };
-        self.ready = Some((ready, unchanged_since));
+        self.ready = Some((most, unchanged_since));
         let (stage, end) = match state {
             UpdateState::Paused => (Stage::Tasks, Some(Err(NotConverged::Paused(message())))),
             UpdateState::RollbackPaused => {

@@ -4,11 +4,14 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skep_client::Client;
 use skep_compose::{Payload, PayloadKind};
 use skep_proto::{
-    skep::stack_revision::Outcome,
+    skep::{CreateLocalVolumeRequest, stack_revision::Outcome},
     v1::{CreateConfigRequest, CreateNetworkRequest, CreateSecretRequest},
 };
 
-use crate::{Error, Event, Lock, Options, Plan, State, history, remove, rollout, versions};
+use crate::{
+    Error, Event, Lock, Options, Plan, State, history, remove, rollout, rules::Home, summary,
+    versions,
+};
 
 /// The number of secrets and configs that are sent at a time.
 const PARALLEL: usize = 8;
@@ -24,7 +27,8 @@ pub async fn confirm(
     options: Options,
     report: &mut impl FnMut(Event),
 ) -> Result<(), Error> {
-    Box::pin(rollout::run(client, state, plan, None, options, report)).await
+    let result = Box::pin(rollout::run(client, state, plan, None, options, report)).await;
+    summarized(client, &state.stack, result).await
 }
 
 /// Makes the changes of a plan that was made from `state` under the lock. Returns the number of the new revision.
@@ -54,10 +58,25 @@ pub async fn apply(
         .buffer_unordered(PARALLEL)
         .try_collect::<()>()
         .await?;
+    for Home { name, node_id } in plan.homes.iter().cloned() {
+        let request = CreateLocalVolumeRequest {
+            name: name.clone(),
+            node_id,
+            ..Default::default()
+        };
+        let created = client.local_volumes().create_local_volume(request).await;
+        created.map_err(|status| Error::about("volume", &name, status))?;
+    }
     let mut revision = history::next(state, plan, &lock.user);
+    if let Some(by_hand) = history::by_hand(state)
+        .filter(|by_hand| *by_hand.spec() != plan.record && !plan.changes_nothing())
+    {
+        history::write(client, stack, &by_hand).await?;
+        revision.number = by_hand.number.saturating_add(1);
+    }
     history::write(client, stack, &revision).await?;
     // A renamed service needs the ports and the volumes of its old name.
-    remove::services(client, &plan.removed).await?;
+    remove::remove_services(client, &plan.removed).await?;
 
     let current = State::read(client, stack).await?;
     let result = Box::pin(rollout::run(
@@ -79,8 +98,23 @@ pub async fn apply(
         history::write(client, stack, &revision).await?;
         clean(client, stack).await
     };
-    result.and(finished.await)?;
+    let finished = finished.await;
+    summarized(client, stack, result).await.and(finished)?;
     Ok(revision.number)
+}
+
+/// Adds to the error of a rollout what runs now.
+async fn summarized(client: &Client, stack: &str, result: Result<(), Error>) -> Result<(), Error> {
+    let Err(Error::Rollout(text)) = result else {
+        return result;
+    };
+    let lines = State::read(client, stack)
+        .await
+        .map(|state| summary::lines(&state));
+    Err(Error::Rollout(match lines {
+        Ok(lines) => format!("{text}\nThe services of {stack} now:\n{}", lines.join("\n")),
+        Err(_) => text,
+    }))
 }
 
 async fn create(client: &Client, payload: Payload) -> Result<(), Error> {

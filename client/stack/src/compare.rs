@@ -3,8 +3,12 @@
 
 use std::fmt::Debug;
 
-use skep_model::{forms, image::Reference, service::container, stack::IMAGE};
-use skep_proto::v1::{ContainerSpec, ServiceSpec, secret_reference::Target, task_spec::Runtime};
+use skep_model::{
+    forms, image::Reference, labels::IMAGE_FACTS, service::container, stack::IMAGE, upload::Upload,
+};
+use skep_proto::v1::{
+    ContainerSpec, Mount, ServiceSpec, secret_reference::Target, task_spec::Runtime,
+};
 
 use crate::{state::State, versions};
 
@@ -46,15 +50,13 @@ pub(crate) fn update(
     stored: &ServiceSpec,
 ) -> (ServiceSpec, Vec<&'static str>) {
     let mut spec = wanted.clone();
-    let is_same_label =
-        wanted.annotations().labels.get(IMAGE) == stored.annotations().labels.get(IMAGE);
     let (task, old_task) = (spec.task_mut(), stored.task());
     task.force_update = old_task.force_update;
     task.resource_references
         .clone_from(&old_task.resource_references);
     if let (Some(Runtime::Container(new)), Some(old)) = (&mut task.runtime, container(old_task)) {
         new.pull_options = new.pull_options.take().or_else(|| old.pull_options.clone());
-        if is_same_label && is_pinned_form(&old.image, &new.image) {
+        if keeps_image(wanted, stored) {
             new.image.clone_from(&old.image);
             let placement = task.placement.get_or_insert_default();
             // `docker stack deploy` stores the platforms of the image together with its digest.
@@ -76,6 +78,13 @@ pub(crate) fn update(
         spec.endpoint.clone_from(&stored.endpoint);
     }
     (spec, differences(&new, &old))
+}
+
+/// Whether an update leaves the stored reference of the image as it is.
+pub(crate) fn keeps_image(wanted: &ServiceSpec, stored: &ServiceSpec) -> bool {
+    let containers = container(stored.task()).zip(container(wanted.task()));
+    wanted.annotations().labels.get(IMAGE) == stored.annotations().labels.get(IMAGE)
+        && containers.is_some_and(|(old, new)| is_pinned_form(&old.image, &new.image))
 }
 
 /// Whether `stored` is `wanted`, perhaps with a digest or in another spelling.
@@ -130,10 +139,24 @@ fn canonical(spec: &ServiceSpec) -> ServiceSpec {
     spec
 }
 
+fn without_uploads(container: &ContainerSpec) -> Vec<Mount> {
+    let mut mounts = container.mounts.clone();
+    for mount in &mut mounts {
+        if let Some(upload) = Upload::of(mount) {
+            Upload {
+                id: String::new(),
+                ..upload
+            }
+            .set(mount);
+        }
+    }
+    mounts
+}
+
 fn differences(new: &ServiceSpec, old: &ServiceSpec) -> Vec<&'static str> {
     let labels = |spec: &ServiceSpec| {
         let mut labels = spec.annotations().labels.clone();
-        labels.remove(IMAGE);
+        labels.retain(|label, _| ![IMAGE, IMAGE_FACTS.name].contains(&label.as_str()));
         labels
     };
     let (task, old_task) = (new.task(), old.task());
@@ -151,7 +174,11 @@ fn differences(new: &ServiceSpec, old: &ServiceSpec) -> Vec<&'static str> {
         ("environment", it.env != was.env),
         ("secrets", it.secrets != was.secrets),
         ("configs", it.configs != was.configs),
-        ("volumes", it.mounts != was.mounts),
+        ("volumes", without_uploads(it) != without_uploads(was)),
+        (
+            "files",
+            it.mounts != was.mounts && without_uploads(it) == without_uploads(was),
+        ),
         ("healthcheck", it.healthcheck != was.healthcheck),
         (
             "labels",
@@ -169,7 +196,11 @@ fn differences(new: &ServiceSpec, old: &ServiceSpec) -> Vec<&'static str> {
             (new.update, new.rollback) != (old.update, old.rollback),
         ),
     ];
-    let mut names: Vec<_> = known.into_iter().filter(|it| it.1).map(|it| it.0).collect();
+    let is_new = |spec: &ServiceSpec| skep_model::compose::follows(spec.task());
+    let known = known
+        .into_iter()
+        .chain([("rules of Compose", is_new(new) != is_new(old))]);
+    let mut names: Vec<_> = known.filter(|it| it.1).map(|it| it.0).collect();
     if names.is_empty() && new != old {
         names.push("settings");
     }

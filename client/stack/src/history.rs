@@ -1,13 +1,16 @@
 //! The revisions of a stack.
 
-use std::time::SystemTime;
+use std::{collections::BTreeSet, time::SystemTime};
 
 use skep_client::{Client, resources};
+use skep_model::service::container;
 use skep_proto::skep::{StackRevision, stack_revision::Outcome};
 
 use crate::{
-    Error, Plan,
+    Error, Plan, compare,
+    rules::container_mut,
     state::{self, State},
+    versions::references,
 };
 
 /// The number of revisions that a stack keeps.
@@ -29,7 +32,40 @@ pub(crate) fn next(state: &State, plan: &Plan, user: &str) -> StackRevision {
         outcome: Outcome::Unfinished.into(),
         rollback_to: plan.rollback_to.unwrap_or(0),
         spec: Some(plan.record.clone()),
+        commit: plan.commit.clone(),
     }
+}
+
+/// Returns a revision for the secrets and configs that services have got since the last deploy, as by `secret rotate`.
+pub(crate) fn by_hand(state: &State) -> Option<StackRevision> {
+    let last = state.history.last().filter(|last| has_succeeded(last))?;
+    let mut revision = StackRevision {
+        number: last.number.saturating_add(1),
+        time: Some(SystemTime::now().into()),
+        user: "outside of deploys".to_owned(),
+        outcome: Outcome::Done.into(),
+        spec: last.spec.clone(),
+        ..Default::default()
+    };
+    for spec in revision
+        .spec
+        .iter_mut()
+        .flat_map(|stack| &mut stack.services)
+        .flat_map(|service| &mut service.spec)
+    {
+        let stored = state
+            .service(&spec.annotations().name)
+            .map(|service| compare::by_name(state, service.spec()));
+        let Some(stored) = stored.filter(|stored| {
+            BTreeSet::from_iter(references(stored)) != BTreeSet::from_iter(references(spec))
+        }) else {
+            continue;
+        };
+        if let (Some(old), Some(new)) = (container_mut(spec), container(stored.task())) {
+            (old.secrets, old.configs) = (new.secrets.clone(), new.configs.clone());
+        }
+    }
+    (revision.spec != last.spec).then_some(revision)
 }
 
 /// Returns the revision to which a rollback returns.

@@ -1,7 +1,7 @@
 //! Deploys a stack, returns it to an earlier revision, and removes it.
 //!
 //! A client reads the [`State`] of the cluster, and lets [`prepare`] choose the versions of secrets, configs and images.
-//! [`Plan::new`] decides what changes. With the [`Lock`] of the stack, [`apply`] makes these changes in their order.
+//! The [`rules`] add what only the nodes know. [`Plan::new`] decides what changes. With the [`Lock`] of the stack, [`apply`] makes these changes in their order.
 //!
 //! # Rules
 //! - A plan is a pure function of the stored and the wanted state. So a repeated deploy continues an interrupted one.
@@ -15,13 +15,18 @@ mod event;
 pub mod forecast;
 pub mod history;
 mod lock;
+pub mod one_off;
 mod order;
 mod ownership;
 mod plan;
+mod power;
 mod remove;
 mod rollout;
+pub mod rules;
+mod selection;
 pub mod state;
 mod step;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod versions;
@@ -33,8 +38,11 @@ pub use error::Error;
 pub use event::Event;
 pub use lock::Lock;
 pub use plan::{Choices, Plan, runs_in_deploy};
-pub use remove::{Removal, remove};
+pub use power::{Switch, switch};
+pub use remove::{Removal, remove, remove_services, volumes_of};
 pub use rollout::Options;
+pub use selection::select;
 pub use state::State;
 pub use step::{Action, Step};
+pub use summary::revision_of;
 pub use versions::prepare;

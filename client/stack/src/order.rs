@@ -1,7 +1,12 @@
 //! Decides when the change of a service may begin. This module does no I/O.
 
+use std::collections::BTreeMap;
+
 use skep_client::{Progress, convergence::Stage};
-use skep_proto::{skep::stack_dependency::Condition, v1::TaskState};
+use skep_proto::{
+    skep::{StackDependency, stack_dependency::Condition},
+    v1::TaskState,
+};
 
 use crate::{Action, Plan, Step, watch::is_ready};
 
@@ -12,23 +17,32 @@ pub(crate) struct Begun<'a> {
     pub is_done: bool,
 }
 
-/// Whether all services that a step depends on are far enough.
-pub(crate) fn is_due(step: &Step, plan: &Plan, begun: &[Begun<'_>]) -> bool {
-    let has_step = |name: &str| plan.steps.iter().any(|other| other.name() == name);
-    let mut dependencies = step
-        .dependencies
-        .iter()
-        .filter(|dependency| has_step(&dependency.service));
-    step.action == Action::Keep
-        || dependencies.all(|dependency| {
-            let other = begun
-                .iter()
-                .find(|other| other.step.name() == dependency.service);
-            other.is_some_and(|other| {
+/// The services of a plan by name, and how far those are that have begun.
+pub(crate) struct Stages<'a>(BTreeMap<&'a str, Option<Begun<'a>>>);
+
+impl<'a> Stages<'a> {
+    pub fn new(plan: &'a Plan, begun: impl IntoIterator<Item = Begun<'a>>) -> Self {
+        let mut stages = BTreeMap::from_iter(plan.steps.iter().map(|step| (step.name(), None)));
+        stages.extend(
+            begun
+                .into_iter()
+                .map(|service| (service.step.name(), Some(service))),
+        );
+        Self(stages)
+    }
+
+    /// Whether all services that a step depends on are far enough.
+    pub fn is_due(&self, step: &Step) -> bool {
+        let is_met = |dependency: &StackDependency| match self.0.get(&*dependency.service) {
+            Some(Some(other)) => {
                 let is_update = matches!(other.step.action, Action::Update(_));
                 other.is_done || satisfies(other.progress, dependency.condition(), is_update)
-            })
-        })
+            }
+            Some(None) => false,
+            None => true,
+        };
+        step.action == Action::Keep || step.dependencies.iter().all(is_met)
+    }
 }
 
 /// Whether the services that wait for this one with `condition` can begin.

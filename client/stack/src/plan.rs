@@ -1,11 +1,15 @@
 //! Decides what a deploy changes. This module does no I/O.
 
-use std::{collections::BTreeMap, mem::discriminant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem::discriminant,
+};
 
 use skep_compose::Payload;
 use skep_model::{
     schedule::is_scheduled,
     service::{container, is_job},
+    volume,
 };
 use skep_proto::{
     skep::{StackService, StackSpec, stack_revision::Outcome},
@@ -17,7 +21,8 @@ use skep_proto::{
 
 use crate::{
     Error, compare, ownership,
-    state::State,
+    rules::{self, Extras, Home},
+    state::{State, forget_login},
     step::{Action, Step, ignore_kept},
     versions, volumes,
 };
@@ -47,6 +52,12 @@ pub struct Plan {
     pub removed: Vec<Service>,
     /// The warnings that a client shows before the deploy.
     pub warnings: Vec<String>,
+    /// The volumes and directories that are recorded on a node before any task starts.
+    pub homes: BTreeSet<Home>,
+    /// The services that start their new task first, although their file does not say so.
+    pub doubled: BTreeSet<String>,
+    /// The Git commit of the files, for the history.
+    pub commit: String,
     /// The spec that the history records.
     pub(crate) record: StackSpec,
     pub(crate) rollback_to: Option<u64>,
@@ -81,13 +92,12 @@ impl Plan {
                 Some(stored) => errors.extend(plan.keep_network(network, stored.spec())),
             }
         }
-        let is_wanted = |name: &String| {
-            wanted.inactive.contains(name)
-                || wanted
-                    .services
-                    .iter()
-                    .any(|it| it.spec().annotations().name == *name)
-        };
+        let names = wanted
+            .services
+            .iter()
+            .map(|service| &service.spec().annotations().name);
+        let names = BTreeSet::from_iter(names.chain(&wanted.inactive));
+        let is_wanted = |name: &String| names.contains(name);
         let mut left = Vec::new();
         for service in state
             .own_services()
@@ -106,7 +116,14 @@ impl Plan {
         }
         plan.record = wanted;
         let mut services = std::mem::take(&mut plan.record.services);
+        let writers = volumes::Writers::of(state, &left);
         for service in &mut services {
+            let stored = state
+                .service(&service.spec().annotations().name)
+                .filter(|_| choices.rollback_to.is_some());
+            if let (Some(spec), Some(stored)) = (&mut service.spec, stored) {
+                rules::for_rollback(spec, stored.spec());
+            }
             if !(choices.rollback_to.is_some() && runs_in_deploy(service.spec())) {
                 let step = plan.step(state, service, choices);
                 errors.extend(plan.conflicts(state, &step));
@@ -114,10 +131,7 @@ impl Plan {
                 if choices.rollback_to.is_some() {
                     errors.extend(ownership::foreign_payloads(state, &step.spec));
                 }
-                errors.extend(
-                    left.iter()
-                        .filter_map(|it| volumes::second_writer(&step, it)),
-                );
+                errors.extend(writers.conflicts(&step));
                 plan.warnings.extend(volumes::left_behind(&step));
                 plan.steps.push(step);
             }
@@ -126,6 +140,7 @@ impl Plan {
             }
         }
         plan.record.services = services;
+        plan.drop_unused_payloads();
         if choices.rollback_to.is_some() {
             ignore_kept(&mut plan.steps);
         }
@@ -139,6 +154,57 @@ impl Plan {
         }
     }
 
+    /// Adds the parts of a deploy that are no specs.
+    pub fn include(&mut self, extras: Extras) {
+        (self.homes, self.doubled) = (extras.homes, extras.doubled);
+        self.warnings.extend(extras.warnings);
+    }
+
+    /// Leaves all other services than these as they are. The history records what they run.
+    pub fn limit(&mut self, state: &State, names: &BTreeSet<String>) {
+        self.steps.retain(|step| names.contains(step.name()));
+        self.record.services.retain_mut(|service| {
+            let name = &service.spec().annotations().name;
+            if names.contains(name) {
+                return true;
+            }
+            let stored = state
+                .service(name)
+                .map(|stored| compare::by_name(state, stored.spec()));
+            if stored
+                .as_ref()
+                .is_none_or(|stored| !compare::update(service.spec(), stored).1.is_empty())
+            {
+                (service.spec, service.docker_spec) = (stored, None);
+                service.spec.iter_mut().for_each(forget_login);
+            }
+            service.spec.is_some()
+        });
+        let needed = self
+            .steps
+            .iter()
+            .flat_map(|step| volume::of_task(&rules::first_task(&step.spec), None));
+        let needed = BTreeSet::from_iter(needed.map(|mounted| mounted.name));
+        self.homes.retain(|home| {
+            needed.contains(&home.name)
+                || names
+                    .iter()
+                    .any(|name| home.name.starts_with(&format!("{name}.")))
+        });
+        self.drop_unused_payloads();
+    }
+
+    /// A service that keeps the rules of Swarm and one that gets those of Compose need different copies of a file.
+    fn drop_unused_payloads(&mut self) {
+        let used = BTreeSet::from_iter(
+            self.steps
+                .iter()
+                .flat_map(|step| versions::references(&step.spec)),
+        );
+        self.payloads
+            .retain(|payload| used.contains(&(payload.kind, &*payload.spec.annotations().name)));
+    }
+
     /// Whether the last deploy has succeeded with the same result.
     pub fn is_done(&self, state: &State) -> bool {
         let last = state.history.last();
@@ -147,7 +213,8 @@ impl Plan {
                 .is_some_and(|last| last.outcome() == Outcome::Done && *last.spec() == self.record)
     }
 
-    pub(crate) fn changes_nothing(&self) -> bool {
+    /// Whether the cluster has everything already.
+    pub fn changes_nothing(&self) -> bool {
         let is_kept = self.steps.iter().all(|it| it.action == Action::Keep);
         is_kept && self.networks.is_empty() && self.payloads.is_empty() && self.removed.is_empty()
     }
@@ -234,7 +301,7 @@ impl Plan {
             );
         }
         if let Some(docker_spec) = docker_spec
-            .filter(|it| may_be_adopted(state, &wanted) && compare::update(it, &old).1.is_empty())
+            .filter(|it| state.may_adopt(&wanted) && compare::update(it, &old).1.is_empty())
         {
             self.warnings.push(format!(
                 "{name} keeps running without the settings that `docker stack deploy` has ignored ({}); its next change or --force applies them",
@@ -276,12 +343,12 @@ impl Plan {
 
     /// Returns the ports that two services would publish after the deploy.
     fn port_conflicts(&self, state: &State) -> Vec<String> {
-        let is_replaced = |it: &&Service| {
-            self.removed
-                .iter()
-                .chain(self.steps.iter().flat_map(|it| &it.stored))
-                .any(|old| old.id == it.id)
-        };
+        let replaced = self
+            .removed
+            .iter()
+            .chain(self.steps.iter().flat_map(|step| &step.stored));
+        let replaced = BTreeSet::from_iter(replaced.map(|service| &service.id));
+        let is_replaced = |service: &&Service| replaced.contains(&service.id);
         let others = state
             .services
             .iter()
@@ -318,31 +385,11 @@ pub fn runs_in_deploy(spec: &ServiceSpec) -> bool {
     is_job(spec) && !is_scheduled(spec)
 }
 
-fn forget_login(spec: &mut ServiceSpec) {
-    if let Some(Runtime::Container(container)) = &mut spec.task_mut().runtime {
-        container.pull_options = None;
-    }
-}
-
-/// Whether the last deploy did not know the service, or has adopted it with the same spec. Otherwise, the user has just
-/// added the settings that Docker ignores.
-fn may_be_adopted(state: &State, wanted: &ServiceSpec) -> bool {
-    let mut wanted = wanted.clone();
-    forget_login(&mut wanted);
-    let mut last = state
-        .history
-        .last()
-        .into_iter()
-        .flat_map(|it| &it.spec().services);
-    let last = last.find(|it| it.spec().annotations().name == wanted.annotations().name);
-    last.is_none_or(|it| it.docker_spec.is_some() && *it.spec() == wanted)
-}
-
 /// Whether nodes have refused the tasks of a service, for example for a missing image, and none has started.
 fn is_rejected(state: &State, service: &Service) -> bool {
-    let tasks = state.tasks.iter().filter(|it| it.service_id == service.id);
-    let mut states = tasks.map(|it| it.status().state());
-    !is_job(service.spec())
+    let mut states = state.tasks_of(service).map(|it| it.status().state());
+    state.has_failed()
+        && !is_job(service.spec())
         && states.clone().any(|it| it == TaskState::Rejected)
         && !states.any(|it| matches!(it, TaskState::Starting | TaskState::Running))
 }
@@ -360,9 +407,9 @@ fn has_failed(state: &State, service: &Service) -> bool {
         .job_status
         .as_ref()
         .map_or(0, |it| it.job_iteration().index);
-    let tasks = state.tasks.iter().filter(|it| {
-        it.service_id == service.id && it.job_iteration.unwrap_or_default().index == run
-    });
+    let tasks = state
+        .tasks_of(service)
+        .filter(|task| task.job_iteration.unwrap_or_default().index == run);
     let tasks: Vec<_> = tasks.collect();
     let place = |it: &Task| (it.slot, (it.slot == 0).then(|| it.node_id.clone()));
     let is_hopeful = |it: &Task| it.status().state() <= TaskState::Complete;

@@ -4,7 +4,13 @@ use std::{collections::BTreeSet, time::Duration};
 
 use skep_client::Client;
 use skep_compose::PayloadKind;
-use skep_model::{service::container, volume};
+use skep_model::{
+    labels::STACK,
+    service::container,
+    team::is_volume_of,
+    volume::{self, anonymous},
+};
+use skep_proto::skep::VolumeRecord;
 use skep_proto::v1::{
     ListNodesRequest, RemoveConfigRequest, RemoveNetworkRequest, RemoveSecretRequest,
     RemoveServiceRequest, Service, TaskState, node_status,
@@ -22,7 +28,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The objects that remain after the removal of a stack.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Removal {
     /// The names of its volumes, which stay.
     pub volumes: BTreeSet<String>,
@@ -48,7 +54,7 @@ pub async fn remove(client: &Client, stack: &str, lock: &Lock) -> Result<Removal
     if own.is_empty() && networks.is_empty() && payloads.is_empty() && state.history.is_empty() {
         return Err(state::unknown(stack));
     }
-    services(client, &own).await?;
+    remove_services(client, &own).await?;
     lock.renew().await?;
     for revision in &state.history {
         history::remove(client, stack, revision).await?;
@@ -70,11 +76,44 @@ pub async fn remove(client: &Client, stack: &str, lock: &Lock) -> Result<Removal
             ));
         }
     }
-    let mounts = own
-        .iter()
-        .flat_map(|service| volume::named(service.spec().task()));
-    let volumes = mounts.map(|mount| mount.source.clone()).collect();
+    let volumes = volumes_of(&state)
+        .into_iter()
+        .map(|copy| copy.name.clone())
+        .collect();
     Ok(Removal { volumes, failures })
+}
+
+/// Returns the copies of the volumes that a stack has created. External volumes and directories of nodes are not among them.
+pub fn volumes_of(state: &State) -> Vec<&VolumeRecord> {
+    let recorded = state
+        .history
+        .iter()
+        .flat_map(|revision| &revision.spec().services);
+    let specs = state
+        .own_services()
+        .map(|service| service.spec())
+        .chain(recorded.map(|service| service.spec()));
+    let (own, external): (Vec<_>, Vec<_>) = specs
+        .flat_map(|spec| volume::named(spec.task()))
+        .partition(|mount| {
+            mount
+                .volume_options
+                .as_ref()
+                .is_some_and(|options| options.labels.get(STACK) == Some(&state.stack))
+        });
+    let [own, external] = [own, external]
+        .map(|mounts| BTreeSet::from_iter(mounts.into_iter().map(|mount| &*mount.source)));
+    // The name of a slot's volume has a template, and a removed stack has no specs.
+    let has_name = |copy: &VolumeRecord| {
+        let is_slot =
+            |(start, _): (&str, &str)| own.contains(&*format!("{start}.{}", anonymous::SLOT));
+        copy.name.rsplit_once('.').is_some_and(is_slot)
+            || is_volume_of(&copy.name, &state.stack) && state.labelled.contains(&copy.name)
+    };
+    let is_own = |copy: &&VolumeRecord| {
+        !external.contains(&*copy.name) && (own.contains(&*copy.name) || has_name(copy))
+    };
+    state.volumes.iter().filter(is_own).collect()
 }
 
 pub(crate) async fn payload(client: &Client, stored: Stored<'_>) -> Result<(), Error> {
@@ -95,7 +134,10 @@ pub(crate) async fn payload(client: &Client, stored: Stored<'_>) -> Result<(), E
 }
 
 /// Removes services, and waits until their tasks have stopped. A new task could otherwise write to the same volume.
-pub(crate) async fn services(client: &Client, services: &[Service]) -> Result<(), Error> {
+///
+/// # Errors
+/// Also fails if a task does not stop.
+pub async fn remove_services(client: &Client, services: &[Service]) -> Result<(), Error> {
     for service in services {
         match client
             .control()
@@ -114,6 +156,11 @@ pub(crate) async fn services(client: &Client, services: &[Service]) -> Result<()
             _ => {}
         }
     }
+    wait_stopped(client, services).await
+}
+
+/// Waits until no task of these services runs.
+pub(crate) async fn wait_stopped(client: &Client, services: &[Service]) -> Result<(), Error> {
     let periods = services
         .iter()
         .filter_map(|it| Duration::try_from(container(it.spec().task())?.stop_grace_period?).ok());
@@ -145,7 +192,7 @@ pub(crate) async fn services(client: &Client, services: &[Service]) -> Result<()
             Some(task) if start.elapsed() > limit => {
                 let name = &task.service_annotations().name;
                 return Err(Error::Refused(format!(
-                    "{name} is removed, but its task {} has not stopped; repeat the command when it has",
+                    "the task {} of {name} has not stopped; repeat the command when it has",
                     task.id
                 )));
             }

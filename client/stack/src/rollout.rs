@@ -70,12 +70,13 @@ pub(crate) async fn run(
     let is_suspect = lock.is_some();
     let start = Instant::now();
     loop {
-        let begun = Vec::from_iter(followed.iter().map(|service| Begun {
+        let begun = followed.iter().map(|service| Begun {
             step: service.step,
             progress: &service.progress,
             is_done: service.is_done,
-        }));
-        let due = Vec::from_iter(waiting.extract_if(.., |step| order::is_due(step, plan, &begun)));
+        });
+        let stage = order::Stages::new(plan, begun);
+        let due = Vec::from_iter(waiting.extract_if(.., |step| stage.is_due(step)));
         for step in due {
             if let Some(lock) = lock.filter(|_| step.action != Action::Keep) {
                 lock.renew().await?;
@@ -119,12 +120,15 @@ pub(crate) async fn run(
                 Err(Error::Rollout(why)) => {
                     let mut text = service.explain(client, &why, &waiting, report).await;
                     text += "\nThe other changes stay. Correct the cause and ";
-                    text += if plan.rollback_to.is_some() {
-                        "repeat the rollback, or choose another revision with `--to`."
+                    text += &if plan.rollback_to.is_some() {
+                        "repeat the rollback, or choose another revision with `--to`.".to_owned()
                     } else if state.history.iter().any(history::has_succeeded) {
-                        "deploy again, or use `swarmctl stack rollback`."
+                        format!(
+                            "deploy again, or use `swarmctl stack rollback {}`.",
+                            state.stack
+                        )
                     } else {
-                        "deploy again."
+                        "deploy again.".to_owned()
                     };
                     return Err(Error::Rollout(text));
                 }
@@ -134,18 +138,16 @@ pub(crate) async fn run(
     }
 }
 
-/// Sends the change of a service.
-async fn begin<'a>(
+/// Sends the change of a service, and returns its ID.
+pub(crate) async fn send(
     client: &Client,
     state: &State,
-    step: &'a Step,
+    step: &Step,
     report: &mut impl FnMut(Event),
-) -> Result<Followed<'a>, Error> {
+) -> Result<String, Error> {
     let spec = compare::by_id(state, step.spec.clone());
-    let mut failures = Failures::default();
-    let id = match (&step.action, &step.stored) {
+    Ok(match (&step.action, &step.stored) {
         (Action::Keep | Action::Update(_), Some(stored)) => {
-            failures = Failures::ignoring(&state::tasks(client, vec![stored.id.clone()]).await?);
             if step.action != Action::Keep {
                 let request = |service: Service| {
                     ready(Ok(UpdateServiceRequest {
@@ -168,7 +170,7 @@ async fn begin<'a>(
             stored.id.clone()
         }
         (_, stored) => {
-            remove::services(client, stored.as_slice()).await?;
+            remove::remove_services(client, stored.as_slice()).await?;
             let reply = client
                 .control()
                 .create_service(CreateServiceRequest { spec: Some(spec) })
@@ -181,7 +183,23 @@ async fn begin<'a>(
             let created: Option<Service> = reply.into_inner().service;
             created.ok_or_else(|| Error::answer("no service"))?.id
         }
+    })
+}
+
+/// Changes a service, and begins to follow it.
+async fn begin<'a>(
+    client: &Client,
+    state: &State,
+    step: &'a Step,
+    report: &mut impl FnMut(Event),
+) -> Result<Followed<'a>, Error> {
+    let failures = match (&step.action, &step.stored) {
+        (Action::Keep | Action::Update(_), Some(stored)) => {
+            Failures::ignoring(&state::tasks(client, vec![stored.id.clone()]).await?)
+        }
+        _ => Failures::default(),
     };
+    let id = send(client, state, step, report).await?;
     let mut convergence = Convergence::new(client, &id);
     if step.action == Action::Keep {
         // If it was rolled back, then to the spec that the file has.

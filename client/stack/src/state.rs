@@ -1,15 +1,18 @@
 //! Reads the objects of a stack, and those with which it can conflict.
 
+use std::collections::BTreeSet;
+
 use futures_util::TryFutureExt as _;
 use skep_client::{Client, resources};
 use skep_compose::PayloadKind;
-use skep_model::{labels::STACK, service::is_job};
+use skep_model::{ability::Ability, labels::STACK, node};
 use skep_proto::{
-    skep::{ClusterImage, StackLock, StackRevision, stack_revision::Outcome},
+    skep::{ClusterImage, StackLock, StackRevision, VolumeRecord, stack_revision::Outcome},
     v1::{
-        Annotations, Config, ListConfigsRequest, ListNetworksRequest, ListSecretsRequest,
-        ListServicesRequest, ListTasksRequest, Network, Secret, Service, Task,
-        list_services_request, list_tasks_request,
+        Annotations, Config, ListConfigsRequest, ListNetworksRequest, ListNodesRequest,
+        ListSecretsRequest, ListServicesRequest, ListTasksRequest, Network, Node, Secret, Service,
+        ServiceSpec, Task, TaskState, list_services_request, list_tasks_request,
+        node_spec::Availability, node_status::State as NodeState, task_spec::Runtime,
     },
 };
 
@@ -20,7 +23,7 @@ use crate::Error;
 pub struct State {
     /// The name of the stack.
     pub stack: String,
-    /// All services.
+    /// All services, ordered by their names in lower case.
     pub services: Vec<Service>,
     /// All networks.
     pub networks: Vec<Network>,
@@ -30,8 +33,16 @@ pub struct State {
     pub configs: Vec<Config>,
     /// The images that the cluster stores.
     pub images: Vec<ClusterImage>,
-    /// The tasks of the jobs of the stack. After a failed deploy, also those of its services.
+    /// All nodes.
+    pub nodes: Vec<Node>,
+    /// The records of all volumes, ordered by name.
+    pub volumes: Vec<VolumeRecord>,
+    /// The names of the volumes whose records have the label of the stack.
+    pub labelled: BTreeSet<String>,
+    /// The tasks of the stack, ordered by the IDs of their services.
     pub tasks: Vec<Task>,
+    /// The tasks that should run on nodes without the rules of Compose.
+    pub unruled: Vec<Task>,
     /// The revisions of the stack. The oldest is first.
     pub history: Vec<StackRevision>,
     /// Whether a client has the lock of the stack, or had it when it was interrupted.
@@ -49,9 +60,31 @@ pub(crate) struct Stored<'a> {
 impl State {
     /// Reads the cluster.
     pub async fn read(client: &Client, stack: &str) -> Result<Self, Error> {
-        let (mut of_networks, mut of_secrets, mut of_configs) =
-            (client.control(), client.control(), client.control());
-        let (services, networks, secrets, configs, history, locks, images) = tokio::try_join!(
+        Box::pin(Self::read_all(client, stack)).await
+    }
+
+    async fn read_all(client: &Client, stack: &str) -> Result<Self, Error> {
+        let [
+            mut of_networks,
+            mut of_secrets,
+            mut of_configs,
+            mut of_nodes,
+        ] = [(); 4].map(|()| client.control());
+        let (
+            labelled,
+            nodes,
+            volumes,
+            services,
+            networks,
+            secrets,
+            configs,
+            history,
+            locks,
+            images,
+        ) = tokio::try_join!(
+            resources::list_of_stack::<VolumeRecord>(client, stack).err_into(),
+            of_nodes.list_nodes(ListNodesRequest::default()).err_into(),
+            resources::list::<VolumeRecord>(client).err_into(),
             all_services(client, None),
             of_networks
                 .list_networks(ListNetworksRequest::default())
@@ -73,19 +106,132 @@ impl State {
             secrets: secrets.into_inner().secrets,
             configs: configs.into_inner().configs,
             images: images.into_iter().map(|it| it.1).collect(),
+            nodes: nodes.into_inner().nodes,
+            volumes: volumes.into_iter().map(|(_, record)| record).collect(),
+            labelled: labelled
+                .into_iter()
+                .map(|(_, record)| record.name)
+                .collect(),
             tasks: Vec::new(),
+            unruled: Vec::new(),
             history,
             is_locked: !locks.is_empty(),
         };
-        let has_failed = state
+        state.tasks = tasks(
+            client,
+            state
+                .own_services()
+                .map(|service| service.id.clone())
+                .collect(),
+        )
+        .await?;
+        let unable = state
+            .nodes
+            .iter()
+            .filter(|node| Ability::VolumeOptions.is_on(node) && !Ability::Compose.is_on(node));
+        let filters = list_tasks_request::Filters {
+            node_ids: unable.map(|node| node.id.clone()).collect(),
+            desired_states: vec![TaskState::Running.into()],
+            ..Default::default()
+        };
+        if !filters.node_ids.is_empty() {
+            let found = client
+                .control()
+                .list_tasks(ListTasksRequest {
+                    filters: Some(filters),
+                })
+                .await?;
+            state.unruled = found.into_inner().tasks;
+        }
+        state.sort();
+        Ok(state)
+    }
+
+    pub(crate) fn sort(&mut self) {
+        self.services
+            .sort_by_cached_key(|service| service.spec().annotations().name.to_ascii_lowercase());
+        self.volumes.sort_by(|a, b| a.name.cmp(&b.name));
+        self.tasks.sort_by(|a, b| a.service_id.cmp(&b.service_id));
+    }
+
+    /// Returns the tasks of a service of the stack.
+    pub fn tasks_of<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Task> + Clone {
+        let start = self
+            .tasks
+            .partition_point(|task| task.service_id < service.id);
+        self.tasks[start..]
+            .iter()
+            .take_while(|task| task.service_id == service.id)
+    }
+
+    /// Returns the copies of a volume or directory that tasks can get.
+    pub(crate) fn copies<'a>(
+        &'a self,
+        name: &str,
+    ) -> impl Iterator<Item = &'a VolumeRecord> + use<'a> {
+        let [start, end] = [false, true].map(|is_end| {
+            self.volumes
+                .partition_point(|copy| *copy.name < *name || is_end && copy.name == name)
+        });
+        self.volumes[start..end]
+            .iter()
+            .filter(|copy| !copy.outdated)
+    }
+
+    /// Returns the ID of the only node that has the data of a volume or directory.
+    pub(crate) fn home(&self, name: &str) -> Option<&str> {
+        let (owned, others): (Vec<_>, Vec<_>) = self
+            .copies(name)
+            .filter(|copy| !copy.unwritten)
+            .partition(|copy| !copy.services.is_empty());
+        match (&owned[..], &others[..]) {
+            ([copy], _) | ([], [copy]) => Some(&copy.node_id),
+            _ => None,
+        }
+    }
+
+    fn node(&self, id: &str) -> Option<&Node> {
+        self.nodes.iter().find(|node| node.id == id)
+    }
+
+    /// Returns the name of a node, or its ID if it has left.
+    pub fn node_name<'a>(&'a self, id: &'a str) -> &'a str {
+        self.node(id).map_or(id, node::name)
+    }
+
+    /// Whether a node can get tasks now.
+    pub(crate) fn is_ready(&self, id: &str) -> bool {
+        self.node(id).is_some_and(|node| {
+            node.status().state() == NodeState::Ready
+                && node.spec().availability() == Availability::Active
+        })
+    }
+
+    pub(crate) fn is_down(&self, id: &str) -> bool {
+        self.node(id)
+            .is_none_or(|node| node.status().state() == NodeState::Down)
+    }
+
+    /// Whether the last deploy has failed.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.history
+            .last()
+            .is_some_and(|revision| revision.outcome() == Outcome::Failed)
+    }
+
+    /// Whether the last deploy did not know a service, or has adopted it with the same spec. Otherwise, the user has just
+    /// added the settings that Docker ignores.
+    pub(crate) fn may_adopt(&self, wanted: &ServiceSpec) -> bool {
+        let mut wanted = wanted.clone();
+        forget_login(&mut wanted);
+        let mut last = self
             .history
             .last()
-            .is_some_and(|it| it.outcome() == Outcome::Failed);
-        let owners = state
-            .own_services()
-            .filter(|it| has_failed || is_job(it.spec()));
-        state.tasks = tasks(client, owners.map(|it| it.id.clone()).collect()).await?;
-        Ok(state)
+            .into_iter()
+            .flat_map(|revision| &revision.spec().services);
+        let last =
+            last.find(|service| service.spec().annotations().name == wanted.annotations().name);
+        last.is_none_or(|service| service.docker_spec.is_some() && *service.spec() == wanted)
     }
 
     pub(crate) fn owns(&self, object: &Annotations) -> bool {
@@ -100,10 +246,14 @@ impl State {
     }
 
     /// Names that differ only in case conflict with each other, so this finds them too.
-    pub(crate) fn service(&self, name: &str) -> Option<&Service> {
-        self.services
-            .iter()
-            .find(|it| it.spec().annotations().name.eq_ignore_ascii_case(name))
+    pub fn service(&self, name: &str) -> Option<&Service> {
+        fn lower(name: &str) -> impl Iterator<Item = u8> {
+            name.bytes().map(|byte| byte.to_ascii_lowercase())
+        }
+        let found = self
+            .services
+            .binary_search_by(|service| lower(&service.spec().annotations().name).cmp(lower(name)));
+        self.services.get(found.ok()?)
     }
 
     pub(crate) fn network(&self, name: &str) -> Option<&Network> {
@@ -134,6 +284,12 @@ impl State {
     pub(crate) fn payload(&self, kind: PayloadKind, name: &str) -> Option<Stored<'_>> {
         self.payloads()
             .find(|stored| stored.kind == kind && stored.annotations.name == name)
+    }
+}
+
+pub(crate) fn forget_login(spec: &mut ServiceSpec) {
+    if let Some(Runtime::Container(container)) = &mut spec.task_mut().runtime {
+        container.pull_options = None;
     }
 }
 

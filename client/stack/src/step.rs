@@ -41,7 +41,8 @@ impl Step {
 /// Removes the dependencies on services that stay as they are. A rollback must work while one of those is down.
 pub(crate) fn ignore_kept(steps: &mut [Step]) {
     let changed = steps.iter().filter(|step| step.action != Action::Keep);
-    let changed: Vec<String> = changed.map(|step| step.name().to_owned()).collect();
+    let changed: std::collections::BTreeSet<String> =
+        changed.map(|step| step.name().to_owned()).collect();
     for step in steps {
         step.dependencies
             .retain(|dependency| changed.contains(&dependency.service));

@@ -1,6 +1,7 @@
 //! The decisions of a deploy, from Compose files to plans. A model of the cluster takes the place of the managers.
 
 mod adoption;
+mod compose;
 mod order;
 mod rollback;
 mod versions;
@@ -37,11 +38,10 @@ impl Cluster {
         cluster
     }
 
+    /// Converts a file with the rules of Compose if the cluster has nodes.
     fn convert(&self, file: &str) -> Stack {
-        let files = BTreeMap::from([(
-            PathBuf::from("/shop/compose.yaml"),
-            file.as_bytes().to_vec(),
-        )]);
+        let files = [("/shop/compose.yaml", file), ("/shop/conf/a", "a")];
+        let files = BTreeMap::from(files.map(|(path, text)| (PathBuf::from(path), text.into())));
         let variables = ["a", "b", "c"]
             .map(|name| (name.to_owned(), name.to_owned()))
             .into();
@@ -51,7 +51,11 @@ impl Cluster {
             ..Default::default()
         };
         let project = Project::load(&options, &files).unwrap();
-        let mut stack = project.stack(&files, &self.0.services).unwrap();
+        let stack = match self.0.nodes.is_empty() {
+            true => project.swarm_stack(&files, &self.0.services),
+            false => project.stack(&files, &self.0.services, &crate::rules::written(&self.0)),
+        };
+        let mut stack = stack.unwrap();
         // This model keeps the data of secrets, so it need not ask a leader.
         let found = stack.payloads.iter().map(|payload| {
             let mut versions = crate::versions::candidates(&self.0, payload).into_iter();
@@ -116,6 +120,7 @@ impl Cluster {
         state
             .services
             .retain(|service| !plan.removed.contains(service));
+        state.sort();
     }
 }
 

@@ -36,14 +36,13 @@ pub async fn prepare(
     )
     .await?;
     rename(state, stack, found);
-    for service in &mut stack.spec.services {
-        for spec in service.spec.iter_mut().chain(&mut service.docker_spec) {
-            let image = container(spec.task()).map(|container| &container.image);
-            let is_built = stack.builds.iter().any(|build| Some(&build.image) == image);
-            match cluster_image::pin(spec.task_mut(), images) {
-                Err(missing) if !is_built => return Err(Error::mistakes(vec![missing])),
-                _ => {}
-            }
+    let built = BTreeSet::from_iter(stack.builds.iter().map(|build| build.image.clone()));
+    for spec in stack.specs_mut() {
+        let is_built =
+            container(spec.task()).is_some_and(|container| built.contains(&container.image));
+        match cluster_image::pin(spec.task_mut(), images) {
+            Err(missing) if !is_built => return Err(Error::mistakes(vec![missing])),
+            _ => {}
         }
     }
     Ok(())
@@ -157,11 +156,7 @@ pub(crate) fn rename(state: &State, stack: &mut Stack, found: Vec<Option<String>
         }));
     }
     stack.payloads = new;
-    let specs = stack
-        .spec
-        .services
-        .iter_mut()
-        .flat_map(|it| it.spec.iter_mut().chain(&mut it.docker_spec));
+    let specs = stack.specs_mut();
     for (_, id, name) in specs.flat_map(references_mut) {
         if let Some(version) = std::mem::take(id)
             .parse()

@@ -1,41 +1,98 @@
 //! Finds the changes of a deploy that endanger the data in volumes. This module does no I/O.
 
-use skep_model::{service::is_job, volume};
+use std::collections::BTreeMap;
+
+use skep_model::{
+    compose,
+    labels::{COMPOSE, STACK},
+    service::is_job,
+    volume::{self, writers},
+};
 use skep_proto::v1::{ServiceSpec, Task, service_spec::Mode};
 
-use crate::step::Step;
+use crate::{
+    State,
+    rules::{container_mut, first_task},
+    step::Step,
+};
 
-/// Returns the names of the volumes to which a service writes all the time.
+/// Returns a task of a service with the rules of Compose, by which directories count too.
+fn ruled_task(spec: &ServiceSpec) -> Task {
+    let mut spec = spec.clone();
+    if let Some(container) = container_mut(&mut spec) {
+        container
+            .labels
+            .insert(COMPOSE.name.to_owned(), "true".to_owned());
+    }
+    Task {
+        slot: 1,
+        ..first_task(&spec)
+    }
+}
+
+/// Returns the names of the volumes and directories to which a service writes all the time.
 fn written(spec: &ServiceSpec) -> Vec<String> {
     if is_job(spec) || matches!(&spec.mode, Some(Mode::Replicated(it)) if it.replicas == 0) {
         return Vec::new();
     }
-    let task = Task {
-        spec: Some(spec.task().clone().into()),
-        service_annotations: spec.annotations.clone(),
-        slot: 1,
-        ..Default::default()
-    };
-    let all = volume::named_of_task(&task, None).into_iter();
-    all.filter(|it| !it.is_readonly).map(|it| it.name).collect()
+    let task = ruled_task(spec);
+    let named = volume::named_of_task(&task, None)
+        .into_iter()
+        .filter(|mounted| !mounted.is_readonly);
+    named
+        .map(|mounted| mounted.name)
+        .chain(writers::written(&task))
+        .collect()
 }
 
-/// Returns an error if a service begins to write to a volume of one that the file no longer has. That is usually the same
-/// database under its old name.
-pub(crate) fn second_writer(step: &Step, left: &ServiceSpec) -> Option<String> {
-    let before = step
-        .stored
-        .as_ref()
-        .map(|it| written(it.spec()))
-        .unwrap_or_default();
-    let others = written(left);
-    let volume = written(&step.spec)
-        .into_iter()
-        .find(|it| others.contains(it) && !before.contains(it))?;
-    let (name, left) = (step.name(), &left.annotations().name);
-    Some(format!(
-        "{name} and {left} would both write to the volume {volume}, which destroys most databases; --prune removes {left} first. If they can share it, deploy them together"
-    ))
+/// The services beside a deploy, by the data to which they write.
+pub(crate) struct Writers<'a> {
+    /// Those of the stack that the file no longer has.
+    left: BTreeMap<String, &'a ServiceSpec>,
+    /// Those of other stacks.
+    foreign: BTreeMap<String, &'a ServiceSpec>,
+}
+
+impl<'a> Writers<'a> {
+    pub fn of(state: &'a State, left: &[&'a ServiceSpec]) -> Self {
+        let by_data =
+            |spec: &'a ServiceSpec| written(spec).into_iter().map(move |name| (name, spec));
+        let specs = state.services.iter().map(|service| service.spec());
+        let foreign = specs.filter(|spec| {
+            spec.annotations()
+                .labels
+                .get(STACK)
+                .is_some_and(|stack| *stack != state.stack)
+        });
+        Self {
+            left: left.iter().copied().flat_map(by_data).collect(),
+            foreign: foreign.flat_map(by_data).collect(),
+        }
+    }
+
+    /// Returns an error if a service begins to write to their data. That is usually the same database under its old name.
+    pub fn conflicts(&self, step: &Step) -> Option<String> {
+        let before = step
+            .stored
+            .as_ref()
+            .map(|service| written(service.spec()))
+            .unwrap_or_default();
+        let name = step.name();
+        written(&step.spec).iter().filter(|volume| !before.contains(volume)).find_map(|volume| {
+            if let Some(left) = self.left.get(volume).map(|spec| &spec.annotations().name) {
+                return Some(format!(
+                    "{name} and {left} would both write to the volume {volume}, which destroys most databases; --prune removes {left} first. If they can share it, deploy them together"
+                ));
+            }
+            let other = self.foreign.get(volume).filter(|_| compose::follows(step.spec.task()))?;
+            let volume = writers::conflict(&ruled_task(&step.spec), &ruled_task(other), false)?;
+            let (other, stack) = (&other.annotations().name, &other.annotations().labels[STACK]);
+            Some(format!(
+                "{name} and {other} would both write to {volume}, which destroys most databases; if this is the stack {stack} under a new name, deploy it with --name {stack}. \
+                 If they can share it, declare the volume `external`, or name the directory in the label skep.volumes.shared"
+            ))
+        })
+    }
 }
 
 /// Returns a warning for each directory of a service that gets another volume, or none.

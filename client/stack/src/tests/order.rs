@@ -7,7 +7,7 @@ use skep_client::{
 use skep_proto::v1::TaskState;
 
 use super::*;
-use crate::order::{Begun, is_due};
+use crate::order::{Begun, Stages};
 
 fn file(condition: &str, version: u32) -> String {
     let mode = match condition {
@@ -63,17 +63,15 @@ fn a_service_waits_for_the_condition_and_for_the_end_of_an_update() {
         let [db, web] = &plan.steps[..] else {
             panic!("{plan:?}")
         };
-        assert!(is_due(db, &plan, &[]) && !is_due(web, &plan, &[]));
+        let first = Stages::new(&plan, []);
+        assert!(first.is_due(db) && !first.is_due(web));
         let found = stages().map(|progress| {
-            is_due(
-                web,
-                &plan,
-                &[Begun {
-                    step: db,
-                    progress: &progress,
-                    is_done: false,
-                }],
-            )
+            let begun = Begun {
+                step: db,
+                progress: &progress,
+                is_done: false,
+            };
+            Stages::new(&plan, [begun]).is_due(web)
         });
         assert_eq!(found, expected, "{condition} {is_update}");
     }
@@ -84,5 +82,9 @@ fn an_unchanged_service_waits_for_nothing() {
     let first = file("healthy", 1);
     let plan = Cluster::after(&[&first]).plan(&first.replace("db:1", "db:2"), Choices::default());
     let plan = plan.unwrap();
-    assert!(plan.steps.iter().all(|step| is_due(step, &plan, &[])));
+    assert!(
+        plan.steps
+            .iter()
+            .all(|step| Stages::new(&plan, []).is_due(step))
+    );
 }

@@ -1,6 +1,7 @@
 //! The revision to which a rollback returns, and what it leaves alone.
 
 use super::*;
+use crate::order::Stages;
 
 fn file(version: usize) -> String {
     format!(
@@ -20,7 +21,7 @@ fn deployed(outcomes: &[Outcome]) -> Cluster {
     cluster
 }
 
-fn rollback(cluster: &Cluster, number: Option<u64>) -> Result<Plan, Error> {
+pub(super) fn rollback(cluster: &Cluster, number: Option<u64>) -> Result<Plan, Error> {
     let revision = history::earlier(&cluster.0, number)?;
     let choices = Choices {
         rollback_to: Some(revision.number),
@@ -55,7 +56,7 @@ fn a_rollback_returns_to_the_last_revision_that_has_worked() {
 fn a_rollback_neither_runs_a_job_nor_waits_for_it() {
     let plan = rollback(&deployed(&[Outcome::Done; 2]), None).unwrap();
     assert_eq!(actions(&plan), [r#"web Update(["image"])"#]);
-    assert!(crate::order::is_due(&plan.steps[0], &plan, &[]));
+    assert!(Stages::new(&plan, []).is_due(&plan.steps[0]));
 }
 
 #[test]
@@ -66,7 +67,7 @@ fn only_a_deploy_waits_for_a_service_that_it_keeps() {
         )
     };
     let cluster = Cluster::after(&[&file(1), &file(2)]);
-    let is_web_due = |plan: Plan| crate::order::is_due(&plan.steps[1], &plan, &[]);
+    let is_web_due = |plan: Plan| Stages::new(&plan, []).is_due(&plan.steps[1]);
     assert!(!is_web_due(
         cluster.plan(&file(3), Choices::default()).unwrap()
     ));

@@ -1,0 +1,261 @@
+//! Places the services that share data on one node.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
+
+use skep_compose::Stack;
+use skep_model::{
+    ability::Ability,
+    compose,
+    labels::{NEAR, SHARES, TOGETHER},
+    service::is_global,
+    volume::{Mounted, Scope, Sharing, directory::is_directory, is_single, starts_empty},
+};
+use skep_proto::v1::{ServiceSpec, service_spec::Mode};
+
+use super::wanted::{Extras, Home, allows, data, grouped, ruled_mut};
+use crate::State;
+
+/// A service with its data.
+struct Member<'a> {
+    spec: &'a mut ServiceSpec,
+    data: Vec<Mounted>,
+}
+
+impl Member<'_> {
+    fn name(&self) -> &str {
+        &self.spec.annotations().name
+    }
+
+    fn label(&mut self, label: &str, value: impl Into<String>) {
+        self.spec
+            .annotations_mut()
+            .labels
+            .insert(label.to_owned(), value.into());
+    }
+
+    /// Returns the data that all its replicas have, and that other services can have too.
+    fn common(&self) -> impl Iterator<Item = &Mounted> {
+        self.data.iter().filter(|mounted| {
+            mounted.scope == Scope::Service && mounted.sharing != Sharing::Anonymous
+        })
+    }
+
+    fn is_free(&self) -> bool {
+        is_global(self.spec)
+            || starts_empty(self.spec)
+            || TOGETHER.get(&self.spec.annotations().labels) == Some(false)
+    }
+}
+
+pub(super) fn complete(state: &State, stack: &mut Stack, extras: &mut Extras) {
+    let specs = ruled_mut(&mut stack.spec.services);
+    let mut members = Vec::from_iter(specs.map(|spec| Member {
+        data: data(spec),
+        spec,
+    }));
+    let written = members
+        .iter()
+        .flat_map(|member| &member.data)
+        .filter(|mounted| !mounted.is_readonly);
+    let writers = grouped(written.map(|mounted| (mounted.name.clone(), ())));
+    for member in &mut members {
+        let shared = member
+            .data
+            .iter()
+            .filter(|mounted| !mounted.is_readonly && writers[&mounted.name].len() > 1);
+        let shared = Vec::from_iter(shared.map(|mounted| &*mounted.name)).join(",");
+        if !shared.is_empty() {
+            member.label(SHARES.name, shared);
+        }
+        let common = member
+            .common()
+            .find(|mounted| writers.contains_key(&mounted.name));
+        if let Some(why) = common
+            .filter(|_| !member.is_free())
+            .and_then(|mounted| spread(state, member, mounted))
+        {
+            extras.warnings.push(why);
+            member.label(TOGETHER.name, "false");
+        }
+    }
+    members.retain(|member| !member.is_free());
+    let groups = groups(&members, &|name| writers.contains_key(name));
+    for mut group in grouped(groups.into_iter().zip(members)).into_values() {
+        gather(
+            state,
+            &mut group,
+            &|name| writers.contains_key(name),
+            extras,
+        );
+    }
+}
+
+/// Returns a warning if the replicas of a service cannot have one copy of their data.
+fn spread(state: &State, member: &Member<'_>, mounted: &Mounted) -> Option<String> {
+    let (Some(Mode::Replicated(mode)), name, volume) =
+        (&member.spec.mode, member.name(), &mounted.name)
+    else {
+        return None;
+    };
+    let placement = member.spec.task().placement.clone().unwrap_or_default();
+    if mode.replicas > 1
+        && ((1..mode.replicas).contains(&placement.max_replicas)
+            || !placement.preferences.is_empty())
+    {
+        return Some(format!(
+            "the file spreads the replicas of {name}, so each node has a {volume} of its own; remove its `placement` to share one, or set the label {TOGETHER}=false"
+        ));
+    }
+    let stored = state.service(name)?.spec();
+    let was_apart = !compose::follows(stored.task())
+        || TOGETHER.get(&stored.annotations().labels) == Some(false);
+    let copies = state.copies(volume).filter(|copy| !copy.unwritten).count();
+    (mode.replicas > 1 && was_apart && copies > 1).then(|| {
+        format!("the replicas of {name} have {copies} copies of {volume}, and keep them; to share one, stop {name} and remove the others with `swarmctl volume rm --node`")
+    })
+}
+
+/// Returns the number of the group of each member. Members that share data or a network have the same one.
+fn groups(members: &[Member<'_>], is_written: &dyn Fn(&str) -> bool) -> Vec<usize> {
+    fn root(parents: &mut [usize], mut index: usize) -> usize {
+        while parents[index] != index {
+            parents[index] = parents[parents[index]];
+            index = parents[index];
+        }
+        index
+    }
+    let numbered = || members.iter().enumerate();
+    let users =
+        grouped(numbered().flat_map(|(index, member)| {
+            member.common().map(move |mounted| (&*mounted.name, index))
+        }));
+    let names = BTreeMap::from_iter(numbered().map(|(index, member)| (member.name(), index)));
+    let mut links = Vec::new();
+    for (name, own) in &users {
+        // A directory also shares the data of those inside it.
+        for outer in Path::new(name)
+            .ancestors()
+            .filter_map(Path::to_str)
+            .filter(|outer| is_written(name) || is_written(outer))
+        {
+            if let Some(others) = users.get(outer) {
+                links.extend(own.iter().chain(others).map(|index| [own[0], *index]));
+            }
+        }
+    }
+    for (index, member) in numbered() {
+        let owner = compose::network_owner(member.spec.task());
+        links.extend(owner.and_then(|owner| Some([index, *names.get(&*owner)?])));
+    }
+    let mut parents = Vec::from_iter(0..members.len());
+    for link in links {
+        let [one, other] = link.map(|index| root(&mut parents, index));
+        parents[one] = other;
+    }
+    Vec::from_iter((0..members.len()).map(|index| root(&mut parents, index)))
+}
+
+/// Ties the members of a group to one of their volumes.
+fn gather(
+    state: &State,
+    group: &mut [Member<'_>],
+    is_written: &dyn Fn(&str) -> bool,
+    extras: &mut Extras,
+) {
+    if group.len() < 2 {
+        return;
+    }
+    let binding = group.iter().flat_map(|member| {
+        let binds = |mounted: &&Mounted| {
+            is_written(&mounted.name)
+                && (mounted.scope == Scope::Service
+                    || is_single(member.spec) && mounted.scope == Scope::Slot)
+        };
+        member.data.iter().filter(binds)
+    });
+    let data =
+        BTreeMap::from_iter(binding.map(|mounted| (mounted.name.clone(), mounted.is_uploaded)));
+    let recorded = grouped(
+        data.keys()
+            .filter_map(|name| Some((state.home(name)?, name))),
+    );
+    let planned = extras
+        .homes
+        .iter()
+        .filter(|home| data.contains_key(&home.name));
+    let homes = BTreeSet::from_iter(
+        planned
+            .map(|home| &*home.node_id)
+            .chain(recorded.keys().copied()),
+    );
+    let names = Vec::from_iter(group.iter().map(Member::name)).join(", ");
+    if let [(node, first), (other, second), ..] = Vec::from_iter(&recorded)[..] {
+        let [node, other] = [node, other].map(|id| state.node_name(id));
+        let (first, second) = (first[0], second[0]);
+        let remedy = match is_directory(second) {
+            true => format!(
+                "copy {second} to {node}, and run `swarmctl volume use {second} --node {node}`"
+            ),
+            false => format!("run `swarmctl volume move {second} --to {node}`"),
+        };
+        return extras.errors.push(format!(
+            "{names} share data, but {first} is on {node} and {second} is on {other}; {remedy}"
+        ));
+    }
+    let able = state
+        .nodes
+        .iter()
+        .filter(|node| Ability::Compose.is_on(node));
+    let (fitting, unfit): (Vec<_>, Vec<_>) =
+        able.partition(|node| group.iter().all(|member| allows(member.spec, node)));
+    let has_own_node = |member: &Member<'_>| unfit.iter().any(|node| allows(member.spec, node));
+    if homes.len() > 1 || fitting.is_empty() && !unfit.is_empty() && group.iter().all(has_own_node)
+    {
+        extras.warnings.push(format!(
+            "{names} share data, but cannot run on one node, so each node has a copy of its own; check their `placement`, or set the label {TOGETHER}=false"
+        ));
+        return group
+            .iter_mut()
+            .for_each(|member| member.label(TOGETHER.name, "false"));
+    }
+    let mut stored = group
+        .iter()
+        .filter_map(|member| NEAR.get(&state.service(member.name())?.spec().annotations().labels));
+    // An uploaded directory may never bind anything.
+    let best = data
+        .iter()
+        .min_by_key(|(name, is_uploaded)| (**is_uploaded, state.home(name).is_none()));
+    let Some(near) = stored
+        .find(|name| data.get(name) == best.map(|(_, is_uploaded)| is_uploaded))
+        .or(best.map(|(name, _)| name.clone()))
+    else {
+        return;
+    };
+    // The first task would choose a node by its own constraints alone.
+    let chosen = fitting
+        .iter()
+        .filter(|node| !unfit.is_empty() && state.is_ready(&node.id));
+    let chosen = chosen.min_by_key(|node| {
+        state
+            .volumes
+            .iter()
+            .filter(|copy| copy.node_id == node.id)
+            .count()
+    });
+    let home = homes
+        .first()
+        .map(|id| (*id).to_owned())
+        .or(chosen.map(|node| node.id.clone()));
+    if let Some(node_id) = home.filter(|_| state.copies(&near).next().is_none()) {
+        extras.homes.insert(Home {
+            name: near.clone(),
+            node_id,
+        });
+    }
+    group
+        .iter_mut()
+        .for_each(|member| member.label(NEAR.name, &near));
+}

@@ -1,0 +1,145 @@
+//! The input and the output of the rules, and views of the specs that they share.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_compose::Stack;
+use skep_model::{
+    compose, constraint,
+    service::is_global,
+    upload::Files,
+    volume::{self, Mounted},
+};
+use skep_proto::v1::{ContainerSpec, Node, ServiceSpec, Task, task_spec::Runtime};
+
+/// What the user asks for besides the file, and the user's files.
+#[derive(Debug, Default)]
+pub struct Wishes {
+    /// Replaces the tasks of unchanged services too.
+    pub force: bool,
+    /// Follows tags that have moved.
+    pub pull: bool,
+    /// The only services that may change. `None` stands for all.
+    pub only: Option<BTreeSet<String>>,
+    /// The content of each source of the stack, in their order.
+    pub sources: Vec<Scanned>,
+}
+
+impl Wishes {
+    /// Whether a service may change.
+    pub fn includes(&self, service: &str) -> bool {
+        self.only
+            .as_ref()
+            .is_none_or(|names| names.contains(service))
+    }
+
+    /// Whether the image of a service is looked up again.
+    pub(crate) fn renews(&self, service: &str) -> bool {
+        (self.force || self.pull) && self.includes(service)
+    }
+}
+
+/// The content of a file or directory of the user.
+#[derive(Clone, Debug, Default)]
+pub struct Scanned {
+    /// The ID of its upload. Empty if it is missing, or has not been read.
+    pub id: String,
+    /// Its manifest.
+    pub files: Files,
+    /// Whether it has a file that is not empty.
+    pub has_content: bool,
+    /// Whether it holds a database. It is then read only on request.
+    pub has_database: bool,
+    /// Whether the user has asked to upload it in any case.
+    pub is_requested: bool,
+}
+
+/// A volume or directory that must be recorded on a node before its tasks start.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Home {
+    /// Its name or path.
+    pub name: String,
+    /// The ID of the node.
+    pub node_id: String,
+}
+
+/// The changed files that a volume gets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Copied {
+    /// The name of the volume.
+    pub volume: String,
+    /// Their paths for people.
+    pub files: Vec<String>,
+}
+
+/// The parts of a deploy besides its specs.
+#[derive(Debug, Default)]
+pub struct Extras {
+    /// The records to create.
+    pub homes: BTreeSet<Home>,
+    /// The files that change in volumes.
+    pub copied: Vec<Copied>,
+    /// The services that start their new task first, although their file does not say so.
+    pub doubled: BTreeSet<String>,
+    /// The warnings that a client shows before the deploy.
+    pub warnings: Vec<String>,
+    pub(super) errors: Vec<String>,
+}
+
+/// Returns the specs that follow the rules of Compose.
+pub(super) fn ruled(stack: &Stack) -> impl Iterator<Item = &ServiceSpec> {
+    let specs = stack.spec.services.iter().map(|service| service.spec());
+    specs.filter(|spec| compose::follows(spec.task()))
+}
+
+pub(super) fn ruled_mut(
+    services: &mut [skep_proto::skep::StackService],
+) -> impl Iterator<Item = &mut ServiceSpec> {
+    let specs = services.iter_mut().flat_map(|service| &mut service.spec);
+    specs.filter(|spec| compose::follows(spec.task()))
+}
+
+pub(crate) fn container_mut(spec: &mut ServiceSpec) -> Option<&mut ContainerSpec> {
+    match &mut spec.task_mut().runtime {
+        Some(Runtime::Container(container)) => Some(container),
+        _ => None,
+    }
+}
+
+/// Returns the first task that a service would have.
+pub(crate) fn first_task(spec: &ServiceSpec) -> Task {
+    Task {
+        spec: Some(spec.task().clone().into()),
+        service_annotations: spec.annotations.clone(),
+        slot: u64::from(!is_global(spec)),
+        ..Default::default()
+    }
+}
+
+/// Returns the local volumes and the directories of the first task of a service.
+pub(super) fn data(spec: &ServiceSpec) -> Vec<Mounted> {
+    volume::of_task(&first_task(spec), None)
+}
+
+/// Whether the constraints of a service allow a node.
+pub(super) fn allows(spec: &ServiceSpec, node: &Node) -> bool {
+    let texts = spec
+        .task()
+        .placement
+        .iter()
+        .flat_map(|placement| &placement.constraints);
+    let constraints = constraint::parse(&Vec::from_iter(texts)).unwrap_or_default();
+    let rules = skep_model::labels::Rules::of(spec.annotations()).constraints;
+    constraints
+        .iter()
+        .all(|constraint| constraint.matches(node))
+        && rules.iter().all(|rule| rule.is_soft || rule.holds(node))
+}
+
+/// Groups values by a key.
+pub(super) fn grouped<K: Ord, V>(pairs: impl IntoIterator<Item = (K, V)>) -> BTreeMap<K, Vec<V>> {
+    let mut groups = BTreeMap::<K, Vec<V>>::new();
+    for (key, value) in pairs {
+        groups.entry(key).or_default().push(value);
+    }
+    groups
+}
