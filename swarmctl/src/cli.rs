@@ -26,7 +26,7 @@ use crate::{
         node::NodeCommand,
         secret::SecretCommand,
         service::ServiceCommand,
-        stack::{Deploy, StackCommand},
+        stack::{Deploy, Run, StackCommand},
         stats::Stats,
         takeover::Takeover,
         task::TaskCommand,
@@ -55,8 +55,9 @@ Exit codes:
   2    the command line is wrong
   3    no manager can be reached
   4    the service did not converge (update paused or rolled back, tasks failed for good, timeout)
+  5    `deploy --check` has found a change
   130  interrupted while waiting
-`exec` exits with the code of its command.";
+`exec` and `run` exit with the code of their command.";
 
 /// Controls a swarm through one of its managers.
 #[derive(Debug, Parser)]
@@ -159,6 +160,8 @@ pub(crate) enum Command {
     Cluster(ClusterCommand),
     /// Run a command in a task
     Exec(Exec),
+    /// Run a command once in a new task of a service
+    Run(Run),
     /// Copy files to a task or from it
     Cp(Cp),
     /// Make ports of a task available on this machine
@@ -238,7 +241,7 @@ mod tests {
     #[test]
     fn the_help_documents_every_exit_code() {
         let help = Cli::command().render_help().to_string();
-        for code in [0, 1, 2, 3, 4, 130] {
+        for code in [0, 1, 2, 3, 4, 5, 130] {
             assert!(help.contains(&format!("\n  {code} ")), "{code} in {help}");
         }
     }

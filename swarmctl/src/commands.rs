@@ -16,6 +16,7 @@ mod many;
 pub(crate) mod network;
 pub(crate) mod node;
 mod payload;
+mod project;
 mod quorum;
 pub(crate) mod secret;
 pub(crate) mod service;
@@ -47,6 +48,7 @@ pub(crate) async fn run(cli: Cli, io: &mut Io) -> Result<(), Error> {
     match command {
         Command::Service(command) => Box::pin(command.run(&mut session)).await,
         Command::Deploy(command) => Box::pin(command.run(&mut session)).await,
+        Command::Run(command) => Box::pin(command.run(&mut session)).await,
         Command::Stack(command) => Box::pin(command.run(&mut session)).await,
         Command::Image(command) => Box::pin(command.run(&mut session)).await,
         Command::Node(command) => command.run(&mut session).await,

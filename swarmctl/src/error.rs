@@ -87,6 +87,9 @@ pub enum Error {
     /// A command in a task has failed, with this exit code.
     #[error("the command has exited with {0}")]
     Command(u8),
+    /// A deploy would change the cluster. The plan was printed before.
+    #[error("a deploy would change the stack")]
+    Differs,
     /// The user stopped waiting with Ctrl-C.
     #[error("interrupted")]
     Interrupted,
@@ -140,6 +143,7 @@ impl Error {
             Self::Several { exit, .. } => *exit,
             Self::Unhealthy { is_critical: false } => Exit::Warnings,
             Self::Unhealthy { is_critical: true } => Exit::Critical,
+            Self::Differs => Exit::Differs,
             Self::Interrupted => Exit::Interrupted,
             Self::Command(code) => Exit::Command(*code),
             // The reader stopped reading, as in `swarmctl ... | head`.
@@ -169,6 +173,8 @@ pub enum Exit {
     Unreachable,
     /// 4: the service did not converge.
     NotConverged,
+    /// 5: `swarmctl deploy --check` has found a change.
+    Differs,
     /// 1: `swarmctl doctor` has found only warnings.
     Warnings,
     /// 2: `swarmctl doctor` has found critical problems.
@@ -188,6 +194,7 @@ impl Exit {
             Self::Usage | Self::Critical => 2,
             Self::Unreachable => 3,
             Self::NotConverged => 4,
+            Self::Differs => 5,
             Self::Interrupted => 130,
             Self::Command(code) => code,
         }

@@ -164,6 +164,9 @@ impl From<&Service> for ServiceView {
                     let protocol = port.protocol().as_str_name().to_lowercase();
                     let host = match port.publish_mode() {
                         PublishMode::Host => " on its node",
+                        _ if skep_model::compose::port_addresses(port).is_some() => {
+                            " on some addresses"
+                        }
                         PublishMode::Ingress => "",
                     };
                     format!(

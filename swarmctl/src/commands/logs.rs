@@ -19,21 +19,20 @@ pub(crate) struct Logs {
     #[command(flatten)]
     options: Options,
     /// ID, name or unique ID prefix of the task
-    #[arg(value_name = "TASK", value_parser = NonEmptyStringValueParser::new())]
-    name: String,
+    #[arg(value_name = "TASK", required = true, value_parser = NonEmptyStringValueParser::new())]
+    name: Option<String>,
 }
 
 impl Logs {
     /// Shows the logs of all tasks of a service, or of one task.
     pub(crate) async fn of_service(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
-        let selector = match service(&client, &self.name).await {
-            Err(not_found @ ClientError::NotFound { .. }) => {
-                match task(&client, &self.name).await {
-                    Err(ClientError::NotFound { .. }) => return Err(not_found.into()),
-                    found => found?,
-                }
-            }
+        let name = self.name.unwrap_or_default();
+        let selector = match service(&client, &name).await {
+            Err(not_found @ ClientError::NotFound { .. }) => match task(&client, &name).await {
+                Err(ClientError::NotFound { .. }) => return Err(not_found.into()),
+                found => found?,
+            },
             found => found?,
         };
         read::read(session, &client, selector, &self.options).await
@@ -42,7 +41,9 @@ impl Logs {
     /// Shows the logs of all services of a stack.
     pub(crate) async fn of_stack(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
-        let services = skep_stack::state::services(&client, &self.name).await?;
+        let services =
+            skep_stack::state::services(&client, &super::project::or_this_stack(self.name)?)
+                .await?;
         let selector = LogSelector {
             service_ids: services.into_iter().map(|it| it.id).collect(),
             ..Default::default()
@@ -53,9 +54,28 @@ impl Logs {
     /// Shows the log of a task.
     pub(crate) async fn of_task(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
-        let selector = task(&client, &self.name).await?;
+        let selector = task(&client, &self.name.unwrap_or_default()).await?;
         read::read(session, &client, selector, &self.options).await
     }
+}
+
+/// Prints the output of a task until it has ended.
+pub(super) async fn follow_raw(
+    session: &mut Session<'_>,
+    client: &Client,
+    task_id: &str,
+) -> Result<(), Error> {
+    let options = Options {
+        follow: true,
+        since: None,
+        tail: Tail::All,
+        timestamps: false,
+        no_trunc: false,
+        no_task_ids: false,
+        no_resolve: false,
+        raw: true,
+    };
+    read::read(session, client, task(client, task_id).await?, &options).await
 }
 
 async fn service(client: &Client, wanted: &str) -> Result<LogSelector, ClientError> {

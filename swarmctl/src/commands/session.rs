@@ -2,6 +2,7 @@
 
 use skep_client::Client;
 
+use super::project::this_stack;
 use crate::{
     Error, Io,
     host::ManagerFlags,
@@ -29,7 +30,12 @@ impl<'a> Session<'a> {
 
     /// Connects to a manager. Commands that need no manager do not call this.
     pub(crate) async fn connect(&self) -> Result<Client, Error> {
-        self.manager.manager()?.connect().await
+        Ok(self
+            .manager
+            .manager()?
+            .connect()
+            .await?
+            .in_stack(this_stack()))
     }
 
     /// Prints a list of objects as JSON, one per line.

@@ -124,7 +124,13 @@ fn port(port: &PortConfig) -> String {
         published => published.to_string(),
     };
     let protocol = port.protocol().as_str_name().to_lowercase();
-    let mode = port.publish_mode().as_str_name().to_lowercase();
+    let mut mode = port.publish_mode().as_str_name().to_lowercase();
+    for address in skep_model::compose::port_addresses(port)
+        .into_iter()
+        .flatten()
+    {
+        mode += &format!(", on {address}");
+    }
     format!("{published}->{}/{protocol} ({mode})", port.target_port)
 }
 

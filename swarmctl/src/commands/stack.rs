@@ -5,16 +5,21 @@ mod deploy;
 mod history;
 mod lock;
 mod ls;
+mod planner;
+mod power;
 mod rm;
+mod run;
+mod scan;
 mod show;
 mod source;
+mod uploads;
 
 use clap::{Args, Subcommand};
-use skep_stack::state::services;
+use skep_stack::{State, Switch, state::services};
 
-use super::{Session, list::ListFlags, logs::Logs, service};
+pub(crate) use self::{deploy::Deploy, run::Run};
+use super::{Session, list::ListFlags, logs::Logs, project::or_this_stack, service};
 use crate::Error;
-pub(crate) use deploy::Deploy;
 
 /// The subcommands of `swarmctl stack`.
 #[derive(Debug, Subcommand)]
@@ -26,18 +31,24 @@ pub(crate) enum StackCommand {
     /// List the deploys of a stack
     History(history::History),
     /// Show the logs of all services of a stack
-    #[command(mut_arg("name", |name| name.value_name("STACK").help("Name of the stack")))]
+    #[command(mut_arg("name", |name| name.value_name("STACK").required(false).help("Name of the stack [default: that of this directory]")))]
     Logs(Logs),
     /// List stacks
     #[command(visible_alias = "list")]
     Ls(ls::Ls),
     /// List the tasks of a stack
     Ps(Ps),
-    /// Remove the services, networks, secrets and configs of stacks; volumes stay
+    /// Replace the tasks of a stack, or of some of its services
+    Restart(power::Power),
+    /// Remove the services, networks, secrets and configs of stacks; volumes stay without --volumes
     #[command(visible_alias = "remove")]
     Rm(rm::Rm),
     /// Return to an earlier deploy; this does not undo migrations
     Rollback(deploy::Rollback),
+    /// Start the services that `stack stop` has stopped
+    Start(power::Power),
+    /// Stop the tasks of a stack, or of some of its services; their data stays
+    Stop(power::Power),
 }
 
 /// Lists the tasks of a stack, including replaced ones.
@@ -45,8 +56,8 @@ pub(crate) enum StackCommand {
 pub(crate) struct Ps {
     #[command(flatten)]
     list: ListFlags,
-    /// Name of the stack
-    stack: String,
+    /// Name of the stack [default: that of this directory]
+    stack: Option<String>,
 }
 
 impl StackCommand {
@@ -61,12 +72,23 @@ impl StackCommand {
             Self::Logs(command) => command.of_stack(session).await,
             Self::Ls(command) => command.run(session).await,
             Self::Ps(Ps { list, stack }) => {
-                let services = services(&session.connect().await?, &stack).await?;
+                let (client, stack) = (session.connect().await?, or_this_stack(stack)?);
+                let services = services(&client, &stack).await?;
                 let names = services
                     .iter()
-                    .map(|it| it.spec().annotations().name.clone());
-                service::Ps::new(list, names.collect()).run(session).await
+                    .map(|service| service.spec().annotations().name.clone());
+                let has_note = session.is_for_people() && !list.quiet;
+                service::Ps::new(list, names.collect()).run(session).await?;
+                match has_note {
+                    true => {
+                        session.print_note(history::running(&State::read(&client, &stack).await?))
+                    }
+                    false => Ok(()),
+                }
             }
+            Self::Restart(command) => Box::pin(command.run(session, Switch::Restart)).await,
+            Self::Start(command) => Box::pin(command.run(session, Switch::Start)).await,
+            Self::Stop(command) => Box::pin(command.run(session, Switch::Stop)).await,
             Self::Rm(command) => Box::pin(command.run(session)).await,
             Self::Rollback(command) => Box::pin(command.run(session)).await,
         }

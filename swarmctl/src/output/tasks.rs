@@ -1,6 +1,10 @@
 //! The table of tasks for `service ps` and `task ls`.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
 
 use skep_model::{image::without_digest, task::short_name};
 use skep_proto::v1::{Node, PortConfig, Task, TaskState, task_spec::Runtime};
@@ -109,7 +113,16 @@ pub(crate) fn published_ports(task: &Task) -> Vec<String> {
 pub(crate) fn published_port(port: &PortConfig) -> String {
     let protocol = port.protocol().as_str_name().to_lowercase();
     let (published, target) = (port.published_port, port.target_port);
-    format!("*:{published}->{target}/{protocol}")
+    let show = |address: &IpAddr| {
+        format!(
+            "{}->{target}/{protocol}",
+            SocketAddr::new(*address, published as u16)
+        )
+    };
+    match skep_model::compose::port_addresses(port) {
+        Some(addresses) => Vec::from_iter(addresses.iter().map(show)).join(","),
+        None => format!("*:{published}->{target}/{protocol}"),
+    }
 }
 
 /// Returns the state and its age: `Running 5 seconds ago`.

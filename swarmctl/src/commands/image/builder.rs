@@ -1,7 +1,9 @@
 //! Runs the user's docker, podman or buildah.
 
 use std::{
-    env, fs,
+    env,
+    ffi::OsStr,
+    fs,
     io::{self, Seek as _, Write as _},
     path::PathBuf,
     process::{Command, Stdio},
@@ -10,6 +12,7 @@ use std::{
 use clap::{Args, ValueEnum};
 use skep_archives::Archive;
 use skep_compose::Build;
+use skep_model::image::Reference;
 use tempfile::NamedTempFile;
 
 use crate::Error;
@@ -25,7 +28,7 @@ pub(crate) enum Builder {
 /// Chooses the builder.
 #[derive(Debug, Args)]
 pub(crate) struct BuilderFlag {
-    /// The program with the images of this machine [default: the first of these that is installed]
+    /// The program with the images of this machine [default: the first of these that works]
     #[arg(long, value_name = "PROGRAM", env = "SKEP_BUILDER")]
     builder: Option<Builder>,
 }
@@ -39,7 +42,19 @@ impl BuilderFlag {
                 .iter()
                 .any(|dir| dir.join(it.program()).is_file())
         };
-        let found = || Builder::value_variants().iter().copied().find(is_installed);
+        let installed = Vec::from_iter(
+            Builder::value_variants()
+                .iter()
+                .copied()
+                .filter(is_installed),
+        );
+        // A `docker` without a daemon builds nothing. If it is the only program, its own error helps most.
+        let works = |builder: &&Builder| {
+            installed.len() == 1
+                || **builder != Builder::Docker
+                || builder.ask(&["version"]).is_some()
+        };
+        let found = || installed.iter().find(works).copied();
         self.builder.or_else(found).ok_or_else(|| {
             Error::Image("this machine has no docker, podman or buildah; install one, or push an archive with `swarmctl image push FILE`".to_owned())
         })
@@ -52,6 +67,16 @@ fn scratch(error: io::Error) -> Error {
     ))
 }
 
+/// Returns a flag for podman and buildah, whose caches are repositories without a tag.
+fn without_cache_tag(flag: &str) -> String {
+    let cache = flag
+        .split_once('=')
+        .filter(|(name, _)| ["--cache-from", "--cache-to"].contains(name));
+    let repository =
+        cache.and_then(|(name, value)| Some(format!("{name}={}", Reference::parse(value)?.name)));
+    repository.unwrap_or_else(|| flag.to_owned())
+}
+
 impl Builder {
     fn program(self) -> &'static str {
         match self {
@@ -61,15 +86,36 @@ impl Builder {
         }
     }
 
+    /// Returns the output of a command that has succeeded.
+    fn ask(self, arguments: &[&str]) -> Option<String> {
+        let output = self.command(arguments).output().ok()?;
+        output
+            .status
+            .success()
+            .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    fn command(self, arguments: &[impl AsRef<OsStr>]) -> Command {
+        let mut command = Command::new(self.program());
+        command.args(arguments).stdin(Stdio::null());
+        command
+    }
+
+    /// Whether this is Docker itself. The program `docker` can also be podman.
+    fn is_docker(self) -> bool {
+        self == Self::Docker
+            && !self
+                .ask(&["--version"])
+                .is_some_and(|version| version.to_lowercase().contains("podman"))
+    }
+
     /// The messages of the program go to the standard error.
-    fn run(self, arguments: &[String], out: impl Into<Stdio>, what: &str) -> Result<(), Error> {
+    fn run(self, command: &mut Command, what: &str) -> Result<(), Error> {
         let program = self.program();
-        let status = Command::new(program)
-            .args(arguments)
-            .stdin(Stdio::null())
-            .stdout(out)
-            .status();
-        match status.map_err(|error| Error::Image(format!("cannot start {program}: {error}")))? {
+        match command
+            .status()
+            .map_err(|error| Error::Image(format!("cannot start {program}: {error}")))?
+        {
             status if status.success() => Ok(()),
             status => Err(Error::Image(format!(
                 "{program} could not {what} ({status}); see its messages above"
@@ -77,19 +123,30 @@ impl Builder {
         }
     }
 
+    /// Returns a directory whose files the program sees. A snap has a `/tmp` of its own, and no hidden files of the home.
+    fn shared_dir(self) -> PathBuf {
+        let paths = Vec::from_iter(env::split_paths(&env::var_os("PATH").unwrap_or_default()));
+        let found = paths
+            .into_iter()
+            .find(|dir| dir.join(self.program()).is_file());
+        let home = env::home_dir().filter(|_| found.is_some_and(|dir| dir.ends_with("snap/bin")));
+        let own = home.map(|home| home.join("snap").join(self.program()).join("common"));
+        own.filter(|dir| fs::create_dir_all(dir).is_ok())
+            .unwrap_or_else(env::temp_dir)
+    }
+
     /// Builds an image, and returns the ID that the builder has for it.
     pub(crate) fn build(self, build: &Build, platform: &str, quiet: bool) -> Result<String, Error> {
-        let (id, mut dockerfile) = (
-            NamedTempFile::new().map_err(scratch)?,
-            NamedTempFile::new().map_err(scratch)?,
-        );
+        let is_docker = self.is_docker();
+        let new_file = || NamedTempFile::new_in(self.shared_dir()).map_err(scratch);
+        let (id, mut dockerfile) = (new_file()?, new_file()?);
         let mut arguments = vec![
             "build".to_owned(),
             format!("--tag={}", build.image),
             format!("--platform={platform}"),
             format!("--iidfile={}", id.path().display()),
         ];
-        if self != Self::Docker {
+        if !is_docker {
             // The format of OCI has no health checks. Without layers, each build would give a new image.
             arguments.extend(["--format=docker", "--layers"].map(str::to_owned));
         }
@@ -102,7 +159,13 @@ impl Builder {
             build
                 .flags
                 .iter()
-                .cloned()
+                .map(|flag| {
+                    if is_docker {
+                        flag.clone()
+                    } else {
+                        without_cache_tag(flag)
+                    }
+                })
                 .chain(["--".to_owned(), build.context.clone()]),
         );
         let out = if quiet {
@@ -110,7 +173,10 @@ impl Builder {
         } else {
             io::stderr().into()
         };
-        self.run(&arguments, out, &format!("build {}", build.image))?;
+        self.run(
+            self.command(&arguments).envs(&build.variables).stdout(out),
+            &format!("build {}", build.image),
+        )?;
         Ok(fs::read_to_string(id.path())
             .map_err(scratch)?
             .trim()
@@ -125,10 +191,9 @@ impl Builder {
             Self::Podman => &["save", "--quiet", "--", image],
             Self::Buildah => &["push", "--quiet", "--", image, "docker-archive:/dev/stdout"],
         };
-        let arguments: Vec<_> = arguments.iter().map(|it| (*it).to_owned()).collect();
         self.run(
-            &arguments,
-            file.try_clone().map_err(scratch)?,
+            self.command(arguments)
+                .stdout(file.try_clone().map_err(scratch)?),
             &format!("export {image}"),
         )?;
         file.rewind().map_err(scratch)?;

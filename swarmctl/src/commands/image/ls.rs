@@ -6,13 +6,22 @@ use clap::Args;
 use indicatif::HumanBytes;
 use serde_json::json;
 use skep_client::resources;
-use skep_model::{cluster_image::id, node};
-use skep_proto::{skep::ClusterImage, v1::node_status::State};
+use skep_model::{
+    cluster_image::{self, id},
+    image::without_digest,
+    node,
+    service::container,
+    upload,
+};
+use skep_proto::{
+    skep::{ClusterImage, StackRevision},
+    v1::node_status::State,
+};
 
 use crate::{
     Error,
     commands::Session,
-    output::{Format, Table},
+    output::{Format, Table, ago},
 };
 
 /// Lists the images that the cluster stores, and the nodes that have them.
@@ -30,6 +39,7 @@ impl Ls {
             .await?
             .into_iter()
             .map(|it| it.1)
+            .filter(|image| !upload::is_upload(image))
             .collect();
         images.sort_by_key(|it| (it.names.is_empty(), it.names.clone()));
         let nodes = client
@@ -39,7 +49,26 @@ impl Ls {
             .into_inner()
             .nodes;
         let nodes: HashMap<_, _> = nodes.iter().map(|it| (&it.id, it)).collect();
-        let mut table = Table::new(["NAME", "ID", "PLATFORM", "SIZE", "NODES"]);
+        let mut replaced = HashMap::new();
+        for (record, revision) in resources::list::<StackRevision>(&client).await? {
+            let stack = record.rsplit_once('/').map_or("", |(stack, _)| stack);
+            for task in revision
+                .spec()
+                .services
+                .iter()
+                .map(|service| service.spec().task())
+            {
+                let name = container(task)
+                    .and_then(|container| cluster_image::name(without_digest(&container.image)));
+                if let Some((image_id, name)) = cluster_image::of_task(task).zip(name) {
+                    replaced.insert(
+                        image_id.to_owned(),
+                        format!("(replaced) {name} of {stack}, revision {}", revision.number),
+                    );
+                }
+            }
+        }
+        let mut table = Table::new(["NAME", "ID", "PLATFORM", "SIZE", "NODES", "PUSHED"]);
         for image in &images {
             let size: u64 = image.blobs.iter().map(|it| it.size).sum();
             let holders = image.node_ids.iter().filter_map(|it| nodes.get(it));
@@ -67,11 +96,18 @@ impl Ls {
                     }
                 };
                 table.row([
-                    or(&image.names, "(replaced)"),
+                    or(
+                        &image.names,
+                        replaced.get(id(image)).map_or("(replaced)", String::as_str),
+                    ),
                     short_id(image).to_owned(),
                     platform,
                     HumanBytes(size).to_string(),
                     or(&holders, "none; push it again"),
+                    image
+                        .pushed
+                        .and_then(|time| ago(&time, jiff::Timestamp::now()))
+                        .unwrap_or_default(),
                 ]);
             }
         }

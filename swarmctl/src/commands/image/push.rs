@@ -1,6 +1,12 @@
 //! `swarmctl image push`.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io::{self, Read},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
@@ -72,28 +78,34 @@ impl Push {
             )
         };
         for image in pusher.prepare(archive, &self.source, name.map(String::as_str))? {
-            pusher.push(session, &image).await?;
+            push(session, &client, &image).await?;
         }
         Ok(())
     }
 }
 
-/// An image that has been read and checked.
+/// Receives the content of a blob.
+pub(crate) type Sink<'a> = &'a mut dyn FnMut(&mut dyn Read) -> io::Result<()>;
+
+/// Passes the blob at a position to a sink. Blocks.
+pub(crate) type ReadBlob = dyn Fn(usize, Sink<'_>) -> io::Result<()> + Send + Sync;
+
+/// An image or an upload that has been read and checked.
 pub(crate) struct Prepared {
-    archive: Arc<Archive>,
-    packed: Arc<Packed>,
-    image: ClusterImage,
+    pub image: ClusterImage,
+    /// Its name for people.
+    pub label: String,
+    pub read: Arc<ReadBlob>,
 }
 
-/// Pushes images for the nodes of a cluster.
-pub(crate) struct Pusher<'a> {
-    client: &'a Client,
+/// Reads images for the nodes of a cluster.
+pub(crate) struct Pusher {
     /// The architectures of the nodes that can run pushed images. The most frequent one is first.
     architectures: Vec<String>,
 }
 
-impl<'a> Pusher<'a> {
-    pub(crate) async fn new(client: &'a Client) -> Result<Self, Error> {
+impl Pusher {
+    pub(crate) async fn new(client: &Client) -> Result<Self, Error> {
         let nodes = client
             .control()
             .list_nodes(ListNodesRequest::default())
@@ -113,7 +125,7 @@ impl<'a> Pusher<'a> {
         architectures.sort_by_key(|it| std::cmp::Reverse(counts[it]));
         match architectures.is_empty() {
             true => Err(Error::Image("no node can store images; that needs a current swarmd with the executor oci or docker".to_owned())),
-            false => Ok(Self { client, architectures }),
+            false => Ok(Self { architectures }),
         }
     }
 
@@ -144,85 +156,16 @@ impl<'a> Pusher<'a> {
         }
         let archive = Arc::new(archive);
         let prepare = |packed| {
+            let (image, archive) = (self.describe(&packed, name)?, archive.clone());
             Ok(Prepared {
-                archive: archive.clone(),
-                image: self.describe(&packed, name)?,
-                packed: Arc::new(packed),
+                label: format!("{} ({})", image.names.join(", "), short_id(&image)),
+                image,
+                read: Arc::new(move |position, send| {
+                    send(&mut archive.read(&packed, position).map_err(io::Error::other)?)
+                }),
             })
         };
         found.into_iter().map(prepare).collect()
-    }
-
-    pub(crate) async fn push(
-        &self,
-        session: &mut Session<'_>,
-        prepared: &Prepared,
-    ) -> Result<ClusterImage, Error> {
-        let (mut sent, mut failed) = (0, None::<(u64, Instant)>);
-        let image = loop {
-            match self.send(prepared, &mut sent).await {
-                Err(Error::Client(error)) if error.is_transient() => {
-                    if failed.is_none_or(|it| it.0 != sent) {
-                        session
-                            .print_line("The cluster has interrupted the push; trying again.")?;
-                        failed = Some((sent, Instant::now()));
-                    }
-                    if failed.is_some_and(|it| it.1.elapsed() > MAX_OUTAGE) {
-                        return Err(error.into());
-                    }
-                    sleep(RETRY).await;
-                }
-                result => break result?,
-            }
-        };
-        session.print_line(&format!(
-            "{} ({}): sent {} of {}, stored on {}",
-            image.names.join(", "),
-            short_id(&image),
-            HumanBytes(sent),
-            HumanBytes(image.blobs.iter().map(|it| it.size).sum()),
-            if image.node_ids.len() == 1 {
-                "one node"
-            } else {
-                "two nodes"
-            },
-        ))?;
-        Ok(image)
-    }
-
-    /// Sends the blobs that the cluster lacks, adds their sizes to `sent`, and has the image recorded.
-    async fn send(&self, prepared: &Prepared, sent: &mut u64) -> Result<ClusterImage, Error> {
-        let Prepared {
-            archive,
-            packed,
-            image,
-        } = prepared;
-        let mut images = self.client.images();
-        let request = PlanImageRequest {
-            image: Some(image.clone()),
-        };
-        let plan = images
-            .plan_image(request)
-            .await
-            .map_err(refused)?
-            .into_inner();
-        for blob in &plan.missing {
-            let position = image.blobs.iter().position(|it| it == blob);
-            let position = position.ok_or_else(|| Error::answer("a blob of another image"))?;
-            let first = ImportBlobRequest {
-                node_id: plan.node_id.clone(),
-                blob: Some(blob.clone()),
-                ..Default::default()
-            };
-            self.upload(first, archive.clone(), packed.clone(), position)
-                .await?;
-            *sent += blob.size;
-        }
-        let request = CreateImageRequest {
-            image: Some(image.clone()),
-            node_id: plan.node_id,
-        };
-        Ok(images.create_image(request).await?.into_inner())
     }
 
     fn describe(&self, packed: &Packed, name: Option<&str>) -> Result<ClusterImage, Error> {
@@ -257,36 +200,100 @@ impl<'a> Pusher<'a> {
             ..Default::default()
         })
     }
+}
 
-    async fn upload(
-        &self,
-        first: ImportBlobRequest,
-        archive: Arc<Archive>,
-        packed: Arc<Packed>,
-        position: usize,
-    ) -> Result<(), Error> {
-        let (sender, mut unread) = mpsc::channel(2);
-        let read = tokio::task::spawn_blocking(move || {
-            let content = archive
-                .read(&packed, position)
-                .map_err(std::io::Error::other)?;
+/// Stores an image or an upload in the cluster.
+pub(crate) async fn push(
+    session: &mut Session<'_>,
+    client: &Client,
+    prepared: &Prepared,
+) -> Result<ClusterImage, Error> {
+    let (mut sent, mut failed) = (0, None::<(u64, Instant)>);
+    let image = loop {
+        match send(client, prepared, &mut sent).await {
+            Err(Error::Client(error)) if error.is_transient() => {
+                if failed.is_none_or(|it| it.0 != sent) {
+                    session.print_line("The cluster has interrupted the push; trying again.")?;
+                    failed = Some((sent, Instant::now()));
+                }
+                if failed.is_some_and(|it| it.1.elapsed() > MAX_OUTAGE) {
+                    return Err(error.into());
+                }
+                sleep(RETRY).await;
+            }
+            result => break result?,
+        }
+    };
+    session.print_line(&format!(
+        "{}: sent {} of {}, stored on {}",
+        prepared.label,
+        HumanBytes(sent),
+        HumanBytes(image.blobs.iter().map(|it| it.size).sum()),
+        if image.node_ids.len() == 1 {
+            "one node"
+        } else {
+            "two nodes"
+        },
+    ))?;
+    Ok(image)
+}
+
+/// Sends the blobs that the cluster lacks, adds their sizes to `sent`, and has the image recorded.
+async fn send(client: &Client, prepared: &Prepared, sent: &mut u64) -> Result<ClusterImage, Error> {
+    let Prepared { image, read, .. } = prepared;
+    let mut images = client.images();
+    let request = PlanImageRequest {
+        image: Some(image.clone()),
+    };
+    let plan = images
+        .plan_image(request)
+        .await
+        .map_err(refused)?
+        .into_inner();
+    for blob in &plan.missing {
+        let position = image.blobs.iter().position(|it| it == blob);
+        let position = position.ok_or_else(|| Error::answer("a blob of another image"))?;
+        let first = ImportBlobRequest {
+            node_id: plan.node_id.clone(),
+            blob: Some(blob.clone()),
+            ..Default::default()
+        };
+        upload(client, first, read.clone(), position).await?;
+        *sent += blob.size;
+    }
+    let request = CreateImageRequest {
+        image: Some(image.clone()),
+        node_id: plan.node_id,
+    };
+    Ok(images.create_image(request).await?.into_inner())
+}
+
+async fn upload(
+    client: &Client,
+    first: ImportBlobRequest,
+    read: Arc<ReadBlob>,
+    position: usize,
+) -> Result<(), Error> {
+    let (sender, mut unread) = mpsc::channel(2);
+    let read = tokio::task::spawn_blocking(move || {
+        read(position, &mut |content| {
             chunks::feed(content, &sender, |data| ImportBlobRequest {
                 data: data.into(),
                 ..Default::default()
             })
-        });
-        let requests = stream::iter([first]).chain(stream::poll_fn(move |cx| unread.poll_recv(cx)));
-        let Err(status) = self.client.images().import_blob(requests).await else {
-            return Ok(());
-        };
-        // The node has only seen that the blob is too short.
-        if read.is_finished()
-            && let Ok(Err(error)) = read.await
-        {
-            return Err(Error::Image(format!("cannot read the archive: {error}")));
-        }
-        Err(status.into())
+        })
+    });
+    let requests = stream::iter([first]).chain(stream::poll_fn(move |cx| unread.poll_recv(cx)));
+    let Err(status) = client.images().import_blob(requests).await else {
+        return Ok(());
+    };
+    // The node has only seen that the blob is too short.
+    if read.is_finished()
+        && let Ok(Err(error)) = read.await
+    {
+        return Err(Error::Image(format!("cannot read the archive: {error}")));
     }
+    Err(status.into())
 }
 
 /// Returns the name that images have for the architecture of a node.

@@ -5,7 +5,9 @@ use std::io::{self, Read};
 use clap::{Args, builder::NonEmptyStringValueParser};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use skep_access::{CHUNK, Sender, Stream};
+use skep_client::Client;
 use skep_proto::skep::{AccessResult, ExecRequest, TerminalSize, access_request::Purpose};
+use skep_proto::v1::{ContainerSpec, Task};
 use tokio::{
     runtime::Handle,
     signal::unix::{SignalKind, signal},
@@ -23,6 +25,19 @@ use crate::{Error, Io, commands::Session};
 /// the command ends with all its processes.
 #[derive(Debug, Args)]
 pub(crate) struct Exec {
+    #[command(flatten)]
+    flags: ExecFlags,
+    /// A service, for its first running task, or a task such as web.2
+    #[arg(value_name = "SERVICE[.SLOT]", value_parser = NonEmptyStringValueParser::new())]
+    task: String,
+    /// The program and its arguments
+    #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
+    command: Vec<String>,
+}
+
+/// The surroundings of a command in a task.
+#[derive(Debug, Args)]
+pub(crate) struct ExecFlags {
     /// Give the command a terminal in any case
     #[arg(short, long, conflicts_with = "no_tty")]
     tty: bool,
@@ -44,34 +59,57 @@ pub(crate) struct Exec {
     /// Run in another directory
     #[arg(short, long, value_name = "PATH")]
     workdir: Option<String>,
-    /// A service, for its first running task, or a task such as web.2
-    #[arg(value_name = "SERVICE[.SLOT]", value_parser = NonEmptyStringValueParser::new())]
-    task: String,
-    /// The program and its arguments
-    #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
-    command: Vec<String>,
 }
 
 impl Exec {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
+        let (client, task) = choose(session, &self.task).await?;
+        self.flags.run(session, &client, &task, self.command).await
+    }
+}
+
+impl ExecFlags {
+    fn variables(&self) -> impl Iterator<Item = String> {
+        self.env
+            .iter()
+            .filter_map(|variable| match variable.contains('=') {
+                true => Some(variable.clone()),
+                false => Some(format!("{variable}={}", std::env::var(variable).ok()?)),
+            })
+    }
+
+    /// Gives a container these surroundings.
+    pub(crate) fn apply(&self, container: &mut ContainerSpec) {
+        container.env.extend(self.variables());
+        for (value, field) in [
+            (&self.user, &mut container.user),
+            (&self.workdir, &mut container.dir),
+        ] {
+            value.iter().for_each(|value| field.clone_from(value));
+        }
+    }
+
+    /// Runs a command in a task.
+    pub(crate) async fn run(
+        &self,
+        session: &mut Session<'_>,
+        client: &Client,
+        task: &Task,
+        command: Vec<String>,
+    ) -> Result<(), Error> {
         let has_keyboard = session.io.input.is_none() && !self.no_input;
         let has_terminal = self.tty || (!self.no_tty && has_keyboard && session.io.out_is_terminal);
-        let given = self.env.iter().filter_map(|it| match it.contains('=') {
-            true => Some(it.clone()),
-            false => Some(format!("{it}={}", std::env::var(it).ok()?)),
-        });
         // Few images describe other terminals.
         let terminal = has_terminal.then(|| "TERM=xterm".to_owned());
         let request = ExecRequest {
-            command: self.command.clone(),
-            env: terminal.into_iter().chain(given).collect(),
+            command: command.clone(),
+            env: terminal.into_iter().chain(self.variables()).collect(),
             user: self.user.clone().unwrap_or_default(),
             dir: self.workdir.clone().unwrap_or_default(),
             terminal: has_terminal.then(size),
         };
-        let (client, task) = choose(session, &self.task).await?;
-        let docker = |container| self.for_docker(container, has_terminal);
-        let mut stream = enter(&client, &task, Purpose::Exec(request), docker).await?;
+        let docker = |container| [self.for_docker(container, has_terminal), command].concat();
+        let mut stream = enter(client, task, Purpose::Exec(request), docker).await?;
 
         let raw = (has_terminal && has_keyboard)
             .then(RawMode::enter)
@@ -107,10 +145,7 @@ impl Exec {
         words.extend(self.user.iter().flat_map(|it| ["-u", it]));
         words.extend(self.workdir.iter().flat_map(|it| ["-w", it]));
         let flags = words.into_iter().map(str::to_owned);
-        flags
-            .chain([container])
-            .chain(self.command.clone())
-            .collect()
+        flags.chain([container]).collect()
     }
 }
 

@@ -3,8 +3,9 @@
 use clap::Args;
 use skep_client::Client;
 use skep_compose::Build;
-use skep_model::cluster_image;
-use skep_proto::skep::ClusterImage;
+use skep_model::{cluster_image, image::without_digest, service::container};
+use skep_proto::{Timestamp, skep::ClusterImage};
+use skep_stack::State;
 
 use crate::{
     Error,
@@ -12,7 +13,7 @@ use crate::{
         Session,
         image::{
             builder::BuilderFlag,
-            push::{Prepared, Pusher},
+            push::{Prepared, Pusher, push},
         },
     },
 };
@@ -61,6 +62,39 @@ impl BuildFlags {
         Ok(warnings)
     }
 
+    /// Returns the images to which a rollback has returned, under their names. Without a build, the next deploy keeps
+    /// them, unless another one was pushed since.
+    pub(super) fn restored(&self, state: &State) -> Vec<ClusterImage> {
+        let Some(last) = state
+            .history
+            .iter()
+            .rfind(|revision| self.no_build && revision.rollback_to != 0)
+        else {
+            return Vec::new();
+        };
+        let seconds = |time: Option<Timestamp>| time.map(|time| time.seconds);
+        let restored = state.own_services().filter_map(|service| {
+            let reference = &container(service.spec().task())?.image;
+            let (name, id) = (
+                cluster_image::name(without_digest(reference))?,
+                cluster_image::parse(reference)?.digest?,
+            );
+            let named = state
+                .images
+                .iter()
+                .find(|image| image.names.contains(&name))?;
+            let running = state
+                .images
+                .iter()
+                .find(|image| cluster_image::id(image) == id)?;
+            (seconds(named.pushed) <= seconds(last.time)).then(|| ClusterImage {
+                names: vec![name],
+                ..running.clone()
+            })
+        });
+        restored.collect()
+    }
+
     /// Builds all images, and changes nothing in the cluster.
     pub(super) async fn run(
         &self,
@@ -76,17 +110,23 @@ impl BuildFlags {
         for build in builds {
             let id = builder.build(build, build.platform.as_ref().unwrap_or(&platform), quiet)?;
             let name = cluster_image::name(&build.image).unwrap_or_default();
-            let is_same = |it: &&ClusterImage| {
-                cluster_image::id(it) == id && it.names.contains(&name) && !it.node_ids.is_empty()
+            let find = |id: &str| {
+                let mut images = stored
+                    .iter()
+                    .filter(|image| image.names.contains(&name) && !image.node_ids.is_empty());
+                images.find(|image| cluster_image::id(image) == id).cloned()
             };
-            match stored.iter().find(is_same) {
-                Some(image) => built.stored.push(image.clone()),
-                // Another build may have moved the name meanwhile.
-                None => built.new.extend(pusher.prepare(
-                    builder.save(&id)?,
-                    &build.image,
-                    Some(&build.image),
-                )?),
+            if let Some(image) = find(&id) {
+                built.stored.push(image);
+                continue;
+            }
+            // Another build may have moved the name meanwhile.
+            for prepared in pusher.prepare(builder.save(&id)?, &build.image, Some(&build.image))? {
+                // With containerd's store, Docker reports another ID than the archive has.
+                match find(cluster_image::id(&prepared.image)) {
+                    Some(image) => built.stored.push(image),
+                    None => built.new.push(prepared),
+                }
             }
         }
         Ok(built)
@@ -108,8 +148,7 @@ impl Built {
         client: &Client,
     ) -> Result<Vec<ClusterImage>, Error> {
         for image in self.new {
-            self.stored
-                .push(Pusher::new(client).await?.push(session, &image).await?);
+            self.stored.push(push(session, client, &image).await?);
         }
         Ok(self.stored)
     }

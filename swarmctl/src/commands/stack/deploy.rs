@@ -4,19 +4,18 @@ use std::time::Duration;
 
 use clap::Args;
 use skep_client::Client;
-use skep_compose::{Build, Problem, Project, Stack};
-use skep_proto::skep::ClusterImage;
-use skep_stack::{Choices, Event, Lock, Options, Plan, State, forecast, history};
+use skep_stack::{Action, Event, Lock, Options, forecast};
 
 use super::{
-    builds::{BuildFlags, Built},
+    builds::Built,
     lock::{self, with_lock},
+    planner::{FileFlags, Goal, Planned, Planner},
     show,
-    source::{self, Disk, Source},
+    source::{self, Source},
 };
 use crate::{
     Error,
-    commands::Session,
+    commands::{Session, project::or_this_stack},
     spec::{RegistryFlags, values},
 };
 
@@ -27,19 +26,19 @@ pub(crate) struct Deploy {
     source: Source,
     #[command(flatten)]
     flags: Flags,
-    /// Replace the tasks of unchanged services too, and run all jobs without a schedule again
-    #[arg(long)]
-    force: bool,
+    /// Change nothing, and exit with 5 if a deploy would change something
+    #[arg(long, conflicts_with = "dry_run")]
+    check: bool,
     #[command(flatten)]
-    building: BuildFlags,
+    files: FileFlags,
 }
 
 /// Returns the services of a stack to an earlier deploy, with its secrets and configs. Jobs do not run again, and no data
 /// changes.
 #[derive(Debug, Args)]
 pub(crate) struct Rollback {
-    /// Name of the stack
-    stack: String,
+    /// Name of the stack [default: that of this directory]
+    stack: Option<String>,
     /// Number from `stack history` [default: the good one before the present one]
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
@@ -68,48 +67,24 @@ struct Flags {
     registry: RegistryFlags,
 }
 
-/// The origin of the specs.
-enum Goal {
-    Files {
-        project: Box<Project>,
-        force: bool,
-        building: BuildFlags,
-    },
-    Revision(Option<u64>),
-}
-
-/// A plan, with the state from which it was made.
-struct Planned {
-    state: State,
-    plan: Plan,
-    /// The files or the revision, for people.
-    origin: String,
-    /// The images that have not been built yet.
-    builds: Vec<Build>,
-    /// The warnings about the files.
-    problems: Vec<Problem>,
-}
-
 impl Deploy {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let project = Box::new(self.source.load(session)?);
         let stack = project.name.clone();
-        let goal = Goal::Files {
-            project,
-            force: self.force,
-            building: self.building,
-        };
-        Box::pin(deploy(session, &stack, &goal, &self.flags)).await
+        let goal = Goal::Files(project, self.files);
+        Box::pin(deploy(session, &stack, &goal, &self.flags, self.check)).await
     }
 }
 
 impl Rollback {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
+        let stack = or_this_stack(self.stack)?;
         Box::pin(deploy(
             session,
-            &self.stack,
+            &stack,
             &Goal::Revision(self.to),
             &self.flags,
+            false,
         ))
         .await
     }
@@ -120,17 +95,28 @@ async fn deploy(
     stack: &str,
     goal: &Goal,
     flags: &Flags,
+    is_check: bool,
 ) -> Result<(), Error> {
     let client = session.connect().await?;
+    let mut planner = Planner {
+        client: &client,
+        stack,
+        goal,
+        prune: flags.prune,
+        registry: &flags.registry,
+        uploads: Default::default(),
+        findings: Default::default(),
+    };
     // A mistake in the files must not wait for the builds.
-    let mut planned = plan(&client, stack, goal, &[], flags).await?;
+    let mut planned = planner.plan(&[], false).await?;
     source::warn(session, &planned.problems)?;
     let mut built = Built::default();
-    if let Goal::Files { building, .. } = goal
+    if let Goal::Files(_, files) = goal
         && !planned.builds.is_empty()
         && !flags.dry_run
     {
-        built = building
+        built = files
+            .building
             .run(
                 session,
                 &client,
@@ -140,24 +126,38 @@ async fn deploy(
             )
             .await?;
         if built.new.is_empty() {
-            planned = plan(&client, stack, goal, &built.stored, flags).await?;
+            planned = planner.plan(&built.stored, false).await?;
         }
     }
-    if flags.dry_run {
+    let has_content = !built.new.is_empty()
+        || !planner
+            .uploads
+            .missing(&planned.state, &planned.plan)
+            .is_empty();
+    if flags.dry_run || is_check {
         let warnings = forecast::warnings(&client, &planned.state, &planned.plan).await;
         planned.plan.warnings.extend(warnings);
-        return planned.show(session, goal);
+        planned.show(session, &planner)?;
+        return match is_check && (has_content || !planned.plan.changes_nothing()) {
+            true => Err(Error::Differs),
+            false => Ok(()),
+        };
     }
-    if built.new.is_empty() && planned.plan.is_done(&planned.state) && !planned.state.is_locked {
-        planned.show(session, goal)?;
+    if !has_content && planned.plan.is_done(&planned.state) && !planned.state.is_locked {
+        planned.show(session, &planner)?;
         return planned.run(session, &client, None, flags).await;
     }
     let work = async |session: &mut Session<'_>, lock: &_| {
         let images = built.push(session, &client).await?;
         // Another deploy may have ended meanwhile.
-        let now = plan(&client, stack, goal, &images, flags).await?;
-        now.show(session, goal)?;
-        // With containerd's store, Docker reports another ID than the cluster has. Only the push shows that the image is the same.
+        let now = planner.plan(&images, true).await?;
+        now.show(session, &planner)?;
+        for position in planner.uploads.missing(&now.state, &now.plan) {
+            planner
+                .uploads
+                .push(session, &client, stack, position)
+                .await?;
+        }
         let is_done = now.plan.is_done(&now.state) && !planned.state.is_locked;
         now.run(session, &client, (!is_done).then_some(lock), flags)
             .await
@@ -166,13 +166,32 @@ async fn deploy(
 }
 
 impl Planned {
-    fn show(&self, session: &mut Session<'_>, goal: &Goal) -> Result<(), Error> {
+    fn show(&self, session: &mut Session<'_>, planner: &Planner<'_>) -> Result<(), Error> {
         session.print_warnings(&self.plan.warnings)?;
         session.print_line(&format!("Stack {}, from {}", self.state.stack, self.origin))?;
-        if let Goal::Revision(_) = goal {
+        if let Goal::Revision(_) = planner.goal {
             session.print_warnings(&[show::rollback_warning(&self.state)])?;
         }
-        show::plan(session, &self.state.stack, &self.plan, &self.builds)
+        let uploads = planner.uploads.missing(&self.state, &self.plan).into_iter();
+        let uploads = Vec::from_iter(uploads.map(|position| planner.uploads.name(position)));
+        show::plan(session, self, &uploads)?;
+        let changed = self
+            .plan
+            .steps
+            .iter()
+            .filter(|step| step.action != Action::Keep);
+        let doubled = Vec::from_iter(
+            changed
+                .map(|step| step.name())
+                .filter(|name| self.plan.doubled.contains(*name)),
+        );
+        if !doubled.is_empty() {
+            session.print_line(&format!(
+                "An update briefly runs the old and the new task side by side in {}. To prevent that, set `deploy.update_config.order: stop-first`.",
+                doubled.join(", ")
+            ))?;
+        }
+        Ok(())
     }
 
     /// Applies the plan. Without the lock, only waits until the services of the unchanged stack run.
@@ -206,62 +225,4 @@ impl Planned {
             false => format!("{stack} runs revision {number}."),
         })
     }
-}
-
-/// Reads the cluster, and makes the plan. The names of `built` count even if another push has moved them.
-async fn plan(
-    client: &Client,
-    stack: &str,
-    goal: &Goal,
-    built: &[ClusterImage],
-    flags: &Flags,
-) -> Result<Planned, Error> {
-    let state = State::read(client, stack).await?;
-    let mut choices = Choices {
-        prune: flags.prune,
-        ..Default::default()
-    };
-    let mut unbuilt = Vec::new();
-    let (mut wanted, origin) = match goal {
-        Goal::Files {
-            project,
-            force,
-            building,
-        } => {
-            choices.force = *force;
-            let wanted = project.stack(&Disk, &state.services);
-            let mut wanted = wanted.map_err(skep_stack::Error::mistakes)?;
-            unbuilt = building.choose(&mut wanted.builds, &state.images)?;
-            let images = [built, &state.images].concat();
-            skep_stack::prepare(client, &state, &mut wanted, &images).await?;
-            (wanted, project.files.join(", "))
-        }
-        Goal::Revision(number) => {
-            let revision = history::earlier(&state, *number)?;
-            choices.rollback_to = Some(revision.number);
-            let spec = revision.spec().clone();
-            (
-                Stack {
-                    spec,
-                    ..Default::default()
-                },
-                format!("revision {}", revision.number),
-            )
-        }
-    };
-    for service in &mut wanted.spec.services {
-        // `docker stack deploy` has the same flag.
-        let mut specs = service.spec.iter_mut().chain(&mut service.docker_spec);
-        specs.try_for_each(|spec| flags.registry.apply(spec))?;
-    }
-    let mut plan = Plan::new(&state, wanted.spec, wanted.payloads, choices)?;
-    plan.warnings.append(&mut unbuilt);
-    wanted.builds.retain(|_| built.is_empty());
-    Ok(Planned {
-        state,
-        plan,
-        origin,
-        builds: wanted.builds,
-        problems: wanted.warnings,
-    })
 }

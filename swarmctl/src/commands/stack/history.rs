@@ -1,12 +1,18 @@
 //! `swarmctl stack history`.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
-use skep_proto::skep::{StackRevision, StackService};
-use skep_stack::state;
+use skep_model::task::short_name;
+use skep_proto::{
+    skep::{StackRevision, StackService},
+    v1::TaskState,
+};
+use skep_stack::{State, revision_of, state};
 
 use crate::{
     Error,
-    commands::Session,
+    commands::{Session, project::or_this_stack},
     output::{Described, Format, Table, ago},
 };
 
@@ -17,23 +23,23 @@ impl Described for StackRevision {
 /// Lists the last deploys of a stack, the newest first.
 #[derive(Debug, Args)]
 pub(crate) struct History {
-    /// Name of the stack
+    /// Name of the stack [default: that of this directory]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    stack: String,
+    stack: Option<String>,
 }
 
 impl History {
     pub(super) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
-        let client = session.connect().await?;
-        let mut history = state::history(&client, &self.stack).await?;
+        let (client, stack) = (session.connect().await?, or_this_stack(self.stack)?);
+        let mut history = state::history(&client, &stack).await?;
         if history.is_empty() {
-            state::services(&client, &self.stack).await?;
+            state::services(&client, &stack).await?;
         }
         history.reverse();
         if session.format == Format::Json {
             return session.print_lines(&history);
         }
-        let mut table = Table::new(["REVISION", "DEPLOYED", "BY", "RESULT", "CHANGES"]);
+        let mut table = Table::new(["REVISION", "DEPLOYED", "BY", "RESULT", "COMMIT", "CHANGES"]);
         for (index, revision) in history.iter().enumerate() {
             let [time, outcome] = summary(revision);
             let changes = changes(revision, history.get(index + 1));
@@ -42,11 +48,36 @@ impl History {
                 time,
                 revision.user.clone(),
                 outcome,
+                revision.commit.clone(),
                 changes,
             ]);
         }
         session.print_table(&table)
     }
+}
+
+/// Tells which revision has given each running task its spec.
+pub(super) fn running(state: &State) -> Option<String> {
+    let mut names = BTreeMap::<_, Vec<_>>::new();
+    for task in state
+        .tasks
+        .iter()
+        .filter(|task| task.status().state() == TaskState::Running)
+    {
+        names
+            .entry(revision_of(state, task))
+            .or_default()
+            .push(short_name(task));
+    }
+    let lines = names.into_iter().map(|(number, mut names)| {
+        names.sort();
+        let origin = number.map_or("Changed outside of deploys".to_owned(), |number| {
+            format!("Revision {number}")
+        });
+        crate::output::one_line(&format!("{origin}: {}", names.join(", ")))
+    });
+    Some(Vec::from_iter(lines).join("\n"))
+        .filter(|note| !note.is_empty() && !state.history.is_empty())
 }
 
 /// Returns the time and the result for people.

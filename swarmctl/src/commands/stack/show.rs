@@ -1,15 +1,18 @@
 //! Prints the plan of a deploy.
 
 use serde_json::json;
-use skep_compose::Build;
 use skep_model::service::{container, is_job};
-use skep_stack::{Action, Plan, State, runs_in_deploy};
+use skep_stack::{Action, State, rules::Copied, runs_in_deploy};
 
+use super::planner::Planned;
 use crate::{
     Error,
     commands::Session,
     output::{Format, Table},
 };
+
+/// The number of changed files of a volume that a plan names.
+const MAX_COPIED: usize = 50;
 
 pub(super) fn rollback_warning(state: &State) -> String {
     let specs = state.own_services().map(|service| service.spec());
@@ -26,11 +29,10 @@ pub(super) fn rollback_warning(state: &State) -> String {
 
 pub(super) fn plan(
     session: &mut Session<'_>,
-    stack: &str,
-    plan: &Plan,
-    builds: &[Build],
+    planned: &Planned,
+    uploads: &[&str],
 ) -> Result<(), Error> {
-    let rows = rows(plan, builds);
+    let (stack, rows) = (&planned.state.stack, rows(planned, uploads));
     if session.format == Format::Json {
         let changes = rows.iter().map(|[action, kind, name, details]| json!({ "action": action, "kind": kind, "name": name, "details": details }));
         session.print_values(
@@ -45,7 +47,13 @@ pub(super) fn plan(
     Ok(session.io.out.flush()?)
 }
 
-fn rows(plan: &Plan, builds: &[Build]) -> Vec<[String; 4]> {
+fn rows(planned: &Planned, uploads: &[&str]) -> Vec<[String; 4]> {
+    let Planned {
+        plan,
+        builds,
+        copied,
+        ..
+    } = planned;
     let mut rows = Vec::new();
     let mut add = |row: [&str; 4]| rows.push(row.map(str::to_owned));
     for build in builds {
@@ -58,6 +66,22 @@ fn rows(plan: &Plan, builds: &[Build]) -> Vec<[String; 4]> {
                 build.context
             ),
         ]);
+    }
+    for name in uploads {
+        add(["upload", "files", name, ""]);
+    }
+    for Copied { volume, files } in copied {
+        for file in files.iter().take(MAX_COPIED) {
+            add(["copy", "file", file, &format!("to {volume}")]);
+        }
+        if let Some(more @ 1..) = files.len().checked_sub(MAX_COPIED) {
+            add([
+                "copy",
+                "files",
+                &format!("{more} more"),
+                &format!("to {volume}"),
+            ]);
+        }
     }
     for service in &plan.removed {
         add(["remove", "service", &service.spec().annotations().name, ""]);

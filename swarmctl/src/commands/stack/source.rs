@@ -1,20 +1,17 @@
-//! The flags that choose Compose files, and the access to the files of this machine.
+//! The flags that choose Compose files.
 
-use std::{
-    env,
-    fs::{self, File},
-    io::{self, Read as _},
-    os::unix::fs::PermissionsExt as _,
-    path::{Path, PathBuf},
-};
+use std::path::PathBuf;
 
 use clap::Args;
-use skep_compose::{Entry, Files, Options, Problem, Project};
+use skep_compose::{Options, Problem, Project};
 
-use crate::{Error, commands::Session};
-
-/// The number of names of a directory that are read. No upload can have as many.
-const MAX_NAMES: usize = 10_000;
+use crate::{
+    Error,
+    commands::{
+        Session,
+        project::{Disk, options},
+    },
+};
 
 /// Chooses the files of a project.
 #[derive(Debug, Args)]
@@ -43,10 +40,6 @@ pub(crate) struct Source {
 impl Source {
     /// Reads the project, and prints its warnings.
     pub(super) fn load(self, session: &mut Session<'_>) -> Result<Project, Error> {
-        let directory = env::current_dir()
-            .map_err(|error| Error::Input(format!("the working directory: {error}")))?;
-        let variables = env::vars_os()
-            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         let path = |it: PathBuf| {
             if it.as_os_str() == "-" {
                 "/dev/stdin".into()
@@ -55,12 +48,11 @@ impl Source {
             }
         };
         let options = Options {
-            directory,
-            variables: variables.collect(),
             files: self.files.into_iter().map(path).collect(),
             env_files: self.env_files,
             name: self.name,
             profiles: self.profiles,
+            ..options()?
         };
         let project =
             Project::load(&options, &Disk).map_err(|problem| Error::Stack(problem.to_string()))?;
@@ -71,34 +63,4 @@ impl Source {
 
 pub(super) fn warn(session: &mut Session<'_>, warnings: &[Problem]) -> Result<(), Error> {
     session.print_warnings(&warnings.iter().map(Problem::to_string).collect::<Vec<_>>())
-}
-
-/// The files of this machine.
-pub(super) struct Disk;
-
-impl Files for Disk {
-    fn read(&self, path: &Path, limit: usize) -> io::Result<Vec<u8>> {
-        let mut data = Vec::new();
-        File::open(path)?
-            .take(limit as u64)
-            .read_to_end(&mut data)?;
-        Ok(data)
-    }
-
-    fn entry(&self, path: &Path, follow: bool) -> io::Result<Entry> {
-        let metadata = if follow {
-            fs::metadata(path)
-        } else {
-            fs::symlink_metadata(path)
-        }?;
-        if metadata.is_dir() {
-            let names = fs::read_dir(path)?.take(MAX_NAMES);
-            let names = names.map(|it| Ok(it?.file_name().to_string_lossy().into_owned()));
-            return names.collect::<io::Result<_>>().map(Entry::Directory);
-        }
-        Ok(match metadata.is_file() {
-            true => Entry::File(metadata.permissions().mode()),
-            false => Entry::Other,
-        })
-    }
 }

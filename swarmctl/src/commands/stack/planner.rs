@@ -1,0 +1,263 @@
+//! Makes the plan of a deploy or a rollback from the files and the cluster.
+
+use std::{
+    collections::BTreeSet,
+    path::PathBuf,
+    process::{Command, Stdio},
+};
+
+use clap::Args;
+use skep_client::Client;
+use skep_compose::{Build, Problem, Project, Stack};
+use skep_proto::skep::ClusterImage;
+use skep_stack::{
+    Choices, Plan, State, history,
+    rules::{self, Copied, Findings, Obstacle, Questions, Wishes},
+};
+
+use super::{builds::BuildFlags, uploads::Uploads};
+use crate::{Error, commands::project::Disk, spec::RegistryFlags};
+
+/// The choices of a deploy from files.
+#[derive(Debug, Args)]
+pub(super) struct FileFlags {
+    /// Replace the tasks of unchanged services too, and run all jobs without a schedule again
+    #[arg(long)]
+    force: bool,
+    /// Follow the tags of images that have moved, and record their digests
+    #[arg(long)]
+    pull: bool,
+    /// Upload this mounted directory although it holds a database, or the service has changed the same files
+    #[arg(long = "upload", value_name = "PATH")]
+    uploads: Vec<PathBuf>,
+    #[command(flatten)]
+    pub building: BuildFlags,
+    /// Change only these services of the file, and what they cannot start without
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+}
+
+/// The origin of the specs.
+pub(super) enum Goal {
+    Files(Box<Project>, FileFlags),
+    Revision(Option<u64>),
+}
+
+/// A plan, with the state from which it was made.
+pub(super) struct Planned {
+    pub state: State,
+    pub plan: Plan,
+    /// The files or the revision, for people.
+    pub origin: String,
+    /// The images that have not been built yet.
+    pub builds: Vec<Build>,
+    /// The warnings about the files.
+    pub problems: Vec<Problem>,
+    pub copied: Vec<Copied>,
+}
+
+/// Makes the plans of one command. It reads each file and asks for each image once.
+pub(super) struct Planner<'a> {
+    pub client: &'a Client,
+    pub stack: &'a str,
+    pub goal: &'a Goal,
+    pub prune: bool,
+    pub registry: &'a RegistryFlags,
+    pub uploads: Uploads,
+    pub findings: Findings,
+}
+
+impl Planner<'_> {
+    /// Reads the cluster, and makes the plan. The names of `built` count even if another push has moved them. With
+    /// `is_final`, the caller has the lock and applies the plan.
+    pub async fn plan(&mut self, built: &[ClusterImage], is_final: bool) -> Result<Planned, Error> {
+        let state = State::read(self.client, self.stack).await?;
+        let number = match self.goal {
+            Goal::Files(project, flags) => {
+                return Box::pin(self.of_files(state, project, flags, built, is_final)).await;
+            }
+            Goal::Revision(number) => *number,
+        };
+        let revision = history::earlier(&state, number)?;
+        let mut wanted = Stack {
+            spec: revision.spec().clone(),
+            ..Default::default()
+        };
+        wanted
+            .specs_mut()
+            .try_for_each(|spec| self.registry.apply(spec))?;
+        let choices = Choices {
+            prune: self.prune,
+            rollback_to: Some(revision.number),
+            ..Default::default()
+        };
+        let mut plan = Plan::new(&state, wanted.spec, Vec::new(), choices)?;
+        plan.commit.clone_from(&revision.commit);
+        Ok(Planned {
+            origin: format!("revision {}", revision.number),
+            state,
+            plan,
+            builds: Vec::new(),
+            problems: Vec::new(),
+            copied: Vec::new(),
+        })
+    }
+
+    async fn of_files(
+        &mut self,
+        state: State,
+        project: &Project,
+        flags: &FileFlags,
+        built: &[ClusterImage],
+        is_final: bool,
+    ) -> Result<Planned, Error> {
+        let (mut wanted, mut warnings) = convert(&state, project, flags)?;
+        let only = (!flags.services.is_empty())
+            .then(|| selected(&state, project, &wanted, &flags.services))
+            .transpose()?;
+        self.uploads
+            .read(project, &wanted.sources, &flags.uploads)?;
+        let wishes = Wishes {
+            force: flags.force,
+            pull: flags.pull,
+            only,
+            sources: self.uploads.scanned.clone(),
+        };
+        let used = wanted
+            .spec
+            .services
+            .iter()
+            .map(|service| service.spec())
+            .filter(|spec| wishes.includes(&spec.annotations().name));
+        let used =
+            BTreeSet::from_iter(used.filter_map(|spec| {
+                Some(skep_model::service::container(spec.task())?.image.clone())
+            }));
+        warnings.extend(flags.building.choose(&mut wanted.builds, &state.images)?);
+        let images = [built, &flags.building.restored(&state), &state.images].concat();
+        skep_stack::prepare(self.client, &state, &mut wanted, &images).await?;
+        // `docker stack deploy` has the same flag.
+        wanted
+            .specs_mut()
+            .try_for_each(|spec| self.registry.apply(spec))?;
+        warnings.extend(rules::settle(&state, &mut wanted, &wishes));
+        self.findings
+            .ask(
+                self.client,
+                Questions::of(&state, &wanted, &wishes),
+                is_final,
+            )
+            .await?;
+        let mut extras = rules::complete(&state, &mut wanted, &wishes, &self.findings)?;
+        let choices = Choices {
+            prune: self.prune,
+            force: flags.force,
+            rollback_to: None,
+        };
+        let mut plan = Plan::new(&state, wanted.spec, wanted.payloads, choices)?;
+        let copied = std::mem::take(&mut extras.copied);
+        plan.include(extras);
+        plan.warnings.append(&mut warnings);
+        wishes
+            .only
+            .iter()
+            .for_each(|names| plan.limit(&state, names));
+        if is_final {
+            plan.commit = commit(project).unwrap_or_default();
+        }
+        wanted
+            .builds
+            .retain(|build| built.is_empty() && used.contains(&build.image));
+        Ok(Planned {
+            state,
+            plan,
+            origin: project.files.join(", "),
+            builds: wanted.builds,
+            problems: wanted.warnings,
+            copied,
+        })
+    }
+}
+
+/// Converts a project by the rules that the cluster can follow. Also returns warnings.
+fn convert(
+    state: &State,
+    project: &Project,
+    flags: &FileFlags,
+) -> Result<(Stack, Vec<String>), Error> {
+    let wanted = project.stack(&Disk, &state.services, &rules::written(state));
+    let wanted = wanted.map_err(skep_stack::Error::mistakes)?;
+    let Some(obstacle) = rules::obstacle(state, &wanted) else {
+        return Ok((wanted, Vec::new()));
+    };
+    let why = format!(
+        "{} has the rules of Swarm and not those of Compose, because {obstacle}",
+        state.stack
+    );
+    if flags.pull {
+        return Err(Error::Stack(format!(
+            "--pull is not possible: {why}; --force starts new tasks, which pull their tags"
+        )));
+    }
+    let warnings = Vec::from_iter((obstacle != Obstacle::NoContainers).then_some(why));
+    match project.swarm_stack(&Disk, &state.services) {
+        Ok(wanted) => Ok((wanted, warnings)),
+        Err(problems) => Err(skep_stack::Error::mistakes(
+            problems
+                .iter()
+                .map(Problem::to_string)
+                .chain(warnings)
+                .collect(),
+        )
+        .into()),
+    }
+}
+
+fn selected(
+    state: &State,
+    project: &Project,
+    wanted: &Stack,
+    names: &[String],
+) -> Result<BTreeSet<String>, Error> {
+    let all = BTreeSet::from_iter(
+        wanted
+            .spec
+            .services
+            .iter()
+            .map(|service| &service.spec().annotations().name),
+    );
+    let full = names.iter().map(|name| {
+        match [project.full_name(name), name.clone()]
+            .into_iter()
+            .find(|full| all.contains(full))
+        {
+            Some(full) => Ok(full),
+            None if project.inactive.contains(name) => Err(Error::Stack(format!(
+                "the service {name} has a profile; select that with --profile"
+            ))),
+            None => Err(Error::Stack(format!(
+                "the file has no service {name}; a stack is named with --name"
+            ))),
+        }
+    });
+    Ok(skep_stack::select(
+        state,
+        wanted,
+        full.collect::<Result<Vec<_>, _>>()?,
+    ))
+}
+
+/// Returns the Git commit of a project, with `+` if its files have changes.
+fn commit(project: &Project) -> Option<String> {
+    let mut git = Command::new("git");
+    git.args([
+        "describe",
+        "--always",
+        "--dirty=+",
+        "--abbrev=12",
+        "--exclude=*",
+    ])
+    .current_dir(&project.directory);
+    let output = git.stdin(Stdio::null()).output().ok()?;
+    Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
+}
