@@ -68,6 +68,10 @@ pub enum Mutation {
     CopyEarly,
     /// Databases are updated with the order start-first. This needs `--volumes`.
     OverlapWriters,
+    /// A directory of the host binds no task. This needs `--volumes`.
+    ForgetDirectory,
+    /// Nodes start a second service on the data of another one. This needs `--volumes`.
+    AdmitWriter,
     /// Leaders start no run for the times that have come. This needs `--schedules`.
     DropRun,
     /// Schedules keep the offset from UTC when the clocks change. This needs `--schedules`.

@@ -288,6 +288,11 @@ fn wrong_decisions_about_volumes_are_found() {
     for (mutation, rule) in [
         (Mutation::CopyEarly, "a task has all acknowledged data"),
         (Mutation::OverlapWriters, "a volume has one writer"),
+        (
+            Mutation::ForgetDirectory,
+            "a task has all acknowledged data",
+        ),
+        (Mutation::AdmitWriter, "a volume has one writer"),
     ] {
         let mut failures =
             (1..30).filter_map(|seed| skep_sim::run(seed, with_volumes(Some(mutation))).err());

@@ -7,8 +7,8 @@ use skep_orchestrator::agents::Agents;
 use skep_proto::v1::TaskState;
 use skep_store::{By, Snapshot, Task};
 
-use super::{Members, Transaction, facts::is_over, term::Term, time};
-use crate::{plan::Micros, scene::Scene};
+use super::{Members, Transaction, facts::is_over, term::Term, time, volumes};
+use crate::{Mutation, plan::Micros, scene::Scene};
 
 /// A simulated node.
 pub(super) struct Machine {
@@ -76,14 +76,21 @@ impl Machine {
             return started;
         }
         let now = time(scene.now);
-        for task in self.tasks.values_mut().filter(|task| !is_over(task)) {
+        let open = self.tasks.values().filter(|task| !is_over(task));
+        for id in Vec::from_iter(open.map(|task| task.id.clone())) {
+            let task = &self.tasks[&id];
             // Stopping a task takes longer than each step of starting it.
             let chance = match task.desired_state() > TaskState::Complete {
                 true => 0.2,
                 false => 0.7,
             };
             let next = agents.next(task, now).filter(|_| scene.chance(chance));
-            if let Some(next) = next {
+            let is_refused = next == Some(TaskState::Starting)
+                && scene.mutation != Some(Mutation::AdmitWriter)
+                && volumes::is_refused(task, self.tasks.values());
+            if let (Some(next), Some(task)) =
+                (next.filter(|_| !is_refused), self.tasks.get_mut(&id))
+            {
                 let status = task.status_mut();
                 status.set_state(next);
                 status.applied_at = Some(now.into());

@@ -3,11 +3,12 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use rand::{Rng as _, seq::IteratorRandom as _};
+use skep_model::ability::{self, Ability};
 use skep_orchestrator::schedules::store;
 use skep_proto::v1::{
-    IpamConfig, IpamOptions, JobStatus, Network, Node, NodeDescription, Resources, Service,
-    ServiceSpec, TaskState, UpdateStatus, Version, node_spec::Availability, node_status::State,
-    update_status::UpdateState,
+    EngineDescription, IpamConfig, IpamOptions, JobStatus, Network, Node, NodeDescription,
+    Resources, Service, ServiceSpec, TaskState, UpdateStatus, Version, node_spec::Availability,
+    node_status::State, update_status::UpdateState,
 };
 use skep_store::{By, Error, Task, Tx};
 
@@ -18,7 +19,7 @@ use super::{
     schedules,
     specs::{self, CPUS, NETWORK},
     term::Term,
-    volumes::make_database,
+    volumes::{OF_COMPOSE, make_database},
 };
 use crate::{
     plan::{MILLISECOND, SECOND},
@@ -121,7 +122,8 @@ impl Operator {
         ids.sort();
         let id = ids.iter().choose(rng).cloned().unwrap_or_default();
         let machine = rng.random_range(0..machines.len());
-        let name = format!("web{}", rng.random_range(0..SERVICES));
+        let names = SERVICES + usize::from(scene.has_volumes) * OF_COMPOSE.len();
+        let name = format!("web{}", rng.random_range(0..names));
         let (number, has_volumes) = (self.operations, scene.has_volumes);
         let mutation = scene.mutation;
         let adapt = move |spec: &mut ServiceSpec| {
@@ -203,11 +205,13 @@ fn found(machines: &[Machine]) -> Change {
                         nano_cpus: CPUS,
                         ..Resources::default()
                     }),
+                    engine: Some(EngineDescription::default()),
                     ..NodeDescription::default()
                 }),
                 id,
                 ..Node::default()
             };
+            ability::report(node.description.get_or_insert_default(), [Ability::Compose]);
             node.status_mut().set_state(State::Unknown);
             tx.create(node)?;
         }

@@ -5,7 +5,11 @@
 use std::collections::BTreeMap;
 
 use rand::seq::IteratorRandom as _;
-use skep_model::reason::Hold;
+use skep_model::{
+    labels::{COMPOSE, STACK},
+    reason::Hold,
+    volume::writers,
+};
 use skep_orchestrator::{
     agents::image,
     reconciler::Plan,
@@ -32,7 +36,11 @@ use crate::{Mutation, Violation, broken, scene::Scene, trace::Note};
 const BEGIN: f64 = 0.02;
 const LEAVE: f64 = 0.004;
 
-/// Gives a service one replica at most, a volume with its name, and the order stop-first.
+/// The services with the rules of Compose, and their data. The last two are one database under two names.
+pub(super) const OF_COMPOSE: [(&str, &str); 3] =
+    [("web4", "/srv/db"), ("web5", "fixed"), ("web6", "fixed")];
+
+/// Gives a service one replica at most, its data, and the order stop-first.
 pub(super) fn make_database(spec: &mut ServiceSpec, mutation: Option<Mutation>) {
     let replicas = u64::from(!matches!(
         spec.mode,
@@ -45,18 +53,45 @@ pub(super) fn make_database(spec: &mut ServiceSpec, mutation: Option<Mutation>) 
             _ => UpdateOrder::StopFirst,
         });
     }
-    let source = spec.annotations().name.clone();
+    let name = spec.annotations().name.clone();
+    let source = data_of(&name).to_owned();
+    let is_directory = source.starts_with('/');
+    let follows_compose =
+        source != name && !(is_directory && mutation == Some(Mutation::ForgetDirectory));
+    let labels = &mut spec.annotations_mut().labels;
+    labels.extend(follows_compose.then(|| (STACK.to_owned(), "shop".to_owned())));
     if let Some(Runtime::Container(container)) = &mut spec.task_mut().runtime {
+        let label = follows_compose.then(|| (COMPOSE.name.to_owned(), "true".to_owned()));
+        container.labels.extend(label);
+        let kind = if is_directory {
+            mount::Type::Bind
+        } else {
+            mount::Type::Volume
+        };
         container.mounts = vec![Mount {
-            r#type: mount::Type::Volume.into(),
+            r#type: kind.into(),
             source,
             ..Mount::default()
         }];
     }
 }
 
-fn volume_of(task: &Task) -> &String {
-    &task.service_annotations().name
+fn data_of(service: &str) -> &str {
+    let found = OF_COMPOSE.iter().find(|(name, _)| *name == service);
+    found.map_or(service, |(_, data)| data)
+}
+
+fn volume_of(task: &Task) -> &str {
+    data_of(&task.service_annotations().name)
+}
+
+/// Whether a node keeps a task from starting, because one of its `others` writes to the same data.
+pub(super) fn is_refused<'a>(task: &Task, mut others: impl Iterator<Item = &'a Task>) -> bool {
+    others.any(|other| {
+        let is_stopping = other.desired_state() > TaskState::Complete;
+        (TaskState::Starting..=TaskState::Running).contains(&state(other))
+            && writers::conflict(&task.to_wire(), &other.to_wire(), is_stopping).is_some()
+    })
 }
 
 #[derive(Default)]
@@ -94,11 +129,11 @@ impl Volumes {
             }
             let disk = self
                 .disks
-                .entry((volume_of(task).clone(), task.node_id.clone()))
+                .entry((volume_of(task).to_owned(), task.node_id.clone()))
                 .or_default();
             let acknowledged = self
                 .acknowledged
-                .entry(volume_of(task).clone())
+                .entry(volume_of(task).to_owned())
                 .or_default();
             if disk != acknowledged {
                 return broken(
@@ -162,7 +197,7 @@ impl Volumes {
                     .filter(|it| it.id == from)
                     .flat_map(|it| it.tasks.values());
                 let is_unused =
-                    !own.any(|it| *volume_of(it) == switch.name && state(it) <= TaskState::Running);
+                    !own.any(|it| volume_of(it) == switch.name && state(it) <= TaskState::Running);
                 match *staged {
                     None if (has_stopped && is_unused
                         || scene.mutation == Some(Mutation::CopyEarly))
@@ -232,6 +267,9 @@ pub(super) fn check_end(snapshot: &Snapshot) -> Result<(), String> {
     for task in tasks().filter(|it| {
         is_wanted(it) && is_good(image(it)) && !is_delayed(it) && state(it) != TaskState::Running
     }) {
+        if is_refused(task, tasks().filter(|other| other.node_id == task.node_id)) {
+            continue;
+        }
         let copies = volumes::copies(snapshot, volume_of(task));
         let mut nodes = snapshot.all::<Node>().filter(|node| {
             copies.is_empty()
