@@ -11,8 +11,14 @@ services:
       context: .
       args:
         REGISTRY: ${REGISTRY:-}
+    depends_on:
+      db: {condition: service_healthy}
 
   db:
+    healthcheck:
+      test: [CMD, pg_isready, --host, 127.0.0.1]
+      interval: 2s
+      start_period: 30s
     deploy: !reset {}
 
   cache:

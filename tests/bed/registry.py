@@ -112,10 +112,11 @@ def _build(storage: Path) -> None:
     _store(storage, "redis:7-alpine", _layer("bin/redis-server"), ["redis-server", "--protected-mode", "no"])
     home = max(Path("/usr/lib/postgresql").glob("*/bin/postgres")).parents[1].relative_to("/usr/lib")
     postgres = _layer(
-        f"bin/setpriv lib/{home}/bin/postgres lib/{home}/bin/initdb lib/{home}/lib/plpgsql.so "
-        f"lib/{home}/lib/dict_snowball.so share/{home}/**/* share/zoneinfo/UTC"
+        f"bin/setpriv lib/{home}/bin/postgres lib/{home}/bin/initdb lib/{home}/bin/pg_isready "
+        f"lib/{home}/lib/plpgsql.so lib/{home}/lib/dict_snowball.so share/{home}/**/* share/zoneinfo/UTC"
     )
-    _store(storage, "postgres:17-alpine", postgres, ["sh", "-ec", POSTGRES], "SIGINT")
+    settings = {"Env": [f"PATH={SYSTEM_PATH}:/usr/lib/{home}/bin"], "Cmd": ["sh", "-ec", POSTGRES]}
+    store(storage, "postgres:17-alpine", postgres, {**settings, "StopSignal": "SIGINT"})
 
 
 def registry_storage() -> Path:
