@@ -160,7 +160,8 @@ class Bed:
         os.close(self.in_use)
         for server in reversed(self.servers):
             server.halt()
-        self._removal.wait(DEADLINE)
+        # With large images, a slow disk needs minutes for this.
+        self._removal.wait(5 * DEADLINE)
 
     def logs(self, pattern: str = "*/*.log") -> str:
         """Returns the last lines of each daemon's log."""

@@ -1,0 +1,2 @@
+-- This stands for a large import. On any machine, it takes longer than the health check allows.
+DO SLEEP(20);

@@ -1,0 +1,44 @@
+x-member: &member
+  image: ${REGISTRY}etcd:3
+  restart: unless-stopped
+  environment:
+    ETCD_DATA_DIR: /etcd-data
+    ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
+    ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
+    ETCD_INITIAL_CLUSTER: etcd1=http://etcd1:2380,etcd2=http://etcd2:2380,etcd3=http://etcd3:2380
+    RELEASE: ${RELEASE}
+  healthcheck:
+    # This passes only while the member has a quorum.
+    test: [CMD, etcdctl, endpoint, health]
+    interval: 3s
+    retries: 5
+
+services:
+  etcd1:
+    <<: *member
+    command: etcd --name etcd1 --initial-advertise-peer-urls http://etcd1:2380 --advertise-client-urls http://etcd1:2379
+    ports:
+      - "23791:2379"
+    volumes:
+      - etcd1:/etcd-data
+
+  etcd2:
+    <<: *member
+    command: etcd --name etcd2 --initial-advertise-peer-urls http://etcd2:2380 --advertise-client-urls http://etcd2:2379
+    ports:
+      - "23792:2379"
+    volumes:
+      - etcd2:/etcd-data
+
+  etcd3:
+    <<: *member
+    command: etcd --name etcd3 --initial-advertise-peer-urls http://etcd3:2380 --advertise-client-urls http://etcd3:2379
+    ports:
+      - "23793:2379"
+    volumes:
+      - etcd3:/etcd-data
+
+volumes:
+  etcd1:
+  etcd2:
+  etcd3:
