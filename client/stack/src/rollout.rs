@@ -8,6 +8,7 @@ use skep_client::{
     convergence::{NotConverged, Stage},
     update_service,
 };
+use skep_model::service::is_job;
 use skep_proto::{
     skep::{ExplainServiceRequest, explain_client::ExplainClient},
     v1::{
@@ -31,6 +32,9 @@ use crate::{
 const LOG_LINES: i64 = 20;
 /// The time for which they are awaited. The node of the task may be down.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time for which the updates of other services are followed after a failure.
+const LINGER: Duration = Duration::from_secs(60);
 
 /// How a deploy waits.
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +72,7 @@ pub(crate) async fn run(
     );
     // Unless the last deploy has succeeded with this file, a kept service may only seem to run, between two crashes.
     let is_suspect = lock.is_some();
-    let start = Instant::now();
+    let (start, mut failures, mut failed_at) = (Instant::now(), Vec::new(), None::<Instant>);
     loop {
         let begun = followed.iter().map(|service| Begun {
             step: service.step,
@@ -76,14 +80,19 @@ pub(crate) async fn run(
             is_done: service.is_done,
         });
         let stage = order::Stages::new(plan, begun);
-        let due = Vec::from_iter(waiting.extract_if(.., |step| stage.is_due(step)));
+        let due = Vec::from_iter(
+            waiting.extract_if(.., |step| failures.is_empty() && stage.is_due(step)),
+        );
         for step in due {
             if let Some(lock) = lock.filter(|_| step.action != Action::Keep) {
                 lock.renew().await?;
             }
             followed.push(Box::pin(begin(client, state, step, report)).await?);
         }
-        if waiting.is_empty() && (options.detach || followed.iter().all(|it| it.is_done)) {
+        if waiting.is_empty()
+            && failures.is_empty()
+            && (options.detach || followed.iter().all(|it| it.is_done))
+        {
             return Ok(());
         }
         if followed.iter().all(|it| it.is_done) {
@@ -118,24 +127,45 @@ pub(crate) async fn run(
             }
             match result {
                 Err(Error::Rollout(why)) => {
-                    let mut text = service.explain(client, &why, &waiting, report).await;
-                    text += "\nThe other changes stay. Correct the cause and ";
-                    text += &if plan.rollback_to.is_some() {
-                        "repeat the rollback, or choose another revision with `--to`.".to_owned()
-                    } else if state.history.iter().any(history::has_succeeded) {
-                        format!(
-                            "deploy again, or use `swarmctl stack rollback {}`.",
-                            state.stack
-                        )
-                    } else {
-                        "deploy again.".to_owned()
-                    };
-                    return Err(Error::Rollout(text));
+                    failures.push(service.explain(client, &why, report).await);
+                    failed_at.get_or_insert_with(Instant::now);
+                    service.is_done = true;
                 }
                 other => other?,
             }
         }
+        // The user must learn how the updates end that have begun.
+        let is_updating = |service: &Followed<'_>| {
+            !service.is_done && matches!(service.step.action, Action::Update(_))
+        };
+        if failed_at
+            .is_some_and(|time| time.elapsed() > LINGER || !followed.iter().any(is_updating))
+        {
+            return Err(failure(state, plan, failures, &waiting));
+        }
     }
+}
+
+/// Joins the descriptions of the failed services, and adds the remedy.
+fn failure(state: &State, plan: &Plan, mut lines: Vec<String>, waiting: &[&Step]) -> Error {
+    if !waiting.is_empty() {
+        let names = Vec::from_iter(waiting.iter().map(|step| step.name()));
+        lines.push(format!("Not changed: {}", names.join(", ")));
+    }
+    let remedy = if plan.rollback_to.is_some() {
+        "repeat the rollback, or choose another revision with `--to`".to_owned()
+    } else if state.history.iter().any(history::has_succeeded) {
+        format!(
+            "deploy again, or use `swarmctl stack rollback {}`",
+            state.stack
+        )
+    } else {
+        "deploy again".to_owned()
+    };
+    lines.push(format!(
+        "The other changes stay. Correct the cause and {remedy}."
+    ));
+    Error::Rollout(lines.join("\n"))
 }
 
 /// Sends the change of a service, and returns its ID.
@@ -301,7 +331,6 @@ impl Followed<'_> {
         &mut self,
         client: &Client,
         why: &str,
-        waiting: &[&Step],
         report: &mut impl FnMut(Event),
     ) -> String {
         let name = self.step.name();
@@ -317,7 +346,12 @@ impl Followed<'_> {
             |it: &&Task| it.status().state() == TaskState::Complete && why.contains(&it.id);
         let finished = tasks.iter().find(is_finished).cloned();
         self.failures.add(tasks, Duration::MAX, false);
-        let mut text = format!("{name} has not started: {why}");
+        let verb = if is_job(&self.step.spec) {
+            "completed"
+        } else {
+            "started"
+        };
+        let mut text = format!("{name} has not {verb}: {why}");
         if finished.is_some() {
             text += "\nIts command has exited with 0. If it is meant to end, give it `deploy: {mode: replicated-job}`.";
         }
@@ -335,10 +369,6 @@ impl Followed<'_> {
                     lines,
                 });
             }
-        }
-        if !waiting.is_empty() {
-            let names: Vec<_> = waiting.iter().map(|it| it.name()).collect();
-            text += &format!("\nNot changed: {}", names.join(", "));
         }
         text
     }
