@@ -6,18 +6,12 @@ use skep_model::volume::{self, anonymous};
 use skep_proto::v1::Task;
 use tonic::Status;
 
-use super::{VolumeDriver, beside, driver::blocking};
-use crate::{
-    disk,
-    local_tasks::{LocalTasks, created},
-};
+use super::{Volumes, beside, driver::blocking};
+use crate::{disk, local_tasks::created};
 
 /// Moves the data of the last task that has run in the slot of `heir`. The heir must not have begun.
-pub(super) async fn inherit(
-    driver: &dyn VolumeDriver,
-    tasks: &LocalTasks,
-    heir: &Task,
-) -> Result<(), Status> {
+pub(super) async fn inherit(volumes: &Volumes, heir: &Task) -> Result<(), Status> {
+    let (driver, tasks) = (&volumes.driver, &volumes.tasks);
     let last = tasks.newest(|local| {
         local.shares_slot(heir) && local.has_begun && created(&local.task) <= created(heir)
     });
@@ -45,6 +39,8 @@ pub(super) async fn inherit(
         let to = found
             .ok_or_else(|| Status::internal("the new volume is missing"))?
             .path;
+        // Another empty directory in its place would look like a missing disk.
+        volumes.forget(&mount.source).await;
         let id = heir.id.clone();
         blocking(move || replace(&from, &to, &id)).await?;
     }

@@ -134,8 +134,7 @@ impl Use {
         }
         self.check_predecessors()?;
         if compose::follows(self.task.spec()) {
-            let driver = &*self.volumes.driver;
-            heritage::inherit(driver, self.tasks(), &self.task)
+            heritage::inherit(&self.volumes, &self.task)
                 .await
                 .map_err(temporary)?;
         }
@@ -282,7 +281,7 @@ impl Use {
     pub(crate) async fn bequeath(&self) -> Result<(), String> {
         let later = self.tasks().newest(|other| other.shares_slot(&self.task));
         match later.filter(|heir| !heir.has_begun && !compose::follows(self.task.spec())) {
-            Some(heir) => heritage::inherit(&*self.volumes.driver, self.tasks(), &heir.task)
+            Some(heir) => heritage::inherit(&self.volumes, &heir.task)
                 .await
                 .map_err(|status| status.message().to_owned()),
             None => Ok(()),

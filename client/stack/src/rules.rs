@@ -125,7 +125,7 @@ pub fn settle(state: &State, stack: &mut Stack, wishes: &Wishes) -> Vec<String> 
         }
     }
     let warning = format!(
-        "{} keep running with the rules of Swarm, by which a restart empties anonymous volumes; their next change or --force gives them those of Compose",
+        "the rules of Swarm, by which a restart empties anonymous volumes, stay until the next change or --force in {}",
         kept.join(", ")
     );
     Vec::from_iter((!kept.is_empty()).then_some(warning))
