@@ -223,13 +223,12 @@ def test_the_service_sees_only_the_files_of_the_user_as_uploads(project: Project
         services:
           app:
             image: IMAGE
-            volumes: [./site:/usr/share:ro, ./site:/etc:ro, ./key.pem:/key.pem]
+            volumes: [./site:/usr/share:ro, ./site:/etc:ro, ./key.pem:/key.pem:ro]
             ports: ["127.0.0.1:8102:7000"]
             deploy: *quick
     """)
-    output = project.run("deploy")
-    assert lines_with(output, "compose.yaml:7", "not published") and lines_with(output, "compose.yaml:6", "copy")
-    assert not project.objects("services")["uploads_app"]["Endpoint"].get("Ports")
+    assert "warning" not in project.run("deploy")
+    assert lines_with(project.run("service ls"), "uploads_app", "127.0.0.1:8102->7000/tcp")
     script = "cat /etc/index.html /key.pem /etc/deep/empty; /etc/run.sh; test ! -e /etc/passwd"
     assert project.shell("app", script) == "honeyprivateran"
     assert list(project.objects("secrets")) == ["uploads_key.pem"]
@@ -289,6 +288,8 @@ def test_the_plan_warns_before_a_service_starts_without_its_data(project: Projec
     project.compose(file.replace("rows", "other"))
     assert lines_with(project.run("deploy --dry-run"), "warning", "data_other", "data_rows")
     project.compose(file.replace("replicas: 1", "replicas: 3"))
+    assert "warning" not in project.run("deploy --dry-run")
+    project.compose(file.replace("replicas: 1", "replicas: 3, placement: {max_replicas_per_node: 1}"))
     assert lines_with(project.run("deploy --dry-run"), "warning", "data_db", "empty volume")
 
 
@@ -297,7 +298,7 @@ def test_a_deploy_after_a_rejection_does_not_wait_for_the_next_restart(project: 
         services:
           app:
             image: IMAGE
-            volumes: [/run/later:/later]
+            volumes: [{type: bind, source: /run/later, target: /later, bind: {create_host_path: false}}]
             deploy:
               update_config: {monitor: 500ms}
               restart_policy: {delay: 1h}

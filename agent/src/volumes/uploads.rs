@@ -252,6 +252,9 @@ fn inner_mounts(task: &Task, outer: &Mount) -> Vec<Inner> {
     let files = files::convert(spec).into_iter().flatten();
     let inner = mounts
         .chain(files.map(|file| (file.target, true)))
+        .chain(
+            ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"].map(|path| (path.to_owned(), true)),
+        )
         .filter_map(|(target, is_file)| {
             let path = Path::new(&target)
                 .strip_prefix(&outer.target)
