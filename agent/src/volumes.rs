@@ -179,9 +179,14 @@ impl Volumes {
             true => "the volumes".into(),
             false => path.to_string_lossy(),
         };
+        let means = if is_directory(name) {
+            "your own tools"
+        } else {
+            "`swarmctl volume import`"
+        };
         Err(Status::failed_precondition(format!(
             "the data of the volume {name} is missing on this node; mount the disk of {place}, restore the data with \
-             `swarmctl volume import`, or start empty with `swarmctl volume use {name} --empty --node NODE`"
+             {means}, or start empty with `swarmctl volume use {name} --empty --node NODE`"
         )))
     }
 

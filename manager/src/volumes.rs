@@ -24,6 +24,11 @@ pub(crate) use self::{
 use crate::{broker::Messages, node_commands::CommandBroker};
 
 fn check(name: &str) -> Result<(), Status> {
+    if is_directory(name) {
+        let text =
+            format!("{name} is a directory of a node; copy its files there with your own tools");
+        return Err(Status::invalid_argument(text));
+    }
     check_name(name).map_err(Status::invalid_argument)
 }
 

@@ -11,6 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use skep_model::volume::directory::is_directory;
 
 use super::copy::LocalCopy;
 use crate::disk;
@@ -68,6 +69,16 @@ impl Known {
 
     pub fn has(&self, name: &str) -> bool {
         self.volumes.lock().contains_key(name)
+    }
+
+    /// Returns the paths of the directories of the host among them.
+    pub(super) fn directories(&self) -> Vec<String> {
+        let volumes = self.volumes.lock();
+        volumes
+            .keys()
+            .filter(|name| is_directory(name))
+            .cloned()
+            .collect()
     }
 
     pub(super) fn get(&self, name: &str) -> Option<Witness> {

@@ -57,12 +57,14 @@ impl Transfers {
         &self,
         request: ListLocalVolumesRequest,
     ) -> Result<Vec<StoredVolume>, Status> {
-        let found = self
-            .volumes
-            .list(&request.name)
-            .await?
-            .into_iter()
-            .take(MAX_LISTED);
+        let mut found = self.volumes.list(&request.name).await?;
+        if request.name.is_empty() {
+            let known = Arc::clone(&self.volumes.known);
+            for path in blocking(move || Ok(known.directories())).await? {
+                found.extend(self.volumes.list(&path).await?);
+            }
+        }
+        let found = found.into_iter().take(MAX_LISTED);
         let deadline = Instant::now() + COUNTING;
         let describe = move |volume: NodeVolume| {
             let (external, copy) = (!volume.is_local(), LocalCopy::at(volume.path));

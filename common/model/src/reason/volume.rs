@@ -59,6 +59,8 @@ pub enum CopyState {
     Unused,
     /// A service needs it.
     InUse,
+    /// A service needs it, but has not written to its uploaded files.
+    Unwritten,
     /// Only its record is known.
     Recorded,
 }
@@ -78,6 +80,7 @@ impl CopyState {
             (Some(record), Some(stored)) if stored.generation < record.generation => Self::Older,
             (Some(_), None) if copy.answered => Self::Missing,
             _ if copy.users.is_empty() => Self::Unused,
+            (Some(record), _) if record.unwritten => Self::Unwritten,
             _ => Self::InUse,
         }
     }
@@ -104,6 +107,7 @@ impl fmt::Display for CopyState {
             Self::Missing => "not on the disk",
             Self::Unused => "unused",
             Self::InUse => "in use",
+            Self::Unwritten => "only uploaded files",
             Self::Recorded => "recorded",
         })
     }

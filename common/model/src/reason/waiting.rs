@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::Hold;
+use crate::volume::directory::is_directory;
 
 /// The reason why a task has no node. Its text is the error in the status of the task.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -220,11 +221,19 @@ pub fn free_from_volume(volume: &str) -> String {
 
 fn moves(volume: &str) -> String {
     let others = replacements(volume);
+    if is_directory(volume) {
+        return format!("your own tools: {others}");
+    }
     format!("`swarmctl volume move {volume} --to NODE` while its node is up, {others}")
 }
 
 /// Returns the commands that help without the node of a volume.
 fn replacements(volume: &str) -> String {
+    if is_directory(volume) {
+        return format!(
+            "put its files on another node and run `swarmctl volume use {volume} --node NODE`, or start without them by adding --empty"
+        );
+    }
     format!(
         "restore it with `swarmctl volume import {volume} FILE --node NODE`, or start empty with `swarmctl volume use {volume} --empty --node NODE`"
     )

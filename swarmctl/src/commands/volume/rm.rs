@@ -112,7 +112,10 @@ impl Prune {
         let has_successor = |old: &LocalVolume| {
             let confirmed = copies.all.iter().filter(|copy| {
                 copy.stored.is_some()
-                    && matches!(CopyState::of(copy), CopyState::InUse | CopyState::Unused)
+                    && matches!(
+                        CopyState::of(copy),
+                        CopyState::InUse | CopyState::Unwritten | CopyState::Unused
+                    )
             });
             let mut pairs =
                 confirmed.filter_map(|copy| old.record.as_ref().zip(copy.record.as_ref()));
