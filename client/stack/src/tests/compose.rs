@@ -37,7 +37,7 @@ fn node(id: &str, abilities: &[Ability]) -> Node {
 struct World {
     wishes: Wishes,
     /// The digest of all tags.
-    digest: &'static str,
+    digest: String,
     /// The nodes that have files in each external volume and directory.
     holders: &'static [&'static str],
     changes: UploadChanges,
@@ -45,6 +45,9 @@ struct World {
 
 impl Cluster {
     fn with_nodes(mut self) -> Self {
+        let mut host = Network::default();
+        host.spec_mut().annotations_mut().name = "host".to_owned();
+        self.0.networks.push(host);
         self.0.nodes = ["n1", "n2", "n3"].map(|id| node(id, &Ability::ALL)).into();
         self
     }
@@ -69,7 +72,7 @@ impl Cluster {
         );
         for image in questions.images.into_keys() {
             let facts = ImageFacts {
-                digest: world.digest.to_owned(),
+                digest: world.digest.clone(),
                 volumes: Vec::from_iter(image.starts_with("db").then(|| "/data".to_owned())),
                 has_health_check: image.starts_with("web"),
                 ..Default::default()
@@ -199,13 +202,14 @@ fn a_stack_keeps_the_rules_of_swarm_if_a_node_would_ignore_the_others() {
 #[test]
 fn only_pull_follows_a_tag_and_a_rollback_returns_to_the_digest() {
     let (file, mut cluster) = ("services: {web: {image: web}}", Cluster::new().with_nodes());
+    let digest = |letter: &str| format!("sha256:{}", letter.repeat(64));
     let image = |plan: &Plan| container(plan.steps[0].spec.task()).unwrap().image.clone();
-    for (digest, pull, expected) in [
-        ("sha256:a", false, Some("web")),
-        ("sha256:a", true, None),
-        ("sha256:b", false, None),
-        ("sha256:b", true, Some("web@sha256:b")),
-        ("sha256:c", false, None),
+    for (letter, pull, expected) in [
+        ("a", false, Some("web".to_owned())),
+        ("a", true, None),
+        ("b", false, None),
+        ("b", true, Some(format!("web@{}", digest("b")))),
+        ("c", false, None),
     ] {
         let wishes = Wishes {
             pull,
@@ -215,19 +219,19 @@ fn only_pull_follows_a_tag_and_a_rollback_returns_to_the_digest() {
             file,
             &World {
                 wishes,
-                digest,
+                digest: digest(letter),
                 ..Default::default()
             },
         );
         assert_eq!(
-            (!plan.changes_nothing()).then(|| image(&plan)).as_deref(),
+            (!plan.changes_nothing()).then(|| image(&plan)),
             expected,
-            "{digest} {pull}"
+            "{letter} {pull}"
         );
     }
     assert_eq!(
         image(&rollback::rollback(&cluster, Some(1)).unwrap()),
-        "web@sha256:a"
+        format!("web@{}", digest("a"))
     );
 }
 

@@ -8,8 +8,8 @@ use skep_model::{
     volume::anonymous,
 };
 use skep_proto::v1::{
-    Mount, Node, Service, TaskState, UpdateConfig, mount::Type, node_status::State,
-    task_spec::Runtime, update_config::UpdateOrder,
+    Mount, Node, PluginDescription, Service, TaskState, UpdateConfig, mount::Type,
+    node_status::State, task_spec::Runtime, update_config::UpdateOrder,
 };
 
 use super::{
@@ -27,7 +27,15 @@ fn world(able: usize) -> World {
     for number in 0..able {
         world.change::<Node>(&format!("n{number}"), |node| {
             let description = node.description.get_or_insert_default();
-            description.engine.get_or_insert_default();
+            let overlay = PluginDescription {
+                r#type: "Network".into(),
+                name: "overlay".into(),
+            };
+            description
+                .engine
+                .get_or_insert_default()
+                .plugins
+                .push(overlay);
             ability::report(description, Ability::ALL);
         });
     }

@@ -3,12 +3,11 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use rand::{Rng as _, seq::IteratorRandom as _};
-use skep_model::ability::{self, Ability};
 use skep_orchestrator::schedules::store;
 use skep_proto::v1::{
-    EngineDescription, IpamConfig, IpamOptions, JobStatus, Network, Node, NodeDescription,
-    Resources, Service, ServiceSpec, TaskState, UpdateStatus, Version, node_spec::Availability,
-    node_status::State, update_status::UpdateState,
+    IpamConfig, IpamOptions, JobStatus, Network, Node, NodeDescription, Resources, Service,
+    ServiceSpec, TaskState, UpdateStatus, Version, node_spec::Availability, node_status::State,
+    update_status::UpdateState,
 };
 use skep_store::{By, Error, Task, Tx};
 
@@ -19,7 +18,7 @@ use super::{
     schedules,
     specs::{self, CPUS, NETWORK},
     term::Term,
-    volumes::{OF_COMPOSE, make_database},
+    volumes::{self, OF_COMPOSE, make_database},
 };
 use crate::{
     plan::{MILLISECOND, SECOND},
@@ -76,7 +75,7 @@ impl Operator {
         };
         let is_founding = !self.has_founded;
         let drawn = match is_founding {
-            true => Some(("found", found(machines))),
+            true => Some(("found", found(machines, scene.has_volumes))),
             false => self.draw(term, machines, scene),
         };
         let Some((what, change)) = drawn else {
@@ -194,7 +193,7 @@ impl Operator {
 }
 
 /// Creates the nodes, the ingress network, and the network of some services.
-fn found(machines: &[Machine]) -> Change {
+fn found(machines: &[Machine], has_volumes: bool) -> Change {
     let ids: Vec<_> = machines.iter().map(|machine| machine.id.clone()).collect();
     Box::new(move |tx| {
         for id in ids {
@@ -205,13 +204,14 @@ fn found(machines: &[Machine]) -> Change {
                         nano_cpus: CPUS,
                         ..Resources::default()
                     }),
-                    engine: Some(EngineDescription::default()),
                     ..NodeDescription::default()
                 }),
                 id,
                 ..Node::default()
             };
-            ability::report(node.description.get_or_insert_default(), [Ability::Compose]);
+            if has_volumes {
+                volumes::enable(node.description.get_or_insert_default());
+            }
             node.status_mut().set_state(State::Unknown);
             tx.create(node)?;
         }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use rand::seq::IteratorRandom as _;
 use skep_model::{
+    ability::{self, Ability},
     labels::{COMPOSE, STACK},
     reason::Hold,
     volume::writers,
@@ -16,8 +17,8 @@ use skep_orchestrator::{
     volumes::{self, Cause, Switch},
 };
 use skep_proto::v1::{
-    Mount, Node, ReplicatedService, ServiceSpec, TaskState, mount, service_spec::Mode,
-    task_spec::Runtime, update_config::UpdateOrder,
+    Mount, Node, NodeDescription, PluginDescription, ReplicatedService, ServiceSpec, TaskState,
+    mount, service_spec::Mode, task_spec::Runtime, update_config::UpdateOrder,
 };
 use skep_store::{Snapshot, Task};
 
@@ -74,6 +75,20 @@ pub(super) fn make_database(spec: &mut ServiceSpec, mutation: Option<Mutation>) 
             ..Mount::default()
         }];
     }
+}
+
+/// Lets a node follow the rules of Compose.
+pub(super) fn enable(description: &mut NodeDescription) {
+    let overlay = PluginDescription {
+        r#type: "Network".to_owned(),
+        name: "overlay".to_owned(),
+    };
+    description
+        .engine
+        .get_or_insert_default()
+        .plugins
+        .push(overlay);
+    ability::report(description, [Ability::Compose]);
 }
 
 fn data_of(service: &str) -> &str {
@@ -284,6 +299,8 @@ pub(super) fn check_end(snapshot: &Snapshot) -> Result<(), String> {
         });
         let is_explained = task.status().err.contains(if copies.is_empty() {
             "no suitable node"
+        } else if volume_of(task).starts_with('/') {
+            "swarmctl volume use"
         } else {
             "swarmctl volume import"
         });
