@@ -7,6 +7,7 @@ from cluster import PROBE_IMAGE, Cluster, Node, lines_with
 from registry import HERE
 from servers import Bed
 from stacks import create_probe, probe, wait_served
+from test_daily import write
 from test_deploy import Project
 from test_machines import has_cluster
 from test_task_socket import MOUNT
@@ -270,3 +271,34 @@ def test_an_upgrade_keeps_volumes_stacks_schedules_images_and_backups(bed: Bed) 
     wait("the copy", lambda: lines_with(shop.run("cluster resume --dry-run"), "volume shop_orders", "newer"))
     shop.run("cluster resume --yes --force")
     wait("the task of the backup", lambda: shop.shell("db", "echo $VERSION; cat /data/order") == "2\nhoney")
+
+
+@pytest.mark.parametrize("kind_of_nodes", ["oci", "docker"])
+def test_an_unchanged_stack_keeps_running_and_its_next_update_keeps_anonymous_data(
+    bed: Bed, kind_of_nodes: str
+) -> None:
+    cluster = Cluster(bed, kind_of_nodes)
+    for node in cluster.nodes:
+        install(node, THIRD)
+    cluster.start()
+    blog = Project(cluster, "blog")
+    blog.write("conf/a", "setting")
+    file = """
+        services:
+          app: {image: DATABASE, environment: [V=1], volumes: [/cache, ./conf:/conf], healthcheck: {test: "true", interval: 1s}}
+          web: {image: SHELL, ports: ["127.0.0.1:8000:80"]}
+    """
+    write(blog, file)
+    cluster.manager.run(f"cd {blog.directory}; {RELEASES / THIRD}/swarmctl deploy")
+    [app], tasks = cluster.tasks("blog_app"), blog.tasks()
+    app.run("echo upload >/store/a; echo page >/cache/a")
+
+    for node in reversed(cluster.nodes):
+        upgrade(node)
+        cluster.wait_ready()
+    wait("the rules", lambda: "stay until the next change" in blog.run("deploy"))
+    assert blog.tasks() == tasks
+    write(blog, file.replace("V=1", "V=2"))
+    for command in "deploy", "stack restart", "stack rollback":
+        blog.run(command)
+        assert blog.shell("app", "cat /store/a /cache/a; test $V = 1 || cat /conf/a").startswith("upload\npage")
