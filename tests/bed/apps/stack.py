@@ -66,7 +66,12 @@ class Stack:
 
     def history(self, service: Service) -> list[Any]:
         """Returns all tasks of the current release of a service, the oldest first."""
-        tasks = self.cluster.api(f'tasks?filters={{"service":["{self.project.name}_{service.name}"]}}')
+        name = f"{self.project.name}_{service.name}".replace(".", "-")
+        # A longer name ends with a checksum.
+        found = self.cluster.api(f'services?filters={{"name":["{name[:54]}"]}}')
+        image = f"/stand-in:{service.name}"
+        [own] = [it["ID"] for it in found if it["Spec"]["Labels"]["com.docker.stack.image"].endswith(image)]
+        tasks = self.cluster.api(f'tasks?filters={{"service":["{own}"]}}')
         variable = f"STAND_IN_RELEASE={self.release}"
         current = [task for task in tasks if variable in task["Spec"]["ContainerSpec"]["Env"]]
         return sorted(current, key=lambda task: task["CreatedAt"])

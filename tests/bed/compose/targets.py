@@ -122,6 +122,11 @@ class Engine(Target):
         yield
 
 
+def name_in_file(service: Json) -> str:
+    variables = service["Spec"]["TaskTemplate"]["ContainerSpec"].get("Env", [])
+    return next((str(it.partition("/")[2]) for it in variables if it.startswith("WHO=")), "")
+
+
 class Skep(Target):
     # A deploy mostly waits.
     width = 10
@@ -149,7 +154,7 @@ class Skep(Target):
             self.home.run(f"swarmctl stack rm {name}")
 
     def containers(self, name: str) -> list[Container]:
-        services = {it["ID"]: it["Spec"]["Name"].removeprefix(f"{name}_") for it in self._list("services", name)}
+        services = {it["ID"]: name_in_file(it) for it in self._list("services", name)}
         found = []
         for task in self._list("tasks", name):
             status = task["Status"]
