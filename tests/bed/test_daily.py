@@ -143,3 +143,49 @@ def test_only_a_written_directory_waits_for_a_dead_node(cluster: Cluster, projec
     dead.boot().start_engine()
     dead.start_swarmd()
     assert wait("the data", lambda: project.shell("writer", "cat /conf/own")) == "comb"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "docker",
+    [
+        "echo no daemon >&2; exit 1",
+        """case $1 in
+             *version) echo podman version 5 ;;
+             save) for image; do :; done; exec buildah push --quiet $image docker-archive:/dev/stdout ;;
+             *) exec buildah "$@" ;;
+           esac""",
+    ],
+    ids=["no daemon", "podman"],
+)
+def test_secrets_caches_and_checks_work_with_any_builder(project: Project, docker: str) -> None:
+    manager = project.cluster.manager
+    manager.use_buildah()
+    project.write("bin/docker", f"#!/bin/sh\n{docker}\n").chmod(0o755)
+    project.write(".env", "TOKEN=honey\n")
+    lines = "RUN --mount=type=secret,id=token cat /run/secrets/token >/token\nHEALTHCHECK --interval=1s CMD echo >/checked"
+    project.write("Dockerfile", f"FROM {image(IDLE)}\n{lines}\n")
+    file = f"""
+        services: {{app: {{build: {{context: ., secrets: [token], cache_from: ["{REGISTRY}/cache:1"]}}}}}}
+        secrets: {{token: {{environment: TOKEN}}}}
+    """
+    write(project, file)
+    manager.run(f"cd {project.directory}; env -u SKEP_BUILDER PATH=$PWD/bin:$PATH swarmctl deploy")
+    assert project.shell("app", "cat /token /checked") == "honey"
+
+
+@pytest.mark.slow
+def test_a_program_that_first_writes_at_its_end_keeps_its_state(project: Project) -> None:
+    project.write("data/settings", "honey")
+    file = """
+        services:
+          app:
+            image: PROBE
+            command: sh -c 'cat /data/dump >/seen; trap "echo saved >/data/dump; exit" TERM; sleep 1000 & wait'
+            volumes: [./data:/data]
+            healthcheck: {test: "true", interval: 1s}
+    """
+    write(project, file)
+    project.run("deploy")
+    project.run("stack restart")
+    assert project.shell("app", "cat /seen") == "saved"

@@ -130,7 +130,7 @@ settings! {
     SHARES: Vec<String> = "skep.volumes.shares", Service,
         "Other services of the stack may write to these volumes and directories too. A deploy sets it.";
     UNLESS_WRITTEN: bool = "skep.update.unless-written", Service,
-        "After a write to an uploaded directory, updates stop the old task first, and pause if they fail. A deploy sets it.";
+        "After a write to an uploaded directory, a failed update pauses and is not undone. A deploy sets it.";
     IMAGE_FACTS: String = "skep.image", Service,
         "The digest, the volumes and the health check that a deploy has found in the image.";
     STOPPED: String = "skep.stopped", Service,

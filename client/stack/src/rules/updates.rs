@@ -38,7 +38,7 @@ pub(super) fn complete(state: &State, stack: &mut Stack, extras: &mut Extras) {
             if chosen.order || chosen.failure_action {
                 extras.warnings.push(format!("this once, {name} stops first and pauses after a failure, so that it keeps its anonymous volumes"));
             }
-        } else if choose(state, spec, chosen, owners.contains(&name)) {
+        } else if choose(spec, chosen, owners.contains(&name)) {
             extras.doubled.insert(name);
         }
     }
@@ -52,7 +52,7 @@ fn inherits(state: &State, spec: &ServiceSpec) -> bool {
 }
 
 /// Sets the defaults. Returns whether they let the service run twice.
-fn choose(state: &State, spec: &mut ServiceSpec, chosen: Chosen, lends_network: bool) -> bool {
+fn choose(spec: &mut ServiceSpec, chosen: Chosen, lends_network: bool) -> bool {
     let mounts = container(spec.task())
         .into_iter()
         .flat_map(|container| &container.mounts);
@@ -60,15 +60,15 @@ fn choose(state: &State, spec: &mut ServiceSpec, chosen: Chosen, lends_network: 
         .filter(|mount| volume::holds_data(mount))
         .partition(|mount| Upload::of(mount).is_some_and(|upload| upload.mode == Mode::Follow));
     let has_uploads = !uploaded.is_empty();
-    // The managers would undo the file's own choice too, after a write.
-    if !data.is_empty() || has_uploads && (chosen.order || chosen.failure_action) {
+    if !data.is_empty() {
         return false;
     }
-    let is_written = uploaded
-        .iter()
-        .any(|mount| state.home(&mount.source).is_some());
-    let starts_first =
-        !chosen.order && has_health_check(spec) && !lends_network && !is_exclusive(spec);
+    // A program such as Redis may write for the first time when it stops.
+    let starts_first = !chosen.order
+        && !has_uploads
+        && has_health_check(spec)
+        && !lends_network
+        && !is_exclusive(spec);
     let default = UpdateConfig {
         parallelism: 1,
         ..Default::default()
@@ -88,12 +88,12 @@ fn choose(state: &State, spec: &mut ServiceSpec, chosen: Chosen, lends_network: 
             .get_or_insert(default)
             .set_order(UpdateOrder::StartFirst);
     }
-    if has_uploads {
+    if has_uploads && !chosen.failure_action {
         spec.annotations_mut()
             .labels
             .insert(UNLESS_WRITTEN.name.to_owned(), "true".to_owned());
     }
-    starts_first && !is_written
+    starts_first
 }
 
 fn has_health_check(spec: &ServiceSpec) -> bool {

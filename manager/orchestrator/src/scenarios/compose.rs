@@ -9,7 +9,8 @@ use skep_model::{
 };
 use skep_proto::v1::{
     Mount, Node, PluginDescription, Service, TaskState, UpdateConfig, mount::Type,
-    node_status::State, task_spec::Runtime, update_config::UpdateOrder,
+    node_status::State, task_spec::Runtime, update_config::FailureAction,
+    update_status::UpdateState,
 };
 
 use super::{
@@ -85,6 +86,15 @@ fn uploaded() -> Mount {
     mount
 }
 
+/// Changes the image, and keeps the mounts.
+fn release(world: &mut World, image: &str) {
+    world.update_service(|service| {
+        if let Some(Runtime::Container(container)) = &mut service.spec_mut().task_mut().runtime {
+            image.clone_into(&mut container.image);
+        }
+    });
+}
+
 #[test]
 fn no_task_goes_to_a_node_that_would_ignore_the_rules() {
     let mut world = world(1);
@@ -132,33 +142,32 @@ fn only_data_that_would_be_lost_keeps_tasks_waiting_for_a_dead_node() {
 
 #[test]
 fn a_write_makes_data_of_an_uploaded_directory() {
-    let overlaps = |world: &mut World| {
-        world.update_service(|service| service.spec_mut().task_mut().force_update += 1);
-        let mut most = 0;
-        world.settle_with(|world| {
-            let tasks = world.tasks();
-            let started = tasks.iter().filter(|task| {
-                (TaskState::Starting..=TaskState::Running).contains(&task.status().state())
-            });
-            most = most.max(started.count());
-        });
-        world.rest();
-        most > 1
+    let fails = |world: &mut World| {
+        world
+            .agents
+            .broken
+            .insert("bad".to_owned(), TaskState::Rejected);
+        release(world, "bad");
+        world.pass(60 * SECOND);
+        world.update_state()
     };
     let (mut world, mut service) = (
         world(3),
         labelled(ruled(1, [uploaded()]), labels::UNLESS_WRITTEN.name, "true"),
     );
     service.spec_mut().update = Some(UpdateConfig {
-        order: UpdateOrder::StartFirst.into(),
+        failure_action: FailureAction::Rollback.into(),
         ..Default::default()
     });
     world.create(service);
     world.rest();
-    assert!(overlaps(&mut world));
+    assert_eq!(fails(&mut world), UpdateState::RollbackCompleted);
     let plan = volumes::mark_written(&world.snapshot(), &["settings".to_owned()], "n0");
     commit(&mut world, plan);
-    assert!(!overlaps(&mut world));
+    assert_eq!(fails(&mut world), UpdateState::Paused);
+    release(&mut world, "v2");
+    world.pass(60 * SECOND);
+    assert_eq!(nodes(&world), ["n0"]);
     world.node_state("n0", State::Down);
     world.pass(600 * SECOND);
     assert!(nodes(&world).is_empty());

@@ -103,7 +103,6 @@ impl<'a> Context<'a> {
         if labels::UNLESS_WRITTEN.get(&spec.annotations().labels) == Some(true)
             && volumes::has_written(self.snapshot, self.service)
         {
-            config.set_order(UpdateOrder::StopFirst);
             config.set_failure_action(FailureAction::Pause);
         }
         config
