@@ -157,3 +157,33 @@ services:
 volumes: {data: }";
     expect_file!["snapshots/printed.yaml"].assert_eq(&load(compose, "").unwrap().to_yaml());
 }
+
+#[test]
+fn written_data_stays_in_sight_when_the_mounts_around_it_change() {
+    let convert = |mounts: &str, written: &[String]| {
+        let file = format!("name: p\nservices: {{app: {{image: app, volumes: [{mounts}]}}}}");
+        let written = written.iter().cloned().collect();
+        let stack = load(&file, "")
+            .unwrap()
+            .stack(&files(&file, ""), &[], &written)
+            .unwrap();
+        let task = stack.spec.services[0].spec().task();
+        let mounts = skep_model::volume::named(task)
+            .map(|mount| (mount.target.clone(), mount.source.clone()));
+        BTreeMap::from_iter(mounts)
+    };
+    for (before, after, target) in [
+        ("./data/db:/data/db", "./data:/data", "/data/db"),
+        ("./data/db:/data/db", "./data:/all:ro", "/all/db"),
+        ("./data:/data", "./data/db:/db", "/db"),
+        ("./a.b/db.d:/db", ".:/app", "/app/a.b/db.d"),
+        ("../db:/db", "..:/all", "/all/db"),
+    ] {
+        let written = Vec::from_iter(convert(before, &[]).into_values());
+        assert_eq!(
+            convert(after, &written).get(target),
+            written.first(),
+            "{before} {after}"
+        );
+    }
+}

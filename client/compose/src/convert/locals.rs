@@ -16,10 +16,13 @@ use skep_model::{
 use skep_proto::v1::{ContainerSpec, Mount, mount::Type};
 
 use super::{Converter, view::View};
-use crate::{Entry, Place, problem::Result, tree::Value};
+use crate::{Entry, Place, files, problem::Result, tree::Value};
 
 /// The size of the largest file that becomes a secret or a config, in bytes.
 const MAX_PAYLOAD: usize = 256 << 10;
+
+/// The number of dots in the name of a volume up to which its path can be found.
+const MAX_DOTS: usize = 10;
 
 /// A file or directory that must be uploaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +45,8 @@ pub(super) struct Locals {
     /// Those that running services mount from their nodes. Their data is there, so no copy may take their place.
     of_nodes: BTreeSet<PathBuf>,
     writable: BTreeSet<PathBuf>,
+    /// The volumes to which running services can write. The cluster may not know of a write yet.
+    open: BTreeSet<String>,
     /// The paths that have volumes of their own.
     roots: BTreeSet<PathBuf>,
     pub sources: Vec<Source>,
@@ -64,9 +69,10 @@ impl<'a> Converter<'a> {
             .running
             .values()
             .filter_map(|service| container(service.spec().task()));
-        let bound = running
-            .flat_map(|spec| &spec.mounts)
-            .filter(|mount| mount.r#type() == Type::Bind);
+        let mounts = running.flat_map(|spec| &spec.mounts);
+        let open = mounts.clone().filter(|mount| !mount.readonly);
+        self.locals.open = open.map(|mount| mount.source.clone()).collect();
+        let bound = mounts.filter(|mount| mount.r#type() == Type::Bind);
         let bound = BTreeSet::from_iter(bound.map(|mount| Path::new(&mount.source)));
         let services = self.root.part("services").entries();
         let mut paths = Vec::new();
@@ -84,10 +90,34 @@ impl<'a> Converter<'a> {
                 None => {}
             }
         }
-        self.locals.roots = paths
-            .into_iter()
-            .filter_map(|path| self.root_of(path))
-            .collect();
+        let mounted = BTreeSet::from_iter(paths);
+        // A file may replace several mounts by one of the directory above them.
+        let earlier = self.written.iter().chain(&self.locals.open);
+        let earlier = earlier.filter_map(|name| self.path_of(name));
+        let inner = earlier.filter(|path| path.ancestors().any(|above| mounted.contains(above)));
+        let roots = mounted.iter().filter_map(|path| self.root_of(path));
+        self.locals.roots = roots.chain(inner).collect();
+    }
+
+    /// Reverses [`Self::volume_name`], for paths whose only special characters are dots.
+    fn path_of(&self, volume: &str) -> Option<PathBuf> {
+        let part = volume
+            .strip_prefix(&self.project.name)?
+            .strip_prefix("_local.")?;
+        let Some((text, _checksum)) = part.rsplit_once("..") else {
+            return Some(self.project.directory.join(part.replace('.', "/")));
+        };
+        let pieces = Vec::from_iter(text.split('.'));
+        let path = |slashes: usize| {
+            let mut path = pieces[0].to_owned();
+            for (index, piece) in pieces.iter().skip(1).take(MAX_DOTS).enumerate() {
+                path += if slashes >> index & 1 == 1 { "/" } else { "." };
+                path += piece;
+            }
+            files::join(&self.project.directory, path)
+        };
+        let mut paths = (0..1 << MAX_DOTS.min(pieces.len() - 1)).map(path);
+        paths.find(|path| self.volume_name(path) == volume)
     }
 
     /// Whether a mount is one of the user's files, and not of the node's.
@@ -97,6 +127,9 @@ impl<'a> Converter<'a> {
 
     /// Returns the path whose volume has `path`. Data stays in the volume that has it, whatever the file mounts later.
     fn root_of(&self, path: &Path) -> Option<PathBuf> {
+        if self.locals.open.contains(&self.volume_name(path)) {
+            return Some(path.to_owned());
+        }
         let mut above = path.ancestors();
         let holder = above.find(|other| self.written.contains(&self.volume_name(other)));
         let outermost = || {
@@ -153,7 +186,12 @@ impl<'a> Converter<'a> {
                         "{name} does not exist; create it, or set `create_host_path: true`"
                     )));
                 }
-                if mount.readonly && self.root_of(&path).is_none()
+                let is_near_data = self
+                    .locals
+                    .roots
+                    .iter()
+                    .any(|root| root.starts_with(&path) || path.starts_with(root));
+                if mount.readonly && !is_near_data
                     || Path::new(&mount.target)
                         .extension()
                         .is_some_and(|end| end != "d")
