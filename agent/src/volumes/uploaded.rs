@@ -151,7 +151,12 @@ impl Uploaded {
             self.create_dirs(Path::new(path))?;
         } else if !is_same {
             return match fs::rename(unpacked, &place.path) {
-                Err(error) if error.kind() == io::ErrorKind::IsADirectory => Ok(()),
+                // The service has files of its own in the directory that this replaces.
+                Err(error) if error.kind() == io::ErrorKind::IsADirectory => {
+                    let aside = format!(".replaced-{:.8}", skep_proto::id::random());
+                    fs::rename(&place.path, beside(&place.path, &aside))?;
+                    fs::rename(unpacked, &place.path)
+                }
                 renamed => renamed,
             };
         }
@@ -329,6 +334,17 @@ mod tests {
             paths.map(read),
             ["service", "1", "service", "1", "", "service"]
         );
+    }
+
+    #[test]
+    fn a_file_replaces_a_directory_whose_other_files_stay_beside_it() {
+        let (_outside, volume) = new_volume();
+        upload(&volume, &[("d/a", "1")]);
+        fs::write(volume.0.join("d/own"), "service").unwrap();
+        upload(&volume, &[("d", "2")]);
+        assert_eq!(fs::read_to_string(volume.0.join("d")).unwrap(), "2");
+        let mut entries = fs::read_dir(&volume.0).unwrap();
+        assert!(entries.any(|entry| entry.unwrap().path().join("own").exists()));
     }
 
     #[test]
