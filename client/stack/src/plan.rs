@@ -98,11 +98,12 @@ impl Plan {
             .map(|service| &service.spec().annotations().name);
         let names = BTreeSet::from_iter(names.chain(&wanted.inactive));
         let is_wanted = |name: &String| names.contains(name);
-        let mut left = Vec::new();
+        let (mut left, mut gone) = (Vec::new(), Vec::new());
         for service in state
             .own_services()
             .filter(|it| !is_wanted(&it.spec().annotations().name))
         {
+            gone.push(service.spec());
             match choices.prune {
                 true => plan.removed.push(service.clone()),
                 false => {
@@ -133,6 +134,7 @@ impl Plan {
                 }
                 errors.extend(writers.conflicts(&step));
                 plan.warnings.extend(volumes::left_behind(&step));
+                plan.warnings.extend(volumes::renamed(&step, &gone));
                 plan.steps.push(step);
             }
             for spec in service.spec.iter_mut().chain(&mut service.docker_spec) {

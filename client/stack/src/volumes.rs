@@ -6,9 +6,9 @@ use skep_model::{
     compose,
     labels::{COMPOSE, STACK},
     service::is_job,
-    volume::{self, writers},
+    volume::{self, anonymous, writers},
 };
-use skep_proto::v1::{ServiceSpec, Task, service_spec::Mode};
+use skep_proto::v1::{Mount, ServiceSpec, Task, service_spec::Mode};
 
 use crate::{
     State,
@@ -104,16 +104,33 @@ pub(crate) fn left_behind(step: &Step) -> impl Iterator<Item = String> {
     let now = || volume::named(step.spec.task());
     before
         .filter(move |old| !old.readonly && now().all(|it| it.source != old.source))
-        .map(move |old| {
-            let new = now().find(|it| it.target == old.target);
-            let new = new.map_or("no named volume".to_owned(), |it| {
-                format!("the volume {}", it.source)
-            });
-            format!(
-                "{} gets {new} at {}; its data stays behind in {}",
-                step.name(),
-                old.target,
-                old.source
-            )
-        })
+        .map(move |old| warning(step.name(), old, now().find(|new| new.target == old.target)))
+}
+
+/// Returns the same for the anonymous volumes of a new service that looks like one of `gone` under another name.
+pub(crate) fn renamed(step: &Step, gone: &[&ServiceSpec]) -> Vec<String> {
+    let kept =
+        |spec| volume::named(ServiceSpec::task(spec)).filter(|mount| anonymous::is_kept(mount));
+    let new = kept(&step.spec).filter(|_| step.stored.is_none());
+    let warnings = new.filter_map(|new| {
+        let old = gone
+            .iter()
+            .flat_map(|spec| kept(spec))
+            .find(|old| old.target == new.target)?;
+        Some(warning(step.name(), old, Some(new)))
+    });
+    warnings.collect()
+}
+
+fn warning(service: &str, old: &Mount, new: Option<&Mount>) -> String {
+    let name = |mount: &Mount| mount.source.replace(anonymous::SLOT, "1");
+    let (target, old) = (&old.target, name(old));
+    match new.map(name) {
+        None => {
+            format!("{service} gets no named volume at {target}; its data stays behind in {old}")
+        }
+        Some(new) => format!(
+            "{service} gets the volume {new} at {target}; its data stays behind in {old}. To carry it over, run `swarmctl volume export {old} - | swarmctl volume import --yes {new} -` afterwards"
+        ),
+    }
 }

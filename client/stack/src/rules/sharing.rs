@@ -70,6 +70,7 @@ pub(super) fn complete(state: &State, stack: &mut Stack, extras: &mut Extras) {
         if !shared.is_empty() {
             member.label(SHARES.name, shared);
         }
+        extras.warnings.extend(made_global(state, member));
         let common = member
             .common()
             .find(|mounted| writers.contains_key(&mounted.name));
@@ -91,6 +92,22 @@ pub(super) fn complete(state: &State, stack: &mut Stack, extras: &mut Extras) {
             extras,
         );
     }
+}
+
+/// Returns a warning if a service begins to run on all nodes, of which only one has its data.
+fn made_global(state: &State, member: &Member<'_>) -> Option<String> {
+    let (name, stored) = (member.name(), state.service(member.name()));
+    let is_new = is_global(member.spec) && !stored.is_some_and(|service| is_global(service.spec()));
+    let own = stored.into_iter().flat_map(|service| data(service.spec()));
+    let mut data = own
+        .chain(member.data.clone())
+        .filter(|mounted| is_new && !mounted.is_readonly);
+    let (volume, home) =
+        data.find_map(|mounted| state.home(&mounted.name).map(|home| (mounted.name, home)))?;
+    let node = state.node_name(home);
+    Some(format!(
+        "{name} is global, so each node has a {volume} of its own, and only {node} has the data"
+    ))
 }
 
 /// Returns a warning if the replicas of a service cannot have one copy of their data.

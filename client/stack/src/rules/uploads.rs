@@ -139,7 +139,7 @@ impl Case<'_> {
         let is_repeated = self.stored.is_some_and(|stored| stored.id == scanned.id);
         if scanned.is_requested && self.exists && !is_repeated {
             extras.errors.push(tell(format!(
-                "the volume {volume} has the data of its service, which {name} would replace; to do that, run `tar -C {name} -c . | swarmctl volume import --yes {volume} -`"
+                "the volume {volume} has the data of its service, and gets no uploads; add files with `swarmctl cp`, or delete all its data and put {name} in its place with `tar -C {name} -c . | swarmctl volume import --yes {volume} -`"
             )));
         }
         match self.stored {
@@ -152,6 +152,11 @@ impl Case<'_> {
                     };
                     extras.warnings.push(tell(format!(
                         "{name} {why}, so nothing is copied; {volume} keeps its files"
+                    )));
+                }
+                if stored.mode == Mode::Once && scanned.has_content && !scanned.has_database {
+                    extras.warnings.push(tell(format!(
+                        "{name} is not copied, because {volume} has only the data of its service; `swarmctl cp` adds files"
                     )));
                 }
                 stored.clone()
@@ -185,12 +190,13 @@ impl Case<'_> {
                 format!("{name}/{path}")
             }
         };
-        if !changes.conflicts.is_empty() && !self.scanned.is_requested {
-            let files =
-                Vec::from_iter(changes.conflicts.iter().take(MAX_NAMED).map(shown)).join(", ");
-            extras.errors.push(format!(
-                "both you and the service have changed {files}; fetch its version with `swarmctl cp`, and replace it with --upload {name}"
-            ));
+        let files = Vec::from_iter(changes.conflicts.iter().take(MAX_NAMED).map(shown)).join(", ");
+        match (files.is_empty(), self.scanned.is_requested) {
+            (true, _) => {}
+            (false, true) => extras.warnings.push(format!("the service loses its version of {files}")),
+            (false, false) => extras.errors.push(format!(
+                "both you and the service have changed {files}; fetch its version with `swarmctl cp`. With --upload {name}, your version or deletion wins"
+            )),
         }
         let is_directory = |path: &&String| {
             self.scanned
@@ -198,16 +204,13 @@ impl Case<'_> {
                 .get(*path)
                 .is_some_and(|file| file.content == upload::DIRECTORY)
         };
-        let files = Vec::from_iter(
-            changes
-                .changed
-                .iter()
-                .filter(|path| !is_directory(path))
-                .map(shown),
-        );
-        extras.copied.extend((!files.is_empty()).then(|| Copied {
+        let changed = changes.changed.iter().filter(|path| !is_directory(path));
+        let (files, deleted): (Vec<_>, Vec<_>) =
+            changed.partition(|path| self.scanned.files.contains_key(*path));
+        extras.copied.push(Copied {
             volume: volume.to_owned(),
-            files,
-        }));
+            files: files.into_iter().map(shown).collect(),
+            deleted: deleted.into_iter().map(shown).collect(),
+        });
     }
 }

@@ -69,6 +69,8 @@ pub struct Copied {
     pub volume: String,
     /// Their paths for people.
     pub files: Vec<String>,
+    /// The paths of those that it loses.
+    pub deleted: Vec<String>,
 }
 
 /// The parts of a deploy besides its specs.

@@ -498,3 +498,47 @@ fn a_name_of_another_stack_in_a_shared_network_gets_a_warning() {
         );
     }
 }
+
+#[test]
+fn a_renamed_service_learns_where_its_anonymous_data_is() {
+    let mut cluster = Cluster::new().with_nodes();
+    cluster.deploy("services: {db: {image: db}}", &World::default());
+    let plan = cluster.deploy("services: {pg: {image: db}}", &World::default());
+    assert!(
+        plan.warnings
+            .concat()
+            .contains("export shop_db.data.1 - | swarmctl volume import --yes shop_pg.data.1 -")
+    );
+}
+
+#[test]
+fn a_service_with_data_that_becomes_global_gets_one_warning() {
+    let mut cluster = Cluster::new().with_nodes();
+    cluster.record("/srv/a", "n2");
+    for is_warned in [true, false] {
+        let file = "services: {app: {image: app, volumes: ['/srv/a:/a'], deploy: {mode: global}}}";
+        let warnings = cluster.deploy(file, &World::default()).warnings;
+        assert_eq!(
+            warnings.concat().contains("only n2 has the data"),
+            is_warned
+        );
+    }
+}
+
+#[test]
+fn two_tasks_never_share_a_writable_directory_of_settings() {
+    for (mode, expected) in [("rw", "StopFirst Rollback"), ("ro", "StartFirst Rollback")] {
+        let mut world = World::default();
+        world.wishes.sources.push(Scanned {
+            has_content: true,
+            ..Default::default()
+        });
+        let file = format!("services: {{web: {{image: web, volumes: ['./conf:/conf:{mode}']}}}}");
+        let plan = Cluster::new().with_nodes().deploy(&file, &world);
+        let update = plan.steps[0].spec.update.unwrap_or_default();
+        assert_eq!(
+            format!("{:?} {:?}", update.order(), update.failure_action()),
+            expected
+        );
+    }
+}

@@ -66,3 +66,18 @@ fn a_config_is_no_version_of_a_secret_with_its_name() {
         (PayloadKind::Secret, "shop_key")
     );
 }
+
+#[test]
+fn a_rotation_outside_of_deploys_becomes_a_revision() {
+    let mut cluster = deployed("secrets", &["a"]);
+    assert_eq!(history::by_hand(&cluster.0), None);
+    let rotation = cluster.plan(&file("secrets", "b"), Choices::default());
+    cluster.apply(&rotation.unwrap(), Outcome::Done);
+    cluster.0.history.pop();
+    let revision = history::by_hand(&cluster.0).unwrap();
+    let used = references(revision.spec().services[0].spec()).map(|(_, name)| name);
+    assert_eq!(
+        (revision.number, Vec::from_iter(used)),
+        (2, vec!["shop_key-v2"])
+    );
+}

@@ -43,7 +43,7 @@ fn a_service_that_leaves_its_volume_gets_a_warning() {
         ("data:/elsewhere", ""),
         (
             "other:/data",
-            "shop_db gets the volume shop_other at /data; its data stays behind in shop_data",
+            "shop_db gets the volume shop_other at /data; its data stays behind in shop_data. To carry it over, run `swarmctl volume export shop_data - | swarmctl volume import --yes shop_other -` afterwards",
         ),
         (
             "other:/logs",

@@ -70,17 +70,20 @@ fn rows(planned: &Planned, uploads: &[&str]) -> Vec<[String; 4]> {
     for name in uploads {
         add(["upload", "files", name, ""]);
     }
-    for Copied { volume, files } in copied {
-        for file in files.iter().take(MAX_COPIED) {
-            add(["copy", "file", file, &format!("to {volume}")]);
-        }
-        if let Some(more @ 1..) = files.len().checked_sub(MAX_COPIED) {
-            add([
-                "copy",
-                "files",
-                &format!("{more} more"),
-                &format!("to {volume}"),
-            ]);
+    for Copied {
+        volume,
+        files,
+        deleted,
+    } in copied
+    {
+        for (action, word, files) in [("copy", "to", files), ("delete", "in", deleted)] {
+            let place = format!("{word} {volume}");
+            for file in files.iter().take(MAX_COPIED) {
+                add([action, "file", file, &place]);
+            }
+            if let Some(more @ 1..) = files.len().checked_sub(MAX_COPIED) {
+                add([action, "files", &format!("{more} more"), &place]);
+            }
         }
     }
     for service in &plan.removed {
