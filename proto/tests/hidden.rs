@@ -57,7 +57,7 @@ const ROOTS: &[Root] = &roots! {
         ProcessRaftMessageRequest Secret Service SessionMessage Snapshot StreamRaftMessageRequest
         Task UpdateClusterRequest UpdateServiceRequest WatchMessage;
     "skep.v1" skep: AccessFrame CheckpointChunk CreateBackupRequest CreateBackupResponse
-        ImportBlobRequest ImportLocalVolumeRequest RaftMessage UnlockRequest;
+        DescribeImageRequest ImportBlobRequest ImportLocalVolumeRequest RaftMessage UnlockRequest;
 };
 
 fn pool() -> DescriptorPool {

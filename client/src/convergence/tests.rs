@@ -469,3 +469,14 @@ fn a_global_job_converges_when_it_completed_on_all_nodes() {
     world.seen.tasks[1].desired_state = TaskState::Shutdown.into();
     world.converges(20_100);
 }
+
+#[test]
+fn a_task_that_starts_again_and_again_is_no_progress() {
+    let mut world = World::replicated(1);
+    for round in 0..4 {
+        world.run(&format!("t{round}"), 1);
+        assert_eq!(world.waits(round * 3000).unchanged_for.as_secs(), round * 3);
+        world.fail(&format!("t{round}"), 1, "exit status 1");
+        world.waits(round * 3000 + 100);
+    }
+}

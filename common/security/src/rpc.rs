@@ -318,8 +318,8 @@ static RPCS: &[(&str, &[Rpc])] = {
         rpc("FetchImage",            Nodes,    Leader,          ServerStream, Other,  Refused),
     ]),
     ("skep.v1.Deploys", &[
-        rpc("DescribeImage",         Managers, LeaderForSocket, Unary,        Change, Refused),
-        rpc("CompareUpload",         Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("DescribeImage",         Managers, LeaderForSocket, Unary,        Other,  Refused),
+        rpc("CompareUpload",         Managers, LeaderForSocket, Unary,        Other,  Refused),
     ]),
     ("skep.v1.Backups", &[
         rpc("CreateBackup",          Managers, LeaderForSocket, ServerStream, Change, Refused).with_data(),
