@@ -3,8 +3,9 @@
 from typing import NamedTuple
 
 from .data import LINES
-from .probes import Probe, Stage, deploys, keeps, refuses, running, sees
+from .probes import Probe, Stage, deploys, keeps, port, refuses, running, sees
 from .runs import COUNT
+from .settings import NOATIME
 
 
 class Difference(NamedTuple):
@@ -52,6 +53,20 @@ DIFFERENCES = [
                 deploys(r"\bdb\b"),
                 sees("web", "wget -qO- http://db/", "same-name-in-two-stacks/db"),
             ]
+        },
+    ),
+    Difference(
+        "one number in the `ports` of two services, on different addresses",
+        "It is refused, because the routing mesh finds a service by the number alone.",
+        {"one-port-on-two-addresses": [refuses("8041"), running("one", 0), running("two", 0), port(8041)]},
+    ),
+    Difference(
+        "`ports` in an `internal` network, an unknown option of a mount, `noatime` on a `tmpfs`",
+        "They have no effect, and get a warning. Compose applies only the last, and is silent.",
+        {
+            "port-of-an-internal-network": [deploys("internal")],
+            "host-files-of-each-node": [deploys("roz")],
+            "memory-mounts": [deploys("noatime"), sees("app", NOATIME, "")],
         },
     ),
     Difference(

@@ -5,6 +5,7 @@ import json
 from .case import Case, Json, mounts, serves_after, shell, volumes
 from .probes import Probe, Stage, reaches, read_only, refuses, sees
 
+NOATIME = "grep ' /run ' /proc/mounts | grep -o noatime"
 DEVICE = {"capabilities": ["gpu"], "driver": "nvidia"}
 ROLLOUT = {
     "parallelism": 2,
@@ -108,7 +109,7 @@ PROCESSES = {
             tmpfs=["/run:noatime", "/short:size=1m,exec"],
         ),
         sees("app", "df -k /long /short | awk 'NR > 1 {print $2}'; stat -c %a /long", "2048 1024 700"),
-        sees("app", "grep ' /run ' /proc/mounts | grep -o noatime", "noatime"),
+        sees("app", NOATIME, "noatime"),
     ),
     "empty-entrypoint": started(
         {"image": "${IMAGE_WITH_ENTRYPOINT}", "entrypoint": [], "command": serves_after("true")},
