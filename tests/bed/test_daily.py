@@ -163,8 +163,8 @@ def test_secrets_caches_and_checks_work_with_any_builder(project: Project, docke
     manager.use_buildah()
     project.write("bin/docker", f"#!/bin/sh\n{docker}\n").chmod(0o755)
     project.write(".env", "TOKEN=honey\n")
-    lines = "RUN --mount=type=secret,id=token cat /run/secrets/token >/token\nHEALTHCHECK --interval=1s CMD echo >/checked"
-    project.write("Dockerfile", f"FROM {image(IDLE)}\n{lines}\n")
+    copy = "RUN --mount=type=secret,id=token cat /run/secrets/token >/token"
+    project.write("Dockerfile", f"FROM {image(IDLE)}\n{copy}\nHEALTHCHECK --interval=1s CMD echo >/checked\n")
     file = f"""
         services: {{app: {{build: {{context: ., secrets: [token], cache_from: ["{REGISTRY}/cache:1"]}}}}}}
         secrets: {{token: {{environment: TOKEN}}}}

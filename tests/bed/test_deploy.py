@@ -290,7 +290,7 @@ def test_the_plan_warns_before_a_service_starts_without_its_data(project: Projec
     project.compose(file.replace("replicas: 1", "replicas: 3"))
     assert "warning" not in project.run("deploy --dry-run")
     project.compose(file.replace("replicas: 1", "replicas: 3, placement: {max_replicas_per_node: 1}"))
-    assert lines_with(project.run("deploy --dry-run"), "warning", "data_db", "empty volume")
+    assert lines_with(project.run("deploy --dry-run"), "warning", "data_db", "data_rows of its own")
 
 
 def test_a_deploy_after_a_rejection_does_not_wait_for_the_next_restart(project: Project) -> None:

@@ -223,7 +223,7 @@ def test_an_upgrade_keeps_volumes_stacks_schedules_images_and_backups(bed: Bed) 
         return manager.run(f"cd {shop.directory}; {RELEASES / THIRD}/swarmctl {arguments} 2>&1")
 
     def runs() -> int:
-        return int(cluster.api("services/tick")["JobStatus"]["JobIteration"]["Index"])
+        return int(cluster.api("services/tick")["JobStatus"]["JobIteration"].get("Index", 0))
 
     def compose(version: int) -> None:
         shop.compose(f"""
@@ -282,11 +282,11 @@ def test_an_unchanged_stack_keeps_running_and_its_next_update_keeps_anonymous_da
         install(node, THIRD)
     cluster.start()
     blog = Project(cluster, "blog")
-    blog.write("conf/a", "setting")
+    blog.write("conf/app.ini", "setting")
     file = """
         services:
           app: {image: DATABASE, environment: [V=1], volumes: [/cache, ./conf:/conf], healthcheck: {test: "true", interval: 1s}}
-          web: {image: SHELL, ports: ["127.0.0.1:8000:80"]}
+          web: {image: SHELL, ports: ["127.0.0.1:8000:80", "0.0.0.0:8001:80"], volumes: [./conf/app.ini:/app.ini:ro, /opt:/opt]}
     """
     write(blog, file)
     cluster.manager.run(f"cd {blog.directory}; {RELEASES / THIRD}/swarmctl deploy")
@@ -301,4 +301,4 @@ def test_an_unchanged_stack_keeps_running_and_its_next_update_keeps_anonymous_da
     write(blog, file.replace("V=1", "V=2"))
     for command in "deploy", "stack restart", "stack rollback":
         blog.run(command)
-        assert blog.shell("app", "cat /store/a /cache/a; test $V = 1 || cat /conf/a").startswith("upload\npage")
+        assert blog.shell("app", "cat /store/a /cache/a; test $V = 1 || cat /conf/app.ini").startswith("upload\npage")

@@ -226,8 +226,11 @@ impl<'a> Converter<'a> {
             .strip_prefix(&self.project.directory)
             .unwrap_or(path)
             .to_string_lossy();
-        let mut name = self
-            .full_name(&relative.replace(|it: char| !it.is_ascii_alphanumeric() && it != '.', "-"));
+        let plain = relative.replace(
+            |letter: char| !letter.is_ascii_alphanumeric() && letter != '.',
+            "-",
+        );
+        let mut name = format!("{}_{plain}", self.project.name);
         name.truncate(MAX_NAME);
         let name = name.trim_end_matches(['.', '-', '_']).to_owned();
         let is_key = data.windows(16).any(|it| it == b"PRIVATE KEY-----");
