@@ -5,12 +5,14 @@ Each round has new servers without images, and both sides get the same files.
 
 import argparse
 import json
+import os
 import statistics
 import time
 from collections import defaultdict
 from pathlib import Path
 
 from cluster import Cluster, Node
+from oracle.image import image
 from servers import Bed
 from stacks import Shop
 from waiting import wait
@@ -21,7 +23,8 @@ COMMANDS = {
 }
 # An engine cannot balance without IPVS, which not every kernel has.
 DIRECT = {name: {"deploy": {"endpoint_mode": "dnsrr"}} for name in ("app", "db", "cache")}
-PEAK = "import resource, subprocess, sys; subprocess.run(sys.argv[1:], check=True); print(resource.getrusage(-1)[2])"
+RUN = "import resource, subprocess, sys; subprocess.run(sys.argv[1:], check=True); used = resource.getrusage(-1)"
+PEAK, USED = f"{RUN}; print(used.ru_maxrss)", f"{RUN}; print(used.ru_utime + used.ru_stime)"
 
 
 def seconds(node: Node, command: str) -> float:
@@ -54,11 +57,38 @@ def push(programs: Path, megabytes: int) -> dict[str, float]:
         return {"megabytes": megabytes, "seconds": time.monotonic() - start, "peak MB": kilobytes * 1024 / 1e6}
 
 
+def processor_times(programs: Path, count: int) -> dict[str, float]:
+    """Returns the seconds that swarmctl and the manager's swarmd compute for each command on `count` services."""
+    idle = image({"Cmd": ["/bin/sleep", "1000"], "StopSignal": "SIGKILL"})
+    services = {f"s{number}": {"image": idle, "volumes": [f"v{number}:/data"]} for number in range(count)}
+    file = {"name": "many", "services": services, "volumes": {f"v{number}": {} for number in range(count)}}
+    with Bed(programs) as bed:
+        node = Cluster(bed, "oci").start().manager
+        node.path("/run/many.yaml").write_text(json.dumps(file))
+
+        def daemon() -> float:
+            fields = node.run("cat /proc/$(pgrep --oldest --exact swarmd)/stat").split()
+            return (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
+
+        times = {}
+        for name, flags in {"--dry-run": "--dry-run", "first": "", "unchanged": ""}.items():
+            before = daemon()
+            output = node.run(f"python3 -c '{USED}' swarmctl deploy --quiet -f /run/many.yaml {flags}")
+            times |= {f"{name}, swarmctl": float(output.split()[-1]), f"{name}, swarmd": daemon() - before}
+        return times
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path)
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--services", action="store_true", help="only compare 200 services with 20")
     arguments = parser.parse_args()
+    if arguments.services:
+        few, many = (processor_times(arguments.programs, count) for count in (20, 200))
+        for what, used in few.items():
+            print(json.dumps({"deploy": what, "20": used, "200": many[what], "ratio": many[what] / max(used, 0.01)}))
+        return
     times: dict[tuple[str, str], list[float]] = defaultdict(list)
     for _ in range(arguments.rounds):
         for kind in COMMANDS:
