@@ -36,7 +36,7 @@ pub enum Answer {
     Ignore,
 }
 
-/// Answers the query of the container with this ID. The first of its networks that knows the name decides, unless the
+/// Answers the query of the task with this ID. The first of its networks that knows the name decides, unless the
 /// stack of the container has the name.
 pub fn answer<'a>(
     table: &Table,

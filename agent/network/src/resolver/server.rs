@@ -51,7 +51,19 @@ impl Server {
     fn answer(&self, query: &[u8], protocol: Protocol) -> Answer {
         let sandbox = self.sandbox.read();
         let networks = sandbox.attachments.iter().map(|it| &*it.network_id);
-        answer(&self.table.read(), &sandbox.id, networks, query, protocol)
+        let table = self.table.read();
+        // On an engine, a sandbox does not have the ID of its task.
+        let own = sandbox.attachments.iter().find_map(|attachment| {
+            let network = table.networks.get(&attachment.network_id)?;
+            network.endpoint_at(&attachment.address.addr().to_string())
+        });
+        answer(
+            &table,
+            own.map_or("", |task| &task.id),
+            networks,
+            query,
+            protocol,
+        )
     }
 
     pub(super) async fn datagrams(
