@@ -70,7 +70,7 @@ def processor_times(programs: Path, count: int) -> dict[str, float]:
             fields = node.run("cat /proc/$(pgrep --oldest --exact swarmd)/stat").split()
             return (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
 
-        times = {}
+        times: dict[str, float] = {}
         for name, flags in {"--dry-run": "--dry-run", "first": "", "unchanged": ""}.items():
             before = daemon()
             output = node.run(f"python3 -c '{USED}' swarmctl deploy --quiet -f /run/many.yaml {flags}")

@@ -19,7 +19,7 @@ __all__ = ["project"]
 KINDS = "oci"
 
 IDLE: Json = {"Cmd": ["sleep", "1000"], "StopSignal": "SIGKILL", "Env": ["PATH=/bin"]}
-WITH_VOLUME = IDLE | {"Volumes": {"/store": {}}}
+WITH_VOLUME: Json = IDLE | {"Volumes": {"/store": {}}}
 
 
 def write(project: Project, text: str) -> None:
