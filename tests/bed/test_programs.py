@@ -50,6 +50,8 @@ NOTES_UP = {"db": "up", "migrate": "done", "redis": "up", "web": "up", "worker":
 TITLE = {"notes/migrations/title.py": MIGRATION.format("initial", "title text")}
 # This migration fails because the table has rows.
 AUTHOR = {"notes/migrations/author.py": MIGRATION.format("title", "author text NOT NULL")}
+# Without a health check, an update is watched for five seconds. On a busy machine, Celery takes longer to fail.
+BROKEN_WORKER = override("worker", command="celery --app missing worker", deploy={"update_config": {"monitor": "1m"}})
 NOTES = ten(
     GOOD,
     Release("web-exits", {"notes/wsgi.py": "import missing"}, NOTES_UP),
@@ -57,7 +59,7 @@ NOTES = ten(
     Release("never-healthy", TITLE | {"notes/urls.py": "urlpatterns.clear()"}, NOTES_UP),
     Release("migration-fails", TITLE | AUTHOR, NOTES_UP | {"migrate": "down"}),
     Release("good", TITLE),
-    Release("worker-exits", TITLE | override("worker", command="celery --app missing worker"), NOTES_UP),
+    Release("worker-exits", TITLE | BROKEN_WORKER, NOTES_UP),
     Release("good", TITLE),
     Release("web-exits", TITLE | {"notes/wsgi.py": "import missing"}, NOTES_UP, is_undone=True),
     Release("good", TITLE),
