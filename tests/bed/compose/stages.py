@@ -12,6 +12,8 @@ from .case import Case
 from .probes import Probe, Reply, Stage, View
 from .targets import PROJECTS, Target
 
+# The number of services above which a project is deployed alone.
+LARGE = 100
 # The errors of commands, of connections and of the API. Each concerns only one project.
 ERRORS = (OSError, AssertionError, TimeoutExpired)
 
@@ -62,8 +64,11 @@ class Run:
             except ERRORS as error:
                 project.obstacle = f"the stage {stage} has failed: {error}"
 
-        with ThreadPoolExecutor(self.target.width) as threads:
-            list(threads.map(attempt, [it for it in projects if not it.obstacle]))
+        # Beside other deploys, that of a large project would not end within the limit of a command.
+        active = [project for project in projects if not project.obstacle]
+        for is_large, width in (True, 1), (False, self.target.width):
+            with ThreadPoolExecutor(width) as threads:
+                list(threads.map(attempt, [it for it in active if (len(it.case.services) > LARGE) == is_large]))
 
     def _create(self, project: Project, stage: Stage) -> None:
         for name, earlier in project.case.before.items():
