@@ -24,7 +24,7 @@ use tracing::info;
 
 pub(crate) use self::{
     engine::docker_host,
-    memory::{Automatic, save},
+    memory::{Automatic, leave_open, save},
 };
 use crate::{
     args, late,
@@ -368,6 +368,17 @@ mod tests {
             why.contains("docker engine") && why.contains("--executor"),
             "{why}"
         );
+    }
+
+    #[test]
+    fn a_new_machine_that_a_backup_has_made_a_manager_chooses_freely() {
+        for earlier in [None, Some(Automatic::Process)] {
+            let dir = tempfile::tempdir().unwrap();
+            earlier.inspect(|choice| save(dir.path(), *choice).unwrap());
+            leave_open(dir.path()).unwrap();
+            std::fs::create_dir(dir.path().join("certificates")).unwrap();
+            assert_eq!(memory::load(dir.path()).unwrap(), earlier);
+        }
     }
 
     #[tokio::test]

@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     address,
     args::{Reconnect, Restore},
-    find_node,
+    executor, find_node,
     state_dir::{self, ADVERTISED, ASIDE, RESTORING, StateDir},
 };
 
@@ -107,6 +107,7 @@ pub(crate) fn restore(args: Restore) -> anyhow::Result<()> {
     )?;
     key.save(&credentials)?;
     dir.claim()?;
+    executor::leave_open(dir.path())?;
     // In this order, a node that starts after a crash refuses, and does not found another cluster.
     for name in ["raft", "certificates"] {
         set_aside(&dir, name)?;

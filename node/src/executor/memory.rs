@@ -20,6 +20,8 @@ pub(crate) enum Automatic {
 
 /// The name of the file with the choice.
 const FILE: &str = "executor";
+/// The content of that file on a node that has a certificate and has not run yet.
+const OPEN: &str = "none";
 /// The name of the file with the address of the engine that has last run the tasks.
 const ENGINE_FILE: &str = "docker-host";
 
@@ -28,6 +30,7 @@ pub(super) fn load(state_dir: &Path) -> anyhow::Result<Option<Automatic>> {
     let path = state_dir.join(FILE);
     match fs::read_to_string(&path) {
         Ok(text) => match text.trim() {
+            OPEN => Ok(None),
             // After a power cut, an earlier version may have left an empty file. Only `oci` stores a runtime.
             "" if state_dir.join(runtime::FILE).exists() => Ok(Some(Automatic::Oci)),
             "" => Ok(Some(Automatic::Unknown)),
@@ -44,6 +47,16 @@ pub(super) fn load(state_dir: &Path) -> anyhow::Result<Option<Automatic>> {
             Ok(has_run.then_some(Automatic::Unknown))
         }
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+    }
+}
+
+/// Leaves the choice open on a machine that gets its first certificate before its first start.
+pub(crate) fn leave_open(state_dir: &Path) -> anyhow::Result<()> {
+    let path = state_dir.join(FILE);
+    match load(state_dir)? {
+        Some(_) => Ok(()),
+        None => state_dir::write(&path, OPEN)
+            .with_context(|| format!("cannot write {}", path.display())),
     }
 }
 
