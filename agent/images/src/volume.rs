@@ -2,9 +2,13 @@
 //!
 //! Owners, modes, times, links, devices, extended attributes and holes are kept. No link is ever followed.
 
+mod duplicate;
+mod pages;
 mod receiver;
 mod record;
 mod sender;
+#[cfg(test)]
+mod standby_tests;
 #[cfg(test)]
 mod tests;
 
@@ -19,7 +23,12 @@ use std::{
 
 use rustix::fs::FileType;
 
-pub use self::{receiver::receive, sender::Sender};
+pub use self::{
+    duplicate::{Twin, duplicate},
+    pages::describe,
+    receiver::receive,
+    sender::Sender,
+};
 use crate::{
     Error, Limits,
     error::invalid,

@@ -105,6 +105,17 @@ impl Blobs {
         Ok(parse_config(&bytes, &Limits::default())?.0)
     }
 
+    /// Returns the digest and the size of each blob.
+    pub fn list(&self) -> Vec<(String, u64)> {
+        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        let blobs = entries.filter_map(|entry| {
+            let digest = format!("sha256:{}", entry.file_name().to_str()?);
+            self.path(&digest).ok()?;
+            Some((digest, entry.metadata().ok()?.len()))
+        });
+        blobs.collect()
+    }
+
     /// Deletes all other blobs and the remains of interrupted transfers, unless they were used recently.
     ///
     /// # Errors

@@ -21,6 +21,7 @@ use rustix::fs::{
 
 use super::{
     MAX_DEPTH,
+    pages::{PAGE, each_page},
     record::{PIECE, Record, Step, hash, unexpected, within},
 };
 use crate::tree;
@@ -142,6 +143,7 @@ impl<R: Read> Pass<R> {
             let (step, record) = Record::read(&mut self.input)?;
             match step {
                 Step::Data | Step::Known if record.size <= PIECE && record.offset >= end => {}
+                Step::Same if record.offset >= end => {}
                 Step::Close => {
                     punch(file, end, size)?;
                     if record.size != end.max(size) {
@@ -152,16 +154,32 @@ impl<R: Read> Pass<R> {
                 _ => return Err(unexpected()),
             }
             punch(file, end, record.offset.min(size))?;
-            let bytes = &mut self.buffer[..record.size as usize];
+            end = record.offset.saturating_add(record.size);
             if step == Step::Data {
+                let bytes = &mut self.buffer[..record.size as usize];
                 self.input.read_exact(bytes)?;
                 file.write_all_at(bytes, record.offset)?;
             }
-            file.read_exact_at(bytes, record.offset)?;
-            if record.hash != hash(record.offset, bytes).to_le_bytes() {
+            let mut found = 0;
+            if step == Step::Same {
+                each_page(
+                    file,
+                    record.offset..end,
+                    PAGE,
+                    &mut self.buffer,
+                    |offset, bytes| {
+                        found ^= hash(offset, bytes);
+                        Ok(())
+                    },
+                )?;
+            } else {
+                let bytes = &mut self.buffer[..record.size as usize];
+                file.read_exact_at(bytes, record.offset)?;
+                found = hash(record.offset, bytes);
+            }
+            if record.hash != found.to_le_bytes() {
                 return Err(differs());
             }
-            end = record.offset.saturating_add(record.size);
         }
     }
 }
@@ -179,7 +197,7 @@ fn punch(file: &File, from: u64, to: u64) -> io::Result<()> {
     Ok(())
 }
 
-fn describe(file: impl AsFd, record: &Record) -> io::Result<()> {
+pub(super) fn describe(file: impl AsFd, record: &Record) -> io::Result<()> {
     // `chown` clears the setuid bit and capabilities, so it comes first.
     let (uid, gid) = owner(record)?;
     fs::fchown(&file, uid, gid)?;

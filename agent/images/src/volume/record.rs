@@ -2,13 +2,18 @@
 //!
 //! A pass names every entry of the tree, depth first. So the receiver deletes what is not named.
 
-use std::io::{self, Read, Write};
+use std::{
+    io::{self, Read, Write},
+    os::fd::AsFd,
+};
 
 use prost::{Enumeration, Message};
 use rustix::fs::Stat;
 use twox_hash::XxHash3_128;
 
-/// The largest piece of a file in bytes. It is the unit in which changes are found.
+use crate::tree;
+
+/// The largest piece of a file in bytes. It is the unit in which a move finds changes.
 pub(super) const PIECE: u64 = 128 << 10;
 /// The largest record in bytes. Only extended attributes make one large.
 const MAX_RECORD: u32 = 4 << 20;
@@ -35,6 +40,8 @@ pub(super) enum Step {
     Link = 8,
     /// A symbolic link to `path[0]`, a device, a FIFO or a socket.
     Node = 9,
+    /// Pages that a standby has already, with the exclusive or of their hashes.
+    Same = 10,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -80,6 +87,27 @@ impl Record {
             step: step.into(),
             name: name.to_vec(),
             ..Self::default()
+        }
+    }
+
+    /// Returns the record that ends a file or a directory.
+    pub fn of(step: Step, file: impl AsFd, stat: &Stat) -> io::Result<Self> {
+        let attributes = tree::attributes(&file, tree::is_portable)?.into_iter();
+        Ok(Self {
+            attributes: attributes
+                .flat_map(|(name, value)| [name.into_bytes(), value])
+                .collect(),
+            ..Self::new(step, b"").with_metadata(stat)
+        })
+    }
+
+    /// Returns the record of a part of the current file.
+    pub fn piece(step: Step, offset: u64, size: u64, hash: u128) -> Self {
+        Self {
+            offset,
+            size,
+            hash: hash.to_le_bytes().to_vec(),
+            ..Self::new(step, b"")
         }
     }
 

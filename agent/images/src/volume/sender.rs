@@ -1,17 +1,15 @@
 //! Sends a tree in passes. Each pass after the first sends only what has changed.
 //!
-//! A file whose times have not changed is not read again. Of a changed file, only pieces with new hashes are sent.
+//! A file whose times have not changed is not read again. Of a changed file, only pages with new hashes are sent.
 
 use std::{
     collections::{HashMap, HashSet},
     ffi::CStr,
     fs::File,
-    io::{self, Write},
+    io::{self, Read, Write},
     mem,
-    os::{
-        fd::{AsFd, OwnedFd},
-        unix::fs::FileExt as _,
-    },
+    ops::Range,
+    os::fd::{AsFd, OwnedFd},
     path::Path,
     time::{SystemTime, UNIX_EPOCH},
 };
@@ -23,6 +21,7 @@ use rustix::{
 
 use super::{
     MAX_DEPTH,
+    pages::{self, PAGE, Pages, each_page},
     record::{PIECE, Record, Step, hash, within},
 };
 use crate::tree;
@@ -31,17 +30,21 @@ use crate::tree;
 /// them when it begins, and one to a large file can take long.
 const QUIET_SMALL: i64 = 2;
 const QUIET_LARGE: i64 = 60;
+/// The bytes of a file for which it must be unchanged for a further second.
+const QUIET_STEP: i64 = 4 << 20;
 
 /// The type of a tmpfs. Writes through mapped memory do not change the times of its files.
 const TMPFS: i128 = 0x0102_1994;
 
-/// The state of the receiver after the last pass. It takes about 16 bytes for each file, and for each 128 KiB.
+/// The state of the receiver after the last pass. It takes about 16 bytes for each file, and 8 for each page.
 #[derive(Debug, Default)]
 pub struct Sender {
     /// The stamps of the entries that were complete when they were sent.
     settled: HashSet<u128>,
-    /// The sorted hashes of the pieces of large files, by their path and inode.
-    pieces: HashMap<u128, Vec<u128>>,
+    /// The pages of large files, by their keys.
+    pieces: HashMap<u128, Pages>,
+    /// Whether the receiver is a standby. Then pages are small, and passes go on after the last one of a round.
+    is_for_standby: bool,
 }
 
 struct Pass<W> {
@@ -49,6 +52,8 @@ struct Pass<W> {
     is_last: bool,
     /// The Unix time before all changes were written to the disk. `None` if times prove nothing.
     began: Option<i64>,
+    /// Whether the whole disk was synchronised at that time.
+    is_synced: bool,
     before: Sender,
     after: Sender,
     path: Vec<Vec<u8>>,
@@ -58,6 +63,25 @@ struct Pass<W> {
 }
 
 impl Sender {
+    /// Returns the sender for a standby that is empty.
+    pub fn for_standby() -> Self {
+        Self {
+            is_for_standby: true,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the sender for a standby that has [described](super::describe) its copy.
+    ///
+    /// # Errors
+    /// Fails if the description is incomplete.
+    pub fn learn(description: impl Read) -> io::Result<Self> {
+        Ok(Self {
+            pieces: pages::read(description)?,
+            ..Self::for_standby()
+        })
+    }
+
     /// Sends a pass. Nobody may change the tree during the last one. After an error, the receiver must start anew.
     ///
     /// # Errors
@@ -68,16 +92,21 @@ impl Sender {
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
         let has_times = !is_last && i128::from(fs::fstatfs(&root)?.f_type) != TMPFS;
-        if has_times {
-            // A write to a mapped page sets the times only if the page is clean.
+        // A write to a mapped page sets the times only if the page is clean. Later rounds read few files, and sync those.
+        let is_synced = has_times && (!self.is_for_standby || self.settled.is_empty());
+        if is_synced {
             fs::syncfs(&root)?;
         }
         let mut pass = Pass {
             out,
             is_last,
             began: i64::try_from(now.as_secs()).ok().filter(|_| has_times),
+            is_synced,
+            after: Self {
+                is_for_standby: self.is_for_standby,
+                ..Self::default()
+            },
             before: mem::take(self),
-            after: Self::default(),
             path: Vec::new(),
             links: HashMap::new(),
             buffer: vec![0; PIECE as usize],
@@ -106,13 +135,7 @@ impl<W: Write> Pass<W> {
     }
 
     fn end(&mut self, step: Step, file: impl AsFd, stat: &Stat) -> io::Result<()> {
-        let attributes = tree::attributes(&file, tree::is_portable)?.into_iter();
-        let record = Record {
-            attributes: attributes
-                .flat_map(|(name, value)| [name.into_bytes(), value])
-                .collect(),
-            ..Record::new(step, b"").with_metadata(stat)
-        };
+        let record = Record::of(step, &file, stat)?;
         if self.stamp(&fs::fstat(file)?) != self.stamp(stat) {
             self.changed()?;
         }
@@ -162,8 +185,13 @@ impl<W: Write> Pass<W> {
             }
             .write(&mut self.out);
         }
-        if self.before.settled.contains(&self.stamp(&stat)) {
-            let key = self.key(&stat);
+        let quiet = (QUIET_SMALL + stat.st_size / QUIET_STEP).min(QUIET_LARGE);
+        let settles = self
+            .began
+            .is_some_and(|began| stat.st_ctime < began - quiet);
+        let is_settled = self.before.settled.contains(&self.stamp(&stat));
+        let key = pages::key(&self.path, (stat.st_nlink > 1).then_some(stat.st_ino));
+        if is_settled {
             self.after
                 .pieces
                 .extend(self.before.pieces.remove_entry(&key));
@@ -173,7 +201,10 @@ impl<W: Write> Pass<W> {
         } else if kind == FileType::RegularFile {
             match tree::open_file(parent, name)? {
                 Some((file, now)) if (now.st_dev, now.st_ino) == inode => {
-                    self.file(name, &file, &now)?
+                    if settles && !self.is_synced {
+                        file.sync_data()?;
+                    }
+                    self.file(name, key, &file, &now)?
                 }
                 _ => return self.changed(),
             }
@@ -187,15 +218,7 @@ impl<W: Write> Pass<W> {
             }
             node.write(&mut self.out)?;
         }
-        let quiet = if is_large(&stat) {
-            QUIET_LARGE
-        } else {
-            QUIET_SMALL
-        };
-        if self
-            .began
-            .is_some_and(|began| stat.st_ctime < began - quiet)
-        {
+        if settles || is_settled {
             self.after.settled.insert(self.stamp(&stat));
         }
         if stat.st_nlink > 1 {
@@ -204,64 +227,98 @@ impl<W: Write> Pass<W> {
         Ok(())
     }
 
-    fn file(&mut self, name: &CStr, file: &File, stat: &Stat) -> io::Result<()> {
-        let known = self.before.pieces.remove(&self.key(stat));
+    fn file(&mut self, name: &CStr, key: u128, file: &File, stat: &Stat) -> io::Result<()> {
+        let known = self.before.pieces.remove(&key);
         let step = if known.is_some() {
             Step::Patch
         } else {
             Step::Create
         };
         Record::new(step, name.to_bytes()).write(&mut self.out)?;
-        let (known, mut hashes) = (known.unwrap_or_default(), Vec::new());
+        let (known, mut sent) = (known.unwrap_or_default(), Pages::default());
         let (size, mut offset) = (u64::try_from(stat.st_size).unwrap_or(0), 0);
-        'file: while let Some((start, end)) = tree::next_data(file, offset, size)? {
-            offset = start;
-            while offset < end {
-                let length = (PIECE - offset % PIECE).min(end - offset);
-                let bytes = &mut self.buffer[..length as usize];
-                match file.read_exact_at(bytes, offset) {
-                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break 'file,
-                    read => read?,
-                }
-                let hash = hash(offset, bytes);
-                let is_known = known.binary_search(&hash).is_ok();
-                let piece = Record {
-                    offset,
-                    size: length,
-                    hash: hash.to_le_bytes().to_vec(),
-                    ..Record::new(if is_known { Step::Known } else { Step::Data }, b"")
-                };
-                piece.write(&mut self.out)?;
-                if !is_known {
-                    self.out.write_all(bytes)?;
-                }
-                hashes.push(hash);
-                offset += length;
+        while let Some((start, end)) = tree::next_data(file, offset, size)? {
+            if !self.data(file, start..end, &known, &mut sent)? {
+                break;
             }
+            offset = end;
         }
-        if is_large(stat) && !self.is_last {
-            hashes.sort_unstable();
-            hashes.shrink_to_fit();
-            self.after.pieces.insert(self.key(stat), hashes);
+        if is_large(stat) && (!self.is_last || self.after.is_for_standby) {
+            self.after.pieces.insert(key, sent.shrunk());
         }
         self.end(Step::Close, file, stat)
     }
 
-    /// Identifies the current entry by its path and its inode.
-    fn key(&self, stat: &Stat) -> u128 {
-        hash(
-            stat.st_ino,
-            &[&stat.st_dev.to_le_bytes()[..], &self.path.join(&b'/')].concat(),
-        )
+    /// Sends a range without holes. Returns `false` if the file has become shorter.
+    fn data(
+        &mut self,
+        file: &File,
+        range: Range<u64>,
+        known: &Pages,
+        sent: &mut Pages,
+    ) -> io::Result<bool> {
+        let (is_for_standby, out) = (self.after.is_for_standby, &mut self.out);
+        let page = if is_for_standby { PAGE } else { PIECE };
+        let mut same = Unchanged::default();
+        let read = each_page(file, range, page, &mut self.buffer, |offset, bytes| {
+            let (hash, size) = (hash(offset, bytes), bytes.len() as u64);
+            sent.push(offset / page, hash);
+            match known.has(offset / page, hash) {
+                true if is_for_standby => same.add(offset, size, hash),
+                true => Record::piece(Step::Known, offset, size, hash).write(out)?,
+                false => {
+                    same.send(out)?;
+                    Record::piece(Step::Data, offset, size, hash).write(out)?;
+                    out.write_all(bytes)?;
+                }
+            }
+            Ok(())
+        });
+        let is_whole = match read {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => false,
+            read => read.map(|()| true)?,
+        };
+        same.send(out).map(|()| is_whole)
     }
 
     /// Identifies the state of the current entry. Unlike the time of the last modification, no program can set `ctime`.
     fn stamp(&self, stat: &Stat) -> u128 {
         let numbers = [stat.st_size, stat.st_ctime, stat.st_ctime_nsec as _].map(i64::to_le_bytes);
+        let key = pages::key(&self.path, Some(stat.st_ino));
         hash(
             0,
-            &[&self.key(stat).to_le_bytes(), numbers.as_flattened()].concat(),
+            &[
+                &key.to_le_bytes()[..],
+                &stat.st_dev.to_le_bytes(),
+                numbers.as_flattened(),
+            ]
+            .concat(),
         )
+    }
+}
+
+/// Pages in a row that the receiver has already.
+#[derive(Default)]
+struct Unchanged {
+    end: u64,
+    size: u64,
+    hash: u128,
+}
+
+impl Unchanged {
+    fn add(&mut self, offset: u64, size: u64, hash: u128) {
+        self.end = offset + size;
+        self.size += size;
+        self.hash ^= hash;
+    }
+
+    fn send(&mut self, out: &mut impl Write) -> io::Result<()> {
+        match mem::take(self) {
+            Self { size: 0, .. } => Ok(()),
+            Self { end, size, hash } => {
+                Record::piece(Step::Same, end - size, size, hash).write(out)
+            }
+        }
     }
 }
 

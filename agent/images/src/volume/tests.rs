@@ -19,7 +19,7 @@ use super::{
 const ATTRIBUTE: &str = "user.overlay.opaque";
 
 /// Describes everything that must survive, by path.
-fn state(root: &Path) -> BTreeMap<PathBuf, String> {
+pub(super) fn state(root: &Path) -> BTreeMap<PathBuf, String> {
     let (mut all, mut first, mut waiting) =
         (BTreeMap::new(), BTreeMap::new(), vec![PathBuf::new()]);
     while let Some(name) = waiting.pop() {
@@ -64,14 +64,14 @@ fn state(root: &Path) -> BTreeMap<PathBuf, String> {
     all
 }
 
-fn noise(length: u64) -> Vec<u8> {
+pub(super) fn noise(length: u64) -> Vec<u8> {
     let mut bytes = vec![0; length as usize];
     rand::fill(&mut bytes[..]);
     bytes
 }
 
 /// Returns a tree with one of everything.
-fn sample() -> TempDir {
+pub(super) fn sample() -> TempDir {
     let dir = tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
     fs::create_dir_all(at(&format!("deep/{}", "long".repeat(40)))).unwrap();
@@ -98,14 +98,14 @@ fn sample() -> TempDir {
 }
 
 /// Copies a pass, and returns its size.
-fn pass(sender: &mut Sender, from: &Path, to: &Path, is_last: bool) -> u64 {
+pub(super) fn pass(sender: &mut Sender, from: &Path, to: &Path, is_last: bool) -> u64 {
     let mut stream = Vec::new();
     sender.send(from, is_last, &mut stream).unwrap();
     receive(to, &*stream).unwrap();
     stream.len() as u64
 }
 
-fn assert_same(from: &Path, to: &Path) {
+pub(super) fn assert_same(from: &Path, to: &Path) {
     assert_eq!(state(from), state(to));
     assert!(
         fs::metadata(to.join("sparse")).unwrap().blocks() < 2048,
@@ -201,29 +201,42 @@ fn a_stream_cannot_reach_files_outside() {
     }
 }
 
+/// Its kind, two paths, and an offset.
+type Change = (i32, usize, usize, u64);
+
+pub(super) fn changes() -> impl Strategy<Value = Vec<Change>> {
+    prop::collection::vec((0..8, 0..6usize, 0..6usize, 0..4 * PIECE), 0..12)
+}
+
+pub(super) fn make_change(root: &Path, (change, one, other, offset): Change) {
+    let at = |index: usize| root.join(["a", "b", "c", "a/a", "a/b", "b/a"][index]);
+    let file = || {
+        File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(at(one))
+    };
+    let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    // Many of these do not fit the tree, and fail.
+    let _ = match change {
+        0 | 1 => file().and_then(|it| it.write_all_at(&noise(PIECE), offset)),
+        2 => file().and_then(|it| it.set_len(offset)),
+        3 => file().and_then(|it| Ok(rustix::fs::fallocate(it, hole, offset, PIECE)?)),
+        4 => fs::create_dir(at(one)),
+        5 => fs::rename(at(one), at(other)),
+        6 => fs::hard_link(at(one), at(other)),
+        _ => fs::remove_file(at(one)).or_else(|_| fs::remove_dir_all(at(one))),
+    };
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
-    fn the_copy_equals_the_original_after_any_changes(
-        passes in prop::collection::vec(prop::collection::vec((0..8, 0..6usize, 0..6usize, 0..4 * PIECE), 0..12), 1..4),
-    ) {
+    fn the_copy_equals_the_original_after_any_changes(passes in prop::collection::vec(changes(), 1..4)) {
         let (from, to, mut sender) = (tempdir().unwrap(), tempdir().unwrap(), Sender::default());
-        let at = |index: usize| from.path().join(["a", "b", "c", "a/a", "a/b", "b/a"][index]);
         for (number, changes) in passes.iter().enumerate() {
-            for &(change, one, other, offset) in changes {
-                let file = || File::options().write(true).create(true).truncate(false).open(at(one));
-                let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-                // Many of these do not fit the tree, and fail.
-                let _ = match change {
-                    0 | 1 => file().and_then(|it| it.write_all_at(&noise(PIECE), offset)),
-                    2 => file().and_then(|it| it.set_len(offset)),
-                    3 => file().and_then(|it| Ok(rustix::fs::fallocate(it, hole, offset, PIECE)?)),
-                    4 => fs::create_dir(at(one)),
-                    5 => fs::rename(at(one), at(other)),
-                    6 => fs::hard_link(at(one), at(other)),
-                    _ => fs::remove_file(at(one)).or_else(|_| fs::remove_dir_all(at(one))),
-                };
-            }
+            changes.iter().for_each(|change| make_change(from.path(), *change));
             pass(&mut sender, from.path(), to.path(), number + 1 == passes.len());
             prop_assert_eq!(state(from.path()), state(to.path()));
         }
