@@ -21,12 +21,13 @@ const FILES: [&str; 12] = [
 ];
 
 /// The files of our own package, with messages that SwarmKit does not have.
-const OWN_FILES: [&str; 17] = [
+const OWN_FILES: [&str; 19] = [
     "access",
     "backup",
     "checkpoint",
     "deploy",
     "explain",
+    "export",
     "forecast",
     "image",
     "network",
@@ -36,6 +37,7 @@ const OWN_FILES: [&str; 17] = [
     "raft_stream",
     "schedule",
     "stack",
+    "standby",
     "takeover",
     "usage",
     "volume",
@@ -99,6 +101,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".")
         .skip_debug(HIDING)
         .enum_attribute("skep.v1.NodeCall.call", "#[non_exhaustive]")
+        .enum_attribute("skep.v1.SourceCall.step", "#[non_exhaustive]")
+        .enum_attribute("skep.v1.StandbyCall.step", "#[non_exhaustive]")
         .enum_attribute("skep.v1.AccessRequest.purpose", "#[non_exhaustive]")
         .codec_path("crate::codec::OwnCodec")
         .extern_path(

@@ -50,6 +50,9 @@ pub const SCHEDULES: Feature = Feature("schedules");
 /// As a manager, the node knows the rules of [Compose](crate::compose).
 pub const COMPOSE: Feature = Feature("compose");
 
+/// The node has [standby copies](crate::volume::standby) of volumes, and leases.
+pub const STANDBYS: Feature = Feature("standbys");
+
 /// The features of this version.
 pub const ALL: &[Feature] = &[
     MODES,
@@ -62,6 +65,7 @@ pub const ALL: &[Feature] = &[
     MACHINES,
     SCHEDULES,
     COMPOSE,
+    STANDBYS,
 ];
 
 /// Returns the value of [`FEATURES`] for this version.

@@ -123,6 +123,12 @@ settings! {
         "A task stops by itself if its node has not reached the managers for this time.";
     START_EMPTY: bool = "skep.volumes.start-empty", Service,
         "A task whose node is not available starts on another one, without the data of its local volumes.";
+    STANDBY: Duration = "skep.volumes.standby", Service,
+        "Another node keeps a copy of the volumes, which gets a new point this often.";
+    PAUSE: Duration = "skep.volumes.pause", Service,
+        "The tasks are frozen for at most this time, for a point or an export. The default is one second.";
+    FAILOVER: Duration = "skep.volumes.failover", Service,
+        "If their node is lost, the tasks continue on the standby unaided, unless that loses more than this time of writes.";
     TOGETHER: bool = "skep.volumes.together", Service,
         "With `false`, a service with the rules of Compose does not follow other tasks to their data. Each node has a copy of its own.";
     NEAR: String = "skep.volumes.near", Service,

@@ -310,6 +310,20 @@ static RPCS: &[(&str, &[Rpc])] = {
         rpc("ExportLocalVolume",     Managers, LeaderForSocket, ServerStream, Change, Refused).with_data(),
         rpc("ImportLocalVolume",     Managers, LeaderForSocket, ClientStream, Change, Refused).with_data(),
     ]),
+    ("skep.v1.Standbys", &[
+        rpc("ListStandbys",          Managers, LeaderForSocket, Unary,        Other,  Unfiltered),
+        rpc("TakePoint",             Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("FailOver",              Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("ReturnToPoint",         Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("RemoveStandby",         Managers, LeaderForSocket, Unary,        Change, Refused),
+    ]),
+    ("skep.v1.Leases", &[
+        rpc("RenewLeases",           Nodes,    Leader,          Read,         Other,  Refused),
+    ]),
+    ("skep.v1.Exports", &[
+        rpc("ExportFrozenVolumes",   Managers, LeaderForSocket, ServerStream, Change, Refused).with_data(),
+        rpc("ExportBlob",            Managers, LeaderForSocket, ServerStream, Change, Refused).with_data(),
+    ]),
     ("skep.v1.Images", &[
         rpc("PlanImage",             Managers, LeaderForSocket, Unary,        Other,  Refused),
         rpc("ImportBlob",            Managers, LeaderForSocket, ClientStream, Change, Refused).with_data(),

@@ -104,6 +104,7 @@ impl Waiting {
         let others = [
             Obstacle::Unfit { details, replaces },
             Obstacle::Left,
+            Obstacle::Lost,
             Obstacle::Closed,
         ];
         let obstacles = absent.into_iter().chain(apart).chain(others);

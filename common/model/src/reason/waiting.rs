@@ -65,6 +65,8 @@ pub enum Obstacle {
     },
     /// The node is no member any more.
     Left,
+    /// The node is down or has left, and another one has a standby.
+    Lost,
     /// Another volume of the task is on another node.
     Apart {
         /// The name of that volume.
@@ -147,6 +149,7 @@ impl Waiting {
                         let advice = after(OLD_TASK, &advice);
                         format!("{start}, which cannot run the task): {details}{advice}")
                     }
+                    Obstacle::Lost => format!("{start}, which is lost)"),
                     Obstacle::Left => format!("{start}, which has left the cluster)"),
                     Obstacle::Apart { name, node } => format!("{start}, and {name} is on {node})"),
                     Obstacle::Closed => format!("{start}, where another one is outdated or busy)"),
@@ -175,6 +178,9 @@ impl Waiting {
                     let (hint, others) = (joined_again(name, "NODE"), replacements(name));
                     format!("{hint}; otherwise {others}")
                 }
+                Obstacle::Lost => format!(
+                    "wait for it, or continue on the standby with `swarmctl volume failover {name}`"
+                ),
                 Obstacle::Apart { .. } => free_from_volume("VOLUME"),
                 Obstacle::Closed => "see `swarmctl volume ls`".to_owned(),
             },
@@ -197,7 +203,7 @@ impl fmt::Display for Waiting {
                 ..
             } => f.write_str(&stop_first(service)),
             Self::Volume { name, obstacle, .. } => match obstacle {
-                Obstacle::Left => write!(f, "; {}", remedy()),
+                Obstacle::Left | Obstacle::Lost => write!(f, "; {}", remedy()),
                 Obstacle::Apart { .. } | Obstacle::Closed => write!(f, ": {}", remedy()),
                 _ => write!(f, "; {}", free_from_volume(name)),
             },
