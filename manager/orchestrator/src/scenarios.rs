@@ -15,6 +15,7 @@ mod placement;
 mod schedules;
 mod scheduling;
 mod sides;
+mod standbys;
 mod takeover;
 mod trial;
 mod updates;

@@ -10,6 +10,7 @@
 //! - A record that a newer version has written is never changed. Its tasks run, and commands that would change it fail.
 
 mod changes;
+mod group;
 mod ledger;
 mod site;
 mod users;
@@ -28,6 +29,7 @@ pub use self::{
         Cause, Move, Switch, adopt, bind, check_managers, condemn, forget, hold, mark_written,
         plan_move, release, switch,
     },
+    group::Group,
     users::Users,
 };
 pub(crate) use self::{
@@ -72,6 +74,11 @@ impl Recorded {
             record.hold.clear();
         }
         Some(Self { stored, record })
+    }
+
+    /// Returns the ID of its resource.
+    pub fn id(&self) -> &str {
+        &self.stored.resource().id
     }
 
     /// Whether the fields have their stored values. Otherwise all but the name and the node have defaults.

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use skep_model::{
     features::VOLUMES,
+    node,
     reason::{Absence, Hold, Obstacle, Waiting as Reason},
     volume::{Scope, is_single},
 };
-use skep_proto::v1::{TaskState, node_spec::Availability, node_status::State};
+use skep_proto::v1::{Node, TaskState, node_spec::Availability, node_status::State};
 use skep_store::{Snapshot, Task};
 
 use super::{
@@ -22,6 +23,7 @@ use crate::{
     facts::{is_down, is_live},
     ids::{NodeId, ServiceId},
     reconciler::{Plan, View},
+    standbys::records,
     volumes::{Anchor, Recorded, Site, Tie, mounted, tasks_on},
 };
 
@@ -107,6 +109,10 @@ impl Scheduler {
                     obstacle,
                 })
             };
+            let node = snapshot.get::<Node>(&copy.node_id).map(|node| &**node);
+            if *tie == Tie::Bound && is_down(node) && records::exists_for(snapshot, &copy.name) {
+                return wait(node.map_or(&copy.node_id, node::name), Obstacle::Lost);
+            }
             let Some((place, info)) = find(&NodeId::new(&copy.node_id)) else {
                 return match tie {
                     Tie::Bound => wait(&copy.node_id, Obstacle::Left),

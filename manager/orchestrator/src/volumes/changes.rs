@@ -7,7 +7,7 @@ use std::{
 
 use skep_model::{
     features::VOLUMES,
-    reason::{Hold, no_node},
+    reason::Hold,
     volume::{GENERATION, directory::is_directory, is_ancestor},
 };
 use skep_proto::{
@@ -17,16 +17,11 @@ use skep_proto::{
 use skep_store::{Snapshot, Task};
 
 use super::{
-    Recorded, Users, check_writable, copies, copy_on, create, include, site::node_name, tasks_on,
+    Group, Recorded, Users, check_writable, copies, copy_on, create, include, site::node_name,
+    tasks_on,
 };
 use crate::{
-    extensions::register,
-    facts::{is_down, is_live},
-    ids::NodeId,
-    networks::native::names,
-    reconciler::Plan,
-    scheduler::{self, Choice},
-    time::Time,
+    extensions::register, facts::is_down, networks::native::names, reconciler::Plan, time::Time,
 };
 
 /// A move that is possible now.
@@ -116,60 +111,22 @@ pub fn plan_move(
             node_name(snapshot, &from)
         ));
     }
-    let (mut names, mut tasks) = (BTreeSet::from([name.to_owned()]), Vec::<&Arc<Task>>::new());
-    let mut waiting = vec![first];
-    while let Some(copy) = waiting.pop() {
-        let found: Vec<Arc<Task>> = users
-            .on(&copy)
-            .filter(|it| it.can_move)
-            .map(|it| it.task.clone())
-            .collect();
-        for user in users
-            .all()
-            .filter(|it| found.iter().any(|task| Arc::ptr_eq(task, &it.task)))
-        {
-            let other = copy_on(snapshot, &user.volume.name, &from).filter(|it| !it.outdated);
-            waiting.extend(other.filter(|it| names.insert(it.name.clone())));
-            if is_live(&user.task) && !tasks.iter().any(|it| Arc::ptr_eq(it, &user.task)) {
-                tasks.push(&user.task);
-            }
-        }
-    }
-    if let Some(path) = names.iter().find(|name| is_directory(name)) {
+    let group = Group::of(snapshot, &users, first);
+    if let Some(path) = group.directory() {
         return Err(format!(
             "{path} is a directory of the host; stop its services, copy it to the new node, and run `swarmctl volume use {path} --node NODE`"
         ));
     }
+    let names = group.names.clone();
     names
         .iter()
         .try_for_each(|name| check_writable(snapshot, name))?;
-    let tasks: Vec<Task> = tasks.iter().map(|it| successor(snapshot, it)).collect();
     let has_own = |node: &Node| {
         let mut names = names.iter();
-        names.any(|name| has_other_data(snapshot, name, &from, &node.id))
+        let has_other = names.any(|name| has_other_data(snapshot, name, &from, &node.id));
+        has_other.then_some("a copy with other data, which `swarmctl volume rm --node` removes,")
     };
-    let is_unfit = |node: &Node| {
-        let node = snapshot.get::<Node>(&node.id);
-        node.is_none_or(|node| {
-            tasks
-                .iter()
-                .any(|task| scheduler::assign(snapshot, task, node, now).is_err())
-        })
-    };
-    let choice = Choice {
-        only: Some(NodeId::new(to)).filter(|it| !it.is_empty()),
-        obstacle: |node: &Node| match () {
-            () if node.id == from => Some("the present copy"),
-            () if has_own(node) => {
-                Some("a copy with other data, which `swarmctl volume rm --node` removes,")
-            }
-            () if is_unfit(node) => Some("no place for all services that use it"),
-            () => obstacle(node),
-        },
-    };
-    let task = tasks.first().cloned().unwrap_or_default();
-    let to = scheduler::choose(snapshot, &task, &choice, now).map_err(|counts| no_node(&counts))?;
-    let names = names.into_iter().collect();
+    let to = group.choose(snapshot, to, now, has_own, obstacle)?;
     Ok(Move { names, from, to })
 }
 
@@ -178,21 +135,6 @@ fn has_other_data(snapshot: &Snapshot, name: &str, from: &str, to: &str) -> bool
     copy_on(snapshot, name, to).is_some_and(|old| {
         !copy_on(snapshot, name, from).is_some_and(|present| is_ancestor(&old, None, &present))
     })
-}
-
-/// Returns a task with the placement of its service, if nothing else differs. Such a change replaces no task.
-fn successor(snapshot: &Snapshot, task: &Task) -> Task {
-    let mut next = task.clone();
-    if let Some(spec) = snapshot
-        .get::<Service>(&task.service_id)
-        .map(|it| it.spec().task())
-    {
-        next.spec_mut().placement.clone_from(&spec.placement);
-        if next.spec() == spec {
-            return next;
-        }
-    }
-    task.clone()
 }
 
 /// Stops the tasks on copies, given by volume and node.

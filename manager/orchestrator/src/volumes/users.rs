@@ -117,6 +117,16 @@ impl<'a> Users<'a> {
             })
     }
 
+    /// Returns the present copies that are the data of the services whose names `is_wanted` accepts.
+    pub(crate) fn own_copies(&self, is_wanted: impl Fn(&String) -> bool) -> Vec<Recorded> {
+        let owners = self
+            .all()
+            .filter(|user| user.is_own && is_wanted(&user.task.service_annotations().name));
+        let copies = owners
+            .filter_map(|user| copy_on(self.snapshot, &user.volume.name, user.node_id.as_ref()?));
+        copies.filter(|copy| !copy.outdated).collect()
+    }
+
     /// Returns the names of the services that use the copy on a node. It need not have a record.
     ///
     /// An external copy has a plugin or options, so tasks on other nodes may have the same data.

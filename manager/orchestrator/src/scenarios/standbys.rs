@@ -1,0 +1,349 @@
+//! Standby copies, leases and failovers.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use skep_model::{
+    features, labels,
+    reason::Hold,
+    volume::standby::{LEASE, MARGIN},
+};
+use skep_proto::{
+    skep::{Blob, StandbyPoint, standby_record::State},
+    v1::{Node, NodeRole, Service, node_spec::Availability, node_status},
+};
+
+use super::{
+    SECOND,
+    volumes::{commit, nodes, world},
+};
+use crate::{
+    leftovers::Leftovers,
+    reconciler::Plan,
+    standbys::{self, Duty, Leases, Protected, Standby, check_loss},
+    volumes::{self, Cause, Switch},
+    world::{SERVICE, World},
+};
+
+fn label(world: &mut World, name: &str, value: Option<&str>) {
+    world.change::<Service>(SERVICE, |service| {
+        let labels = &mut service.spec_mut().annotations_mut().labels;
+        labels.remove(name);
+        labels.extend(value.map(|value| (name.to_owned(), value.to_owned())));
+    });
+    world.rest();
+}
+
+fn protected(world: &World) -> Protected {
+    let [one] = standbys::protected(&world.snapshot()).try_into().unwrap();
+    one
+}
+
+fn arrange(world: &mut World, is_lost: bool) -> Result<Standby, String> {
+    let plan = protected(world).arrange(&world.snapshot(), is_lost, world.now(), |_| true)?;
+    commit(world, plan);
+    Ok(protected(world).standby(&world.snapshot()).unwrap())
+}
+
+fn duty(world: &World) -> Duty {
+    protected(world).duty(&world.snapshot(), world.now())
+}
+
+fn is_impossible(world: &World, word: &str) -> bool {
+    matches!(duty(world), Duty::Impossible(why) if why.contains(word))
+}
+
+fn lose(world: &mut World, id: &str) {
+    world.node_state(id, node_status::State::Down);
+    world.pass(10 * SECOND);
+}
+
+/// Returns three managers with a database on `n0`, which has a standby.
+fn with_standby() -> World {
+    let mut world = world(1, &["data", "wal"]);
+    for id in ["n0", "n1", "n2"] {
+        world.change::<Node>(id, |node| {
+            node.set_role(NodeRole::Manager);
+            let engine = node
+                .description
+                .get_or_insert_default()
+                .engine
+                .get_or_insert_default();
+            engine
+                .labels
+                .insert(features::FEATURES.to_owned(), features::of_this_version());
+        });
+    }
+    label(&mut world, labels::STANDBY.name, Some("1m"));
+    arrange(&mut world, false).unwrap();
+    world
+}
+
+/// Also allows a failover, and returns the task that has a lease.
+fn with_lease() -> (World, Vec<String>) {
+    let mut world = with_standby();
+    label(&mut world, labels::FAILOVER.name, Some("2m"));
+    let Duty::Fence(ids) = duty(&world) else {
+        panic!("{:?}", duty(&world))
+    };
+    let plan = protected(&world)
+        .record_leases(&world.snapshot(), &ids)
+        .unwrap();
+    commit(&mut world, plan);
+    assert_eq!(duty(&world), Duty::Nothing);
+    (world, ids)
+}
+
+fn tidy(world: &mut World, is_surpassed: bool) {
+    let (snapshot, all) = (world.snapshot(), standbys::protected(&world.snapshot()));
+    let leased = |standby: &Standby| {
+        Vec::from_iter(all.iter().flat_map(|one| one.leased(&snapshot, standby)))
+    };
+    commit(world, standbys::tidy(&snapshot, leased, |_| is_surpassed));
+}
+
+fn fail_over(world: &mut World) {
+    let (Protected { group, .. }, standby) = (
+        protected(world),
+        protected(world).standby(&world.snapshot()).unwrap(),
+    );
+    let copies = group.names.iter().map(|name| (&**name, &*group.node_id));
+    let held = volumes::hold(&world.snapshot(), copies, &Hold::Replacement).unwrap();
+    commit(world, held);
+    let switches = Vec::from_iter(group.names.iter().map(|name| Switch {
+        name: name.clone(),
+        from: Some(group.node_id.clone()),
+        to: standby.node_id.clone(),
+        stored: 0,
+        cause: Cause::Replacement,
+    }));
+    let mut plan = volumes::switch(&world.snapshot(), &switches, "staged").unwrap();
+    standbys::discard(&world.snapshot(), &standby.id, &mut plan).unwrap();
+    commit(world, plan);
+    world.pass(10 * SECOND);
+}
+
+fn states(world: &World) -> Vec<State> {
+    let mut states = Vec::from_iter(
+        standbys::all(&world.snapshot())
+            .iter()
+            .map(|standby| standby.state()),
+    );
+    states.sort();
+    states
+}
+
+#[test]
+fn volumes_that_move_together_share_one_standby_on_another_node() {
+    let mut world = with_standby();
+    let first = arrange(&mut world, false).unwrap();
+    assert_eq!(first.volumes, ["data", "wal"]);
+    assert_ne!(first.node_id, "n0");
+    assert_eq!(states(&world), [State::Active]);
+}
+
+#[test]
+fn a_lost_standby_is_replaced_and_deleted_only_after_its_successor_has_a_point() {
+    let mut world = with_standby();
+    let first = arrange(&mut world, false).unwrap();
+    lose(&mut world, &first.node_id);
+    assert_eq!(arrange(&mut world, false).unwrap().id, first.id);
+    let second = arrange(&mut world, true).unwrap();
+    assert!(![&*first.node_id, "n0"].contains(&&*second.node_id));
+    tidy(&mut world, false);
+    assert_eq!(states(&world), [State::Active, State::Replaced]);
+    world.availability(&second.node_id, Availability::Drain);
+    assert_eq!(
+        arrange(&mut world, true).unwrap().id,
+        second.id,
+        "no other node suits"
+    );
+    world.node_state(&first.node_id, node_status::State::Ready);
+    assert_eq!(
+        arrange(&mut world, true).unwrap().id,
+        first.id,
+        "it has most of the data"
+    );
+    tidy(&mut world, true);
+    assert_eq!(states(&world), [State::Active, State::Discarded]);
+}
+
+#[test]
+fn nothing_changes_while_the_original_is_down_or_a_manager_is_older() {
+    let mut world = with_standby();
+    world.change::<Node>("n2", |node| {
+        node.description.get_or_insert_default().engine = None
+    });
+    assert!(arrange(&mut world, true).unwrap_err().contains("upgrade"));
+    let mut world = with_standby();
+    lose(&mut world, "n0");
+    assert!(arrange(&mut world, true).unwrap_err().contains("is down"));
+    let reason = world.tasks().last().unwrap().status().err.clone();
+    assert!(reason.contains("swarmctl volume failover data"), "{reason}");
+}
+
+#[test]
+fn a_standby_outlives_its_label_and_goes_with_the_last_of_its_volumes() {
+    let mut world = with_standby();
+    label(&mut world, labels::STANDBY.name, None);
+    tidy(&mut world, true);
+    for (name, expected) in [("data", State::Active), ("wal", State::Discarded)] {
+        let mut plan = volumes::forget(&world.snapshot(), name, "n0");
+        standbys::discard_orphans(&world.snapshot(), name, "n0", &mut plan).unwrap();
+        commit(&mut world, plan);
+        assert_eq!(states(&world), [expected]);
+    }
+}
+
+#[test]
+fn the_tasks_continue_on_the_standby_and_the_old_ones_get_no_lease_again() {
+    let (mut world, ids) = with_lease();
+    let (mut leases, to) = (
+        Leases::default(),
+        arrange(&mut world, false).unwrap().node_id.clone(),
+    );
+    assert_eq!(
+        leases.end(&ids),
+        LEASE + MARGIN,
+        "an earlier leader may have granted one"
+    );
+    assert_eq!(
+        leases
+            .renew(&world.snapshot(), "n0", ids.clone(), 7 * SECOND)
+            .granted,
+        ids
+    );
+    assert_eq!(
+        leases.renew(&world.snapshot(), "n1", ids.clone(), 9 * SECOND),
+        Default::default()
+    );
+    assert_eq!(leases.end(&ids), 7 * SECOND + LEASE + MARGIN);
+    lose(&mut world, "n0");
+    tidy(&mut world, false);
+    assert_eq!(duty(&world), Duty::FailOver(ids.clone()));
+    leases.revoke(&ids);
+    assert_eq!(
+        leases.renew(&world.snapshot(), "n0", ids.clone(), 40 * SECOND),
+        Default::default()
+    );
+    fail_over(&mut world);
+    tidy(&mut world, false);
+    leases.restore(&ids);
+    assert_eq!(
+        leases.renew(&world.snapshot(), "n0", ids.clone(), 50 * SECOND),
+        Default::default()
+    );
+    assert!(nodes(&world).contains(&to), "{:?}", world.states());
+    assert!(![&*to, "n0"].contains(&&*arrange(&mut world, false).unwrap().node_id));
+}
+
+#[test]
+fn no_failover_is_automatic_without_a_lease_or_after_an_orderly_stop() {
+    let mut world = with_standby();
+    lose(&mut world, "n0");
+    assert_eq!(duty(&world), Duty::Nothing);
+    label(&mut world, labels::FAILOVER.name, Some("2m"));
+    assert!(is_impossible(&world, "no lease"), "{:?}", duty(&world));
+
+    let (mut world, _) = with_lease();
+    world.scale(0);
+    world.rest();
+    lose(&mut world, "n0");
+    world.scale(1);
+    world.pass(10 * SECOND);
+    assert!(
+        is_impossible(&world, "stopped in order"),
+        "{:?}",
+        duty(&world)
+    );
+}
+
+#[test]
+fn a_lease_is_released_only_after_the_store_has_stopped_counting_on_it() {
+    let (mut world, ids) = with_lease();
+    let mut leases = Leases::default();
+    world.change::<Node>("n2", |node| node.set_role(NodeRole::Worker));
+    assert!(is_impossible(&world, "3 managers"));
+    assert_eq!(
+        leases
+            .renew(&world.snapshot(), "n0", ids.clone(), SECOND)
+            .granted,
+        ids
+    );
+    tidy(&mut world, false);
+    assert_eq!(
+        leases
+            .renew(&world.snapshot(), "n0", ids.clone(), SECOND)
+            .released,
+        ids
+    );
+    leases.offer(&ids);
+    assert_eq!(
+        leases
+            .renew(&world.snapshot(), "n0", ids.clone(), SECOND)
+            .granted,
+        ids
+    );
+}
+
+#[test]
+fn a_point_that_is_too_old_or_of_other_copies_is_not_promoted() {
+    let world = with_standby();
+    let (sources, now) = (protected(&world).sources(&world.snapshot()), world.now());
+    let mut point = StandbyPoint {
+        time: Some(now.into()),
+        sources: sources.clone(),
+        ..Default::default()
+    };
+    let check = |point: Option<&StandbyPoint>, seconds| {
+        check_loss(
+            point,
+            &sources,
+            now + seconds * SECOND,
+            Duration::from_secs(120),
+        )
+    };
+    assert_eq!(check(Some(&point), 120), Ok(()));
+    assert!(
+        check(Some(&point), 121)
+            .unwrap_err()
+            .contains("121 seconds")
+    );
+    assert!(check(None, 0).is_err());
+    point.sources[1].generation += 1;
+    assert!(check(Some(&point), 0).is_err());
+}
+
+#[test]
+fn a_restored_cluster_names_what_it_will_delete_and_trusts_no_lease() {
+    let (mut world, _) = with_lease();
+    let point = StandbyPoint {
+        sources: protected(&world).sources(&world.snapshot()),
+        ..Default::default()
+    };
+    let known = arrange(&mut world, false).unwrap().id.clone();
+    let blob = Blob {
+        digest: "sha256:new".into(),
+        size: 2048,
+    };
+    let leftovers = Leftovers {
+        standbys: [(
+            "n2".into(),
+            BTreeMap::from([("newer".into(), point.clone()), (known, point)]),
+        )]
+        .into(),
+        blobs: [("n1".into(), vec![blob]), ("n2".into(), Vec::new())].into(),
+    };
+    let named = leftovers
+        .deletions(&world.snapshot())
+        .into_iter()
+        .map(|one| one.subject);
+    assert_eq!(
+        Vec::from_iter(named),
+        ["standby of data, wal", "pushed images and uploads"]
+    );
+    let mut plan = Plan::default();
+    standbys::adopt(&world.snapshot(), &leftovers.standbys, &mut plan);
+    commit(&mut world, plan);
+    assert_eq!(states(&world), [State::Active, State::Replaced]);
+    assert!(matches!(duty(&world), Duty::Fence(_)));
+}

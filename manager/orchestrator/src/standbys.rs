@@ -1,0 +1,22 @@
+//! Decides which volumes have a standby copy, on which node, and when their tasks continue there.
+//!
+//! The store has the node of each standby, and the tasks that have a lease. Only that node knows its points.
+//!
+//! # Rules
+//! - A standby is deleted only by a command that names it, by a failover to it, or after another one has a point.
+//! - An automatic failover needs a lease on each task that may write, in the store. The leader waits until all have ended.
+//! - A task whose copy is outdated gets no lease, and is never released from it.
+
+mod failover;
+mod leases;
+mod pace;
+mod protected;
+pub(crate) mod records;
+
+pub use self::{
+    failover::{Duty, check_loss},
+    leases::Leases,
+    pace::Pace,
+    protected::{Protected, protected, sources},
+    records::{Standby, adopt, all, discard, discard_orphans, find, forget, tidy},
+};

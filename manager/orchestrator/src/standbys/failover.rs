@@ -1,0 +1,159 @@
+//! The conditions of an automatic failover.
+
+use std::time::Duration;
+
+use skep_model::volume::standby::{MANAGERS, age};
+use skep_proto::{
+    skep::{PointSource, StandbyPoint},
+    v1::{Node, NodeRole, TaskState},
+};
+use skep_store::{By, Snapshot, Task};
+
+use super::{
+    Protected,
+    records::{Standby, change},
+};
+use crate::{
+    facts::{is_down, is_on_node, state},
+    reconciler::Plan,
+    time::Time,
+    volumes,
+};
+
+/// The next step towards an automatic failover.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Duty {
+    /// The user has not allowed one, or all is prepared.
+    Nothing,
+    /// There would be none, for this reason.
+    Impossible(String),
+    /// The tasks with these IDs need a lease.
+    Fence(Vec<String>),
+    /// The node is lost. The failover is safe when the leases of these tasks have ended.
+    FailOver(Vec<String>),
+}
+
+impl Protected {
+    /// Returns the tasks that may be writing to the volumes.
+    fn writers<'a>(&'a self, snapshot: &'a Snapshot) -> impl Iterator<Item = &'a Task> {
+        let writes = |task: &Task| {
+            let mounted = volumes::mounted(snapshot, task);
+            mounted
+                .iter()
+                .any(|volume| !volume.is_readonly && self.group.names.contains(&volume.name))
+        };
+        let tasks = snapshot.find::<Task>(By::node(&self.group.node_id));
+        tasks
+            .map(|task| &**task)
+            .filter(move |task| is_on_node(task) && writes(task))
+    }
+
+    /// Returns the standby that could take over unaided. `None` if the user has not allowed that.
+    fn successor(&self, snapshot: &Snapshot) -> Option<Result<Standby, String>> {
+        self.protection.max_loss?;
+        let managers = snapshot
+            .all::<Node>()
+            .filter(|node| node.role() == NodeRole::Manager);
+        if managers.count() < MANAGERS {
+            let why =
+                format!("it needs {MANAGERS} managers; add them with `swarmctl node promote`");
+            return Some(Err(why));
+        }
+        let standby = self
+            .standby(snapshot)
+            .filter(|standby| standby.node_id != self.group.node_id);
+        Some(
+            self.check(snapshot)
+                .and(standby.ok_or_else(|| "there is no standby".to_owned())),
+        )
+    }
+
+    /// Returns the IDs of the tasks that should have a lease for a standby.
+    pub fn leased(&self, snapshot: &Snapshot, standby: &Standby) -> Vec<String> {
+        match self.successor(snapshot) {
+            Some(Ok(own)) if own.id == standby.id => {
+                self.writers(snapshot).map(|task| task.id.clone()).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns what the leader must do now.
+    pub fn duty(&self, snapshot: &Snapshot, now: Time) -> Duty {
+        let standby = match self.successor(snapshot) {
+            None => return Duty::Nothing,
+            Some(Err(why)) => return Duty::Impossible(why),
+            Some(Ok(standby)) => standby,
+        };
+        let writers = self.writers(snapshot);
+        let (fenced, free): (Vec<&Task>, Vec<&Task>) =
+            writers.partition(|task| standby.fenced_task_ids.contains(&task.id));
+        if !is_down(
+            snapshot
+                .get::<Node>(&self.group.node_id)
+                .map(|node| &**node),
+        ) {
+            let started = free
+                .iter()
+                .filter(|task| state(task) >= TaskState::Starting);
+            let ids = Vec::from_iter(started.map(|task| task.id.clone()));
+            return if ids.is_empty() {
+                Duty::Nothing
+            } else {
+                Duty::Fence(ids)
+            };
+        }
+        let impossible = |why: &str| Duty::Impossible(why.to_owned());
+        match () {
+            () if !free.is_empty() => impossible("a task had no lease yet, so it may still write"),
+            // A reboot must not lose the writes since the last point.
+            () if fenced.is_empty() => impossible(
+                "the tasks were stopped in order, so their node should return with all data",
+            ),
+            () if !self.group.fits(snapshot, &standby.node_id, now) => {
+                impossible("the node of the standby cannot run the tasks")
+            }
+            () => Duty::FailOver(fenced.iter().map(|task| task.id.clone()).collect()),
+        }
+    }
+
+    /// Records that a node has given leases to these tasks.
+    ///
+    /// # Errors
+    /// Fails if they need none any more.
+    pub fn record_leases(&self, snapshot: &Snapshot, task_ids: &[String]) -> Result<Plan, String> {
+        let standby = self
+            .successor(snapshot)
+            .ok_or("the service allows no failover")??;
+        let mut plan = Plan::default();
+        change(&mut plan, &standby, |record| {
+            record.fenced_task_ids.retain(|id| !task_ids.contains(id));
+            record.fenced_task_ids.extend_from_slice(task_ids);
+        })?;
+        Ok(plan)
+    }
+}
+
+/// Checks that a failover to `point` loses no more than the user accepts. `end` is the last time at which a task could write.
+///
+/// # Errors
+/// Says why the point does not suffice.
+pub fn check_loss(
+    point: Option<&StandbyPoint>,
+    sources: &[PointSource],
+    end: Time,
+    max_loss: Duration,
+) -> Result<(), String> {
+    let point = point.ok_or("the standby has no point yet")?;
+    if point.sources != sources {
+        return Err("the volumes were moved, replaced or added after the last point".to_owned());
+    }
+    match age(point, end.into()) {
+        loss if loss > max_loss => Err(format!(
+            "it could lose the writes of {} seconds, and the service accepts {}",
+            loss.as_secs_f64().ceil(),
+            max_loss.as_secs()
+        )),
+        _ => Ok(()),
+    }
+}
