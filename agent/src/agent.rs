@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use skep_proto::v1::{self, TaskState};
 use skep_security::Tls;
 use tokio::{
@@ -21,11 +22,13 @@ use crate::{
     error::Error,
     executor::{Executor, local::procfs},
     isolation::Isolation,
+    leases::{Leases, Managers},
     logs::Source,
     metrics::Observer,
     remotes::{self, Remote, Remotes},
     reporter::Reporter,
     session::{FIRST_PERIOD, NodeInfo, Sessions},
+    standby::Lasting,
     task::runner::RunnerContext,
     task_store::{self, TaskStore},
     usage::Meter,
@@ -182,7 +185,21 @@ impl Agent {
             images,
         });
         let labels = watch::Sender::new(config.labels);
+        let standbys = volumes.clone().map(|volumes| Lasting {
+            leases: Leases::new(volumes.freezers().clone()),
+            rounds: Default::default(),
+            volumes,
+        });
+        if let Some(lasting) = &standbys {
+            let renewals = lasting.leases.clone().renew(Managers {
+                tls: config.tls.clone(),
+                known: remotes.all(),
+                latest: session.clone(),
+            });
+            parts.spawn(stop.clone().run_until_cancelled_owned(renewals).map(drop));
+        }
         let sessions = Sessions {
+            standbys,
             meter: meter.clone(),
             node: NodeInfo {
                 instance,

@@ -12,7 +12,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tonic::{Code, Status, transport::Channel};
 
 use crate::{
-    access, cluster_images, error::Error, executor::Executor, usage::Meter,
+    access, cluster_images, error::Error, executor::Executor, standby::Standbys, usage::Meter,
     volumes::transfers::Transfers, worker,
 };
 
@@ -32,6 +32,7 @@ pub(crate) struct Callee {
     pub data: Channel,
     /// `None` if the executor has no volumes.
     pub transfers: Option<Transfers>,
+    pub standbys: Option<Standbys>,
 }
 
 /// Serves calls until their stream ends.
@@ -82,10 +83,9 @@ async fn answer(
 
 impl Callee {
     async fn execute(&self, call: Option<Call>, answer: &mut CallAnswer) -> Result<(), Status> {
-        let transfers = self
-            .transfers
-            .as_ref()
-            .ok_or_else(|| Status::failed_precondition("its executor has no volumes"));
+        let no_volumes = || Status::failed_precondition("its executor has no volumes");
+        let transfers = self.transfers.as_ref().ok_or_else(no_volumes);
+        let standbys = self.standbys.as_ref().ok_or_else(no_volumes);
         let (blobs, data) = (
             cluster_images::blobs(&self.meter.state_dir),
             self.data.clone(),
@@ -124,6 +124,16 @@ impl Callee {
             Some(Call::SendVolume(call)) => transfers?.send(call).await?,
             Some(Call::StageVolume(call)) => transfers?.stage(call).await?,
             Some(Call::SettleVolumes(call)) => transfers?.settle(call).await?,
+            Some(Call::Source(call)) => {
+                answer.standby = Some(Box::pin(standbys?.source.answer(call)).await?)
+            }
+            Some(Call::Standby(call)) => {
+                answer.standby = Some(Box::pin(standbys?.keeper.answer(call)).await?)
+            }
+            Some(Call::FenceTasks(call)) => {
+                answer.standby = Some(standbys?.fence(call.task_ids).await?)
+            }
+            Some(Call::ListBlobs(_)) => answer.blobs = cluster_images::list(blobs).await?,
             _ => {
                 return Err(Status::unimplemented(
                     "this version of swarmd does not know the call; upgrade the node",

@@ -48,6 +48,12 @@ pub(crate) async fn find(blobs: Blobs, mut call: FindBlobsCall) -> Result<Vec<Bl
     .await
 }
 
+/// Returns all blobs of this node.
+pub(crate) async fn list(blobs: Blobs) -> Result<Vec<Blob>, Status> {
+    let all = blocking(move || Ok(blobs.list())).await?.into_iter();
+    Ok(all.map(|(digest, size)| Blob { digest, size }).collect())
+}
+
 /// Returns what a deploy needs to know about an image.
 pub(crate) fn facts(digest: String, config: ImageConfig) -> ImageFacts {
     let test = config

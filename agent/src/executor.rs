@@ -9,6 +9,7 @@
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
+    time::SystemTime,
 };
 
 use bytes::Bytes;
@@ -46,7 +47,7 @@ pub(crate) mod memory_dir;
 pub mod null;
 pub mod oci;
 pub mod process;
-mod space;
+pub(crate) mod space;
 
 const NO_CHECKPOINTS: &str =
     "the executor of this task has no checkpoints; only containers have them";
@@ -213,6 +214,11 @@ pub trait Controller: Send + 'static {
         let _ = patience;
     }
 
+    /// Receives the times at which the agent has frozen the task. The agent calls this once, before the other methods.
+    fn set_rest(&mut self, rest: Rest) {
+        let _ = rest;
+    }
+
     /// Lets the task share the network namespace of the task with this ID. The agent calls this before `prepare`.
     fn share_network(&mut self, task_id: &str) {
         let _ = task_id;
@@ -282,6 +288,27 @@ impl Patience {
 impl std::fmt::Debug for Patience {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Patience").finish_non_exhaustive()
+    }
+}
+
+/// Tells when a task was frozen. A health check that has failed meanwhile does not count.
+#[derive(Clone, Default)]
+pub struct Rest(Option<Arc<dyn Fn(SystemTime) -> bool + Send + Sync>>);
+
+impl Rest {
+    pub(crate) fn new(since: impl Fn(SystemTime) -> bool + Send + Sync + 'static) -> Self {
+        Self(Some(Arc::new(since)))
+    }
+
+    /// Whether the task is frozen, or was at any time since this one.
+    pub fn since(&self, time: SystemTime) -> bool {
+        self.0.as_ref().is_some_and(|since| since(time))
+    }
+}
+
+impl std::fmt::Debug for Rest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Rest").finish_non_exhaustive()
     }
 }
 

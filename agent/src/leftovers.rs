@@ -2,13 +2,17 @@
 
 use std::{io, path::Path};
 
-use crate::executor::{oci, process};
+use crate::{
+    executor::{oci, process},
+    freezer::Freezers,
+};
 
 /// Kills all processes and containers of the daemon with this state directory, and removes their secrets.
 ///
 /// The daemon must not run. This is only for a daemon that will not be started again, because a restarted one takes
 /// over its tasks. Blocks.
 pub fn end_leftovers(state_dir: &Path) -> io::Result<()> {
+    Freezers::open(state_dir).kill_all();
     process::end_leftovers(state_dir)?;
     oci::end_leftovers(state_dir)
 }

@@ -43,6 +43,7 @@ use crate::{
     overlays,
     remotes::{FAILED, Remote, Remotes},
     reporter::Reporter,
+    standby::{Lasting, Standbys},
     volumes::{Volumes, transfers::Transfers},
     worker,
 };
@@ -87,6 +88,7 @@ pub(crate) struct Sessions {
     /// The checkpoints of tasks that move to this node.
     pub(crate) received: Received,
     pub(crate) volumes: Option<Volumes>,
+    pub(crate) standbys: Option<Lasting>,
     pub(crate) meter: crate::usage::Meter,
     pub(crate) backoff: Backoff,
     /// The ID of the last session. Empty before the first one.
@@ -266,6 +268,14 @@ impl Sessions {
                 .volumes
                 .clone()
                 .map(|it| Transfers::new(it, data.clone())),
+            standbys: self.standbys.clone().map(|lasting| {
+                Standbys::new(
+                    lasting,
+                    self.worker.clone(),
+                    &self.meter.state_dir,
+                    data.clone(),
+                )
+            }),
             data,
         };
         self.node.executor.connected(channel);

@@ -12,6 +12,7 @@ pub(crate) mod driver;
 mod heritage;
 mod host_directory;
 mod known;
+mod originals;
 pub(crate) mod transfers;
 mod uploaded;
 pub(crate) mod uploads;
@@ -32,6 +33,7 @@ pub(crate) use self::{
 };
 use crate::{
     cluster_images,
+    freezer::Freezers,
     local_tasks::{LocalTask, LocalTasks},
 };
 
@@ -44,6 +46,7 @@ pub struct Volumes {
     installed: Arc<watch::Sender<()>>,
     known: Arc<Known>,
     uploads: Arc<Uploads>,
+    freezers: Freezers,
 }
 
 fn has(local: &LocalTask, name: &str) -> bool {
@@ -64,6 +67,7 @@ impl Volumes {
             tasks: LocalTasks::default(),
             uploads: Arc::new(uploads),
             installed: Arc::default(),
+            freezers: Freezers::open(state_dir),
         };
         let all = volumes.clone();
         tokio::spawn(async move { all.remember("").await });

@@ -45,6 +45,9 @@ pub enum Command {
     /// Create a container, as the daemon describes it on the standard input, and wait for its end.
     #[command(hide = true)]
     Monitor,
+    /// Freeze and thaw a task on time, as the daemon orders in the directory on the standard input.
+    #[command(hide = true)]
+    Warden,
     /// Answer the DNS queries of containers, as the daemon orders on the standard input.
     #[command(hide = true)]
     Resolver {

@@ -23,6 +23,7 @@ pub fn main() -> ExitCode {
     match cli.command {
         Some(Command::Launch) => return process::launch(),
         Some(Command::Monitor) => return oci::monitor(),
+        Some(Command::Warden) => return skep_agent::warden(),
         Some(Command::Resolver { pid_file }) => return skep_network::resolver::main(&pid_file),
         _ => {}
     }
@@ -48,7 +49,11 @@ pub fn main() -> ExitCode {
                 Some(Command::Reconnect(args)) => Box::pin(restore::reconnect(args)).await,
                 Some(Command::Image(args)) => Box::pin(image::run(args)).await,
                 Some(
-                    Command::Launch | Command::Man(_) | Command::Monitor | Command::Resolver { .. },
+                    Command::Launch
+                    | Command::Man(_)
+                    | Command::Monitor
+                    | Command::Warden
+                    | Command::Resolver { .. },
                 )
                 | None => Box::pin(run::run(cli.run)).await,
             }

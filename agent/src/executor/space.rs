@@ -34,17 +34,27 @@ impl Room {
         })
     }
 
+    /// Returns the free bytes that tasks need.
+    fn needed(self) -> u64 {
+        let least = (64 * MIB).min(self.total_bytes / 10);
+        (self.total_bytes / 50).clamp(least, 2048 * MIB)
+    }
+
     /// Whether new tasks are likely to fail. A disk that `was_full` needs more room, because each change of the answer
     /// makes the node register again.
     fn is_full(self, was_full: bool) -> bool {
-        let least = (64 * MIB).min(self.total_bytes / 10);
-        let needed = (self.total_bytes / 50).clamp(least, 2048 * MIB);
         let is_below = |free, needed: u64| free < needed + if was_full { needed / 2 } else { 0 };
-        is_below(self.free_bytes, needed)
+        is_below(self.free_bytes, self.needed())
             || self
                 .free_files
                 .is_some_and(|free| is_below(free, MIN_FILES))
     }
+}
+
+/// Returns the bytes that a copy may take from the disk of a directory, so that it does not count as full.
+pub(crate) fn spare(dir: &Path) -> u64 {
+    let room = Room::of(dir).filter(|room| !room.is_full(true));
+    room.map_or(0, |room| room.free_bytes - room.needed() / 2 * 3)
 }
 
 /// Returns a check for [`Conditions`](super::conditions::Conditions). `images` is the directory of images and containers.

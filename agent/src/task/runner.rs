@@ -342,15 +342,20 @@ impl Runner {
                 Err(failure) => (TaskState::Failed, Err(failure)),
             },
             // This step is never cancelled, because its grace period would start again.
-            Step::Shutdown => {
-                self.withdrawal.run().await;
-                (TaskState::Shutdown, controller.shutdown().await)
-            }
+            Step::Shutdown => (TaskState::Shutdown, self.shut_down(controller).await),
         };
         if result.is_err() {
             EXECUTOR_ERRORS.inc();
         }
         Some(Outcome::of(state, done, result))
+    }
+
+    async fn shut_down(&self, controller: &mut dyn Controller) -> Result<(), Failure> {
+        if let Some(volumes) = &self.volumes {
+            volumes.kill_if_expired().await;
+        }
+        self.withdrawal.run().await;
+        controller.shutdown().await
     }
 
     async fn prepare(&mut self, controller: &mut dyn Controller) -> Result<(), Failure> {
@@ -451,6 +456,7 @@ impl Runner {
             match self.shared.executor.controller(context.clone()) {
                 Ok(mut controller) => {
                     controller.set_withdrawal(self.withdrawal.clone());
+                    controller.set_rest(self.volumes.as_ref().map(Use::rest).unwrap_or_default());
                     return Some(controller);
                 }
                 Err(Failure::Fatal(err)) => {
@@ -617,15 +623,14 @@ impl Runner {
     ) -> Result<(), String> {
         if let Some(controller) = controller {
             if self.status.state() < TaskState::Complete {
-                self.withdrawal.run().await;
-                controller
-                    .shutdown()
+                self.shut_down(controller)
                     .await
                     .map_err(|failure| failure.to_string())?;
             }
             if let Some(volumes) = &self.volumes {
                 self.state
                     .send_modify(|state| *state = TaskState::Shutdown.max(*state));
+                volumes.end_lease().await;
                 volumes.bequeath().await?;
             }
             controller

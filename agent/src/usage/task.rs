@@ -1,10 +1,6 @@
 //! The counters of a task: those of a container's control groups, or the sums over the processes of a host task.
 
-use std::{
-    cell::OnceCell,
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{cell::OnceCell, fs, path::Path};
 
 use procfs_core::process::Stat;
 use skep_proto::skep::{Traffic, UsageCounters};
@@ -14,7 +10,10 @@ use super::{
     machine::{network, total},
     nanos,
 };
-use crate::executor::{entrance::MainProcess, local::procfs};
+use crate::executor::{
+    entrance::MainProcess,
+    local::{cgroup::directory, procfs},
+};
 
 const CGROUPS: &str = "/sys/fs/cgroup";
 
@@ -63,22 +62,6 @@ impl Host {
             ..Default::default()
         }
     }
-}
-
-/// Returns the directory of a container's group. `groups` is the text of `/proc/PID/cgroup`. An empty `controller`
-/// means version 2.
-fn directory(root: &Path, groups: &str, controller: &str, id: &str) -> Option<PathBuf> {
-    let mut lines = groups
-        .lines()
-        .filter_map(|it| it.split_once(':')?.1.split_once(':'));
-    let (_, path) = lines.find(|it| it.0.split(',').any(|name| name == controller))?;
-    // A program like systemd moves itself into a group below that of its container.
-    let after = path.find(id)?;
-    let end = path[after..].find('/').map_or(path.len(), |it| after + it);
-    Some(
-        root.join(controller)
-            .join(path[..end].trim_start_matches('/')),
-    )
 }
 
 /// Returns the number of processes and threads in a container.

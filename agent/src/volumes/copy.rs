@@ -128,7 +128,7 @@ impl LocalCopy {
         fs::read_dir(&self.dir).is_ok_and(|mut it| it.next().is_none())
     }
 
-    fn staged(&self, id: &str) -> PathBuf {
+    pub fn staged(&self, id: &str) -> PathBuf {
         beside(&self.dir, STAGED).join(id)
     }
 

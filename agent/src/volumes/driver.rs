@@ -57,7 +57,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     done.map_err(io::Error::from).flatten().map_err(status)
 }
 
-pub(super) fn status(error: io::Error) -> Status {
+pub(crate) fn status(error: io::Error) -> Status {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Status::resource_exhausted(
             format!("{error}; make room on the disk, or choose another node"),

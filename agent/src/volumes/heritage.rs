@@ -48,7 +48,7 @@ pub(super) async fn inherit(volumes: &Volumes, heir: &Task) -> Result<(), Status
 }
 
 /// Puts the directory `from` in the place of `to`, unless an earlier call has done so. Blocks.
-fn replace(from: &Path, to: &Path, task_id: &str) -> io::Result<()> {
+pub(super) fn replace(from: &Path, to: &Path, task_id: &str) -> io::Result<()> {
     if !from.is_dir() {
         return Ok(());
     }

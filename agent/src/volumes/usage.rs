@@ -22,7 +22,8 @@ use super::{
 };
 use crate::{
     disk,
-    executor::{Failure, Patience},
+    executor::{Failure, Patience, Rest},
+    freezer::Freezers,
     local_tasks::{LocalTask, LocalTasks, created},
     task::desired::DesiredTask,
 };
@@ -244,8 +245,32 @@ impl Use {
         Patience::new(move || uploaded.iter().any(Uploaded::is_written))
     }
 
+    /// Returns the times at which the task is frozen.
+    pub(crate) fn rest(&self) -> Rest {
+        let (freezers, id) = (self.volumes.freezers.clone(), self.task.id.clone());
+        Rest::new(move |since| freezers.has_rested_since(&id, since))
+    }
+
+    /// Kills the task if its lease has ended. This must come before each attempt to stop it.
+    pub(crate) async fn kill_if_expired(&self) {
+        self.with_freezers(Freezers::kill_if_expired).await;
+    }
+
+    /// Ends the lease of a task without processes.
+    pub(crate) async fn end_lease(&self) {
+        self.with_freezers(Freezers::forget).await;
+    }
+
+    async fn with_freezers(&self, work: fn(&Freezers, &str)) {
+        if volume::has_local(self.task.spec()) {
+            let (freezers, id) = (self.volumes.freezers.clone(), self.task.id.clone());
+            let _ = spawn_blocking(move || work(&freezers, &id)).await;
+        }
+    }
+
     /// Cleans up after the end of the task. Older tasks that still run get their files back, because its update has failed.
     pub(crate) async fn end(&self) {
+        self.end_lease().await;
         if upload::of_task(self.task.spec()).next().is_none() {
             return;
         }

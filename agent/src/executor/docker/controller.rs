@@ -24,7 +24,7 @@ use crate::{
     cluster_images::{self, Fetcher},
     dependencies::Dependencies,
     executor::{
-        Adopted, Controller, Entrance, Exit, Failure, Patience, TaskContext, Withdrawal,
+        Adopted, Controller, Entrance, Exit, Failure, Patience, Rest, TaskContext, Withdrawal,
         container::{
             LABEL_TASK,
             files::{self, FileError, FileMount},
@@ -47,6 +47,7 @@ pub(super) struct DockerController {
     task: Arc<v1::Task>,
     withdrawal: Withdrawal,
     patience: Patience,
+    rest: Rest,
     /// The ID of the task whose network this one shares.
     owner: Option<String>,
     dir: PathBuf,
@@ -90,6 +91,7 @@ impl DockerController {
             task: context.task,
             withdrawal: Withdrawal::default(),
             patience: Patience::default(),
+            rest: Rest::default(),
             owner: None,
             plugin,
             container: None,
@@ -227,7 +229,7 @@ impl DockerController {
         if !state.running || state.health.is_none() {
             return Ok(());
         }
-        match watch(&self.engine, &id, true).await? {
+        match watch(&self.engine, &id, true, &self.rest).await? {
             Event::Healthy => Ok(()),
             // The next step, `wait`, evaluates the exit code.
             Event::Ended(state) => {
@@ -249,7 +251,7 @@ impl DockerController {
             return Ok(exit.clone());
         }
         let id = self.started()?;
-        match watch(&self.engine, &id, false).await? {
+        match watch(&self.engine, &id, false, &self.rest).await? {
             Event::Ended(_) if self.is_held() => std::future::pending().await,
             Event::Ended(state) => {
                 self.checkpoints(&id).clear().await;
@@ -468,6 +470,10 @@ impl Controller for DockerController {
 
     fn set_patience(&mut self, patience: Patience) {
         self.patience = patience;
+    }
+
+    fn set_rest(&mut self, rest: Rest) {
+        self.rest = rest;
     }
 
     fn share_network(&mut self, task_id: &str) {

@@ -52,6 +52,8 @@ pub(super) struct ContainerState {
     pub(super) error: String,
     /// `None` if the container has no health check.
     pub(super) health: Option<HealthStatusEnum>,
+    /// The start of its last health check.
+    pub(super) checked_at: Option<std::time::SystemTime>,
     /// The ports of the host that lead to the container.
     pub(super) ports: Vec<v1::PortConfig>,
 }
@@ -244,6 +246,13 @@ impl Engine {
                 let value = value.unwrap_or_default();
                 i32::try_from(value).unwrap_or(i32::MAX)
             };
+            let last = state
+                .health
+                .as_ref()
+                .and_then(|health| health.log.as_ref()?.last()?.start.as_ref());
+            let checked_at = last
+                .and_then(|time| time.parse::<jiff::Timestamp>().ok())
+                .map(Into::into);
             let health = state.health.and_then(|health| health.status);
             ContainerState {
                 never_started: state.status == Some(Status::CREATED),
@@ -254,6 +263,7 @@ impl Engine {
                 error: state.error.unwrap_or_default(),
                 health: health
                     .filter(|it| !matches!(it, HealthStatusEnum::EMPTY | HealthStatusEnum::NONE)),
+                checked_at,
                 ports: ports.map(published).unwrap_or_default(),
             }
         }))

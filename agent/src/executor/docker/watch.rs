@@ -2,14 +2,17 @@
 
 use std::{
     pin::pin,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use bollard::models::HealthStatusEnum;
 use futures_util::StreamExt as _;
 
 use super::engine::{ContainerState, Engine};
-use crate::executor::Failure;
+use crate::executor::{Failure, Rest};
+
+/// The time between two looks at a container whose last check has failed while it was frozen.
+const LOOK: Duration = Duration::from_secs(1);
 
 /// A change of a container.
 #[derive(Clone, Debug, PartialEq)]
@@ -25,6 +28,7 @@ pub(super) async fn watch(
     engine: &Engine,
     id: &str,
     until_healthy: bool,
+    rest: &Rest,
 ) -> Result<Event, Failure> {
     // This asks for events since one second ago. Otherwise an event between the first inspection and the subscription
     // would be missed.
@@ -35,9 +39,11 @@ pub(super) async fn watch(
     loop {
         let state = engine.inspect(id).await?.ok_or_else(gone)?;
         let has_health_check = state.health.is_some();
+        let is_unhealthy = state.health == Some(HealthStatusEnum::UNHEALTHY);
+        let is_excused = is_unhealthy && state.checked_at.is_some_and(|time| rest.since(time));
         match state.health {
             _ if !state.running => return Ok(Event::Ended(state)),
-            Some(HealthStatusEnum::UNHEALTHY) => return Ok(Event::Unhealthy),
+            _ if is_unhealthy && !is_excused => return Ok(Event::Unhealthy),
             None | Some(HealthStatusEnum::HEALTHY) if until_healthy => return Ok(Event::Healthy),
             _ => {}
         }
@@ -51,6 +57,7 @@ pub(super) async fn watch(
                 }
                 return Ok(Event::Ended(state));
             }
+            () = tokio::time::sleep(LOOK), if is_excused => {}
             event = health.next(), if has_health_check => match event {
                 Some(event) => drop(event?),
                 None => {

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     checkpoint::{CheckpointError, Description, Draft, Held, Saved},
-    executor::{Adopted, Controller, Entrance, Exit, Failure, Patience, Withdrawal},
+    executor::{Adopted, Controller, Entrance, Exit, Failure, Patience, Rest, Withdrawal},
 };
 
 /// How long a killed process may take to end. It cannot end during a blocked disk access.
@@ -42,6 +42,7 @@ pub(crate) struct LocalController<B: Backend> {
     task_id: String,
     withdrawal: Withdrawal,
     patience: Patience,
+    rest: Rest,
     /// The report for a task that is unhealthy and keeps running. It stays the same, so that it is stored once.
     spared: Option<Failure>,
     /// The directory of the task, with its log.
@@ -92,6 +93,7 @@ impl<B: Backend> LocalController<B> {
             task_id,
             withdrawal: Withdrawal::default(),
             patience: Patience::default(),
+            rest: Rest::default(),
             spared: None,
             dir,
             spec,
@@ -217,7 +219,7 @@ impl<B: Backend> LocalController<B> {
         tokio::select! {
             biased;
             ended = running.ended() => ended.map(|()| None),
-            health = monitor.next(start) => Ok(Some(health)),
+            health = monitor.next(&self.rest, start) => Ok(Some(health)),
         }
     }
 
@@ -450,6 +452,10 @@ impl<B: Backend> Controller for LocalController<B> {
 
     fn set_patience(&mut self, patience: Patience) {
         self.patience = patience;
+    }
+
+    fn set_rest(&mut self, rest: Rest) {
+        self.rest = rest;
     }
 
     fn share_network(&mut self, task_id: &str) {

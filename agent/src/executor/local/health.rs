@@ -1,11 +1,14 @@
 //! Runs the health checks of a task and decides whether the task is healthy.
 
+use std::time::SystemTime;
+
 use tokio::time::{Instant, sleep_until};
 
 use super::{
     health_check::HealthCheck,
     probe::{self, Probe},
 };
+use crate::executor::Rest;
 
 /// The health of a task after a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +52,7 @@ impl HealthMonitor {
     /// this future ends the check.
     pub(crate) async fn next(
         &mut self,
+        rest: &Rest,
         start: impl FnOnce(Vec<String>) -> Result<Probe, String> + Send + 'static,
     ) -> Health {
         let pause = if self.is_starting(self.last) {
@@ -57,9 +61,12 @@ impl HealthMonitor {
             self.check.interval
         };
         sleep_until(self.last + pause).await;
-        let command = self.check.command.clone();
+        let (command, began) = (self.check.command.clone(), SystemTime::now());
         let result = probe::run(self.check.timeout, move || start(command)).await;
         self.last = Instant::now();
+        if result.is_err() && rest.since(began) {
+            return Health::Unknown;
+        }
         self.judge(self.last, result)
     }
 
@@ -120,6 +127,21 @@ mod tests {
             panic!("the second failure in a row")
         };
         assert!(why.contains("unhealthy") && why.ends_with("no"), "{why}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_check_that_fails_while_the_task_is_frozen_does_not_count() {
+        let mut monitor = monitor(1);
+        monitor.healthy_once = true;
+        let fails = |_| Err("the container is paused".to_owned());
+        assert_eq!(
+            monitor.next(&Rest::new(|_| true), fails).await,
+            Health::Unknown
+        );
+        assert!(matches!(
+            monitor.next(&Rest::default(), fails).await,
+            Health::Unhealthy(_)
+        ));
     }
 
     #[tokio::test]

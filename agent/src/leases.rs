@@ -1,0 +1,146 @@
+//! Renews the leases of this node's tasks. This needs no session, so it finds another manager within seconds.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::future::select_ok;
+use skep_model::volume::standby::LEASE;
+use skep_proto::{
+    skep::{RenewLeasesRequest, RenewLeasesResponse, leases_client::LeasesClient},
+    v1,
+};
+use skep_security::{ServerName, Tls};
+use tokio::{
+    sync::{Mutex, watch},
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+use tonic::{Status, transport::Channel};
+
+use crate::{
+    freezer::{Freezers, Group, uptime},
+    remotes::Remote,
+    volumes::blocking,
+};
+
+/// The pause between two renewals.
+const PERIOD: Duration = Duration::from_secs(1);
+/// The time for an answer on the last connection, and on new ones to all managers.
+const PATIENCE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(4)];
+
+/// The leases of this node. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Leases {
+    freezers: Freezers,
+    /// Locked from a request until its answer is applied. Otherwise an old release could end a new lease.
+    turn: Arc<Mutex<()>>,
+}
+
+/// The managers that a node can ask.
+pub(crate) struct Managers {
+    pub tls: Tls,
+    /// Those that it knows before its first session.
+    pub known: Vec<Remote>,
+    pub latest: watch::Receiver<Option<Arc<v1::SessionMessage>>>,
+}
+
+impl Leases {
+    pub fn new(freezers: Freezers) -> Self {
+        let turn = Arc::default();
+        Self { freezers, turn }
+    }
+
+    /// Gives tasks their first lease. Returns their IDs.
+    pub async fn begin(&self, tasks: BTreeMap<String, Group>) -> Result<Vec<String>, Status> {
+        let (turn, freezers) = (
+            Arc::clone(&self.turn).lock_owned().await,
+            self.freezers.clone(),
+        );
+        blocking(move || {
+            let _turn = turn;
+            tasks
+                .iter()
+                .try_for_each(|(id, group)| freezers.lease(id, group))?;
+            Ok(tasks.into_keys().collect())
+        })
+        .await
+    }
+
+    /// Runs for ever.
+    pub async fn renew(self, managers: Managers) {
+        let mut channel = None;
+        loop {
+            self.renew_once(&managers, &mut channel).await;
+            sleep(PERIOD).await;
+        }
+    }
+
+    async fn renew_once(&self, managers: &Managers, channel: &mut Option<Channel>) {
+        let (_turn, freezers) = (self.turn.lock().await, self.freezers.clone());
+        if !freezers.has_leases() {
+            *channel = None;
+            return;
+        }
+        let task_ids = spawn_blocking(move || freezers.leased())
+            .await
+            .unwrap_or_default();
+        if task_ids.is_empty() {
+            return;
+        }
+        let (request, sent) = (RenewLeasesRequest { task_ids }, uptime());
+        let Some(answer) = managers.ask(&request, channel).await else {
+            return;
+        };
+        let freezers = self.freezers.clone();
+        let apply = move || {
+            answer
+                .granted
+                .iter()
+                .for_each(|id| freezers.renew(id, Some(sent + LEASE)));
+            answer
+                .released
+                .iter()
+                .for_each(|id| freezers.renew(id, None));
+        };
+        let _ = spawn_blocking(apply).await;
+    }
+}
+
+impl Managers {
+    /// Asks on the last connection, or else all managers at once. Keeps the connection that has answered.
+    async fn ask(
+        &self,
+        request: &RenewLeasesRequest,
+        last: &mut Option<Channel>,
+    ) -> Option<RenewLeasesResponse> {
+        let (channels, patience) = match last.take() {
+            Some(channel) => (vec![channel], PATIENCE[0]),
+            None => (self.dial(), PATIENCE[1]),
+        };
+        if channels.is_empty() {
+            return None;
+        }
+        let calls = channels.into_iter().map(|channel| {
+            Box::pin(async move {
+                let answer = LeasesClient::new(channel.clone())
+                    .renew_leases(request.clone())
+                    .await?;
+                Ok::<_, Status>((channel, answer.into_inner()))
+            })
+        });
+        let ((channel, answer), _) = timeout(patience, select_ok(calls)).await.ok()?.ok()?;
+        *last = Some(channel);
+        Some(answer)
+    }
+
+    fn dial(&self) -> Vec<Channel> {
+        let listed = self.latest.borrow().as_ref().map(|message| {
+            let peers = message.managers.iter().flat_map(|manager| &manager.peer);
+            Vec::from_iter(peers.cloned().map(Remote::from))
+        });
+        let remotes = listed.unwrap_or_else(|| self.known.clone());
+        let channels = remotes
+            .iter()
+            .map(|remote| self.tls.channel(&remote.addr, ServerName::Manager));
+        channels.flatten().collect()
+    }
+}

@@ -1,0 +1,152 @@
+//! Answers the calls of the leader on the node of a standby.
+
+use std::io;
+
+use skep_images::volume as content;
+use skep_model::volume::check_name;
+use skep_proto::skep::{PromotePoint, StandbyAnswer, StandbyCall, VolumePipe, standby_call::Step};
+use tonic::Status;
+
+use super::{
+    ends::{Ends, Places, check_id, unknown_step},
+    store::{self, Store},
+};
+use crate::{
+    disk,
+    volumes::{Volumes, blocking},
+};
+
+/// The standbys on this node, for one session.
+pub(crate) struct Keeper {
+    pub volumes: Volumes,
+    pub ends: Ends,
+    pub places: Places,
+}
+
+fn checked(pipe: VolumePipe) -> Result<(String, String), Status> {
+    check_name(&pipe.volume).map_err(Status::invalid_argument)?;
+    Ok((pipe.volume, pipe.transfer_id))
+}
+
+impl Keeper {
+    pub async fn answer(&self, call: StandbyCall) -> Result<StandbyAnswer, Status> {
+        if call.standby_id.is_empty() {
+            return self.list_all().await;
+        }
+        let dir = self.places.standby(&check_id(call.standby_id)?);
+        let step = call.step.ok_or_else(unknown_step)?;
+        let id = match step {
+            Step::List(_) | Step::Remove(_) => String::new(),
+            _ => check_id(call.round_id)?,
+        };
+        let own = dir.clone();
+        match step {
+            Step::List(_) => {}
+            Step::Begin(_) => {
+                blocking(move || disk::create_dir(&own).and_then(|()| Store::lock(own)?.begin(&id)))
+                    .await?
+            }
+            Step::Describe(pipe) => {
+                let (volume, transfer_id) = checked(pipe)?;
+                self.ends
+                    .write(transfer_id, move |out| {
+                        Store::lock(own)?.describe(&id, &volume, out)
+                    })
+                    .await?;
+            }
+            Step::Store(pipe) => {
+                let (volume, transfer_id) = checked(pipe)?;
+                self.ends
+                    .read(transfer_id, move |pass| {
+                        Store::lock(own)?.store(&id, &volume, pass)
+                    })
+                    .await?;
+            }
+            Step::Commit(commit) => {
+                let point = commit.point.as_ref().filter(|point| point.id == id);
+                let point = point
+                    .ok_or_else(|| Status::invalid_argument("the point is of another round"))?;
+                let mut names = point
+                    .sources
+                    .iter()
+                    .map(|source| &source.name)
+                    .chain(&commit.empty);
+                names
+                    .try_for_each(|name| check_name(name))
+                    .map_err(Status::invalid_argument)?;
+                blocking(move || {
+                    let store = Store::lock(own)?;
+                    store.commit(&id, &commit).and_then(|()| store.tidy())
+                })
+                .await?;
+            }
+            Step::Export(pipe) => {
+                let (volume, transfer_id) = checked(pipe)?;
+                let export = move |out: &mut dyn io::Write| {
+                    let store = Store::lock(own)?;
+                    content::export(&store.content(&id, &volume)?, out).map_err(io::Error::other)
+                };
+                self.ends.write(transfer_id, export).await?;
+            }
+            Step::Promote(promote) => self.promote(own, id, promote).await?,
+            Step::Remove(_) => {
+                blocking(move || match Store::lock(own) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                    store => store?.remove(),
+                })
+                .await?;
+            }
+            _ => return Err(unknown_step()),
+        }
+        blocking(move || {
+            Ok(StandbyAnswer {
+                point: store::newest(&dir),
+                kept: store::kept(&dir),
+                ..StandbyAnswer::default()
+            })
+        })
+        .await
+    }
+
+    async fn list_all(&self) -> Result<StandbyAnswer, Status> {
+        let places = self.places.clone();
+        blocking(move || {
+            let ids = places
+                .ids()
+                .into_iter()
+                .filter(|id| !id.starts_with(Places::TEMPORARY));
+            let all =
+                ids.filter_map(|id| store::newest(&places.standby(&id)).map(|point| (id, point)));
+            Ok(StandbyAnswer {
+                all: all.collect(),
+                ..StandbyAnswer::default()
+            })
+        })
+        .await
+    }
+
+    async fn promote(
+        &self,
+        dir: std::path::PathBuf,
+        point_id: String,
+        promote: PromotePoint,
+    ) -> Result<(), Status> {
+        let (staging_id, listed) = (check_id(promote.staging_id)?, dir.clone());
+        let point = blocking(move || Ok(store::newest(&listed))).await?;
+        for source in point.unwrap_or_default().sources {
+            let staged = self
+                .volumes
+                .make_way(&source.name, &promote.aside, &staging_id)
+                .await?;
+            let (dir, point_id) = (dir.clone(), point_id.clone());
+            blocking(move || {
+                // The end of the operation deletes a staged directory only after this lock.
+                let lock = std::fs::File::open(&staged)?;
+                lock.lock()?;
+                Store::lock(dir)?.promote(&point_id, &source.name, &staged)
+            })
+            .await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,70 @@
+//! Decides which points a standby keeps. Lists of points have the newest first.
+
+use std::time::Duration;
+
+use skep_model::volume::standby::age;
+use skep_proto::{Timestamp, skep::StandbyPoint};
+
+/// The time between two regular points.
+const REGULAR: Duration = Duration::from_secs(8 * 3600);
+/// The number of regular points that stay, and of those with a note.
+const FEW: usize = 3;
+/// More points with a note stay for this time, so that repeating a failed deploy does not push out the good one.
+const RECENT: Duration = Duration::from_secs(24 * 3600);
+const MANY: usize = 10;
+
+/// Whether a new point should be kept as a regular one.
+pub(super) fn is_due(kept: &[StandbyPoint], now: Timestamp) -> bool {
+    !kept
+        .iter()
+        .any(|point| point.note.is_empty() && age(point, now) < REGULAR)
+}
+
+/// Returns the points that go.
+pub(super) fn surplus(kept: &[StandbyPoint], now: Timestamp) -> Vec<&StandbyPoint> {
+    let (regular, noted): (Vec<_>, Vec<_>) = kept.iter().partition(|point| point.note.is_empty());
+    let noted = noted.into_iter().enumerate().skip(FEW);
+    let old = noted.filter(|(rank, point)| *rank >= MANY || age(point, now) > RECENT);
+    let regular = regular.into_iter().skip(FEW);
+    regular.chain(old.map(|(_, point)| point)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Timestamp = Timestamp {
+        seconds: 1_000_000,
+        nanos: 0,
+    };
+
+    fn points(note: &str, hours: impl IntoIterator<Item = i64>) -> Vec<StandbyPoint> {
+        Vec::from_iter(hours.into_iter().map(|hours| StandbyPoint {
+            id: format!("{note}{hours}"),
+            time: Some(Timestamp {
+                seconds: NOW.seconds - hours * 3600,
+                nanos: 0,
+            }),
+            note: note.to_owned(),
+            ..Default::default()
+        }))
+    }
+
+    #[test]
+    fn a_few_points_of_each_kind_stay_and_more_recent_ones_with_a_note() {
+        let gone = |kept: &[StandbyPoint]| {
+            Vec::from_iter(surplus(kept, NOW).into_iter().map(|point| point.id.clone()))
+        };
+        assert_eq!(
+            gone(&[points("", [0, 8, 16, 24]), points("n", [30, 40, 50, 60])].concat()),
+            ["24", "n60"]
+        );
+        assert_eq!(gone(&points("n", 0..12)), ["n10", "n11"]);
+    }
+
+    #[test]
+    fn a_point_with_a_note_does_not_delay_a_regular_one() {
+        assert!(is_due(&[points("n", [0]), points("", [8])].concat(), NOW));
+        assert!(!is_due(&points("", [7]), NOW));
+    }
+}

@@ -1,0 +1,191 @@
+use skep_images::volume::Sender;
+use skep_proto::{Timestamp, skep::PointSource};
+use tempfile::{TempDir, tempdir};
+
+use super::*;
+
+const VOLUMES: [&str; 2] = ["data", "wal"];
+
+struct Pair {
+    original: TempDir,
+    standby: TempDir,
+    rounds: i64,
+    generation: u64,
+}
+
+impl Pair {
+    /// Returns a standby whose point `p1` has the text `first` in both volumes.
+    fn new() -> Self {
+        let (original, standby) = (tempdir().unwrap(), tempdir().unwrap());
+        let mut pair = Self {
+            original,
+            standby,
+            rounds: 0,
+            generation: 0,
+        };
+        pair.write("first");
+        let commit = pair.stored("");
+        pair.store().commit("p1", &commit).unwrap();
+        pair
+    }
+
+    fn store(&self) -> Store {
+        Store::lock(self.standby.path().to_owned()).unwrap()
+    }
+
+    fn write(&self, text: &str) {
+        for volume in VOLUMES {
+            let dir = self.original.path().join(volume);
+            fs::create_dir_all(&dir).unwrap();
+            fs::write(dir.join("file"), text).unwrap();
+        }
+    }
+
+    /// Runs the next round up to its commit.
+    fn stored(&mut self, note: &str) -> CommitPoint {
+        self.rounds += 1;
+        let (store, id) = (self.store(), format!("p{}", self.rounds));
+        store.begin(&id).unwrap();
+        for volume in VOLUMES {
+            let (mut description, mut pass) = (Vec::new(), Vec::new());
+            store.describe(&id, volume, &mut description).unwrap();
+            let mut sender = Sender::learn(&*description).unwrap();
+            sender
+                .send(&self.original.path().join(volume), true, &mut pass)
+                .unwrap();
+            store.store(&id, volume, &*pass).unwrap();
+        }
+        let source = |name: &str| PointSource {
+            name: name.into(),
+            generation: self.generation,
+            ..Default::default()
+        };
+        let empty = VOLUMES
+            .into_iter()
+            .filter(|name| entries(&self.original.path().join(name)).is_empty());
+        CommitPoint {
+            point: Some(StandbyPoint {
+                id,
+                time: Some(Timestamp {
+                    seconds: self.rounds,
+                    nanos: 0,
+                }),
+                sources: VOLUMES.map(source).into(),
+                note: note.to_owned(),
+                ..Default::default()
+            }),
+            empty: empty.map(str::to_owned).collect(),
+        }
+    }
+
+    fn texts(&self, point_id: &str) -> [String; 2] {
+        VOLUMES.map(|volume| {
+            fs::read_to_string(self.store().content(point_id, volume).unwrap().join("file"))
+                .unwrap()
+        })
+    }
+
+    fn newest(&self) -> String {
+        newest(self.standby.path()).unwrap().id
+    }
+
+    /// Does what a commit does up to its rename.
+    fn crash_after_the_rename(&self, commit: &CommitPoint) {
+        let point = commit.point.as_ref().unwrap();
+        let round = self.standby.path().join(INCOMING).join(&point.id);
+        fs::write(round.join(POINT), point.encode_to_vec()).unwrap();
+        fs::rename(round, self.standby.path().join(COMMITTED)).unwrap();
+    }
+}
+
+#[test]
+fn a_crash_leaves_the_old_or_the_new_point_in_all_volumes() {
+    let mut pair = Pair::new();
+    pair.write("second");
+    let commit = pair.stored("");
+    assert_eq!(
+        (pair.newest(), pair.texts("p1")),
+        ("p1".into(), ["first"; 2].map(String::from))
+    );
+    pair.crash_after_the_rename(&commit);
+    assert_eq!(
+        (pair.newest(), pair.texts("p2")),
+        ("p2".into(), ["second"; 2].map(String::from))
+    );
+    assert!(pair.store().content("p1", "data").is_err());
+}
+
+#[test]
+fn a_later_round_or_a_failover_ends_an_earlier_round() {
+    let mut pair = Pair::new();
+    pair.write("second");
+    let (earlier, later) = (pair.stored(""), pair.stored(""));
+    assert!(pair.store().commit("p2", &earlier).is_err());
+    let staged = tempdir().unwrap();
+    pair.store().promote("p1", "data", staged.path()).unwrap();
+    assert!(pair.store().commit("p3", &later).is_err());
+    assert_eq!(
+        fs::read_to_string(staged.path().join("file")).unwrap(),
+        "first"
+    );
+    drop(staged);
+    assert_eq!(
+        pair.texts("p1"),
+        ["first"; 2],
+        "a failover that has failed loses nothing"
+    );
+}
+
+#[test]
+fn a_kept_point_does_not_change_with_the_tree() {
+    let mut pair = Pair::new();
+    pair.store().tidy().unwrap();
+    for (id, text, note) in [("p2", "other", "a deploy"), ("p3", "third", "")] {
+        pair.write(text);
+        let commit = pair.stored(note);
+        pair.store().commit(id, &commit).unwrap();
+        pair.store().tidy().unwrap();
+    }
+    assert_eq!(
+        Vec::from_iter(kept(pair.standby.path()).into_iter().map(|point| point.id)),
+        ["p2", "p1"]
+    );
+    assert_eq!(
+        ["p1", "p2", "p3"].map(|id| pair.texts(id)),
+        [["first"; 2], ["other"; 2], ["third"; 2]]
+    );
+}
+
+#[test]
+fn an_emptied_or_replaced_original_never_takes_the_only_data() {
+    for (emptied, generation, is_taken) in [(2, 0, false), (1, 0, true), (2, 1, true), (0, 1, true)]
+    {
+        let mut pair = Pair::new();
+        for volume in &VOLUMES[..emptied] {
+            fs::remove_file(pair.original.path().join(volume).join("file")).unwrap();
+        }
+        pair.generation = generation;
+        let commit = pair.stored("");
+        assert_eq!(pair.store().commit("p2", &commit).is_ok(), is_taken);
+        assert_eq!(pair.newest(), if is_taken { "p2" } else { "p1" });
+        assert_eq!(pair.texts("p1"), ["first"; 2]);
+    }
+}
+
+#[test]
+fn a_damaged_round_is_never_promoted_and_the_next_one_repairs_the_standby() {
+    let mut pair = Pair::new();
+    pair.write("second");
+    let commit = pair.stored("");
+    pair.crash_after_the_rename(&commit);
+    fs::write(pair.standby.path().join("committed/000001"), "wal\ndamaged").unwrap();
+    assert!(
+        pair.store()
+            .promote("p2", "data", tempdir().unwrap().path())
+            .is_err()
+    );
+    let commit = pair.stored("");
+    assert_eq!(newest(pair.standby.path()), None);
+    pair.store().commit("p3", &commit).unwrap();
+    assert_eq!(pair.texts("p3"), ["second"; 2]);
+}
