@@ -149,6 +149,7 @@ impl Leader {
             backup::resumed(&restored).await;
             tokio::join!(
                 keep_images(broker.clone()),
+                crate::volumes::standbys::keep_standbys(broker.clone()),
                 crate::volumes::watch_unwritten(broker)
             );
         });

@@ -98,6 +98,7 @@ pub struct Manager {
     key: NodeKey,
     store: Store,
     dispatcher: Dispatcher,
+    command_broker: CommandBroker,
     /// The log index that a follower must reach before it is ready.
     target: watch::Receiver<Option<u64>>,
     tasks: TaskGroup,
@@ -198,6 +199,7 @@ impl Manager {
             key: config.key,
             store: parts.store,
             dispatcher: parts.dispatcher,
+            command_broker: parts.command_broker,
             target,
             tasks,
         })
@@ -214,6 +216,7 @@ impl Manager {
             store: self.store.clone(),
             status: self.raft.status(),
             dispatcher: self.dispatcher.clone(),
+            command_broker: self.command_broker.clone(),
             target: self.target.clone(),
         }
     }

@@ -15,7 +15,10 @@ use skep_security::RootCa;
 use skep_store::{Object, Snapshot, Store, Task};
 use tokio::sync::watch;
 
-use crate::{control::service_status, dispatcher::Dispatcher};
+use crate::{
+    control::service_status, dispatcher::Dispatcher, node_commands::CommandBroker,
+    volumes::standbys,
+};
 
 /// Reads the health and the metrics of a running manager. Holding it does not keep the manager running.
 #[derive(Clone, Debug)]
@@ -23,6 +26,7 @@ pub struct Observer {
     pub(crate) store: Store,
     pub(crate) status: watch::Receiver<RaftStatus>,
     pub(crate) dispatcher: Dispatcher,
+    pub(crate) command_broker: CommandBroker,
     /// The log index that this manager must have applied while it is a follower. `None` before it has asked
     /// the leader.
     pub(crate) target: watch::Receiver<Option<u64>>,
@@ -62,6 +66,7 @@ impl Observer {
         objects(sample, &snapshot);
         services(sample, &snapshot);
         root_certificate(sample, &snapshot);
+        standbys::sample(&self.command_broker, sample);
         sample.gauge(
             "swarm_dispatcher_sessions",
             "Nodes that have a session with this manager. Only the leader has any.",

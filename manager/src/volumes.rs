@@ -1,9 +1,11 @@
 //! The service `LocalVolumes`. The decisions are in [`skep_orchestrator::volumes`].
 
 mod archives;
+mod exports;
 mod inventory;
 mod moving;
 mod operation;
+pub(crate) mod standbys;
 mod unwritten;
 
 use futures_util::StreamExt as _;

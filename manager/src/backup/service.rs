@@ -4,12 +4,17 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use skep_model::{features::VOLUMES, node};
-use skep_orchestrator::restored::{self, Found};
+use skep_orchestrator::{
+    leftovers::Leftovers,
+    restored::{self, Found},
+    standbys,
+};
 use skep_proto::{
     skep::{
         CompareWithNodesRequest, CompareWithNodesResponse, CreateBackupRequest,
         CreateBackupResponse, Difference, ListLocalVolumesRequest, ListRunningTasksCall,
-        ResumeClusterRequest, ResumeClusterResponse, backups_server::Backups, node_call::Call,
+        NoArguments, ResumeClusterRequest, ResumeClusterResponse, backups_server::Backups,
+        node_call::Call,
     },
     v1::Node,
 };
@@ -22,6 +27,7 @@ use crate::{
     broker::Messages,
     commit::{commit, newest},
     node_commands::{CommandBroker, PARALLEL, Term, pipes::MAX_CHUNK},
+    volumes::standbys::list_all,
 };
 
 /// The time in which a node must name its tasks and volumes.
@@ -60,6 +66,25 @@ async fn ask(term: &Arc<Term>) -> Result<(Found, Vec<Arc<Node>>), Status> {
         .cloned()
         .collect();
     Ok((found, silent))
+}
+
+/// Asks the nodes that have answered for their standbys and their pushed images. Older ones name none.
+async fn leftovers(term: &Arc<Term>, found: &Found) -> Leftovers {
+    let answers = stream::iter(Vec::from_iter(found.keys().cloned())).map(|id| {
+        let term = term.clone();
+        async move {
+            let blobs = timeout(TIMEOUT, term.call(&id, Call::ListBlobs(NoArguments {}))).await;
+            let blobs = blobs
+                .into_iter()
+                .flatten()
+                .flat_map(|answer| answer.blobs)
+                .collect();
+            let standbys = list_all(&term, &id).await.unwrap_or_default();
+            ((id.clone(), standbys), (id, blobs))
+        }
+    });
+    let (standbys, blobs) = answers.buffer_unordered(PARALLEL).unzip().await;
+    Leftovers { standbys, blobs }
 }
 
 #[async_trait]
@@ -102,6 +127,11 @@ impl Backups for CommandBroker {
         let term = self.term()?;
         let (found, silent) = ask(&term).await?;
         let mut differences = restored::differences(&term.store.snapshot(), &found);
+        differences.extend(
+            leftovers(&term, &found)
+                .await
+                .deletions(&term.store.snapshot()),
+        );
         differences.extend(silent.iter().map(|node| Difference {
             node_id: node.id.clone(),
             subject: String::new(),
@@ -130,10 +160,15 @@ impl Backups for CommandBroker {
                 node::name(node)
             )));
         }
+        let leftovers = leftovers(&term, &found).await;
         commit(
             &term.store,
             || true,
-            |snapshot| restored::resume(snapshot, &found, crate::time::now()),
+            |snapshot| {
+                let mut plan = restored::resume(snapshot, &found, crate::time::now())?;
+                standbys::adopt(snapshot, &leftovers.standbys, &mut plan);
+                Ok(plan)
+            },
         )
         .await?;
         Ok(Response::new(ResumeClusterResponse {}))

@@ -5,12 +5,14 @@ use skep_proto::{
     skep::{
         backups_server::BackupsServer, checkpoints_server::CheckpointsServer,
         deploys_server::DeploysServer, explain_server::ExplainServer,
-        forecast_server::ForecastServer, images_server::ImagesServer, jobs_server::JobsServer,
-        leadership_server::LeadershipServer, local_volumes_server::LocalVolumesServer,
+        exports_server::ExportsServer, forecast_server::ForecastServer,
+        images_server::ImagesServer, jobs_server::JobsServer, leadership_server::LeadershipServer,
+        leases_server::LeasesServer, local_volumes_server::LocalVolumesServer,
         node_calls_server::NodeCallsServer, node_commands_server::NodeCommandsServer,
         node_server::NodeServer, overlays_server::OverlaysServer,
-        raft_status_server::RaftStatusServer, takeover_server::TakeoverServer,
-        task_access_server::TaskAccessServer, usage_server::UsageServer,
+        raft_status_server::RaftStatusServer, standbys_server::StandbysServer,
+        takeover_server::TakeoverServer, task_access_server::TaskAccessServer,
+        usage_server::UsageServer,
     },
     v1::{
         ca_server::CaServer, control_server::ControlServer, dispatcher_server::DispatcherServer,
@@ -101,6 +103,9 @@ impl Apis {
                 TaskAccessServer::new(command_broker.clone())
                     .max_decoding_message_size(crate::task_access::MAX_FRAME),
             )
+            .add_service(StandbysServer::new(command_broker.clone()))
+            .add_service(LeasesServer::new(command_broker.clone()))
+            .add_service(ExportsServer::new(command_broker.clone()))
             .add_service(ImagesServer::new(command_broker.clone()))
             .add_service(DeploysServer::new(command_broker.clone()))
             .add_service(UsageServer::new(command_broker.clone()))

@@ -131,6 +131,7 @@ mod tests {
         let observer = Observer {
             store: store.clone(),
             status: receiver.clone(),
+            command_broker: crate::node_commands::CommandBroker::new(store.clone()),
             dispatcher: Dispatcher::new(store, members, "m2", SecretDrivers::default()),
             target: target.clone(),
         };

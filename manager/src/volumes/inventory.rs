@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use skep_model::features::VOLUMES;
-use skep_orchestrator::volumes::{self, Users};
+use skep_orchestrator::{
+    standbys,
+    volumes::{self, Users},
+};
 use skep_proto::{
     skep::{
         CreateLocalVolumeRequest, ListLocalVolumesRequest, LocalVolume, RemoveLocalVolumeRequest,
@@ -141,7 +144,10 @@ pub(super) async fn remove(
     )
     .await?;
     let is_recorded = volumes::copy_on(&term.store.snapshot(), &name, &node_id).is_some();
-    match term.call(&node_id, Call::RemoveVolume(name.clone())).await {
+    let removed = term.call(&node_id, Call::RemoveVolume(name.clone())).await;
+    // If the data was lost or out of reach, its standby may be the only copy.
+    let is_deleted = removed.is_ok();
+    match removed {
         Ok(_) => {}
         Err(error) if !is_recorded => return Err(error),
         Err(error) if force || error.code() == Code::NotFound => {}
@@ -156,7 +162,13 @@ pub(super) async fn remove(
     commit(
         &term.store,
         || true,
-        |snapshot| Ok(volumes::forget(snapshot, &name, &node_id)),
+        |snapshot| {
+            let mut plan = volumes::forget(snapshot, &name, &node_id);
+            if is_deleted && is_recorded {
+                standbys::discard_orphans(snapshot, &name, &node_id, &mut plan)?;
+            }
+            Ok(plan)
+        },
     )
     .await?;
     Ok(node_id)

@@ -3,7 +3,12 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use skep_model::{node, reason::Hold, service::is_global, volume::is_ancestor};
+use skep_model::{
+    node,
+    reason::Hold,
+    service::is_global,
+    volume::{is_ancestor, standby::is_worth_another_pass},
+};
 use skep_orchestrator::volumes::{self, Cause, Move, Switch};
 use skep_proto::{
     skep::{
@@ -32,10 +37,6 @@ use crate::{
 
 /// The time for which a transfer may make no progress. It includes the time in which a node writes to its disk.
 pub(super) const STALLED: Duration = Duration::from_secs(10 * 60);
-/// The largest number of passes while the tasks run.
-const MAX_PASSES: usize = 5;
-/// The size of a pass in bytes after which another one would hardly shorten the pause.
-const SMALL_PASS: u64 = 16 << 20;
 /// The time in which the tasks must run on the new node.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -88,11 +89,11 @@ async fn run(
         sizes.push(check_source(&operation, &planned, name).await?);
         check_target(&operation, &planned, name).await?;
     }
-    let mut before = u64::MAX;
-    for pass in 0..MAX_PASSES {
+    let mut passes = Vec::new();
+    while is_worth_another_pass(&passes) {
         let mut sent = 0;
         for (name, size) in planned.names.iter().zip(&sizes) {
-            let (step, size) = if pass == 0 {
+            let (step, size) = if passes.is_empty() {
                 ("copying", *size)
             } else {
                 ("copying the changes of", 0)
@@ -107,10 +108,7 @@ async fn run(
             )
             .await?;
         }
-        if sent < SMALL_PASS || sent > before / 4 * 3 {
-            break;
-        }
-        before = sent;
+        passes.push(sent);
     }
     steps.show("stopping the tasks");
     let snapshot = term.store.snapshot();

@@ -8,6 +8,7 @@ use std::{mem, sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use skep_model::reason::Hold;
 use skep_orchestrator::{
+    reconciler::Plan,
     restored,
     volumes::{self, Switch},
 };
@@ -20,7 +21,7 @@ use skep_proto::{
     v1::{Node, node_status::State},
 };
 use skep_store::{
-    Store, {Kind, Route},
+    Snapshot, Store, {Kind, Route},
 };
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
@@ -242,7 +243,17 @@ impl Operation {
     }
 
     /// Makes the staged content the one that tasks use, and ends the operation. Returns when its node has installed it.
-    pub async fn switch(mut self, switches: &[Switch], is_staged: bool) -> Result<(), Status> {
+    pub async fn switch(self, switches: &[Switch], is_staged: bool) -> Result<(), Status> {
+        self.switch_with(switches, is_staged, |_, _| Ok(())).await
+    }
+
+    /// Like [`Self::switch`], with further checks and writes in the same transaction.
+    pub async fn switch_with(
+        mut self,
+        switches: &[Switch],
+        is_staged: bool,
+        more: impl Fn(&Snapshot, &mut Plan) -> Result<(), String>,
+    ) -> Result<(), Status> {
         let is_target = |id: &str| switches.iter().any(|it| it.to == id);
         // A node that has connected again has deleted what it had staged.
         let has_content = || {
@@ -252,7 +263,8 @@ impl Operation {
         };
         let id = if is_staged { &*self.id } else { "" };
         commit(&self.term.store, has_content, |snapshot| {
-            volumes::switch(snapshot, switches, id)
+            let mut plan = volumes::switch(snapshot, switches, id)?;
+            more(snapshot, &mut plan).map(|()| plan)
         })
         .await?;
         let ended = tokio::spawn(self.end())

@@ -1,0 +1,232 @@
+//! Continues on a standby: by a command, or after the leases of a lost node have ended.
+
+use std::{sync::Arc, time::Duration};
+
+use skep_model::reason::Hold;
+use skep_orchestrator::{
+    standbys::{self, Duty, Protected, Standby, check_loss},
+    volumes::{self, Cause, Switch, Users},
+};
+use skep_proto::skep::{PromotePoint, StandbyPoint, VolumeContent, standby_call::Step};
+use skep_store::Snapshot;
+use tokio::time::sleep;
+use tonic::Status;
+use tracing::warn;
+
+use super::{
+    calls::{self, Ends},
+    state::Memory,
+};
+use crate::{node_commands::Term, time, volumes::operation::Operation};
+
+/// Keeps tasks from getting a lease until it is dropped.
+struct Revocation {
+    term: Arc<Term>,
+    task_ids: Vec<String>,
+}
+
+impl Revocation {
+    /// Also returns the time until their leases have ended.
+    fn begin(term: &Arc<Term>, task_ids: Vec<String>) -> (Self, Duration) {
+        let left = Memory::with(term, |memory| {
+            memory.leases.revoke(&task_ids);
+            memory.leases.end(&task_ids).saturating_sub(memory.now())
+        });
+        let left = if task_ids.is_empty() {
+            Duration::ZERO
+        } else {
+            left
+        };
+        (
+            Self {
+                term: term.clone(),
+                task_ids,
+            },
+            left,
+        )
+    }
+}
+
+impl Drop for Revocation {
+    fn drop(&mut self) {
+        Memory::with(&self.term, |memory| memory.leases.restore(&self.task_ids));
+    }
+}
+
+/// A point that its node has staged in place of its volumes.
+struct Promotion {
+    operation: Operation,
+    standby_id: String,
+    switches: Vec<Switch>,
+}
+
+impl Promotion {
+    /// The caller has the turn of the standby.
+    async fn stage(
+        term: &Arc<Term>,
+        standby: &Standby,
+        point: &StandbyPoint,
+    ) -> Result<Self, Status> {
+        let (to, mut switches) = (&standby.node_id, Vec::new());
+        let snapshot = term.store.snapshot();
+        for name in point.sources.iter().map(|source| source.name.clone()) {
+            if volumes::copy_on(&snapshot, &name, to).is_some_and(|copy| !copy.outdated) {
+                return Err(Status::failed_precondition(format!(
+                    "the node of the standby has the volume {name} itself; return to a point with `swarmctl volume revert`"
+                )));
+            }
+            let main = Users::of(&snapshot)
+                .main(&name)
+                .map_err(Status::failed_precondition)?;
+            let from = main.map(|copy| copy.node_id.clone());
+            switches.push(Switch {
+                name,
+                from,
+                to: to.clone(),
+                stored: 0,
+                cause: Cause::Replacement,
+            });
+        }
+        drop(snapshot);
+        let mut nodes = Vec::from_iter(switches.iter().flat_map(Switch::nodes));
+        nodes.sort_unstable();
+        nodes.dedup();
+        let names = Vec::from_iter(switches.iter().map(|switch| switch.name.clone()));
+        let operation = Operation::begin(term, names, &nodes).await?;
+        for switch in &mut switches {
+            term.call(
+                to,
+                operation.stage(&switch.name, VolumeContent::NoContent, "", 0),
+            )
+            .await?;
+            switch.stored = operation
+                .find(to, &switch.name, false)
+                .await?
+                .map_or(0, |stored| stored.generation);
+        }
+        let promote = Step::Promote(PromotePoint {
+            staging_id: operation.id.clone(),
+            aside: format!(".before-failover-{:.6}", operation.id),
+        });
+        let ends = Ends {
+            term,
+            standby_id: &standby.id,
+            round_id: &point.id,
+        };
+        ends.ask(to, ends.standby(promote)).await?;
+        let standby_id = standby.id.clone();
+        Ok(Self {
+            operation,
+            standby_id,
+            switches,
+        })
+    }
+
+    /// Switches to the staged point if `check` allows it. The volumes share their files with the standby, so that goes
+    /// in the same transaction.
+    async fn finish(
+        self,
+        revocation: Revocation,
+        check: impl Fn(&Snapshot) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Result<(), Status> {
+        let Self {
+            operation,
+            standby_id,
+            switches,
+        } = self;
+        // A client that leaves must not end the revocation while the transaction can still succeed.
+        let switched = tokio::spawn(async move {
+            let _revocation = revocation;
+            let discard = |snapshot: &Snapshot, plan: &mut _| {
+                check(snapshot).and_then(|()| standbys::discard(snapshot, &standby_id, plan))
+            };
+            operation.switch_with(&switches, true, discard).await
+        });
+        switched
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?
+    }
+}
+
+pub(super) async fn by_hand(term: &Arc<Term>, standby_id: &str) -> Result<StandbyPoint, Status> {
+    let find = || standbys::find(&term.store.snapshot(), standby_id).map_err(Status::not_found);
+    let turn = Memory::take_turn(term, &find()?.id).await?;
+    let standby = find()?;
+    let point = calls::points(term, &standby).await?.point;
+    let point = point.ok_or_else(|| Status::failed_precondition("the standby has no point yet"))?;
+    let promotion = Box::pin(Promotion::stage(term, &standby, &point)).await?;
+    promotion.operation.stop_tasks(&Hold::Replacement).await?;
+    // The user has said that the node is off. Where leases can prove that no task runs, they do.
+    let snapshot = term.store.snapshot();
+    let mut leased = Vec::from_iter(
+        standbys::all(&snapshot)
+            .iter()
+            .flat_map(|any| any.fenced_task_ids.clone()),
+    );
+    let from = promotion
+        .switches
+        .iter()
+        .filter_map(|switch| Some((&switch.name, switch.from.as_ref()?)));
+    let tasks =
+        Vec::from_iter(from.flat_map(|(name, from)| volumes::tasks_on(&snapshot, name, from)));
+    leased.retain(|id| tasks.iter().any(|task| task.id == *id));
+    let (revocation, left) = Revocation::begin(term, leased);
+    term.run(sleep(left)).await?;
+    // No round may patch the files of the standby before the transaction has ended.
+    let finished = promotion.finish(revocation, move |_| Ok(_ = &turn));
+    finished.await.map(|()| point)
+}
+
+/// Fails over if the leases of these tasks have ended. Otherwise it does nothing.
+pub(super) async fn unaided(
+    term: &Arc<Term>,
+    protected: &Protected,
+    task_ids: Vec<String>,
+) -> Result<(), Status> {
+    let since_the_end = || {
+        Memory::with(term, |memory| {
+            memory.now().checked_sub(memory.leases.end(&task_ids))
+        })
+    };
+    let standby = protected
+        .standby(&term.store.snapshot())
+        .filter(|_| since_the_end().is_some());
+    let (Some(standby), Some(max_loss)) = (standby, protected.protection.max_loss) else {
+        return Ok(());
+    };
+    let turn = Memory::take_turn(term, &standby.id).await?;
+    let point = calls::points(term, &standby).await?.point;
+    let (revocation, _) = Revocation::begin(term, task_ids.clone());
+    let Some(since) = since_the_end() else {
+        return Ok(());
+    };
+    let (sources, end) = (
+        protected.sources(&term.store.snapshot()),
+        std::time::SystemTime::now() - since,
+    );
+    check_loss(point.as_ref(), &sources, end.into(), max_loss)
+        .map_err(Status::failed_precondition)?;
+    let (point, names) = (point.unwrap_or_default(), protected.group.names.clone());
+    let is_still_due = move |snapshot: &Snapshot| {
+        let _turn = &turn;
+        let mut all = standbys::protected(snapshot).into_iter();
+        let duty = all
+            .find(|now| now.group.names == names)
+            .map(|now| now.duty(snapshot, time::now()));
+        let is_due =
+            matches!(duty, Some(Duty::FailOver(ids)) if ids.iter().all(|id| task_ids.contains(id)));
+        is_due
+            .then_some(())
+            .ok_or_else(|| "the node has returned, or the service has changed".to_owned())
+    };
+    let promotion = Box::pin(Promotion::stage(term, &standby, &point)).await?;
+    is_still_due(&term.store.snapshot()).map_err(Status::aborted)?;
+    promotion.operation.stop_tasks(&Hold::Replacement).await?;
+    promotion.finish(revocation, is_still_due).await?;
+    let (volumes, taken) = (
+        protected.group.names.join(", "),
+        point.time.unwrap_or_default(),
+    );
+    warn!(volumes, node_id = standby.node_id, point = %taken, "a node is lost; its volumes continue on their standby, without the writes after this point");
+    Ok(())
+}

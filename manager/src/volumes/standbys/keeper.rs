@@ -1,0 +1,349 @@
+//! The leader's work for standbys. Each group of volumes has a task for its rounds, its leases and its failover.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use skep_model::volume::standby::age;
+use skep_orchestrator::{
+    reconciler::Plan,
+    standbys::{self, Duty, Pace, Protected, Standby},
+};
+use skep_proto::skep::{
+    FenceTasksCall, NoArguments, node_call::Call, standby_call::Step, standby_record::State,
+};
+use skep_store::Snapshot;
+use tokio::{
+    sync::{Semaphore, watch},
+    time::{sleep, timeout},
+};
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
+use tracing::{debug, warn};
+
+use super::{
+    calls::{self, Ends},
+    failover,
+    round::Round,
+    state::{Memory, Trouble},
+};
+use crate::{
+    commit::commit,
+    node_commands::{CommandBroker, Term, pipes::MAX_PIPES},
+    time,
+};
+
+/// The pause between two looks at the store.
+const LOOK: Duration = Duration::from_millis(500);
+/// The time in which a node must start the wardens of tasks, or delete a standby before the others get their turn.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// The number of regular rounds at a time. Each has two pipes.
+const ROUNDS: usize = MAX_PIPES / 8;
+
+/// Runs until the term ends.
+pub(crate) async fn keep_standbys(broker: CommandBroker) {
+    let Ok(term) = broker.term() else { return };
+    let (all, latest) = watch::channel(Vec::new());
+    let _ = term
+        .run(async { tokio::join!(follow(&term, all), clean(&term, latest)) })
+        .await;
+}
+
+/// Starts and ends the task of each group, and tells it of changes.
+async fn follow(term: &Arc<Term>, all: watch::Sender<Vec<Protected>>) {
+    let mut running =
+        HashMap::<Vec<String>, (watch::Sender<Protected>, AbortOnDropHandle<()>)>::new();
+    let (slots, mut index) = (Arc::new(Semaphore::new(ROUNDS)), None);
+    // The wait for the leases of the last leader begins here.
+    Memory::with(term, |_| ());
+    loop {
+        let snapshot = term.store.snapshot();
+        if index.replace(snapshot.index()) != Some(snapshot.index()) {
+            let found = standbys::protected(&snapshot);
+            running.retain(|names, _| {
+                found
+                    .iter()
+                    .any(|protected| protected.group.names == *names)
+            });
+            for protected in found.iter().cloned() {
+                let start = || {
+                    let (sender, latest) = watch::channel(protected.clone());
+                    let (term, slots) = (term.clone(), Arc::clone(&slots));
+                    let work = async move {
+                        _ = tokio::join!(copy(&term, &latest, &slots), guard(&term, &latest))
+                    };
+                    (sender, AbortOnDropHandle::new(tokio::spawn(work)))
+                };
+                let (sender, _) = running
+                    .entry(protected.group.names.clone())
+                    .or_insert_with(start);
+                sender.send_replace(protected);
+            }
+            let ids = Vec::from_iter(
+                standbys::all(&snapshot)
+                    .iter()
+                    .map(|standby| standby.id.clone()),
+            );
+            Memory::with(term, |memory| {
+                memory.leases.prune(&snapshot);
+                memory
+                    .troubles
+                    .retain(|names, _| running.contains_key(names));
+                memory
+                    .standbys
+                    .retain(|id, remembered| ids.contains(id) || remembered.is_busy());
+            });
+            all.send_replace(found);
+        }
+        drop(snapshot);
+        sleep(LOOK).await;
+    }
+}
+
+/// Stores one of the texts that users see, and logs it if it is new.
+fn report(term: &Term, protected: &Protected, field: fn(&mut Trouble) -> &mut String, text: &str) {
+    let names = &protected.group.names;
+    let before = Memory::with(term, |memory| {
+        std::mem::replace(
+            field(memory.troubles.entry(names.clone()).or_default()),
+            text.to_owned(),
+        )
+    });
+    if !text.is_empty() && text != before {
+        warn!(
+            volumes = names.join(", "),
+            problem = text,
+            "a standby has a problem"
+        );
+    }
+}
+
+/// Commits the plan for a group as it is now.
+async fn decide(
+    term: &Term,
+    protected: &Protected,
+    plan: impl Fn(&Snapshot, &Protected) -> Result<Plan, String>,
+) -> Result<(), Status> {
+    let decide = |snapshot: &Snapshot| {
+        let mut all = standbys::protected(snapshot).into_iter();
+        let now = all.find(|now| now.group.names == protected.group.names);
+        plan(snapshot, &now.ok_or("the volumes have changed")?)
+    };
+    commit(&term.store, || true, decide).await
+}
+
+/// Runs the rounds of a group.
+async fn copy(term: &Arc<Term>, latest: &watch::Receiver<Protected>, slots: &Semaphore) {
+    let (mut pace, mut last_id) = (Pace::default(), None);
+    loop {
+        sleep(LOOK).await;
+        let protected = latest.borrow().clone();
+        let (interval, standby) = (
+            protected.protection.interval,
+            protected.standby(&term.store.snapshot()),
+        );
+        let id = standby.as_ref().map(|standby| standby.id.clone());
+        if let Some(standby) = &standby
+            && Memory::with(term, |memory| !memory.of(&standby.id).is_current)
+        {
+            // A round reports a node that does not answer.
+            let _ = calls::points(term, standby).await;
+        }
+        let (snapshot, now) = (
+            term.store.snapshot(),
+            Memory::with(term, |memory| memory.now()),
+        );
+        let is_new = std::mem::replace(&mut last_id, id.clone()) != id;
+        let fits = standby.is_none_or(|standby| {
+            protected
+                .group
+                .fits(&snapshot, &standby.node_id, time::now())
+        });
+        pace.observe(now, fits || is_new);
+        let point = id.and_then(|id| Memory::with(term, |memory| memory.point(&id).cloned()));
+        let point = point.filter(|point| point.sources == protected.sources(&snapshot));
+        drop(snapshot);
+        if !pace.is_due(
+            now,
+            interval,
+            point.map(|point| age(&point, time::now().into())),
+        ) {
+            continue;
+        }
+        let _slot = slots.acquire().await;
+        match Box::pin(attempt(term, &protected, pace.is_lost(now, interval))).await {
+            Ok(false) => {}
+            Ok(true) => {
+                pace.succeeded(now, interval);
+                report(term, &protected, |trouble| &mut trouble.error, "");
+            }
+            Err(status) => {
+                pace.failed(Memory::with(term, |memory| memory.now()));
+                report(
+                    term,
+                    &protected,
+                    |trouble| &mut trouble.error,
+                    status.message(),
+                );
+            }
+        }
+    }
+}
+
+/// Chooses the standby, and runs a round. Returns `false` if a command has the standby.
+async fn attempt(term: &Arc<Term>, protected: &Protected, is_lost: bool) -> Result<bool, Status> {
+    let arrange = |snapshot: &Snapshot, protected: &Protected| {
+        protected.arrange(snapshot, is_lost, time::now(), |node| {
+            term.session(&node.id).is_some()
+        })
+    };
+    // A commit costs a round of Raft, even if it is empty.
+    if !arrange(&term.store.snapshot(), protected)
+        .map_err(Status::failed_precondition)?
+        .writes
+        .is_empty()
+    {
+        decide(term, protected, arrange).await?;
+    }
+    let find = || protected.standby(&term.store.snapshot());
+    let Some(first) = find() else {
+        return Ok(false);
+    };
+    let turn = Memory::with(term, |memory| memory.try_turn(&first.id));
+    // A failover may have discarded it just before.
+    let (Some((_turn, yields)), Some(standby)) = (turn, find().filter(|now| now.id == first.id))
+    else {
+        return Ok(false);
+    };
+    let round = Round {
+        standby: &standby,
+        source: &protected.group.node_id,
+        pause: protected.protection.pause,
+        note: String::new(),
+    };
+    let point = yields.run_until_cancelled(Box::pin(round.run(term))).await;
+    Ok(point.transpose()?.is_some())
+}
+
+/// Gives the tasks of a group their leases, and fails over when these have ended.
+async fn guard(term: &Arc<Term>, latest: &watch::Receiver<Protected>) {
+    loop {
+        sleep(LOOK).await;
+        let protected = latest.borrow().clone();
+        let duty = protected.duty(&term.store.snapshot(), time::now());
+        let result = match duty {
+            Duty::Nothing => Ok(()),
+            Duty::Impossible(why) => Err(Status::failed_precondition(why)),
+            Duty::Fence(task_ids) => fence(term, &protected, task_ids).await,
+            Duty::FailOver(task_ids) => {
+                Box::pin(failover::unaided(term, &protected, task_ids)).await
+            }
+        };
+        let text = result.as_ref().err().map_or("", Status::message);
+        report(term, &protected, |trouble| &mut trouble.no_failover, text);
+    }
+}
+
+async fn fence(
+    term: &Arc<Term>,
+    protected: &Protected,
+    task_ids: Vec<String>,
+) -> Result<(), Status> {
+    let (term, protected) = (term.clone(), protected.clone());
+    // The offer must last until its transaction has ended, even if the group does not.
+    let fenced = tokio::spawn(async move {
+        Memory::with(&term, |memory| memory.leases.offer(&task_ids));
+        let offer = async {
+            let call = Call::FenceTasks(FenceTasksCall {
+                task_ids: task_ids.clone(),
+            });
+            let answer = timeout(PATIENCE, term.call(&protected.group.node_id, call)).await;
+            let answer = answer
+                .map_err(|_| Status::deadline_exceeded("the node does not confirm a lease"))??;
+            let mut leased = answer.standby.unwrap_or_default().task_ids;
+            leased.retain(|id| task_ids.contains(id));
+            decide(&term, &protected, |snapshot, protected| {
+                protected.record_leases(snapshot, &leased)
+            })
+            .await
+        };
+        let result = offer.await;
+        Memory::with(&term, |memory| {
+            memory.leases.end_offer(&task_ids, memory.now())
+        });
+        result
+    });
+    fenced
+        .await
+        .map_err(|error| Status::internal(error.to_string()))?
+}
+
+/// Releases the leases and deletes the standbys that nothing needs.
+async fn clean(term: &Arc<Term>, latest: watch::Receiver<Vec<Protected>>) {
+    let tidy = |snapshot: &Snapshot, all: &[Protected]| {
+        let leased = |standby: &Standby| {
+            Vec::from_iter(
+                all.iter()
+                    .flat_map(|protected| protected.leased(snapshot, standby)),
+            )
+        };
+        let has_successor = |name: &String| {
+            let protected = all
+                .iter()
+                .find(|protected| protected.group.names.contains(name));
+            let point = protected.and_then(|protected| protected.standby(snapshot));
+            let point = point
+                .and_then(|active| Memory::with(term, |memory| memory.point(&active.id).cloned()));
+            point
+                .zip(protected)
+                .is_some_and(|(point, protected)| point.sources == protected.sources(snapshot))
+        };
+        standbys::tidy(snapshot, leased, |standby| {
+            standby.volumes.iter().all(has_successor)
+        })
+    };
+    loop {
+        sleep(2 * LOOK).await;
+        let all = latest.borrow().clone();
+        if !tidy(&term.store.snapshot(), &all).writes.is_empty() {
+            let anew = |snapshot: &Snapshot| Ok(tidy(snapshot, &standbys::protected(snapshot)));
+            if let Err(status) = commit(&term.store, || true, anew).await {
+                debug!(
+                    error = status.message(),
+                    "cannot tidy the records of standbys"
+                );
+            }
+        }
+        let mut discarded = standbys::all(&term.store.snapshot());
+        discarded.retain(|standby| {
+            standby.state() == State::Discarded && term.session(&standby.node_id).is_some()
+        });
+        let removals = discarded
+            .iter()
+            .map(|standby| timeout(PATIENCE, remove(term, standby)));
+        for status in join_all(removals)
+            .await
+            .into_iter()
+            .flatten()
+            .filter_map(Result::err)
+        {
+            debug!(error = status.message(), "cannot delete a standby");
+        }
+    }
+}
+
+async fn remove(term: &Arc<Term>, standby: &Standby) -> Result<(), Status> {
+    let _turn = Memory::take_turn(term, &standby.id).await?;
+    let ends = Ends {
+        term,
+        standby_id: &standby.id,
+        round_id: "",
+    };
+    ends.ask(&standby.node_id, ends.standby(Step::Remove(NoArguments {})))
+        .await?;
+    commit(
+        &term.store,
+        || true,
+        |snapshot| Ok(standbys::forget(snapshot, &standby.id)),
+    )
+    .await
+}

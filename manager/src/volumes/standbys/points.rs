@@ -1,0 +1,140 @@
+//! Takes a point on request, and returns to one.
+
+use std::sync::Arc;
+
+use skep_model::{labels::STANDBY, reason::Hold, volume::standby::DEFAULT_PAUSE};
+use skep_orchestrator::{
+    standbys,
+    volumes::{self, Cause, Switch, Users},
+};
+use skep_proto::skep::{StandbyPoint, VolumeContent, standby_call::Step};
+use tonic::Status;
+
+use super::{
+    calls::{self, Ends, pipe},
+    round::Round,
+    state::Memory,
+};
+use crate::{node_commands::Term, volumes::operation::Operation};
+
+pub(super) async fn take(
+    term: &Arc<Term>,
+    volume: &str,
+    note: String,
+) -> Result<StandbyPoint, Status> {
+    let find = || {
+        let snapshot = term.store.snapshot();
+        let mut all = standbys::protected(&snapshot).into_iter();
+        let protected =
+            all.find(|protected| protected.group.names.iter().any(|name| name == volume));
+        let found =
+            protected.and_then(|protected| Some((protected.standby(&snapshot)?, protected)));
+        found.ok_or_else(|| {
+            Status::failed_precondition(format!(
+                "the volume {volume:.255} has no standby; give its service the label {STANDBY}, and see `swarmctl volume points`"
+            ))
+        })
+    };
+    let first = find()?.0;
+    let _turn = Memory::await_turn(term, &first.id).await?;
+    let (standby, protected) = find()?;
+    if standby.id != first.id || standby.volumes != protected.group.names {
+        return Err(Status::aborted("the standby is changing; try again"));
+    }
+    let round = Round {
+        standby: &standby,
+        source: &protected.group.node_id,
+        pause: protected.protection.pause,
+        note,
+    };
+    Box::pin(round.run(term)).await
+}
+
+/// Returns the point that has the replaced content. It is empty if the volumes were.
+pub(super) async fn revert(
+    term: &Arc<Term>,
+    standby_id: &str,
+    point_id: &str,
+) -> Result<StandbyPoint, Status> {
+    let find = || standbys::find(&term.store.snapshot(), standby_id).map_err(Status::not_found);
+    let _turn = Memory::take_turn(term, &find()?.id).await?;
+    let standby = find()?;
+    let listed = calls::points(term, &standby).await?;
+    let point = listed
+        .point
+        .into_iter()
+        .chain(listed.kept)
+        .find(|point| point.id == point_id);
+    let point = point.ok_or_else(|| {
+        Status::not_found("the standby no longer has this point; see `swarmctl volume points`")
+    })?;
+    let names = Vec::from_iter(point.sources.iter().map(|source| source.name.clone()));
+    let node_id = node_of(term, &names, &standby.volumes)?;
+    let operation = Operation::begin(term, names.clone(), &[&node_id]).await?;
+    let ends = Ends {
+        term,
+        standby_id,
+        round_id: point_id,
+    };
+    for name in &names {
+        let export = |id| ends.standby(Step::Export(pipe(name, id)));
+        let stage = |id: String| operation.stage(name, VolumeContent::Archive, &id, 0);
+        ends.relay((&standby.node_id, export), (&node_id, stage))
+            .await?;
+    }
+    operation.stop_tasks(&Hold::Replacement).await?;
+    let (mut switches, mut has_data) = (Vec::new(), false);
+    for name in names {
+        let stored = operation
+            .find(&node_id, &name, false)
+            .await?
+            .unwrap_or_default();
+        has_data |= !stored.empty;
+        switches.push(Switch {
+            name,
+            from: None,
+            to: node_id.clone(),
+            stored: stored.generation,
+            cause: Cause::Replacement,
+        });
+    }
+    let round = Round {
+        standby: &standby,
+        source: &node_id,
+        pause: DEFAULT_PAUSE,
+        note: format!("before the return to {point_id:.12}"),
+    };
+    let unkept = |status: Status| {
+        let text = format!(
+            "nothing was changed, because the standby cannot keep the present data: {}",
+            status.message()
+        );
+        Status::new(status.code(), text)
+    };
+    let replaced = match has_data {
+        true => Box::pin(round.run(term)).await.map_err(unkept)?,
+        false => StandbyPoint::default(),
+    };
+    operation.switch(&switches, true).await?;
+    Ok(replaced)
+}
+
+/// Returns the ID of the node that has all volumes of a point, if the standby can keep what they have now.
+fn node_of(term: &Term, names: &[String], kept: &[String]) -> Result<String, Status> {
+    let snapshot = term.store.snapshot();
+    let (users, mut found) = (Users::of(&snapshot), None);
+    for name in names {
+        volumes::check_writable(&snapshot, name).map_err(Status::failed_precondition)?;
+        let node_id = users
+            .find(name, "")
+            .map_err(Status::failed_precondition)?
+            .node_id
+            .clone();
+        if !kept.contains(name) || *found.get_or_insert(node_id.clone()) != node_id {
+            return Err(Status::failed_precondition(format!(
+                "the point has the volume {name}, which no longer belongs to the others; give the service its earlier volumes first"
+            )));
+        }
+    }
+    found.ok_or_else(|| Status::internal("the point has no volumes"))
+}

@@ -1,0 +1,104 @@
+//! One round: copies the changes while the tasks run, has the last ones read while they are frozen, and commits.
+
+use std::{sync::Arc, time::Duration};
+
+use skep_model::volume::standby::is_worth_another_pass;
+use skep_orchestrator::standbys;
+use skep_proto::{
+    id,
+    skep::{
+        CommitPoint, NoArguments, RoundSources, StandbyPoint, StandbyRecord, VolumePipe,
+        source_call::Step as AtSource, standby_call::Step as AtStandby,
+    },
+};
+use tonic::Status;
+
+use super::{
+    calls::{Ends, pipe},
+    state::Memory,
+};
+use crate::{node_commands::Term, time};
+
+/// The order for a round.
+pub(super) struct Round<'a> {
+    pub standby: &'a StandbyRecord,
+    /// The ID of the node of the original.
+    pub source: &'a str,
+    pub pause: Duration,
+    /// The standby keeps the point if this is not empty.
+    pub note: String,
+}
+
+impl Round<'_> {
+    /// Returns the new point. The caller has the turn of the standby.
+    pub async fn run(self, term: &Arc<Term>) -> Result<StandbyPoint, Status> {
+        let (source, keeper, round_id) = (self.source, &*self.standby.node_id, id::random());
+        let ends = Ends {
+            term,
+            standby_id: &self.standby.id,
+            round_id: &round_id,
+        };
+        let sources = standbys::sources(&term.store.snapshot(), &self.standby.volumes, source);
+        if sources.is_empty() {
+            return Err(Status::aborted("the volumes have moved"));
+        }
+        // The source comes first, because the standby gives up a damaged point for a new round.
+        let open = AtSource::Open(RoundSources {
+            sources: sources.clone(),
+        });
+        let known = ends.ask(source, ends.source(open)).await?.point;
+        let last = ends
+            .ask(keeper, ends.standby(AtStandby::Begin(NoArguments {})))
+            .await?
+            .point;
+        Memory::with(term, |memory| memory.of(ends.standby_id).note(last.clone()));
+        let mut sent = 0;
+        if known
+            .zip(last)
+            .is_none_or(|(known, last)| known.id != last.id)
+        {
+            for volume in sources.iter().map(|source| &*source.name) {
+                let describe = |id| ends.standby(AtStandby::Describe(pipe(volume, id)));
+                let learn = |id| ends.source(AtSource::Learn(pipe(volume, id)));
+                sent += ends.relay((keeper, describe), (source, learn)).await?;
+            }
+        }
+        let pass = async |step: fn(VolumePipe) -> AtSource| {
+            let mut size = 0;
+            for volume in &sources {
+                let send = |id| ends.source(step(pipe(&volume.name, id)));
+                let store = |id| ends.standby(AtStandby::Store(pipe(&volume.name, id)));
+                size += ends.relay((source, send), (keeper, store)).await?;
+            }
+            Ok::<u64, Status>(size)
+        };
+        let mut passes = Vec::new();
+        while is_worth_another_pass(&passes) {
+            passes.push(pass(AtSource::SendChanges).await?);
+        }
+        let (time, budget) = (time::now(), self.pause.try_into().unwrap_or_default());
+        let frozen = ends
+            .ask(source, ends.source(AtSource::Freeze(budget)))
+            .await?;
+        passes.push(pass(AtSource::SendFrozen).await?);
+        let point = StandbyPoint {
+            id: round_id.clone(),
+            time: Some(time.into()),
+            pause: frozen.point.and_then(|point| point.pause),
+            sources: sources.clone(),
+            note: self.note,
+            sent: sent + passes.iter().sum::<u64>(),
+        };
+        // The commit may succeed although its answer is lost.
+        Memory::with(term, |memory| memory.of(ends.standby_id).is_current = false);
+        let commit = AtStandby::Commit(CommitPoint {
+            point: Some(point.clone()),
+            empty: frozen.empty,
+        });
+        ends.ask(keeper, ends.standby(commit)).await?;
+        Memory::with(term, |memory| {
+            memory.of(ends.standby_id).note(Some(point.clone()))
+        });
+        Ok(point)
+    }
+}
