@@ -4,6 +4,7 @@
 //! other input.
 
 mod advice;
+mod copies;
 mod encryption;
 mod facts;
 mod finding;
@@ -68,6 +69,7 @@ fn findings(facts: &Facts) -> Vec<Finding> {
     services::check(facts, &mut findings);
     sockets::check(facts, &mut findings);
     volumes::check(facts, &mut findings);
+    copies::check(facts, &mut findings);
     images::check(facts, &mut findings);
     machine::check(facts, &mut findings);
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));

@@ -47,6 +47,7 @@ mod network_usage;
 pub mod pem;
 pub mod resources;
 mod seen_lines;
+pub mod standbys;
 mod tls;
 mod update;
 pub mod usage;

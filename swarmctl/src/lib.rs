@@ -8,6 +8,7 @@ mod cli;
 mod commands;
 mod completion;
 mod error;
+mod export;
 mod host;
 mod io;
 mod json_file;

@@ -9,8 +9,8 @@ use skep_model::{
 };
 use skep_proto::{
     skep::{
-        ClusterImage, ExplainServiceRequest, GetRaftStatusResponse, NetworkReport, VolumeRecord,
-        explain_client::ExplainClient,
+        BackupRecord, ClusterImage, ExplainServiceRequest, GetRaftStatusResponse, NetworkReport,
+        Standby, VolumeRecord, explain_client::ExplainClient,
     },
     v1::{
         Cluster, ListClustersRequest, ListNetworksRequest, ListServiceStatusesRequest, Network,
@@ -21,7 +21,7 @@ use skep_proto::{
 use tokio::{net::TcpStream, task::JoinSet, time::timeout};
 
 use super::process::{self, Process};
-use crate::{Client, Error, Objects, SubnetUsage, network_usage, resources};
+use crate::{Client, Error, Objects, SubnetUsage, network_usage, resources, standbys};
 
 /// The time in which a port must accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -50,6 +50,8 @@ pub(super) struct Facts {
     /// The reports of Skep's nodes about their networks.
     pub reports: Vec<NetworkReport>,
     pub volumes: Vec<VolumeRecord>,
+    pub standbys: Vec<Standby>,
+    pub backups: BackupRecord,
     pub images: Vec<ClusterImage>,
     /// The ports that do not accept connections.
     pub closed_ports: Vec<ClosedPort>,
@@ -82,6 +84,8 @@ impl Facts {
             networks: Vec::new(),
             reports: Vec::new(),
             volumes: Vec::new(),
+            standbys: Vec::new(),
+            backups: BackupRecord::default(),
             images: Vec::new(),
             closed_ports: Vec::new(),
             process: Err("it was not read".to_owned()),
@@ -169,6 +173,8 @@ async fn read_objects(client: &Client, facts: &mut Facts) -> Result<(), Error> {
     // Older managers have no resources.
     let volumes = resources::list(client).await.unwrap_or_default();
     facts.volumes = volumes.into_iter().map(|(_, record)| record).collect();
+    facts.standbys = standbys::list(client, "").await?;
+    facts.backups = standbys::backups(client).await;
     let images = resources::list(client).await.unwrap_or_default();
     facts.images = images.into_iter().map(|(_, record)| record).collect();
     facts.reports = client.network_reports().await?;

@@ -87,7 +87,7 @@ fn remedy(facts: &Facts, waiting: &Waiting) -> Option<String> {
     let Waiting::Volume {
         name,
         node,
-        obstacle: Obstacle::Absent { .. } | Obstacle::Unfit { .. },
+        obstacle: Obstacle::Absent { .. } | Obstacle::Lost | Obstacle::Unfit { .. },
     } = waiting
     else {
         return Some(remedy);

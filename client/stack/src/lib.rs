@@ -10,6 +10,7 @@
 
 mod apply;
 mod compare;
+pub mod copies;
 mod error;
 mod event;
 pub mod forecast;

@@ -149,6 +149,9 @@ pub fn complete(
     updates::complete(state, stack, &mut extras);
     subnets::complete(state, stack, &mut extras);
     names::complete(state, stack, &mut extras);
+    extras
+        .errors
+        .extend(wanted::ruled(stack).filter_map(storage::refusal_of_standby));
     match extras.errors.is_empty() {
         true => Ok(extras),
         false => Err(Error::mistakes(Vec::from_iter(BTreeSet::from_iter(

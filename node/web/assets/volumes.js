@@ -4,7 +4,7 @@ import { cluster, nodeName } from "./cluster.js";
 import { h, refresh } from "./dom.js";
 import { nodeLink, renewal, serviceCell, table } from "./parts.js";
 import { Source } from "./source.js";
-import { byName, count, size } from "./words.js";
+import { ago, byName, count, size } from "./words.js";
 
 const MAX_ROWS = 300;
 const TONES = { "in use": "", external: "", recorded: "", unused: "quiet", "not tracked": "quiet", "not on the disk": "bad" };
@@ -31,12 +31,21 @@ export function volumesPanel(filter) {
       renewal(source, "Read again")),
     all.length > 0 && h("section", { key: "copies" },
       h("input", { id: "filter", class: "filter", type: "search", placeholder: "Filter by name, node or service", "aria-label": "Filter volumes", value: filter, on: { input } }),
-      table(["Name", "Node", "Size", "State", "Services", "Driver"], found.slice(0, MAX_ROWS).map((it) => [
+      table(["Name", "Node", "Size", "State", "Services", "Standby", "Backup", "Driver"], found.slice(0, MAX_ROWS).map((it) => [
         `${it.name} ${it.nodes}`, it.name, it.nodes.map((id) => h("span", { class: "user" }, nodeLink(id))), it.size != null && size(it.size),
-        h("span", { class: TONES[it.state] ?? "wait" }, it.state), it.users.map(user), it.driver,
+        h("span", { class: TONES[it.state] ?? "wait" }, it.state), it.users.map(user),
+        it.standby && standbyCell(it.standby), it.backup && ago(it.backup), it.driver,
       ]), ["Size"]),
       !found.length && h("p", { class: "quiet" }, "No volume matches."),
       hidden > 0 && h("p", { class: "quiet small" }, `and ${hidden} more`)),
+  ];
+}
+
+function standbyCell({ node, time, pause, error }) {
+  return [
+    node && h("span", { class: "user" }, nodeLink(node)),
+    h("span", { class: time ? "" : "wait" }, time ? `${ago(time)}, pause ${pause} ms` : "no point"),
+    error && h("div", { class: "bad small" }, error),
   ];
 }
 

@@ -3,10 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use serde::Serialize;
-use skep_client::{Client, resources};
-use skep_model::reason::CopyState;
+use skep_client::{Client, resources, standbys};
+use skep_model::{reason::CopyState, volume::standby::pause_of};
 use skep_proto::{
-    skep::{ListLocalVolumesRequest, LocalVolume, VolumeRecord},
+    skep::{ListLocalVolumesRequest, LocalVolume, Standby, VolumeRecord},
     v1::{ListVolumesRequest, Volume},
 };
 use tonic::Code;
@@ -36,7 +36,7 @@ pub struct List {
 }
 
 /// A cluster volume, or one copy of a local volume. The options of its driver are omitted: they can contain passwords.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct VolumeView {
     name: String,
     /// The node that has the copy, or those that use the cluster volume.
@@ -47,6 +47,32 @@ struct VolumeView {
     state: String,
     /// The names of the services that use the copy.
     users: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    standby: Option<StandbyView>,
+    /// The Unix time of the last backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backup: Option<i64>,
+}
+
+#[derive(Serialize)]
+struct StandbyView {
+    node: String,
+    /// The Unix time of the newest point, and its pause in milliseconds.
+    time: Option<i64>,
+    pause: Option<u128>,
+    error: String,
+}
+
+impl From<&Standby> for StandbyView {
+    fn from(standby: &Standby) -> Self {
+        let point = standby.point.as_ref();
+        Self {
+            node: standby.node_id.clone(),
+            time: point.and_then(|point| Some(point.time?.seconds)),
+            pause: point.map(|point| pause_of(point).as_millis()),
+            error: standby.error.clone(),
+        }
+    }
 }
 
 impl Volumes {
@@ -63,7 +89,8 @@ async fn read(client: &Client) -> Result<List, Error> {
         sizes: true,
         ..Default::default()
     };
-    let local: Vec<VolumeView> = match client.local_volumes().list_local_volumes(request).await {
+    let mut local: Vec<VolumeView> = match client.local_volumes().list_local_volumes(request).await
+    {
         // The leader is a Docker engine or an older version.
         Err(status) if status.code() == Code::Unimplemented => Vec::new(),
         // A read-only login may not ask the nodes, but it may read the records.
@@ -76,6 +103,19 @@ async fn read(client: &Client) -> Result<List, Error> {
             copies.iter().map(VolumeView::from).collect()
         }
     };
+    let (all, backups) = (
+        standbys::list(client, "").await?,
+        standbys::backups(client).await,
+    );
+    for view in &mut local {
+        let standby = standbys::of(&all, &view.name)
+            .filter(|standby| view.nodes.contains(&standby.source_node_id));
+        view.standby = standby.map(StandbyView::from);
+        view.backup = backups
+            .volumes
+            .get(&view.name)
+            .and_then(|backup| Some(backup.time?.seconds));
+    }
     let request = ListVolumesRequest::default();
     let shared = client.control().list_volumes(request).await?;
     let shared = shared.into_inner().volumes;
@@ -98,6 +138,7 @@ impl From<&LocalVolume> for VolumeView {
             size: stored.and_then(|it| it.size),
             state: CopyState::of(copy).to_string(),
             users: copy.users.clone(),
+            ..Self::default()
         }
     }
 }
@@ -109,8 +150,8 @@ impl From<VolumeRecord> for VolumeView {
             name: record.name,
             nodes: vec![record.node_id],
             driver: "local".to_owned(),
-            size: None,
             users: record.services,
+            ..Self::default()
         }
     }
 }
@@ -131,7 +172,7 @@ impl From<&Volume> for VolumeView {
             driver: spec.driver.as_ref().map_or("", |it| &it.name).to_owned(),
             size: info.and_then(|it| it.capacity_bytes.try_into().ok()),
             state: state.to_owned(),
-            users: Vec::new(),
+            ..Self::default()
         }
     }
 }

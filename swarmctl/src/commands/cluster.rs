@@ -2,6 +2,7 @@
 
 mod backup;
 mod ca;
+mod export;
 mod inspect;
 mod join_token;
 mod key;
@@ -49,6 +50,8 @@ pub(crate) enum ClusterCommand {
     Members(members::Members),
     /// Write an encrypted copy of the state of the cluster
     Backup(backup::Backup),
+    /// Write the state, the pushed images and all volumes as one archive
+    Export(export::Export),
     /// Show how a restored cluster differs from its nodes, and let it change them again
     Resume(backup::Resume),
 }
@@ -68,6 +71,7 @@ impl ClusterCommand {
             Self::UnlockKey(command) => command.run(session).await,
             Self::Members(command) => command.run(session).await,
             Self::Backup(command) => command.run(session).await,
+            Self::Export(command) => Box::pin(command.run(session)).await,
             Self::Resume(command) => command.run(session).await,
         }
     }

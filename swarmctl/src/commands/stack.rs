@@ -6,6 +6,7 @@ mod history;
 mod lock;
 mod ls;
 mod planner;
+mod points;
 mod power;
 mod rm;
 mod run;

@@ -3,11 +3,14 @@
 mod archives;
 mod choose;
 mod create;
+mod failover;
 mod inspect;
 pub(super) mod local;
 mod ls;
 pub(super) mod moving;
+mod points;
 mod rm;
+mod standby;
 mod update;
 
 use clap::{Subcommand, ValueEnum};
@@ -25,6 +28,8 @@ pub(crate) enum VolumeCommand {
     Create(create::Create),
     /// Write the content of a volume as a tar archive
     Export(archives::Export),
+    /// Continue on the standby of a volume whose node is lost
+    Failover(failover::Failover),
     /// Replace the content of a volume by a tar archive
     Import(archives::Import),
     /// Show volumes
@@ -34,11 +39,17 @@ pub(crate) enum VolumeCommand {
     Ls(ls::Ls),
     /// Move a volume and its tasks to another node
     Move(moving::Move),
+    /// List the standbys of volumes, with their points in time
+    Points(points::Points),
     /// Remove the outdated copies of volumes
     Prune(rm::Prune),
+    /// Return a volume to a point of its standby
+    Revert(points::Revert),
     /// Remove volumes that no service uses
     #[command(visible_alias = "remove")]
     Rm(rm::Rm),
+    /// Keep the present state of a volume as a point of its standby
+    Snapshot(points::Snapshot),
     /// Give tasks another copy of a volume, or an empty one
     Use(choose::Use),
     /// Change a cluster volume
@@ -51,6 +62,10 @@ impl VolumeCommand {
             Self::Bind(command) => command.run(session).await,
             Self::Export(command) => command.run(session).await,
             Self::Import(command) => command.run(session).await,
+            Self::Failover(command) => command.run(session).await,
+            Self::Points(command) => command.run(session).await,
+            Self::Revert(command) => command.run(session).await,
+            Self::Snapshot(command) => command.run(session).await,
             Self::Move(command) => command.run(session).await,
             Self::Prune(command) => command.run(session).await,
             Self::Use(command) => command.run(session).await,

@@ -213,6 +213,9 @@ step_install() {
     systemctl daemon-reload
 }
 
+# Stores the key $1 of the received backup. The next start then restores that.
+step_key() { (umask 077 && printf '%s\n' "$1" >$work/backup.key); }
+
 # Stores the lines of settings that follow $1, starts a new node, and waits up to $1 seconds for its certificate.
 step_start() {
     local line names='SWARM_JOIN_ADDR|SWARM_JOIN_TOKEN'
@@ -225,6 +228,10 @@ step_start() {
     mv $settings.new $settings
     # This file keeps a node that has left its cluster from joining with the same token.
     rm -f "$(setting SWARM_STATE_DIR /var/lib/swarmd)/joined"
+    if [ -e $work/backup.key ]; then
+        "$(program)" restore --state-dir "$(setting SWARM_STATE_DIR /var/lib/swarmd)" --key-file $work/backup.key \
+            $work/cluster.backup >$work/restored
+    fi
     systemctl reset-failed swarmd.service 2>/dev/null || true
     systemctl enable --quiet --now swarmd.service
     if ! await "$1" test -e "$(certificate)"; then
@@ -278,8 +285,9 @@ manages() {
     "${control[@]}" node ls
 }
 
-# Waits up to $1 seconds until this manager answers and has a leader. Unlocks it with the key $2, unless that is empty.
-step_manage() { await "$1" manages "$2"; }
+# Waits up to $1 seconds until this manager answers and has a leader. Unlocks it with the key $2, or with that of a
+# restored backup, if there is one.
+step_manage() { await "$1" manages "${2:-$(grep -so 'SWMKEY-.*' $work/restored || true)}"; }
 
 serve() {
     local count words word output code

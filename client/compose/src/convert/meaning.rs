@@ -2,7 +2,7 @@
 
 use skep_model::{
     executor::PROCESS_IMAGE,
-    labels::{AFFINITIES, COMPOSE, NETWORK_OF, SHARED, STACK},
+    labels::{AFFINITIES, COMPOSE, FAILOVER, NETWORK_OF, PAUSE, SHARED, STACK, STANDBY},
     service::is_job,
     template,
     volume::{anonymous, is_single},
@@ -56,6 +56,15 @@ impl<'a> Converter<'a> {
             spec.annotations().name.clone(),
             spec.annotations().labels.get(STACK).cloned(),
         );
+        // A file without `deploy:` has only these labels, and adding that key would change its restarts.
+        for label in [STANDBY.name, PAUSE.name, FAILOVER.name] {
+            if let Some(value) = container_of(spec).labels.remove(label) {
+                spec.annotations_mut()
+                    .labels
+                    .entry(label.to_owned())
+                    .or_insert(value);
+            }
+        }
         let container = container_of(spec);
         for (label, value) in [
             (

@@ -6,7 +6,7 @@ use skep_compose::Stack;
 use skep_model::{
     ability::Ability,
     compose,
-    labels::{SHARED, STACK},
+    labels::{SHARED, STACK, STANDBY},
     service::{container, is_global, is_job},
     template,
     volume::{self, anonymous, directory},
@@ -18,7 +18,7 @@ use skep_proto::{
 
 use super::{
     answers::Findings,
-    wanted::{Extras, Home, container_mut, ruled, ruled_mut},
+    wanted::{Extras, Home, container_mut, data, ruled, ruled_mut},
 };
 use crate::State;
 
@@ -189,5 +189,19 @@ fn keep_anonymous(state: &State, spec: &ServiceSpec, tasks: &[&Task], extras: &m
                 });
             }
         }
+    }
+}
+
+/// Returns why a service cannot have the standby that it asks for.
+pub(super) fn refusal_of_standby(spec: &ServiceSpec) -> Option<String> {
+    STANDBY.get(&spec.annotations().labels)?;
+    let (name, mut own) = (&spec.annotations().name, data(spec));
+    own.retain(|volume| volume.belongs_to_slot(spec));
+    match own.iter().find(|volume| directory::is_directory(&volume.name)) {
+        Some(directory) => Some(format!(
+            "{name} asks for a standby, and {} is a directory of the host, which cannot have one; use a volume or a relative path",
+            directory.name
+        )),
+        None => own.is_empty().then(|| format!("{name} asks for a standby, and no local volume binds its tasks; remove the label {STANDBY}")),
     }
 }

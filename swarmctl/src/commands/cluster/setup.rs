@@ -4,9 +4,11 @@ mod context;
 mod encryption;
 mod plan;
 mod ports;
+mod restore;
 mod setting;
+pub(super) mod successors;
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, path::PathBuf};
 
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
@@ -26,6 +28,7 @@ use crate::{
     },
 };
 use plan::Part;
+use restore::Restore;
 use setting::Setting;
 
 /// The settings that setup writes by itself.
@@ -59,6 +62,10 @@ pub(crate) struct Setup {
     /// address]
     #[arg(long)]
     no_encryption: bool,
+    /// Archive of `cluster export`, or - for the standard input. The servers become that cluster, with its data. Its old
+    /// servers must stay off
+    #[arg(long, value_name = "FILE")]
+    restore: Option<PathBuf>,
     #[command(flatten)]
     flags: ServerFlags,
 }
@@ -78,13 +85,17 @@ impl Setup {
         session.manager.new_context()?;
         let programs = Programs::find(self.flags.from.as_deref())?;
         let mut findings = Findings::default();
+        let restore = match &self.restore {
+            Some(path) => Some(Restore::open(session, path).await?),
+            None => None,
+        };
         let mut servers = servers::open(session, &self.servers, &mut findings).await?;
         let done = async {
             let plan = self
-                .check(session, &mut servers, &programs, findings)
+                .check(session, &mut servers, &programs, restore.as_ref(), findings)
                 .await?;
             if self.flags.dry_run {
-                if plan.client.is_none() {
+                if plan.client.is_none() && restore.is_none() {
                     session.print_line("These servers would become a new cluster. To add them to one, name a member first.")?;
                     let mut addresses = plan.parts.iter().filter_map(|part| part.address);
                     session.print_line(match addresses.any(is_public) && !self.no_encryption {
@@ -96,7 +107,7 @@ impl Setup {
                 }
                 return print(session, &servers, &plan.parts, "would join");
             }
-            self.apply(session, &mut servers, plan).await
+            self.apply(session, &mut servers, plan, restore).await
         };
         let done = Box::pin(done).await;
         servers::close(servers).await;
@@ -108,6 +119,7 @@ impl Setup {
         session: &mut Session<'_>,
         servers: &mut [Server],
         programs: &Programs,
+        restore: Option<&Restore>,
         mut findings: Findings,
     ) -> Result<Plan, Error> {
         let facts = Vec::from_iter(servers.iter().map(|it| &it.facts));
@@ -126,16 +138,20 @@ impl Setup {
         let (mut client, mut view) = (None, View::default());
         if let Some(entrance) = entrance {
             view = View::read(client.insert(connect(&servers[entrance]).await?)).await?;
+            restore.inspect(|restore| restore.check(&view, &mut findings));
         }
         let entrance = entrance.unwrap_or(0);
         let managers = self.managers.map(usize::from);
         let parts = plan::parts(&facts, &view, managers, self.subnet, &mut findings);
         let given = session.manager.new_context()?;
         let ssh = &servers[entrance].ssh;
-        let context =
-            context::choose(&Contexts::read()?, given, &view.cluster.id, ssh).map_err(|error| {
-                Error::Usage(format!("context {}: {error}", given.unwrap_or_default()))
-            })?;
+        let context = context::choose(
+            &Contexts::read()?,
+            given,
+            restore.map_or(&*view.cluster.id, Restore::cluster_id),
+            ssh,
+        )
+        .map_err(|error| Error::Usage(format!("context {}: {error}", given.unwrap_or_default())))?;
         let is_missing = |name: &&str| {
             !OWN_SETTINGS.contains(name) && self.env.iter().all(|it| it.name != *name)
         };
@@ -189,6 +205,7 @@ impl Setup {
         session: &mut Session<'_>,
         servers: &mut [Server],
         plan: Plan,
+        restore: Option<Restore>,
     ) -> Result<(), Error> {
         let mut installations = Vec::new();
         for server in new(servers) {
@@ -213,6 +230,10 @@ impl Setup {
             None => {
                 let first = &mut servers[0];
                 session.print_line(&format!("{}: creating the cluster", first.facts.host))?;
+                if let Some(restore) = &restore {
+                    let handed = restore.hand_over(first).await;
+                    handed.map_err(|error| stopped(&first.facts, "restore", &error))?;
+                }
                 let started = self.start(first, &plan.parts[0], None).await;
                 started.map_err(|error| stopped(&first.facts, "start", &error))?;
                 connect(first).await?
@@ -225,6 +246,9 @@ impl Setup {
             joined?;
         }
 
+        if let Some(restore) = restore {
+            Box::pin(restore.finish(session, &client, servers)).await?;
+        }
         let (is_declined, limit) = (self.no_encryption, self.flags.timeout);
         let traffic = encryption::arrange(session, &client, servers, is_declined, limit);
         let traffic = Box::pin(traffic).await?;

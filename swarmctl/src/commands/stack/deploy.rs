@@ -57,6 +57,9 @@ struct Flags {
     /// Wait only for the services that others depend on
     #[arg(short, long)]
     detach: bool,
+    /// Change the services without a new point on their standbys
+    #[arg(long)]
+    no_point: bool,
     /// Do not show progress
     #[arg(short, long)]
     quiet: bool,
@@ -110,6 +113,9 @@ async fn deploy(
     // A mistake in the files must not wait for the builds.
     let mut planned = planner.plan(&[], false).await?;
     source::warn(session, &planned.problems)?;
+    if let Goal::Revision(_) = goal {
+        planned.name_points(session, &client).await?;
+    }
     let mut built = Built::default();
     if let Goal::Files(_, files) = goal
         && !planned.builds.is_empty()
@@ -159,6 +165,9 @@ async fn deploy(
                 .await?;
         }
         let is_done = now.plan.is_done(&now.state) && !planned.state.is_locked;
+        if !flags.no_point {
+            now.take_points(session, &client).await?;
+        }
         now.run(session, &client, (!is_done).then_some(lock), flags)
             .await
     };
@@ -220,6 +229,7 @@ impl Planned {
             client, state, plan, lock, options, report,
         ))
         .await?;
+        self.name_single_copies(session)?;
         session.print_line(&match flags.detach {
             true => format!("{stack} has revision {number}; `swarmctl stack ps {stack}` shows whether its tasks run."),
             false => format!("{stack} runs revision {number}."),

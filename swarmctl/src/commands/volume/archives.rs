@@ -5,17 +5,21 @@ use std::{
     io::{self, Read, Write as _},
     path::{Path, PathBuf},
     pin::pin,
+    time::Duration,
 };
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use futures_util::{StreamExt as _, stream};
-use skep_proto::skep::{ExportLocalVolumeRequest, ImportLocalVolumeRequest};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use skep_proto::skep::{
+    ExportFrozenVolumesRequest, ExportLocalVolumeRequest, ImportLocalVolumeRequest,
+    exports_client::ExportsClient,
+};
 use tokio::sync::{mpsc, oneshot};
 
 use super::local::{Consent, Copies, node_id};
-use crate::{Error, chunks, commands::Session, whole_file::WholeFile};
+use crate::{Error, chunks, commands::Session, spec::values, whole_file::WholeFile};
 
-/// Writes the content of a volume as a tar archive. Its tasks are stopped meanwhile.
+/// Writes the content of a volume as a tar archive. By default, its tasks are stopped meanwhile.
 #[derive(Debug, Args)]
 pub(crate) struct Export {
     /// The node, if several have a copy
@@ -24,6 +28,12 @@ pub(crate) struct Export {
     /// Let the tasks run. The archive of a running database is usually not consistent
     #[arg(long)]
     live: bool,
+    /// Only freeze the tasks briefly. The archive is what a crash would leave. The node needs room for a copy
+    #[arg(long, conflicts_with = "live")]
+    frozen: bool,
+    /// Longest time for which they are frozen [default: their label skep.volumes.pause, or 1s]
+    #[arg(long, value_name = "TIME", requires = "frozen", value_parser = values::duration)]
+    pause: Option<Duration>,
     /// Name of the volume
     #[arg(value_name = "VOLUME")]
     name: String,
@@ -44,21 +54,40 @@ impl Export {
             false => Some(WholeFile::create(&self.file)?),
         };
         let client = session.connect().await?;
-        let request = ExportLocalVolumeRequest {
-            node_id: node_id(&client, self.node.as_deref()).await?,
-            name: self.name,
-            live: self.live,
+        let (name, node_id) = (self.name, node_id(&client, self.node.as_deref()).await?);
+        let mut chunks = if self.frozen {
+            let pause = self.pause.and_then(|pause| pause.try_into().ok());
+            let request = ExportFrozenVolumesRequest {
+                name,
+                node_id,
+                together: false,
+                pause,
+            };
+            let answers = ExportsClient::new(client.channel())
+                .export_frozen_volumes(request)
+                .await?;
+            answers
+                .into_inner()
+                .map_ok(|answer| answer.chunk.unwrap_or_default())
+                .boxed()
+        } else {
+            let request = ExportLocalVolumeRequest {
+                name,
+                node_id,
+                live: self.live,
+            };
+            client
+                .local_volumes()
+                .export_local_volume(request)
+                .await?
+                .into_inner()
+                .boxed()
         };
-        let mut chunks = client
-            .local_volumes()
-            .export_local_volume(request)
-            .await?
-            .into_inner();
         let mut interrupted = pin!(tokio::signal::ctrl_c());
         while let Some(chunk) = tokio::select! {
             biased;
             _ = &mut interrupted, if file.as_ref().is_some_and(WholeFile::is_partial) => return Err(Error::Interrupted),
-            chunk = chunks.message() => chunk?,
+            chunk = chunks.try_next() => chunk?,
         } {
             match &mut file {
                 Some(file) => file.write_all(&chunk.data)?,

@@ -1,7 +1,7 @@
 //! `swarmctl volume inspect`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_client::lookup;
+use skep_client::{lookup, standbys};
 use skep_model::{reason::CopyState, units::bytes};
 use skep_proto::skep::LocalVolume;
 use skep_proto::v1::{
@@ -11,7 +11,10 @@ use skep_proto::v1::{
     volume_spec::VolumeAvailability,
 };
 
-use super::local::{Copies, size};
+use super::{
+    local::{Copies, backup_time, size},
+    standby::Standbys,
+};
 use crate::{
     Error,
     commands::{
@@ -38,9 +41,19 @@ impl Inspect {
         for (index, name) in self.volumes.iter().enumerate() {
             separate(session, index)?;
             let copies = Copies::read(&client, name, "").await?;
+            let (standbys, backups) = (
+                Standbys::read(&client, name).await?,
+                standbys::backups(&client).await,
+            );
             for (index, copy) in copies.all.iter().enumerate() {
                 separate(session, index)?;
-                session.print_object(copy, |copy| local_fields(&copies, copy))?;
+                session.print_object(copy, |copy| {
+                    let mut fields = local_fields(&copies, copy);
+                    fields
+                        .maybe("Standby", standbys.summary(&copy.name, &copy.node_id))
+                        .maybe("Last backup", backup_time(&backups, copy));
+                    fields
+                })?;
             }
             if copies.all.is_empty() {
                 session.print_object(&lookup::volume(&client, name).await?, fields)?;

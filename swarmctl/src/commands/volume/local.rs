@@ -4,12 +4,16 @@ use clap::Args;
 use skep_client::{Client, lookup};
 use skep_model::{reason::CopyState, units::bytes};
 use skep_proto::{
-    skep::{ListLocalVolumesRequest, LocalVolume},
+    skep::{BackupRecord, ListLocalVolumesRequest, LocalVolume},
     v1::ListNodesRequest,
 };
 use tonic::Code;
 
-use crate::{Error, commands::Session, output::NodeNames};
+use crate::{
+    Error,
+    commands::Session,
+    output::{NodeNames, ago},
+};
 
 /// The flag that answers a question in advance.
 #[derive(Debug, Clone, Copy, Args)]
@@ -94,4 +98,10 @@ impl Copies {
 
 pub(super) fn size(copy: &LocalVolume) -> Option<String> {
     Some(bytes(i64::try_from(copy.stored.as_ref()?.size?).ok()?))
+}
+
+/// Returns the time of the last backup of a volume, if this is its main copy.
+pub(super) fn backup_time(backups: &BackupRecord, copy: &LocalVolume) -> Option<String> {
+    let backup = backups.volumes.get(&copy.name).filter(|_| copy.main)?;
+    ago(backup.time.as_ref()?, jiff::Timestamp::now())
 }

@@ -1,13 +1,17 @@
 //! `swarmctl volume ls`.
 
 use clap::Args;
+use skep_client::standbys;
 use skep_model::reason::CopyState;
 use skep_proto::{
     skep::LocalVolume,
     v1::{ListVolumesRequest, Volume, volume_spec::VolumeAvailability},
 };
 
-use super::local::{Copies, size};
+use super::{
+    local::{Copies, backup_time, size},
+    standby::Standbys,
+};
 use crate::{
     Error,
     commands::{
@@ -75,9 +79,35 @@ impl Ls {
             true => Ok(()),
             false => {
                 let is_for_people = session.is_for_people();
+                let (standbys, backups) = (
+                    Standbys::read(&client, "").await?,
+                    standbys::backups(&client).await,
+                );
                 self.list.print(session, &all, |all| {
-                    local_table(&copies, all, is_for_people)
-                })
+                    let mut table = local_table(&copies, all, is_for_people);
+                    if !is_for_people || !standbys.all.is_empty() {
+                        table.column(
+                            "STANDBY",
+                            all.iter().map(|copy| {
+                                standbys
+                                    .summary(&copy.name, &copy.node_id)
+                                    .unwrap_or_default()
+                            }),
+                        );
+                    }
+                    if !is_for_people || !backups.volumes.is_empty() {
+                        table.column(
+                            "BACKUP",
+                            all.iter()
+                                .map(|copy| backup_time(&backups, copy).unwrap_or_default()),
+                        );
+                    }
+                    table
+                })?;
+                match is_for_people && !self.list.quiet {
+                    true => standbys.print_problems(session),
+                    false => Ok(()),
+                }
             }
         }
     }

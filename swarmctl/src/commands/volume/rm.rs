@@ -1,15 +1,18 @@
 //! `swarmctl volume rm` and `prune`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_client::{Client, lookup};
+use skep_client::{Client, lookup, standbys};
 use skep_model::{reason::CopyState, volume::is_ancestor};
 use skep_proto::{
-    skep::{LocalVolume, RemoveLocalVolumeRequest},
+    skep::{LocalVolume, RemoveLocalVolumeRequest, RemoveStandbyRequest},
     v1::RemoveVolumeRequest,
 };
 use tonic::Status;
 
-use super::local::{Consent, Copies, node_id};
+use super::{
+    local::{Consent, Copies, node_id},
+    standby::Standbys,
+};
 use crate::{
     Error,
     commands::{Session, many::Many},
@@ -24,6 +27,9 @@ pub(crate) struct Rm {
     /// Only the copy on this node
     #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
     node: Option<String>,
+    /// Only the standby with its points. A service that asks for one gets a new one
+    #[arg(long, conflicts_with_all = ["node", "force"])]
+    standby: bool,
     #[command(flatten)]
     consent: Consent,
     /// Names of volumes. Cluster volumes also have IDs
@@ -63,6 +69,9 @@ impl Rm {
         name: &str,
         node_id: &str,
     ) -> Result<(), Error> {
+        if self.standby {
+            return self.remove_standbys(session, client, name).await;
+        }
         let copies = Copies::read(client, name, node_id).await?;
         if copies.all.is_empty() && node_id.is_empty() {
             let volume_id = lookup::volume(client, name).await?.id;
@@ -85,9 +94,32 @@ impl Rm {
             );
             return Err(Status::failed_precondition(text).into());
         }
-        ask(session, self.consent, &copies, &copies.all)?;
+        ask(session, client, self.consent, &copies, &copies.all).await?;
         for copy in &copies.all {
             remove(client, copy, self.force).await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_standbys(
+        &self,
+        session: &mut Session<'_>,
+        client: &Client,
+        name: &str,
+    ) -> Result<(), Error> {
+        let standbys = Standbys::of(client, name).await?;
+        for standby in &standbys.all {
+            let (volumes, node) = (standby.volumes.join(", "), standbys.node(&standby.node_id));
+            let warning = if standby.source_is_down {
+                " It may be the only copy."
+            } else {
+                ""
+            };
+            self.consent.ask(session, &format!("This deletes the standby of {volumes} on {node}, with its points.{warning} Continue?"))?;
+            let standby_id = standby.id.clone();
+            standbys::stub(client)
+                .remove_standby(RemoveStandbyRequest { standby_id })
+                .await?;
         }
         Ok(())
     }
@@ -140,7 +172,7 @@ impl Prune {
         if surplus.is_empty() {
             return session.print_line("There is nothing to remove.");
         }
-        ask(session, self.consent, &copies, &surplus)?;
+        ask(session, &client, self.consent, &copies, &surplus).await?;
         let mut many = Many::default();
         for copy in &surplus {
             match remove(&client, copy, false).await {
@@ -152,15 +184,26 @@ impl Prune {
     }
 }
 
-fn ask(
+async fn ask(
     session: &mut Session<'_>,
+    client: &Client,
     consent: Consent,
     copies: &Copies,
     doomed: &[LocalVolume],
 ) -> Result<(), Error> {
+    let standbys = Standbys::read(client, "").await?;
     let lines: String = doomed
         .iter()
-        .map(|it| format!("  {}\n", copies.describe(it)))
+        .map(|copy| {
+            let standby = standbys
+                .summary(&copy.name, &copy.node_id)
+                .map(|text| format!(", and its standby ({text})"));
+            format!(
+                "  {}{}\n",
+                copies.describe(copy),
+                standby.unwrap_or_default()
+            )
+        })
         .collect();
     consent.ask(
         session,

@@ -158,7 +158,7 @@ fn volumes(situation: &Situation, node: &Node, host: &str, findings: &mut Findin
         };
         let obstacle = if !is_ready(node) {
             format!(
-                "its node is down; start it, restore the volume with `swarmctl volume import {name} FILE --node NODE`, \
+                "its node is down; start it, continue on a standby with `swarmctl volume failover {name}`, restore the volume with `swarmctl volume import {name} FILE --node NODE`, \
                  or give it up with `swarmctl volume use {name} --empty --node NODE`"
             )
         } else if !VOLUMES.is_on(node) {

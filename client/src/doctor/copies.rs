@@ -1,0 +1,244 @@
+//! Checks that the second copies of volumes are as new as the user has asked for.
+
+use skep_proto::skep::Standby;
+
+use super::{
+    facts::Facts,
+    finding::{Finding, Severity},
+};
+
+/// The seconds beyond two intervals after which a standby that reports an error is late, and one that reports none.
+const LATE: [i64; 2] = [10, 600];
+
+fn finding(severity: Severity, problem: String, consequence: String, remedy: String) -> Finding {
+    Finding {
+        severity,
+        check: "volumes",
+        problem,
+        consequence,
+        remedy,
+    }
+}
+
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+    let wanted = facts
+        .standbys
+        .iter()
+        .filter(|standby| !standby.services.is_empty());
+    findings.extend(wanted.filter_map(|standby| of_standby(facts, standby)));
+    let exists = |name: &String| facts.volumes.iter().any(|record| record.name == *name);
+    let backups = facts
+        .backups
+        .volumes
+        .iter()
+        .filter(|(name, _)| exists(name));
+    let (failed, others): (Vec<_>, Vec<_>) =
+        backups.partition(|(_, backup)| !backup.error.is_empty());
+    let consequence =
+        || "If the servers are lost, so is all data since the last backup.".to_owned();
+    for (name, backup) in failed {
+        let problem = format!(
+            "the last backup of the volume {name} has failed: {}",
+            backup.error
+        );
+        let remedy =
+            "remove the cause, and repeat `swarmctl cluster export` or run its job".to_owned();
+        findings.push(finding(Severity::Warning, problem, consequence(), remedy));
+    }
+    let late = others
+        .iter()
+        .filter(|(_, backup)| backup.due.is_some() && facts.seconds_since(backup.due) > 0);
+    let late = Vec::from_iter(late.map(|(name, _)| name.as_str()));
+    if !late.is_empty() {
+        let problem = format!("the backup of these volumes is late: {}", late.join(", "));
+        let remedy = "read the log of the job that runs `swarmctl cluster export`; to end the backups: swarmctl cluster export --forget";
+        findings.push(finding(
+            Severity::Warning,
+            problem,
+            consequence(),
+            remedy.to_owned(),
+        ));
+    }
+}
+
+fn of_standby(facts: &Facts, standby: &Standby) -> Option<Finding> {
+    let (services, first) = (standby.services.join(", "), standby.volumes.first());
+    let age = standby
+        .point
+        .as_ref()
+        .map(|point| facts.seconds_since(point.time));
+    let points = "see `swarmctl volume points`";
+    if let (true, Some(age), Some(first)) = (standby.source_is_down, age, first) {
+        let (source, target) = (
+            facts.node_name(&standby.source_node_id),
+            facts.node_name(&standby.node_id),
+        );
+        let unaided = match (&standby.max_loss, &*standby.no_failover) {
+            (None, _) => String::new(),
+            (Some(_), "") => " It does so unaided within a minute.".to_owned(),
+            (Some(_), why) => format!(" It does not do so unaided: {why}."),
+        };
+        return Some(finding(
+            Severity::Critical,
+            format!("the data of {services} is on {source}, which is down"),
+            format!(
+                "It can continue on {target}, without the writes after a point that is {age} seconds old.{unaided}"
+            ),
+            format!(
+                "start {source}, or make sure that it is off and run: swarmctl volume failover {first}"
+            ),
+        ));
+    }
+    let limit = 2 * standby.interval.unwrap_or_default().seconds
+        + LATE[usize::from(standby.error.is_empty())];
+    if age.map_or(!standby.error.is_empty(), |age| age > limit) {
+        let cause = match &*standby.error {
+            "" => "its rounds take longer than their interval",
+            error => error,
+        };
+        let consequence = match age {
+            Some(age) => {
+                format!("If its node is lost, so are the writes of {age} seconds or more.")
+            }
+            None => "If its node is lost, so is its data.".to_owned(),
+        };
+        let problem = format!("the standby of {services} gets no new point: {cause}");
+        return Some(finding(
+            Severity::Warning,
+            problem,
+            consequence,
+            format!("remove the cause; {points}"),
+        ));
+    }
+    (!standby.no_failover.is_empty()).then(|| {
+        finding(
+            Severity::Warning,
+            format!(
+                "{services} would not fail over unaided: {}",
+                standby.no_failover
+            ),
+            "If its node is lost, it waits for `swarmctl volume failover`.".to_owned(),
+            format!("remove the cause; {points}"),
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::{
+        Timestamp,
+        skep::{StandbyPoint, VolumeBackup, VolumeRecord},
+    };
+
+    use super::*;
+
+    const NOW: i64 = 100_000;
+
+    fn facts() -> Facts {
+        Facts::new(jiff::Timestamp::from_second(NOW).unwrap())
+    }
+
+    fn ago(seconds: i64) -> Option<Timestamp> {
+        Some(Timestamp {
+            seconds: NOW - seconds,
+            nanos: 0,
+        })
+    }
+
+    fn problems(facts: &Facts) -> String {
+        let mut findings = Vec::new();
+        check(facts, &mut findings);
+        Vec::from_iter(
+            findings
+                .into_iter()
+                .map(|finding| finding.problem + " / " + &finding.remedy),
+        )
+        .join("\n")
+    }
+
+    #[test]
+    fn a_standby_is_named_when_it_is_late_and_not_for_one_failed_round() {
+        for (age, error, no_failover, source_is_down, expected) in [
+            (Some(30), "", "", false, ""),
+            (None, "", "", false, ""),
+            (Some(100), "the leader has changed", "", false, ""),
+            (
+                Some(131),
+                "the disk is full",
+                "",
+                false,
+                "no new point: the disk is full",
+            ),
+            (
+                None,
+                "no suitable node",
+                "",
+                false,
+                "no new point: no suitable node",
+            ),
+            (Some(721), "", "", false, "longer than their interval"),
+            (
+                Some(30),
+                "",
+                "it needs 3 managers",
+                false,
+                "unaided: it needs 3 managers",
+            ),
+            (Some(30), "", "", true, "swarmctl volume failover data"),
+        ] {
+            let mut facts = facts();
+            facts.standbys = vec![Standby {
+                volumes: vec!["data".into()],
+                services: vec!["db".into()],
+                interval: Some(skep_proto::Duration {
+                    seconds: 60,
+                    nanos: 0,
+                }),
+                point: age.map(|age| StandbyPoint {
+                    time: ago(age),
+                    ..Default::default()
+                }),
+                error: error.into(),
+                no_failover: no_failover.into(),
+                source_is_down,
+                ..Default::default()
+            }];
+            let found = problems(&facts);
+            assert!(
+                found.contains(expected) && found.is_empty() == expected.is_empty(),
+                "{found}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_backup_is_named_when_it_is_late_or_has_failed_and_its_volume_exists() {
+        let mut facts = facts();
+        for (name, due, error) in [
+            ("fresh", -5, ""),
+            ("late", 5, ""),
+            ("broken", -5, "node a is down"),
+            ("removed", 5, ""),
+        ] {
+            let backup = VolumeBackup {
+                time: ago(9000),
+                due: ago(due),
+                error: error.into(),
+            };
+            facts.backups.volumes.insert(name.into(), backup);
+            facts
+                .volumes
+                .extend((name != "removed").then(|| VolumeRecord {
+                    name: name.into(),
+                    ..Default::default()
+                }));
+        }
+        let found = problems(&facts);
+        assert!(
+            found.contains("broken has failed: node a is down")
+                && found.contains("is late: late /"),
+            "{found}"
+        );
+        assert_eq!(found.lines().count(), 2);
+    }
+}

@@ -1,0 +1,324 @@
+//! `swarmctl cluster setup --restore`. Each step finds out whether it is done, so a repeated command continues.
+
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    io::{Read, Write as _},
+    path::Path,
+};
+
+use futures_util::{Stream, StreamExt as _, stream};
+use skep_client::{Client, resources};
+use skep_model::{labels::RESTORED, node, volume::directory::is_directory};
+use skep_proto::{
+    skep::{
+        ClusterImage, CreateImageRequest, ImportBlobRequest, ImportLocalVolumeRequest,
+        PlanImageRequest, ResumeClusterRequest, VolumeRecord, backups_client::BackupsClient,
+    },
+    v1::{Node, RemoveNodeRequest, UpdateNodeRequest, node_status::State},
+};
+use tempfile::NamedTempFile;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::successors::{REPLACES, missing, succeed};
+use crate::{
+    Error,
+    commands::Session,
+    export::{Head, Item, Reader},
+    servers::{Findings, QUICK, Server, View},
+};
+
+/// The largest number of bytes in a request.
+const CHUNK: usize = 256 << 10;
+
+/// An export whose first items were read.
+pub(super) struct Restore {
+    reader: Reader,
+    head: Head,
+    /// The encrypted state of the cluster.
+    state: NamedTempFile,
+}
+
+impl Restore {
+    pub async fn open(session: &mut Session<'_>, path: &Path) -> Result<Self, Error> {
+        let input: Box<dyn Read + Send> =
+            match path == Path::new("-") {
+                true => Box::new(session.io.input.take().ok_or_else(|| {
+                    Error::Usage("name an export, or redirect the input".to_owned())
+                })?),
+                false => Box::new(
+                    File::open(path)
+                        .map_err(|error| Error::Input(format!("{}: {error}", path.display())))?,
+                ),
+            };
+        let (mut reader, mut state) = (Reader::new(input), NamedTempFile::new()?);
+        let head = reader.head().await?;
+        reader.next().await?;
+        while let Some(part) = reader.part().await? {
+            state.write_all(&part)?;
+        }
+        Ok(Self {
+            reader,
+            head,
+            state,
+        })
+    }
+
+    pub fn cluster_id(&self) -> &str {
+        &self.head.cluster_id
+    }
+
+    /// Checks that an existing cluster is the one that this command has begun to restore.
+    pub fn check(&self, view: &View, findings: &mut Findings) {
+        let has_begun = is_waiting(view)
+            || view
+                .nodes
+                .iter()
+                .any(|node| node.spec().annotations().labels.contains_key(REPLACES));
+        if view.cluster.id != self.head.cluster_id || !has_begun {
+            let text = "the first server is a member of a running cluster; name new servers, or restore single volumes with `swarmctl volume import`";
+            findings.error("--restore", text);
+        }
+    }
+
+    /// Gives a server the state, from which its first start makes a manager.
+    pub async fn hand_over(&self, server: &mut Server) -> Result<(), String> {
+        server
+            .shell
+            .upload("cluster.backup", self.state.path())
+            .await?;
+        server
+            .shell
+            .run(&["key", &self.head.key], QUICK)
+            .await
+            .map(drop)
+    }
+
+    /// Replaces the lost nodes by the servers, and brings back the images and the volumes.
+    pub async fn finish(
+        mut self,
+        session: &mut Session<'_>,
+        client: &Client,
+        servers: &[Server],
+    ) -> Result<(), Error> {
+        let view = View::read(client).await?;
+        if is_waiting(&view) {
+            replace_nodes(session, client, &view, servers).await?;
+        }
+        let mut failures = Vec::new();
+        let mut item = self.images(session, client, &mut failures).await?;
+        if is_waiting(&view) {
+            BackupsClient::new(client.channel())
+                .resume_cluster(ResumeClusterRequest { force: true })
+                .await?;
+        }
+        let nodes = View::read(client).await?.nodes;
+        while let Item::Volume(name) = item {
+            let records = records(client).await?;
+            if let Some((_, node)) = missing(&records, &nodes)
+                .into_iter()
+                .find(|(record, _)| record.name == name)
+            {
+                session.print_line(&format!(
+                    "{}: restoring the volume {name}",
+                    node::name(node)
+                ))?;
+                let first = ImportLocalVolumeRequest {
+                    name: name.clone(),
+                    node_id: node.id.clone(),
+                    ..Default::default()
+                };
+                let request = |data: Vec<u8>| ImportLocalVolumeRequest {
+                    data: data.into(),
+                    ..Default::default()
+                };
+                let import = async |requests| {
+                    client
+                        .local_volumes()
+                        .import_local_volume(requests)
+                        .await
+                        .map(drop)
+                };
+                let refusal = self.send(first, request, import).await?.err();
+                failures.extend(
+                    refusal.map(|status| format!("the volume {name}: {}", status.message())),
+                );
+            }
+            item = self.reader.next().await?;
+        }
+        let records = records(client).await?;
+        for (record, node) in missing(&records, &nodes)
+            .into_iter()
+            .filter(|(record, _)| !record.services.is_empty())
+        {
+            let (name, node) = (&record.name, node::name(node));
+            failures.push(match is_directory(name) {
+                true => format!("the directory {name}: put its files on {node}, and run `swarmctl volume use {name} --node {node}`"),
+                false => format!("the volume {name}: repeat the command with an export that has it; its tasks wait"),
+            });
+        }
+        match failures.is_empty() {
+            true => Ok(()),
+            false => Err(Error::Servers(format!(
+                "the cluster runs, but it lacks:\n  {}",
+                failures.join("\n  ")
+            ))),
+        }
+    }
+
+    /// Stores the images that no node has. Returns the item after their parts.
+    async fn images(
+        &mut self,
+        session: &mut Session<'_>,
+        client: &Client,
+        failures: &mut Vec<String>,
+    ) -> Result<Item, Error> {
+        let (view, mut images) = (View::read(client).await?, Vec::new());
+        for (_, image) in resources::list::<ClusterImage>(client).await? {
+            if image.node_ids.iter().all(|id| view.node(id).is_none()) {
+                images.push(image);
+            }
+        }
+        let mut node_id = String::new();
+        if let Some(image) = images.first().cloned() {
+            session.print_line("restoring the pushed images")?;
+            node_id = client
+                .images()
+                .plan_image(PlanImageRequest { image: Some(image) })
+                .await?
+                .into_inner()
+                .node_id;
+        }
+        let (mut item, mut stored) = (self.reader.next().await?, BTreeSet::new());
+        while let Item::Blob(digest) = item {
+            if let Some(blob) = images
+                .iter()
+                .flat_map(|image| &image.blobs)
+                .find(|blob| blob.digest == digest)
+            {
+                let first = ImportBlobRequest {
+                    node_id: node_id.clone(),
+                    blob: Some(blob.clone()),
+                    ..Default::default()
+                };
+                let request = |data: Vec<u8>| ImportBlobRequest {
+                    data: data.into(),
+                    ..Default::default()
+                };
+                let import = async |requests| client.images().import_blob(requests).await.map(drop);
+                match self.send(first, request, import).await? {
+                    Ok(()) => _ = stored.insert(digest),
+                    Err(status) => failures.push(format!(
+                        "the part {digest} of an image: {}",
+                        status.message()
+                    )),
+                }
+            }
+            item = self.reader.next().await?;
+        }
+        for image in images {
+            if image
+                .blobs
+                .iter()
+                .any(|blob| !stored.contains(&blob.digest))
+            {
+                let name = image
+                    .names
+                    .first()
+                    .map_or("with uploaded files", String::as_str);
+                failures.push(format!("the image {name}: deploy or push it again"));
+                continue;
+            }
+            client
+                .images()
+                .create_image(CreateImageRequest {
+                    image: Some(image),
+                    node_id: node_id.clone(),
+                })
+                .await?;
+        }
+        Ok(item)
+    }
+
+    /// Sends the present item in a call. The inner error is that of the cluster.
+    async fn send<T: Send + 'static>(
+        &mut self,
+        first: T,
+        request: impl Fn(Vec<u8>) -> T,
+        call: impl AsyncFnOnce(std::pin::Pin<Box<dyn Stream<Item = T> + Send>>) -> Result<(), Status>,
+    ) -> Result<Result<(), Status>, Error> {
+        let (sender, mut unread) = mpsc::channel(2);
+        let requests =
+            stream::iter([first]).chain(stream::poll_fn(move |context| unread.poll_recv(context)));
+        let feed = async {
+            let sender = sender;
+            while let Some(part) = self.reader.part().await? {
+                for chunk in part.chunks(CHUNK) {
+                    // The call has the reason.
+                    let _ = sender.send(request(chunk.to_vec())).await;
+                }
+            }
+            Ok::<(), Error>(())
+        };
+        let (result, ()) = tokio::try_join!(async { Ok(call(requests.boxed()).await) }, feed)?;
+        Ok(result)
+    }
+}
+
+fn is_waiting(view: &View) -> bool {
+    view.cluster
+        .spec()
+        .annotations()
+        .labels
+        .contains_key(RESTORED)
+}
+
+async fn records(client: &Client) -> Result<Vec<VolumeRecord>, Error> {
+    Ok(resources::list(client)
+        .await?
+        .into_iter()
+        .map(|(_, record)| record)
+        .collect())
+}
+
+/// Gives the servers the labels of the lost nodes, and removes those.
+async fn replace_nodes(
+    session: &mut Session<'_>,
+    client: &Client,
+    view: &View,
+    servers: &[Server],
+) -> Result<(), Error> {
+    let members = servers
+        .iter()
+        .filter_map(|server| server.facts.member.as_ref());
+    let new = Vec::from_iter(members.filter_map(|member| view.node(&member.node_id)));
+    let is_lost = |node: &&Node| !new.contains(node) && node.status().state() != State::Ready;
+    let lost = Vec::from_iter(view.nodes.iter().filter(is_lost));
+    for node in succeed(&lost, &new) {
+        let mut conflicts = skep_client::Conflicts::default();
+        loop {
+            let present = skep_client::lookup::node(client, &node.id).await?;
+            let request = UpdateNodeRequest {
+                node_id: node.id.clone(),
+                node_version: present.meta().version,
+                spec: node.spec.clone(),
+            };
+            match client.control().update_node(request).await {
+                Ok(_) => break,
+                Err(status) => conflicts.retry(status).await?,
+            }
+        }
+    }
+    for node in lost {
+        session.print_line(&format!("removing the lost node {}", node::name(node)))?;
+        client
+            .control()
+            .remove_node(RemoveNodeRequest {
+                node_id: node.id.clone(),
+                force: true,
+            })
+            .await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,268 @@
+//! The file of `swarmctl cluster export`: a tar archive that is written and read in one pass.
+//!
+//! ```text
+//! skep-export.json/N    the version, the ID of the cluster, and the key of its backup
+//! cluster.backup/N      the state of the cluster
+//! blobs/DIGEST/N        the parts of pushed images
+//! volumes/NAME.tar/N    the archives of volumes
+//! complete/N            the end
+//! ```
+//!
+//! A tar header needs the size of its file, so each item is a directory with numbered parts. `tar -xO` joins them.
+
+use std::io::{self, Read, Write};
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+use crate::Error;
+
+/// The largest part in bytes.
+const PART: usize = 8 << 20;
+pub(crate) const VERSION: u32 = 1;
+
+/// The first item.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Head {
+    pub version: u32,
+    pub cluster_id: String,
+    pub key: String,
+}
+
+/// The name of an item. They come in this order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Item {
+    Head,
+    State,
+    /// Has the digest.
+    Blob(String),
+    /// Has the name.
+    Volume(String),
+    End,
+}
+
+impl Item {
+    fn path(&self) -> String {
+        match self {
+            Self::Head => "skep-export.json".to_owned(),
+            Self::State => "cluster.backup".to_owned(),
+            Self::Blob(digest) => format!("blobs/{digest}"),
+            Self::Volume(name) => format!("volumes/{name}.tar"),
+            Self::End => "complete".to_owned(),
+        }
+    }
+
+    fn of(path: &str) -> Option<Self> {
+        let blob = path
+            .strip_prefix("blobs/")
+            .map(|digest| Self::Blob(digest.to_owned()));
+        let volume = path
+            .strip_prefix("volumes/")
+            .and_then(|file| file.strip_suffix(".tar"));
+        let plain = [Self::Head, Self::State, Self::End]
+            .into_iter()
+            .find(|item| item.path() == path);
+        plain
+            .or(blob)
+            .or(volume.map(|name| Self::Volume(name.to_owned())))
+    }
+}
+
+/// Writes an export.
+pub(crate) struct Writer<W: Write> {
+    archive: tar::Builder<W>,
+    item: Item,
+    number: u64,
+    part: Vec<u8>,
+}
+
+impl<W: Write> Writer<W> {
+    pub fn new(out: W, head: &Head) -> io::Result<Self> {
+        let (archive, part) = (tar::Builder::new(out), serde_json::to_vec(head)?);
+        Ok(Self {
+            archive,
+            item: Item::Head,
+            number: 0,
+            part,
+        })
+    }
+
+    /// Ends the present item.
+    pub fn begin(&mut self, item: Item) -> io::Result<()> {
+        self.end_part()?;
+        (self.item, self.number) = (item, 0);
+        Ok(())
+    }
+
+    pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        for bytes in bytes.chunks(PART) {
+            if self.part.len() + bytes.len() > PART {
+                self.end_part()?;
+            }
+            self.part.extend_from_slice(bytes);
+        }
+        Ok(())
+    }
+
+    fn end_part(&mut self) -> io::Result<()> {
+        let mut header = tar::Header::new_gnu();
+        header.set_mode(0o600);
+        header.set_size(self.part.len() as u64);
+        let path = format!("{}/{:08}", self.item.path(), self.number);
+        self.archive.append_data(&mut header, path, &*self.part)?;
+        self.part.clear();
+        self.number += 1;
+        Ok(())
+    }
+
+    pub fn finish(mut self) -> io::Result<()> {
+        self.begin(Item::End)?;
+        self.end_part()?;
+        self.archive.into_inner()?.flush()
+    }
+}
+
+/// Reads an export.
+pub(crate) struct Reader {
+    parts: mpsc::Receiver<io::Result<(Item, Vec<u8>)>>,
+    item: Option<Item>,
+    /// The first part of the next item, or an unread one of this.
+    ahead: Option<(Item, Vec<u8>)>,
+}
+
+fn damaged(why: impl std::fmt::Display) -> Error {
+    Error::Input(format!(
+        "this is no whole file of `swarmctl cluster export`: {why}"
+    ))
+}
+
+impl Reader {
+    pub fn new(input: impl Read + Send + 'static) -> Self {
+        let (sender, parts) = mpsc::channel(1);
+        // Unlike a blocking task, a thread that waits for input does not delay the end of the program.
+        std::thread::spawn(move || {
+            let mut archive = tar::Archive::new(input);
+            let fed = archive.entries().and_then(|mut entries| {
+                entries.try_for_each(|entry| {
+                    sender
+                        .blocking_send(Ok(read_part(entry?)?))
+                        .map_err(|_| io::ErrorKind::BrokenPipe.into())
+                })
+            });
+            if let Err(error) = fed {
+                let _ = sender.blocking_send(Err(error));
+            }
+        });
+        Self {
+            parts,
+            item: None,
+            ahead: None,
+        }
+    }
+
+    /// Skips the remainder of the present item, and returns the next one.
+    pub async fn next(&mut self) -> Result<Item, Error> {
+        while self.part().await?.is_some() {}
+        self.item = self.ahead.as_ref().map(|(item, _)| item.clone());
+        self.item.clone().ok_or_else(|| damaged("it is cut short"))
+    }
+
+    /// Returns the next part of the present item.
+    pub async fn part(&mut self) -> Result<Option<Vec<u8>>, Error> {
+        if self.ahead.is_none() {
+            let received = self
+                .parts
+                .recv()
+                .await
+                .ok_or_else(|| damaged("it is cut short"))?;
+            self.ahead = Some(received.map_err(damaged)?);
+        }
+        let own = self
+            .ahead
+            .take_if(|(item, _)| Some(&*item) == self.item.as_ref());
+        Ok(own.map(|(_, bytes)| bytes))
+    }
+
+    /// Reads the first item.
+    pub async fn head(&mut self) -> Result<Head, Error> {
+        let is_head = self.next().await? == Item::Head;
+        let bytes = self.part().await?.filter(|_| is_head).unwrap_or_default();
+        // The parser's error could quote the key.
+        let head: Head =
+            serde_json::from_slice(&bytes).map_err(|_| damaged("it begins with something else"))?;
+        match head.version > VERSION {
+            true => Err(Error::Input(
+                "a newer version has written this export; restore it with that version".to_owned(),
+            )),
+            false => Ok(head),
+        }
+    }
+}
+
+fn read_part(mut entry: tar::Entry<'_, impl Read>) -> io::Result<(Item, Vec<u8>)> {
+    let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+    let item = path.rsplit_once('/').and_then(|(item, _)| Item::of(item));
+    let item = item.filter(|_| entry.size() <= PART as u64);
+    let item = item.ok_or_else(|| io::Error::other(format!("it has the file {path:.100?}")))?;
+    let mut bytes = vec![0; entry.size() as usize];
+    entry.read_exact(&mut bytes).map(|()| (item, bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample(version: u32) -> (Vec<u8>, Vec<u8>) {
+        let (mut file, content) = (
+            Vec::new(),
+            Vec::from_iter((0..PART + 5).map(|index| (index % 251) as u8)),
+        );
+        let head = Head {
+            version,
+            cluster_id: "ours".into(),
+            key: "key".into(),
+        };
+        let mut writer = Writer::new(&mut file, &head).unwrap();
+        for item in [Item::State, Item::Volume("n".repeat(255))] {
+            writer.begin(item).unwrap();
+            writer.write(&content).unwrap();
+        }
+        writer.finish().unwrap();
+        (file, content)
+    }
+
+    async fn read(file: &[u8]) -> Result<Vec<u8>, Error> {
+        let (mut reader, mut content) = (Reader::new(io::Cursor::new(file.to_vec())), Vec::new());
+        assert_eq!(reader.head().await?.cluster_id, "ours");
+        assert_eq!(reader.next().await?, Item::State);
+        assert_eq!(reader.next().await?, Item::Volume("n".repeat(255)));
+        while let Some(part) = reader.part().await? {
+            content.extend(part);
+        }
+        assert_eq!(reader.next().await?, Item::End);
+        Ok(content)
+    }
+
+    #[tokio::test]
+    async fn items_are_read_or_skipped_and_a_cut_or_foreign_file_is_refused() {
+        let (file, content) = sample(VERSION);
+        assert!(read(&file).await.unwrap() == content);
+        for damaged in [
+            &file[..file.len() - 3 * 512],
+            &file[..file.len() / 2],
+            &file[1024..],
+            b"no archive",
+            b"",
+        ] {
+            let error = read(damaged).await.unwrap_err().to_string();
+            assert!(error.contains("no whole file"), "{error}");
+        }
+        assert!(
+            read(&sample(VERSION + 1).0)
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("newer version")
+        );
+    }
+}
