@@ -48,6 +48,8 @@ pub struct Options {
     pub services: bool,
     /// Whether the services are databases with volumes, which also move.
     pub volumes: bool,
+    /// Adds nodes and databases that fail over to their standbys.
+    pub standbys: bool,
     /// Whether the services are jobs with schedules, on a night in which the clocks change.
     pub schedules: bool,
     /// Whether to print every event.
@@ -59,6 +61,7 @@ impl Options {
     fn has_services(&self) -> bool {
         self.services
             || self.volumes
+            || self.standbys
             || self.schedules
             || self.mutation.is_some_and(Mutation::is_decision)
     }
@@ -74,6 +77,7 @@ impl Options {
             (self.without_end_reports, " --without-end-reports"),
             (self.services, " --services"),
             (self.volumes, " --volumes"),
+            (self.standbys, " --standbys"),
             (self.schedules, " --schedules"),
         ] {
             if is_set {
@@ -128,6 +132,10 @@ pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
     }
     if options.has_services() {
         plan.add_services(seed);
+    }
+    if options.standbys {
+        // Each election begins the wait for a lease anew, and a failover needs some seconds without one.
+        plan.calm.end *= 4;
     }
     let mut world = World::new(seed, plan, options);
     // The consensus library panics if one of its invariants is broken. A panic fails the run.

@@ -30,6 +30,9 @@ struct Args {
     /// Add nodes and databases with volumes, which change and move while members fail
     #[arg(long)]
     volumes: bool,
+    /// Add nodes and databases with standbys, which fail over while members fail
+    #[arg(long, conflicts_with_all = ["volumes", "schedules"])]
+    standbys: bool,
     /// Add nodes and jobs with schedules, which run while members fail and summer time begins or ends
     #[arg(long, conflicts_with = "volumes")]
     schedules: bool,
@@ -55,6 +58,7 @@ fn main() -> ExitCode {
         without_end_reports: args.without_end_reports,
         services: args.services,
         volumes: args.volumes,
+        standbys: args.standbys,
         schedules: args.schedules,
         trace: args.trace,
     };

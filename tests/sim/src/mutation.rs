@@ -72,6 +72,10 @@ pub enum Mutation {
     ForgetDirectory,
     /// Nodes start a second service on the data of another one. This needs `--volumes`.
     AdmitWriter,
+    /// A leader fails over as soon as a node is down. This needs `--standbys`.
+    IgnoreLease,
+    /// A leader fails over to a point of any age. This needs `--standbys`.
+    PromoteOldPoint,
     /// Leaders start no run for the times that have come. This needs `--schedules`.
     DropRun,
     /// Schedules keep the offset from UTC when the clocks change. This needs `--schedules`.

@@ -69,6 +69,8 @@ pub(super) struct Scene {
     pub(super) has_services: bool,
     /// Whether they are databases with volumes.
     pub(super) has_volumes: bool,
+    /// Whether these volumes fail over instead of moving.
+    pub(super) has_standbys: bool,
     /// The calendar, if they are jobs with schedules.
     pub(super) calendar: Option<Calendar>,
 }
@@ -95,7 +97,8 @@ impl Scene {
             reachable: BTreeMap::new(),
             healed: false,
             has_services: options.has_services(),
-            has_volumes: options.volumes,
+            has_volumes: options.volumes || options.standbys,
+            has_standbys: options.standbys,
             calendar: options.schedules.then(|| Calendar::of(seed)),
         }
     }

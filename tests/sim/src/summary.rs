@@ -41,7 +41,7 @@ pub struct Summary {
     pub stalled: u64,
     /// Changes of services and nodes by the operator.
     pub changes: u64,
-    /// Moves of volumes that have reached their last step.
+    /// Moves and failovers of volumes that have reached their last step.
     pub moves: u64,
     /// Scheduled runs, those of them in the hour after the clocks have changed, and decisions to skip one.
     pub runs: [u64; 3],

@@ -300,6 +300,41 @@ fn wrong_decisions_about_volumes_are_found() {
     }
 }
 
+fn with_standbys(mutation: Option<Mutation>) -> Options {
+    Options {
+        standbys: true,
+        mutation,
+        ..Options::default()
+    }
+}
+
+#[test]
+fn databases_fail_over_with_one_writer() {
+    let mut total = Summary::default();
+    for seed in 1..9 {
+        total.add(
+            &skep_sim::run(seed, with_standbys(None)).unwrap_or_else(|failure| panic!("{failure}")),
+        );
+    }
+    assert!(total.moves > 0, "{total}");
+}
+
+#[test]
+fn wrong_failovers_are_found() {
+    for (mutation, first, rule) in [
+        (Mutation::IgnoreLease, 10, "a volume has one writer"),
+        (
+            Mutation::PromoteOldPoint,
+            40,
+            "a failover loses no more than the user accepts",
+        ),
+    ] {
+        let mut failures = (first..first + 300)
+            .filter_map(|seed| skep_sim::run(seed, with_standbys(Some(mutation))).err());
+        assert!(failures.any(|failure| failure.rule == rule), "{mutation}");
+    }
+}
+
 fn with_schedules(mutation: Option<Mutation>) -> Options {
     Options {
         schedules: true,

@@ -48,6 +48,11 @@ impl Machine {
         self.off_until <= now
     }
 
+    /// Whether the node can reach the managers.
+    pub(super) fn is_connected(&self, now: Micros) -> bool {
+        self.is_on(now) && self.cut_until <= now
+    }
+
     /// Ends all faults.
     pub(super) fn mend(&mut self) {
         (self.off_until, self.cut_until) = (0, 0);
@@ -110,7 +115,7 @@ impl Machine {
         scene: &mut Scene,
     ) {
         let now = scene.now;
-        if !self.is_on(now) || self.cut_until > now {
+        if !self.is_connected(now) {
             return;
         }
         let answers = |id: &u64, term: &Term| {

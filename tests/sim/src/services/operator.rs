@@ -17,6 +17,7 @@ use super::{
     machine::Machine,
     schedules,
     specs::{self, CPUS, NETWORK},
+    standbys,
     term::Term,
     volumes::{self, OF_COMPOSE, make_database},
 };
@@ -75,7 +76,7 @@ impl Operator {
         };
         let is_founding = !self.has_founded;
         let drawn = match is_founding {
-            true => Some(("found", found(machines, scene.has_volumes))),
+            true => Some(("found", found(machines, scene))),
             false => self.draw(term, machines, scene),
         };
         let Some((what, change)) = drawn else {
@@ -124,10 +125,13 @@ impl Operator {
         let names = SERVICES + usize::from(scene.has_volumes) * OF_COMPOSE.len();
         let name = format!("web{}", rng.random_range(0..names));
         let (number, has_volumes) = (self.operations, scene.has_volumes);
-        let mutation = scene.mutation;
+        let (mutation, has_standbys) = (scene.mutation, scene.has_standbys);
         let adapt = move |spec: &mut ServiceSpec| {
             if has_volumes {
                 make_database(spec, mutation);
+            }
+            if has_standbys {
+                standbys::protect(spec);
             }
         };
         let calendar = scene.calendar;
@@ -193,7 +197,8 @@ impl Operator {
 }
 
 /// Creates the nodes, the ingress network, and the network of some services.
-fn found(machines: &[Machine], has_volumes: bool) -> Change {
+fn found(machines: &[Machine], scene: &Scene) -> Change {
+    let (has_volumes, has_standbys) = (scene.has_volumes, scene.has_standbys);
     let ids: Vec<_> = machines.iter().map(|machine| machine.id.clone()).collect();
     Box::new(move |tx| {
         for id in ids {
@@ -211,6 +216,9 @@ fn found(machines: &[Machine], has_volumes: bool) -> Change {
             };
             if has_volumes {
                 volumes::enable(node.description.get_or_insert_default());
+            }
+            if has_standbys {
+                standbys::enable(&mut node);
             }
             node.status_mut().set_state(State::Unknown);
             tx.create(node)?;

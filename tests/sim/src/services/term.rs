@@ -286,6 +286,6 @@ pub(super) fn rename(write: &mut Write, scene: &mut Scene) {
     } else if let Write::Create(AnyObject::Resource(resource)) = write {
         Arc::make_mut(resource).id = format!("r{:016x}", scene.rng.random::<u64>());
     } else if let Write::Create(AnyObject::Extension(extension)) = write {
-        "extension".clone_into(&mut Arc::make_mut(extension).id);
+        Arc::make_mut(extension).id = extension.annotations().name.clone();
     }
 }

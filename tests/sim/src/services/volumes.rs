@@ -96,7 +96,7 @@ fn data_of(service: &str) -> &str {
     found.map_or(service, |(_, data)| data)
 }
 
-fn volume_of(task: &Task) -> &str {
+pub(super) fn volume_of(task: &Task) -> &str {
     data_of(&task.service_annotations().name)
 }
 
@@ -304,6 +304,7 @@ pub(super) fn check_end(snapshot: &Snapshot) -> Result<(), String> {
         } else {
             "swarmctl volume import"
         });
+        let is_explained = is_explained || task.status().err.contains("swarmctl volume failover");
         if state(task) != TaskState::Pending || has_place || !is_explained {
             return Err(format!(
                 "{} does not run: {}",
