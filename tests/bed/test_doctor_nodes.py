@@ -292,13 +292,13 @@ def test_a_full_disk(bed: Bed) -> None:
 def test_too_few_file_descriptors(bed: Bed) -> None:
     doctor = healthy(bed, 1)
     node = doctor.cluster.manager
-    # Idle clients use most of the limit, so that enough descriptors remain for the daemon's work.
+    # Idle clients take two descriptors each. That is most of the limit, and enough remain for the daemon's work.
     clients = [socket.socket(socket.AF_UNIX) for _ in range(500)]
     try:
         for client in clients:
             client.connect(str(node.path(node.api_socket)))
-        node.run("prlimit --pid $(cat /run/swarmd.id) --nofile=620:")
-        finding = doctor.find(r"swarmd uses \d+ of 620 file descriptors")
+        node.run("prlimit --pid $(cat /run/swarmd.id) --nofile=1200:")
+        finding = doctor.find(r"swarmd uses \d+ of 1200 file descriptors")
         assert "LimitNOFILE" in finding.remedy
         doctor.cure(finding, "systemctl restart")
     finally:
