@@ -33,6 +33,9 @@ const QUIET_LARGE: i64 = 60;
 /// The bytes of a file for which it must be unchanged for a further second.
 const QUIET_STEP: i64 = 4 << 20;
 
+/// The number of files that a pass for a standby synchronises one by one, before it does that for the whole disk.
+const MAX_SYNCS: u32 = 100;
+
 /// The type of a tmpfs. Writes through mapped memory do not change the times of its files.
 const TMPFS: i128 = 0x0102_1994;
 
@@ -50,10 +53,10 @@ pub struct Sender {
 struct Pass<W> {
     out: W,
     is_last: bool,
-    /// The Unix time before all changes were written to the disk. `None` if times prove nothing.
+    /// The Unix time of the start. `None` if times prove nothing.
     began: Option<i64>,
-    /// Whether the whole disk was synchronised at that time.
-    is_synced: bool,
+    /// The number of further files that are synchronised one by one. `None` after the whole disk was.
+    syncs: Option<u32>,
     before: Sender,
     after: Sender,
     path: Vec<Vec<u8>>,
@@ -92,16 +95,11 @@ impl Sender {
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
         let has_times = !is_last && i128::from(fs::fstatfs(&root)?.f_type) != TMPFS;
-        // A write to a mapped page sets the times only if the page is clean. Later rounds read few files, and sync those.
-        let is_synced = has_times && (!self.is_for_standby || self.settled.is_empty());
-        if is_synced {
-            fs::syncfs(&root)?;
-        }
         let mut pass = Pass {
             out,
             is_last,
             began: i64::try_from(now.as_secs()).ok().filter(|_| has_times),
-            is_synced,
+            syncs: Some(if self.is_for_standby { MAX_SYNCS } else { 0 }),
             after: Self {
                 is_for_standby: self.is_for_standby,
                 ..Self::default()
@@ -201,8 +199,8 @@ impl<W: Write> Pass<W> {
         } else if kind == FileType::RegularFile {
             match tree::open_file(parent, name)? {
                 Some((file, now)) if (now.st_dev, now.st_ino) == inode => {
-                    if settles && !self.is_synced {
-                        file.sync_data()?;
+                    if settles {
+                        self.sync(&file)?;
                     }
                     self.file(name, key, &file, &now)?
                 }
@@ -224,6 +222,17 @@ impl<W: Write> Pass<W> {
         if stat.st_nlink > 1 {
             self.links.insert(inode, self.path.clone());
         }
+        Ok(())
+    }
+
+    /// Makes the pages of a file clean. Only then does the next write to a mapped one set its times.
+    fn sync(&mut self, file: &File) -> io::Result<()> {
+        match self.syncs {
+            Some(0) => fs::syncfs(file)?,
+            Some(_) => file.sync_data()?,
+            None => {}
+        }
+        self.syncs = self.syncs.and_then(|left| left.checked_sub(1));
         Ok(())
     }
 
