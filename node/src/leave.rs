@@ -46,6 +46,17 @@ pub async fn run(args: args::Leave) -> anyhow::Result<()> {
             "The volumes of this node stay in {volumes}. If it joins again, give each back to its tasks: swarmctl volume use NAME --node NODE"
         )?;
     }
+    let standbys = path.join("standbys");
+    if standbys
+        .read_dir()
+        .is_ok_and(|mut entries| entries.next().is_some())
+    {
+        let standbys = standbys.display();
+        writeln!(
+            io::stderr(),
+            "Its standbys of other nodes' volumes stay in {standbys}. Delete them when those are safe."
+        )?;
+    }
     Ok(writeln!(io::stdout(), "Node left the swarm.")?)
 }
 

@@ -30,7 +30,7 @@ pub(super) fn unknown_step() -> Status {
     Status::unimplemented("this version of swarmd does not know the step; upgrade the node")
 }
 
-/// The directories of the standbys on this node.
+/// The directories of the standbys on this node. They are not in that of the worker, which goes when the node leaves.
 #[derive(Clone, Debug)]
 pub(crate) struct Places(PathBuf);
 
@@ -38,7 +38,7 @@ impl Places {
     pub(super) const TEMPORARY: &str = standby::TEMPORARY;
 
     pub fn new(state_dir: &Path) -> Self {
-        Self(state_dir.join("worker"))
+        Self(state_dir.to_owned())
     }
 
     pub(super) fn standby(&self, id: &str) -> PathBuf {
@@ -46,7 +46,7 @@ impl Places {
     }
 
     pub(super) fn spools(&self) -> PathBuf {
-        self.0.clone()
+        self.0.join("worker")
     }
 
     /// Returns the IDs of all standbys. Blocks.
