@@ -1,22 +1,13 @@
 #!/bin/sh
-# Stores the cluster's state and the named volumes in a restic repository. README.md has the set-up.
+# Stores the cluster in a restic repository, and removes old snapshots. The job of compose.yaml runs this.
 set -eu
-key=${CLUSTER_KEY_FILE:?name the file for the key of the backups of the cluster}
+# shellcheck disable=SC1091
+. /run/secrets/settings
+swarmctl=$(PATH=/host/local/bin:/host/bin command -v swarmctl)
 
-# A file keeps the pause short, however slow the repository is. And a failed export does not become the latest snapshot.
-directory=$(mktemp -d "${TMPDIR:-/var/tmp}/skep-backup.XXXXXX")
-trap 'rm -rf "$directory"' EXIT
-trap 'exit 1' HUP INT TERM
-
-store() {
-    restic backup --quiet --host skep --stdin --stdin-filename "$1" <"$directory/file"
-    rm "$directory/file"
-}
-
-swarmctl cluster backup --key-file "$key" "$directory/file"
-store cluster.backup
-for volume; do
-    swarmctl volume export "$volume" "$directory/file"
-    store "$volume.tar"
-done
+restic cat config >/dev/null 2>&1 || restic init
+# This removes only the locks of runs that have died.
+restic unlock --quiet
+"$swarmctl" --socket /run/swarmd.sock cluster export --every 24h --pause 10s -- \
+    restic backup --quiet --host skep --stdin --stdin-filename cluster.tar
 restic forget --quiet --host skep --keep-last 3 --keep-daily 7 --keep-weekly 8 --prune
