@@ -107,13 +107,18 @@ def _build(storage: Path) -> None:
     _store(storage, "python:3-alpine", _layer(_python(SHOP / "app.py")), ["python3"])
     probe = _layer(_python(HERE / "probe.py"), {"probe.py": (HERE / "probe.py").read_text()})
     _store(storage, "probe:1", probe, ["python3", "-S", "/probe.py"])
+    ledger = _layer(_python(HERE / "ledger.py"), {"ledger.py": (HERE / "ledger.py").read_text()})
+    _store(storage, "ledger:1", ledger, ["python3", "-S", "/ledger.py"], "SIGINT")
+    # The job of the example also runs the swarmctl of its node.
+    _store(storage, "restic:1", _layer("bin/restic lib/*/libgcc_s.so.1 lib/*/libm.so.6", {"tmp/.keep": ""}), ["restic"])
     nginx = _layer("sbin/nginx", {"var/lib/nginx/.keep": "", "run/.keep": ""})
     _store(storage, "nginx:1.28-alpine", nginx, ["nginx", "-g", "daemon off;"], "SIGQUIT")
     _store(storage, "redis:7-alpine", _layer("bin/redis-server"), ["redis-server", "--protected-mode", "no"])
     home = max(Path("/usr/lib/postgresql").glob("*/bin/postgres")).parents[1].relative_to("/usr/lib")
     postgres = _layer(
         f"bin/setpriv lib/{home}/bin/postgres lib/{home}/bin/initdb lib/{home}/bin/pg_isready "
-        f"lib/{home}/lib/plpgsql.so lib/{home}/lib/dict_snowball.so share/{home}/**/* share/zoneinfo/UTC"
+        f"lib/{home}/lib/amcheck.so lib/{home}/lib/plpgsql.so lib/{home}/lib/dict_snowball.so "
+        f"share/{home}/**/* share/zoneinfo/UTC"
     )
     settings = {"Env": [f"PATH={SYSTEM_PATH}:/usr/lib/{home}/bin"], "Cmd": ["sh", "-ec", POSTGRES]}
     store(storage, "postgres:17-alpine", postgres, {**settings, "StopSignal": "SIGINT"})
@@ -121,7 +126,9 @@ def _build(storage: Path) -> None:
 
 def registry_storage() -> Path:
     """Returns the directory of a registry with all images. Builds them if their recipes have changed."""
-    recipes = b"".join(it.read_bytes() for it in [Path(__file__), HERE / "probe.py", SHOP / "app.py"])
+    recipes = b"".join(
+        it.read_bytes() for it in [Path(__file__), HERE / "probe.py", HERE / "ledger.py", SHOP / "app.py"]
+    )
     storage = CACHE / hashlib.sha256(recipes).hexdigest()[:12]
     if not storage.exists():
         CACHE.mkdir(parents=True, exist_ok=True)

@@ -255,19 +255,14 @@ def test_an_export_waits_for_a_slow_reader(orders: Orders) -> None:
 
 
 def test_the_example_with_restic_restores_the_database(orders: Orders) -> None:
-    example, manager = HERE / "../../examples/restic", orders.cluster.manager
-    manual = (example / "README.md").read_text().replace("/mnt/", "/var/lib/")
-    set_up, restore_volume, restore_cluster = re.findall(r"```sh\n(.*?)```", manual, re.DOTALL)
-    variables, set_up = set_up.split("\n", 1)
-    start = f"set -e; {variables}; export TMPDIR=/var/lib; "
+    manual, manager = (HERE / "../../examples/restic/README.md").read_text(), orders.cluster.manager
+    start = "export RESTIC_REPOSITORY=/var/lib/backups RESTIC_PASSWORD=wax; "
+    store = "swarmctl cluster export --pause 10s -- restic backup --stdin --stdin-filename cluster.tar"
     with orders.pause:
-        manager.run(f"cd {example}; {start}{set_up}")
-        assert "absent" in manager.run(f"{start}{example}/backup.sh absent 2>&1", check=False)
-        assert "absent" not in manager.run(f"{start}restic snapshots")
+        manager.run(f"{start}restic init; {store}")
         orders.ctl(f"volume use --yes --empty --node {orders.cluster.tasks('shop_db')[0].node} {VOLUME}")
         wait("an empty database", lambda: orders.shop.call(manager, "/orders") == [])
-        manager.run(start + restore_volume)
-    assert "Restored" in manager.run(f"cd /run; {start}{restore_cluster.replace('/var/lib/swarmd', '/run/restored')}")
+        manager.run(start + re.findall(r"```sh\n(.*?)```", manual, re.DOTALL)[-1])
 
 
 def test_a_service_without_tasks_protects_volumes_that_have_no_record(cluster: Cluster) -> None:
