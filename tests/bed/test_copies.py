@@ -49,7 +49,7 @@ def test_the_data_of_a_node_that_returns_outlasts_moves_and_pruning(cluster: Clu
 def test_a_move_keeps_a_copy_whose_record_was_removed(cluster: Cluster) -> None:
     _, first, _ = cluster.nodes
     ctl(cluster, "volume create --node node2 photos")
-    photo = first.path("/var/lib/swarmd/worker/volumes/photos/hive")
+    photo = first.path(first.run("docker volume inspect --format '{{.Mountpoint}}' photos")) / "hive"
     photo.write_text("bees")
     ctl(cluster, "volume use photos --yes --empty --node node3")
     first.kill("swarmd")

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from cluster import PROBE_IMAGE, Cluster, Node, lines_with
 from registry import HERE
-from servers import REGISTRY
+from servers import REGISTRY, Bed
 from stacks import Shop
 from waiting import DEADLINE, FULL, Load, wait
 
@@ -281,7 +281,8 @@ def test_a_service_without_tasks_protects_volumes_that_have_no_record(cluster: C
         ctl(f"volume rm --yes {name}")
 
 
-def test_docker_volume_answers_as_an_engine(cluster: Cluster) -> None:
+def test_docker_volume_answers_as_an_engine(bed: Bed) -> None:
+    alone, beside_engine = Cluster(bed, "oci+docker", 2).start().nodes
     commands = [
         "create --label a=b one",
         "create -o type=tmpfs -o device=tmpfs two",
@@ -300,4 +301,4 @@ def test_docker_volume_answers_as_an_engine(cluster: Cluster) -> None:
     def answers(client: str, node: Node) -> str:
         return json.dumps([node.run(f"{client} volume {it} 2>&1", check=False) for it in commands], indent=0)
 
-    assert answers("docker", cluster.nodes[1]) == answers("docker -H unix:///run/docker.sock", cluster.nodes[2])
+    assert answers("docker", alone) == answers("docker -H unix:///run/docker.sock", beside_engine)
