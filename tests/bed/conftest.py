@@ -32,7 +32,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "kind" in metafunc.fixturenames:
-        names = metafunc.config.option.kinds or getattr(metafunc.module, "KINDS", KINDS)
+        wanted = metafunc.config.option.kinds or getattr(metafunc.module, "KINDS", KINDS)
+        # A module that compares two kinds has no meaning with others.
+        names = getattr(metafunc.module, "ONLY_KINDS", wanted)
         # pytest keeps a fixture only while its parameter is the identical object.
         kinds = map(sys.intern, names.split(","))
         metafunc.parametrize("kind", list(kinds), indirect=True, scope="module")

@@ -12,7 +12,7 @@ from cluster import PROBE_IMAGE, Cluster, Node
 from servers import SWITCH
 from waiting import DEADLINE, wait
 
-KINDS = "oci+oci+stock"
+ONLY_KINDS = "oci+oci+stock"
 APP = """--user 70 --workdir /etc --env A=b --container-label tier=web --limit-memory 64m --limit-cpu 0.5 --network own
 --hostname app --mount src=data,dst=/data --mount type=bind,src=/etc/hosts,dst=/h,readonly --cap-drop CHOWN
 --publish mode=host,published=8070,target=7000 --health-cmd 'test a' --health-interval 1s --endpoint-mode dnsrr"""
