@@ -418,12 +418,14 @@ mod tests {
     }
 
     #[test]
-    fn explanations_and_reads_of_the_control_api_and_of_the_unlock_key_must_be_current() {
+    fn leases_explanations_and_reads_of_the_control_api_and_of_the_unlock_key_must_be_current() {
         for (path, rpc) in table() {
             let is_read = match path.strip_prefix("/docker.swarmkit.v1.") {
                 Some("CA/GetUnlockKey") => true,
                 Some(rpc) => rpc.starts_with("Control/Get") || rpc.starts_with("Control/List"),
-                None => path.contains(".Forecast/") || path.contains(".Explain/"),
+                None => [".Forecast/", ".Explain/", ".Leases/"]
+                    .iter()
+                    .any(|service| path.contains(service)),
             };
             assert_eq!(rpc.call == CallType::Read, is_read, "{path}");
         }
@@ -431,7 +433,7 @@ mod tests {
 
     #[test]
     fn a_call_of_users_whose_name_says_so_is_a_change() {
-        let verbs = "Create Update Remove Restore Move Use Bind Export Import Resume Enter Run";
+        let verbs = "Create Update Remove Restore Move Use Bind Export Import Resume Enter Run Take Fail Return";
         for (path, rpc) in table() {
             let is_of_users = matches!(rpc.callers, Callers::Managers | Callers::LocalUsers);
             let has_verb = verbs.split(' ').any(|verb| rpc.method.starts_with(verb));
@@ -463,7 +465,7 @@ mod tests {
         };
         assert_eq!(
             methods(Limited::Unfiltered),
-            "ExplainNode ExplainService ForecastNode ForecastService"
+            "ExplainNode ExplainService ForecastNode ForecastService ListStandbys"
         );
         assert_eq!(
             methods(Limited::Relayed),
