@@ -189,6 +189,11 @@ pub trait Controller: Send + 'static {
     /// The agent can call this for a task that runs already, for example after [`Controller::adopt`].
     fn start(&mut self) -> BoxFuture<'_, Result<(), Failure>>;
 
+    /// Whether [`Self::start`] has returned because the task ended before it passed its health check.
+    fn has_ended_before_health(&self) -> bool {
+        false
+    }
+
     /// Waits until the task exits. Later calls return the same result.
     fn wait(&mut self) -> BoxFuture<'_, Result<Exit, Failure>>;
 

@@ -331,10 +331,13 @@ impl Runner {
                 TaskState::Ready,
                 unless_stopped(&mut desired, self.prepare(controller)).await?,
             ),
-            Step::Start => (
-                TaskState::Running,
-                unless_stopped(&mut desired, self.start(controller)).await?,
-            ),
+            Step::Start => match unless_stopped(&mut desired, self.start(controller)).await? {
+                // As a running task it would get requests, and an update would stop the one that it replaces.
+                Ok(()) if controller.has_ended_before_health() => {
+                    return Box::pin(self.perform(Step::Wait, controller)).await;
+                }
+                result => (TaskState::Running, result),
+            },
             Step::Wait => match unless_stopped(&mut desired, self.wait(controller)).await? {
                 Ok(Some(outcome)) => return Some(Ok(outcome)),
                 // The namespace has lost its interfaces. The next task of the slot gets that of the next owner.

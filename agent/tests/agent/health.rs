@@ -6,7 +6,10 @@ use skep_agent::executor::{Adopted, Failure, process::ProcessExecutor};
 use skep_proto::v1::{self, TaskState};
 use tokio::time::timeout;
 
-use crate::support::{TIMEOUT, alive, controller, grace, numbers, shell, until, with};
+use crate::{
+    node::Node,
+    support::{TIMEOUT, alive, controller, grace, numbers, shell, until, with},
+};
 
 /// A task that runs in `dir` and is checked every 20 ms.
 fn checked(line: &str, check: &str, dir: &Path) -> v1::Task {
@@ -118,5 +121,25 @@ async fn a_process_that_ends_while_it_starts_is_not_waited_for() {
         let started = timeout(TIMEOUT, controller.start()).await.unwrap();
         assert_eq!(started.is_ok(), good, "{started:?}");
         assert_eq!(controller.wait().await.unwrap().is_success(), good);
+    }
+}
+
+#[tokio::test]
+async fn a_task_that_ends_before_it_is_healthy_is_never_reported_as_running() {
+    let (node, dir) = (Node::new(), tempfile::tempdir().unwrap());
+    let manager = node.cluster.manager("m1").await;
+    let _agent = node.agent(&[&manager]);
+    manager.sessions(1).await;
+    // The reporter may skip a state, so one task would prove little.
+    for _ in 0..20 {
+        let task = checked("exit 0", "sleep 0.5", dir.path());
+        manager.put(&task);
+        manager.reported(&task, TaskState::Complete).await;
+        let statuses = manager.statuses(&task);
+        assert!(
+            statuses
+                .iter()
+                .all(|status| status.state() != TaskState::Running)
+        );
     }
 }

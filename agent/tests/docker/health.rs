@@ -100,3 +100,15 @@ async fn a_start_that_waits_for_health_can_be_resumed_and_stopped() {
     assert_eq!(second.container().unwrap().exit_code, 0);
     second.remove().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_start_tells_that_the_container_has_ended_before_it_was_healthy() {
+    let Some(bench) = bench().await else { return };
+    for line in ["exit 3", "sleep 0.1; exit 3"] {
+        let mut controller = bench.prepared(&checked(&bench, line)).await;
+        timeout(TIMEOUT, controller.start()).await.unwrap().unwrap();
+        assert!(controller.has_ended_before_health(), "{line}");
+        assert_eq!(controller.wait().await.unwrap().code, Some(3));
+        controller.remove().await.unwrap();
+    }
+}

@@ -63,6 +63,7 @@ pub(super) struct DockerController {
     status: Option<v1::ContainerStatus>,
     ports: Option<v1::PortStatus>,
     ended: Option<Exit>,
+    has_ended_before_health: bool,
     /// The time at which the task was found again after a restart.
     adopted: Option<Instant>,
 }
@@ -99,6 +100,7 @@ impl DockerController {
             status: None,
             ports: None,
             ended: None,
+            has_ended_before_health: false,
             adopted: None,
         }
     }
@@ -226,7 +228,7 @@ impl DockerController {
         {
             plugin.complete(&self.task_id).await?;
         }
-        if !state.running || state.health.is_none() {
+        if state.health.is_none() {
             return Ok(());
         }
         match watch(&self.engine, &id, true, &self.rest).await? {
@@ -234,6 +236,7 @@ impl DockerController {
             // The next step, `wait`, evaluates the exit code.
             Event::Ended(state) => {
                 self.note(&id, &state);
+                self.has_ended_before_health = !self.is_held();
                 Ok(())
             }
             Event::Unhealthy => {
@@ -470,6 +473,10 @@ impl Controller for DockerController {
 
     fn set_patience(&mut self, patience: Patience) {
         self.patience = patience;
+    }
+
+    fn has_ended_before_health(&self) -> bool {
+        self.has_ended_before_health
     }
 
     fn set_rest(&mut self, rest: Rest) {

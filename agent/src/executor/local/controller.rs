@@ -454,6 +454,10 @@ impl<B: Backend> Controller for LocalController<B> {
         self.patience = patience;
     }
 
+    fn has_ended_before_health(&self) -> bool {
+        self.health.is_some() && matches!(self.stage, Stage::Ended(_))
+    }
+
     fn set_rest(&mut self, rest: Rest) {
         self.rest = rest;
     }
