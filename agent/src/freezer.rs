@@ -6,6 +6,7 @@
 //!
 //! The orders are in memory, in `/run`, so a full disk does not stop a renewal. Everything here blocks.
 
+mod entrance;
 mod group;
 mod warden;
 
@@ -20,6 +21,7 @@ use std::{
 
 use parking_lot::Mutex;
 use skep_model::volume::standby::LEASE;
+use tokio::sync::RwLock;
 
 use self::warden::Orders;
 pub use self::warden::warden;
@@ -39,7 +41,8 @@ pub(crate) struct Freezers {
     /// The last time at which each task was thawed.
     thawed: Arc<Mutex<BTreeMap<String, SystemTime>>>,
     /// Locked for a pause. Two at a time would thaw each other's tasks, and take longer.
-    turn: Arc<Mutex<()>>,
+    /// Commands share it while they start.
+    turn: Arc<RwLock<()>>,
 }
 
 struct Watched {
@@ -145,7 +148,7 @@ impl Freezers {
         budget: Duration,
         read: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<Duration> {
-        let _turn = self.turn.lock();
+        let _turn = self.turn.blocking_write();
         if tasks.values().any(Group::is_frozen) {
             return Err(io::Error::other("a task is paused, or its lease has ended"));
         }

@@ -101,6 +101,9 @@ def test_each_runtime_freezes_and_its_health_checks_rest(books: Books, cluster: 
         books.ctl("volume prune --yes")
     assert books.ends()[0] is node
     task = books.task()
+    # Some of these would meet a pause.
+    for _ in range(100):
+        books.ctl("exec -n ledger -- sh -c :")
     for _ in range(6):
         standby = books.wait_point()
     assert float(standby["point"]["pause"].removesuffix("s")) > 0

@@ -180,7 +180,10 @@ impl Runner {
                         mounts,
                     ));
                 }
-                let _ = self.entrance.set(entrance);
+                let _ = self.entrance.set(match &self.volumes {
+                    Some(volumes) => volumes.between_pauses(entrance),
+                    None => entrance,
+                });
             }
             if is_resumed {
                 self.adopt(controller.as_mut()).await;

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     disk,
-    executor::{Failure, Patience, Rest},
+    executor::{Entrance, Failure, Patience, Rest},
     freezer::Freezers,
     local_tasks::{LocalTask, LocalTasks, created},
     task::desired::DesiredTask,
@@ -249,6 +249,11 @@ impl Use {
     pub(crate) fn rest(&self) -> Rest {
         let (freezers, id) = (self.volumes.freezers.clone(), self.task.id.clone());
         Rest::new(move |since| freezers.has_rested_since(&id, since))
+    }
+
+    /// Returns an entrance whose commands do not start while the task is frozen for a point.
+    pub(crate) fn between_pauses(&self, entrance: Entrance) -> Entrance {
+        self.volumes.freezers.between_pauses(entrance)
     }
 
     /// Kills the task if its lease has ended. This must come before each attempt to stop it.
