@@ -356,6 +356,11 @@ impl Scheduler {
         plan: &mut Plan,
     ) {
         let node = self.nodes.infos()[place].node.clone();
+        // Only its service leads a task to the right copy of a volume. Without one, the task is about to be removed.
+        if is_tied(&task) && ServiceId::of_task(&task).find(view.snapshot).is_none() {
+            self.nodes.touch(NodeId::of(&node));
+            return;
+        }
         let mut assigned = Task::clone(&task);
         assigned.node_id.clone_from(&node.id);
         assigned.status = Some(facts::status(TaskState::Assigned, message, view.now));

@@ -12,7 +12,7 @@ use super::{SECOND, by_node};
 use crate::{
     explain,
     facts::{is_live, is_on_node},
-    reconciler::Plan,
+    reconciler::{Plan, Write},
     volumes::{self, Cause, Switch},
     warnings,
     world::{SERVICE, World, node, service, service_of},
@@ -502,4 +502,28 @@ fn start_first_on_a_volume_gets_a_warning() {
         ..UpdateConfig::default()
     });
     assert!(warnings(&snapshot, &spec)[0].contains("two tasks write to the volume data"));
+}
+
+#[test]
+fn the_waiting_task_of_a_removed_service_gets_no_other_copy() {
+    let mut world = world(1, &["data"]);
+    let home = nodes(&world).remove(0);
+    world.availability(&home, Availability::Pause);
+    force(&mut world);
+    assert!(world.running().is_empty());
+    world.remove::<Service>(SERVICE);
+    // The scheduler can plan before the task is marked for removal.
+    let is_assignment = |write: &Write| match write {
+        Write::Update(object) => object
+            .get::<Task>()
+            .is_some_and(|task| task.status().state() == TaskState::Assigned),
+        _ => false,
+    };
+    let writes = world.fresh_writes();
+    assert!(!writes.iter().any(|write| match write {
+        Write::Group(writes) => writes.iter().any(is_assignment),
+        write => is_assignment(write),
+    }));
+    world.rest();
+    assert_eq!(world.snapshot().all::<Task>().count(), 0);
 }
