@@ -19,6 +19,7 @@ from servers import Bed
 from waiting import Load, wait
 
 VOLUME = "/var/lib/swarmd/worker/volumes/data"
+SSH = "ssh -i /etc/ssh/key -o StrictHostKeyChecking=accept-new -o UserKnownHostsFile=/run/known_hosts"
 # Changes 80 KB each second, in five large files.
 WRITER = """
 import os, time
@@ -50,9 +51,8 @@ def move(cluster: Cluster, target: Node) -> tuple[float, float]:
 
 
 def rsync(source: Node, target: Node) -> float:
-    ssh = "ssh -i /etc/ssh/key -o StrictHostKeyChecking=accept-new -o UserKnownHostsFile=/run/known_hosts"
     start = time.monotonic()
-    source.run(f"rsync -aHAXS -e '{ssh}' {VOLUME}/ {target.address}:/var/lib/copy")
+    source.run(f"rsync -aHAXS -e '{SSH}' {VOLUME}/ {target.address}:/var/lib/copy")
     target.run("sync -f /var/lib/copy")
     seconds = time.monotonic() - start
     target.run("rm -r /var/lib/copy; sync")
