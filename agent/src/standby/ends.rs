@@ -1,4 +1,4 @@
-//! What both nodes of a round need: their directories, and their ends of the leader's pipes.
+//! Gives the original's node and the standby's node their directories, and connects each to the leader's pipes.
 
 use std::{
     fs,

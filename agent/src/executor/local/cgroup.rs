@@ -246,7 +246,8 @@ pub(crate) fn directory(root: &Path, groups: &str, controller: &str, id: &str) -
     let mut lines = groups
         .lines()
         .filter_map(|it| it.split_once(':')?.1.split_once(':'));
-    let (_, path) = lines.find(|it| it.0.split(',').any(|name| name == controller))?;
+    let (_, path) =
+        lines.find(|(controllers, _)| controllers.split(',').any(|name| name == controller))?;
     // A program like systemd moves itself into a group below that of its container.
     let after = path.find(id)?;
     let end = path[after..].find('/').map_or(path.len(), |it| after + it);

@@ -1,4 +1,4 @@
-//! What a leader remembers about standbys in its term.
+//! The leader keeps this state of the standbys in memory, until its term ends.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
