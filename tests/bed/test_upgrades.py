@@ -1,5 +1,6 @@
 """Upgrades from the real programs of earlier releases."""
 
+import time
 from functools import partial
 
 import pytest
@@ -7,6 +8,7 @@ from cluster import PROBE_IMAGE, Cluster, Node, lines_with
 from registry import HERE
 from servers import Bed
 from stacks import create_probe, probe, wait_served
+from standbys import Books
 from test_daily import write
 from test_deploy import Project
 from test_machines import has_cluster
@@ -302,3 +304,24 @@ def test_an_unchanged_stack_keeps_running_and_its_next_update_keeps_anonymous_da
     for command in "deploy", "stack restart", "stack rollback":
         blog.run(command)
         assert blog.shell("app", "cat /store/a /cache/a; test $V = 1 || cat /conf/app.ini").startswith("upload\npage")
+
+
+def test_data_of_an_older_cluster_gets_a_standby_when_all_managers_are_upgraded(bed: Bed) -> None:
+    cluster = Cluster(bed, "oci")
+    for node in cluster.nodes:
+        install(node, THIRD)
+    cluster.start(managers=3)
+    books = Books(cluster.manager, list(cluster.nodes))
+    books.deploy({})
+    with pytest.raises(ChildProcessError, match="older swarmd"):
+        books.deploy({"standby": "1s"})
+    task = books.task()
+    books.ctl("service update --detach --label-add skep.volumes.standby=1s books_ledger")
+    for node in reversed(cluster.nodes):
+        wait("the finding", lambda: cluster.findings("standby of books_ledger", "older swarmd"))
+        upgrade(node)
+        cluster.wait_ready()
+    _, keeper = books.ends()
+    assert books.task() == task
+    began, (point,) = time.time(), books.rows("volume failover --yes books_data")
+    books.check_has(books.wait_started(keeper, began), point)

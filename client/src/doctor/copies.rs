@@ -1,6 +1,7 @@
 //! Checks that the second copies of volumes are as new as the user has asked for.
 
-use skep_proto::skep::Standby;
+use skep_model::{features::STANDBYS, labels::STANDBY, node};
+use skep_proto::{skep::Standby, v1::NodeRole};
 
 use super::{
     facts::Facts,
@@ -26,6 +27,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         .iter()
         .filter(|standby| !standby.services.is_empty());
     findings.extend(wanted.filter_map(|standby| of_standby(facts, standby)));
+    findings.extend(unknown_to_leader(facts));
     let exists = |name: &String| facts.volumes.iter().any(|record| record.name == *name);
     let backups = facts
         .backups
@@ -59,6 +61,30 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
             remedy.to_owned(),
         ));
     }
+}
+
+/// An older leader stores the label without a word, and lists no standbys.
+fn unknown_to_leader(facts: &Facts) -> Option<Finding> {
+    let mut nodes = facts.nodes.iter();
+    let old = nodes.find(|node| node.role() == NodeRole::Manager && !STANDBYS.is_on(node))?;
+    let all = facts
+        .services
+        .iter()
+        .map(|service| service.spec().annotations());
+    let asking = all.filter(|annotations| STANDBY.get(&annotations.labels).is_some());
+    let names = Vec::from_iter(asking.map(|annotations| annotations.name.as_str()));
+    (facts.standbys.is_empty() && !names.is_empty()).then(|| {
+        finding(
+            Severity::Warning,
+            format!(
+                "the standby of {} gets no point: {} is a Docker engine or has an older swarmd",
+                names.join(", "),
+                node::name(old)
+            ),
+            "If its node is lost, so is its data.".to_owned(),
+            "upgrade all managers: swarmctl cluster upgrade".to_owned(),
+        )
+    })
 }
 
 fn of_standby(facts: &Facts, standby: &Standby) -> Option<Finding> {
@@ -128,6 +154,7 @@ mod tests {
     use skep_proto::{
         Timestamp,
         skep::{StandbyPoint, VolumeBackup, VolumeRecord},
+        v1::{Node, Service},
     };
 
     use super::*;
@@ -209,6 +236,20 @@ mod tests {
                 "{found}"
             );
         }
+    }
+
+    #[test]
+    fn a_label_that_an_older_leader_ignores_is_named() {
+        let (mut facts, mut manager, mut service) = (facts(), Node::default(), Service::default());
+        manager.set_role(NodeRole::Manager);
+        manager.description.get_or_insert_default().hostname = "old".into();
+        facts.nodes.push(manager);
+        assert_eq!(problems(&facts), "");
+        let annotations = service.spec_mut().annotations_mut();
+        annotations.name = "db".into();
+        annotations.labels.insert(STANDBY.name.into(), "1m".into());
+        facts.services.push(service);
+        assert!(problems(&facts).contains("db gets no point: old is"));
     }
 
     #[test]

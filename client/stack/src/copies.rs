@@ -3,19 +3,22 @@
 use std::collections::BTreeSet;
 
 use skep_model::{
+    features::STANDBYS,
     labels::STANDBY,
+    node,
+    service::container,
     volume::{self, starts_empty, writers},
 };
 use skep_proto::{
     skep::{Standby, StandbyPoint},
-    v1::ServiceSpec,
+    v1::{NodeRole, ServiceSpec},
 };
 
 use crate::{
     plan::{Plan, runs_in_deploy},
     rules::first_task,
     state::State,
-    step::Action,
+    step::{Action, Step},
 };
 
 /// A point that a deploy takes before it changes anything.
@@ -27,6 +30,27 @@ pub struct Wanted<'a> {
     pub note: String,
     /// Whether the deploy must stop without it, because it changes a user of the data or runs a job.
     pub is_needed: bool,
+}
+
+/// Returns why the cluster would ignore that a service begins to ask for a standby.
+pub(crate) fn refusal(state: &State, step: &Step) -> Option<String> {
+    let asks = |spec: &ServiceSpec| STANDBY.get(&spec.annotations().labels).is_some();
+    let is_misplaced = !asks(&step.spec)
+        && container(step.spec.task())
+            .is_some_and(|container| container.labels.contains_key(STANDBY.name));
+    let is_new = asks(&step.spec)
+        && !step
+            .stored
+            .as_ref()
+            .is_some_and(|stored| asks(stored.spec()));
+    let (name, mut nodes) = (step.name(), state.nodes.iter());
+    match nodes.find(|node| node.role() == NodeRole::Manager && !STANDBYS.is_on(node)) {
+        Some(old) if is_new || is_misplaced => Some(format!(
+            "{name} asks for a standby, and the manager {} is a Docker engine or has an older swarmd; upgrade it first, or remove the label {STANDBY}",
+            node::name(old)
+        )),
+        _ => is_misplaced.then(|| format!("{name} has the rules of Swarm, so it gets a standby only if {STANDBY} is under deploy.labels; move it there")),
+    }
 }
 
 fn note(stack: &str, revision: u64) -> String {

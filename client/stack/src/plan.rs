@@ -20,7 +20,7 @@ use skep_proto::{
 };
 
 use crate::{
-    Error, compare, ownership,
+    Error, compare, copies, ownership,
     rules::{self, Extras, Home},
     state::{State, forget_login},
     step::{Action, Step, ignore_kept},
@@ -133,6 +133,7 @@ impl Plan {
                     errors.extend(ownership::foreign_payloads(state, &step.spec));
                 }
                 errors.extend(writers.conflicts(&step));
+                errors.extend(copies::refusal(state, &step));
                 plan.warnings.extend(volumes::left_behind(&step));
                 plan.warnings.extend(volumes::renamed(&step, &gone));
                 plan.steps.push(step);

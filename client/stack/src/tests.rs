@@ -2,6 +2,7 @@
 
 mod adoption;
 mod compose;
+mod copies;
 mod order;
 mod rollback;
 mod versions;
