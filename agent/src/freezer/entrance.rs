@@ -42,3 +42,46 @@ impl Inside for BetweenPauses {
         .boxed()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    /// Refuses each command after this time.
+    struct Slow(Duration);
+
+    impl Inside for Slow {
+        fn process(&self) -> BoxFuture<'_, Result<MainProcess, String>> {
+            std::future::pending().boxed()
+        }
+
+        fn exec(&self, _: ExecRequest) -> BoxFuture<'_, Result<RunningCommand, String>> {
+            sleep(self.0).map(|()| Err("refused".to_owned())).boxed()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_command_waits_for_a_pause_and_delays_the_next_one_only_briefly() {
+        for (start, delay) in [(DELAY / 5, DELAY / 5), (DELAY * 3, DELAY)] {
+            let freezers = Freezers::open(tempfile::tempdir().unwrap().path());
+            let entrance = freezers.between_pauses(Entrance(Arc::new(Slow(start))));
+            let (began, pause) = (Instant::now(), freezers.turn.write().await);
+            let command = async {
+                assert!(entrance.0.exec(ExecRequest::default()).await.is_err());
+                began.elapsed()
+            };
+            let pauses = async {
+                sleep(DELAY).await;
+                drop(pause);
+                drop(freezers.turn.write().await);
+                began.elapsed()
+            };
+            assert_eq!(
+                tokio::join!(command, pauses),
+                (DELAY + start, DELAY + delay)
+            );
+        }
+    }
+}
