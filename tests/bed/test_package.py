@@ -1,6 +1,9 @@
 """The package on a server with systemd, control groups of version 2 and AppArmor."""
 
 import json
+import os
+import signal
+import time
 
 import pytest
 from cluster import PROBE_IMAGE, Cluster
@@ -8,7 +11,7 @@ from host import PROBE, exchange
 from servers import Bed
 from stacks import create_probe
 from test_task_socket import call
-from waiting import wait
+from waiting import DEADLINE, wait
 
 pytestmark = pytest.mark.packaged
 
@@ -69,6 +72,35 @@ def test_a_task_is_entered_and_measured_and_keeps_its_socket(bed: Bed, runtime: 
     used = json.loads(node.run("swarmctl stats --format json web"))
     assert used["memoryLimit"] == 64 << 20
     assert 1 << 20 < used["memory"] < 64 << 20
+
+
+@pytest.mark.parametrize("runtime", ["builtin", "crun"])
+def test_a_task_is_frozen_for_an_export_and_thaws_without_its_daemon(bed: Bed, runtime: str) -> None:
+    server = Cluster(bed, "package", 1)
+    node = server.manager
+    node.settings["SWARM_RUNTIME"] = runtime
+    create_probe(server.start(), "db", "--mount src=orders,dst=/data")
+    [db] = server.tasks("db")
+    # A round reads a file that changes while its task is frozen. This one takes long enough to see that.
+    db.run("head -c 200000000 /dev/zero >/data/rows; (while sleep 1; do touch /data/rows; done) >/dev/null 2>&1 &")
+    [events] = node.path("/sys/fs/cgroup").glob(f"**/*{db.id}*/cgroup.events")
+    daemon = os.open(node.path(f"/proc/{node.run('systemctl show --value -p MainPID swarmd')}"), os.O_RDONLY)
+    export = "swarmctl volume export --frozen --pause 20s orders"
+    node.start("export", f"{export} /run/first.tar")
+    deadline = time.monotonic() + DEADLINE
+    # `wait` looks too rarely in the emulated machine.
+    while "frozen 1" not in events.read_text():
+        assert time.monotonic() < deadline, "the task was not frozen"
+        time.sleep(0.01)
+    signal.pidfd_send_signal(daemon, signal.SIGSTOP)
+    assert "frozen 1" in events.read_text()
+    node.run("systemctl kill --kill-whom main --signal KILL swarmd; systemctl stop swarmd")
+    os.close(daemon)
+    wait("the thaw", lambda: "frozen 0" in events.read_text())
+    node.run("systemctl start swarmd")
+    server.wait_ready()
+    assert "rows" in wait("an export", lambda: node.run(f"{export} | tar -t"))
+    assert server.tasks("db") == [db]
 
 
 def test_a_volume_can_be_on_a_server_for_nfs(server: Cluster) -> None:
