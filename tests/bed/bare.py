@@ -3,6 +3,7 @@
 import hashlib
 import json
 import shlex
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +29,16 @@ TRACES = "ls -d /usr/local/bin/swarm* /usr/bin/swarm* /etc/default/swarmd /var/l
 def move_home(server: Server) -> None:
     """Keeps ssh away from the files of root on the real machine."""
     server.run("sed -i '/^root:/s|:/root:|:/run:|' /etc/passwd")
+
+
+def newer_programs(bed: Bed, programs: Path) -> Path:
+    """Returns a directory with programs that differ from the installed ones."""
+    directory = bed.directory / "newer"
+    directory.mkdir()
+    for name in "swarmd", "swarmctl":
+        with open(shutil.copy(programs / name, directory), "ab") as program:
+            program.write(b"newer")
+    return directory
 
 
 class Bare(Server):

@@ -1,11 +1,10 @@
 """`swarmctl cluster setup` and `upgrade` against sshd, systemd, sudo and apt."""
 
 import shlex
-import shutil
 from pathlib import Path
 
 import pytest
-from bare import Bare, User
+from bare import Bare, User, newer_programs
 from cluster import PROBE_IMAGE, lines_with, request
 from host import PROBE, execute
 from registry import HERE
@@ -25,13 +24,7 @@ def user(bed: Bed) -> User:
 
 @pytest.fixture
 def newer(bed: Bed, programs: Path) -> Path:
-    """A directory with programs that differ from the installed ones."""
-    directory = bed.directory / "newer"
-    directory.mkdir()
-    for name in "swarmd", "swarmctl":
-        with open(shutil.copy(programs / name, directory), "ab") as program:
-            program.write(b"newer")
-    return directory
+    return newer_programs(bed, programs)
 
 
 def outcome(user: User, command: str) -> list[str]:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from bare import newer_programs
 from cluster import lines_with
 from rented import Rented, RentedCluster
 from servers import REGISTRY, Bed, Server
@@ -176,7 +177,9 @@ def last_write(server: Server) -> float:
     return float(server.path("/var/lib/swarmd/worker/volumes/books_data/alive").read_text())
 
 
-def test_no_restart_election_or_loss_of_another_server_freezes_the_task(books: Books, rented: RentedCluster) -> None:
+def test_no_restart_upgrade_election_or_loss_of_another_server_freezes_the_task(
+    books: Books, rented: RentedCluster, programs: Path
+) -> None:
     books.ctl("cluster update --heartbeatperiod 5s")
     source, _, task = wait_lease(books, {"standby": "2s", "failover": "1m"})
     pauses = Pauses(freezer(source, task))
@@ -184,6 +187,8 @@ def test_no_restart_election_or_loss_of_another_server_freezes_the_task(books: B
         for server in source, rented.leader():
             server.run("systemctl restart swarmd")
             rented.wait_whole()
+        upgraded = rented.user.rows(f"cluster upgrade --from {newer_programs(rented.bed, programs)}")
+        assert [server["result"] for server in upgraded] == ["upgraded"] * 4
         leader = rented.leader()
         other = leader if leader is not source else next(it for it in rented.managers if it is not source)
         other.cut_power()
