@@ -79,10 +79,11 @@ def test_a_task_is_frozen_for_an_export_and_thaws_without_its_daemon(bed: Bed, r
     server = Cluster(bed, "package", 1)
     node = server.manager
     node.settings["SWARM_RUNTIME"] = runtime
-    create_probe(server.start(), "db", "--mount src=orders,dst=/data")
-    [db] = server.tasks("db")
     # A round reads a file that changes while its task is frozen. This one takes long enough to see that.
-    db.run("head -c 200000000 /dev/zero >/data/rows; (while sleep 1; do touch /data/rows; done) >/dev/null 2>&1 &")
+    writer = "head -c 200000000 /dev/zero >/data/rows; while sleep 1; do touch /data/rows /data/ready; done"
+    server.start().docker(f"service create -d --name db --mount src=orders,dst=/data {PROBE_IMAGE} sh -c '{writer}'")
+    [db] = server.tasks("db")
+    wait("the file", db.path("/data/ready").exists)
     [events] = node.path("/sys/fs/cgroup").glob(f"**/*{db.id}*/cgroup.events")
     daemon = os.open(node.path(f"/proc/{node.run('systemctl show --value -p MainPID swarmd')}"), os.O_RDONLY)
     export = "swarmctl volume export --frozen --pause 20s orders"
