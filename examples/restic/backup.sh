@@ -10,4 +10,5 @@ restic cat config >/dev/null 2>&1 || restic init
 restic unlock --quiet
 "$swarmctl" --socket /run/swarmd.sock cluster export --every 24h --pause 10s -- \
     restic backup --quiet --host skep --stdin --stdin-filename cluster.tar
-restic forget --quiet --host skep --keep-last 3 --keep-daily 7 --keep-weekly 8 --prune
+# A restored cluster writes here too, and its snapshots must not push out those of the same days.
+restic forget --quiet --host skep --keep-within 14d --keep-last 3 --keep-daily 7 --keep-weekly 8 --prune
