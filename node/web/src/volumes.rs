@@ -47,6 +47,9 @@ struct VolumeView {
     state: String,
     /// The names of the services that use the copy.
     users: Vec<String>,
+    /// Only this copy of a volume is in backups.
+    #[serde(skip)]
+    is_main: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     standby: Option<StandbyView>,
     /// The Unix time of the last backup.
@@ -114,6 +117,7 @@ async fn read(client: &Client) -> Result<List, Error> {
         view.backup = backups
             .volumes
             .get(&view.name)
+            .filter(|_| view.is_main)
             .and_then(|backup| Some(backup.time?.seconds));
     }
     let request = ListVolumesRequest::default();
@@ -138,6 +142,7 @@ impl From<&LocalVolume> for VolumeView {
             size: stored.and_then(|it| it.size),
             state: CopyState::of(copy).to_string(),
             users: copy.users.clone(),
+            is_main: copy.main,
             ..Self::default()
         }
     }
@@ -151,6 +156,7 @@ impl From<VolumeRecord> for VolumeView {
             nodes: vec![record.node_id],
             driver: "local".to_owned(),
             users: record.services,
+            is_main: !record.outdated,
             ..Self::default()
         }
     }
