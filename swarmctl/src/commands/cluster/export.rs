@@ -262,23 +262,39 @@ fn of_cluster(result: Result<(), Error>) -> Result<Option<String>, Error> {
 
 /// Returns the names of the volumes with data of their own, and warns of the data that an export cannot have.
 fn wanted(session: &mut Session<'_>, copies: &Copies) -> Result<BTreeSet<String>, Error> {
-    let (mut names, mut others) = (BTreeSet::new(), Vec::new());
+    let (mut names, mut others, mut idle) = (BTreeSet::new(), Vec::new(), Vec::new());
     for copy in &copies.all {
         let is_unused = copy
             .record
             .as_ref()
             .is_none_or(|record| record.outdated || record.unwritten);
         let was_never_created = CopyState::of(copy) == CopyState::Missing && copy.users.is_empty();
+        let place = format!("{} on {}", copy.name, copies.node(&copy.node_id));
+        let has_files = copy.stored.as_ref().is_some_and(|stored| !stored.empty);
         match copy.main && !is_directory(&copy.name) {
+            _ if has_files
+                && matches!(
+                    CopyState::of(copy),
+                    CopyState::Outdated | CopyState::Untracked
+                ) =>
+            {
+                idle.push(place)
+            }
             _ if is_unused || was_never_created => {}
             true => _ = names.insert(copy.name.clone()),
-            false => others.push(format!("{} on {}", copy.name, copies.node(&copy.node_id))),
+            false => others.push(place),
         }
     }
     if !others.is_empty() {
         session.print_warnings(&[format!(
             "an export has no directories of the host, and no volumes of which each node has its own; back these up yourself: {}",
             others.join(", ")
+        )])?;
+    }
+    if let [first, more @ ..] = &idle[..] {
+        session.print_warnings(&[format!(
+            "an export has no copies that `swarmctl volume ls` calls outdated or not tracked: {first} and {} more",
+            more.len()
         )])?;
     }
     Ok(names)
