@@ -302,7 +302,7 @@ pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
                 "the label {label} has no effect on a service; set it on the {owner}"
             ));
         }
-        mistyped(Owner::Service, label)
+        mistyped(label)
     };
     // In a stack file, this is an easy mistake.
     let misplaced = names(Owner::Service).filter(|name| {
@@ -321,7 +321,7 @@ pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
         .filter_map(warn)
         .chain(schedule::problem(spec, None))
         .chain(misplaced)
-        .chain(unknown.filter_map(|label| mistyped(Owner::Container, label)))
+        .chain(unknown.filter_map(|label| mistyped(label)))
 }
 
 fn names(owner: Owner) -> impl Iterator<Item = &'static str> {
@@ -330,11 +330,13 @@ fn names(owner: Owner) -> impl Iterator<Item = &'static str> {
 }
 
 /// Returns a warning with the nearest known name, if a label has the prefix of the settings and is none of them.
-fn mistyped(owner: Owner, label: &str) -> Option<String> {
+fn mistyped(label: &str) -> Option<String> {
+    // In a Compose file, both kinds can stand under `labels`.
+    let known = names(Owner::Service).chain(names(Owner::Container));
     let start = String::from_iter(label.chars().take(MAX_NAME)).to_lowercase();
     let is_meant = start.starts_with(PREFIX) || start.starts_with("skep_");
     let nearest =
-        is_meant.then(|| names(owner).min_by_key(|it| strsim::levenshtein(it, &start)))??;
+        is_meant.then(|| known.min_by_key(|name| strsim::levenshtein(name, &start)))??;
     (nearest != label).then(|| {
         format!("the label {label} is not known and has no effect; did you mean {nearest}?")
     })
@@ -342,6 +344,8 @@ fn mistyped(owner: Owner, label: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use skep_proto::v1::{ContainerSpec, task_spec::Runtime};
+
     use super::*;
 
     #[test]
@@ -428,6 +432,13 @@ mod tests {
                 "{text}"
             );
         }
+        let mut beside_image = spec(&[]);
+        let labels = Labels::from_iter([("skep.volumes.stanby".to_owned(), "1m".to_owned())]);
+        beside_image.task_mut().runtime = Some(Runtime::Container(ContainerSpec {
+            labels,
+            ..Default::default()
+        }));
+        assert!(String::from_iter(warnings(&beside_image)).contains(STANDBY.name));
         assert_eq!(
             warnings(&spec(&[(REBALANCE.name, "true"), ("skeptic", "x")])).count(),
             0
