@@ -157,7 +157,7 @@ fn down(facts: &Facts, nodes: &[&Node]) -> Finding {
         problem: format!("{name} is down"),
         consequence: match volumes.find(|it| nodes.iter().any(|node| it.node_id == node.id)) {
             Some(volume) => format!(
-                "It has data that no other node has, such as the volume {}. Tasks that are bound to it wait.",
+                "It has the data of tasks, such as the volume {}. Tasks that are bound to it wait.",
                 volume.name
             ),
             None => "Its tasks run on other nodes if there is room.".to_owned(),
