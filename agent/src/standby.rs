@@ -6,7 +6,6 @@
 
 mod ends;
 mod keeper;
-mod retention;
 mod room;
 mod round;
 mod source;

@@ -75,6 +75,9 @@ def test_a_failover_keeps_the_old_copy_and_protection_resumes(books: Books, clus
         books.ctl("volume prune --yes")
     source, keeper = books.ends()
     assert isinstance(source, Node)
+    earlier = books.ctl("volume snapshot books_data")
+    books.ctl("exec -n ledger -- touch /data/later")
+    books.wait_point()
     source.cut_power()
     wait("the advice", lambda: lines_with(books.ctl("service ps --no-trunc books_ledger"), "volume failover"))
     assert "volume failover books_data" in books.ctl("doctor", check=False)
@@ -90,6 +93,14 @@ def test_a_failover_keeps_the_old_copy_and_protection_resumes(books: Books, clus
     assert books.copies() == {source.name: "outdated", keeper.name: "in use"}
     for volume in VOLUMES:
         books.ctl(f"volume rm --yes --node {source} {volume}")
+    assert "later" in books.ctl("exec -n ledger -- sh -c 'echo /data/*'")
+    began = time.time()
+    books.ctl(f"volume revert --yes books_data {earlier}")
+    books.wait_started(keeper, began)
+    assert "later" not in wait("the task", lambda: books.ctl("exec -n ledger -- sh -c 'echo /data/*'"))
+    books.ctl(f"volume rm --yes --standby --node {keeper} books_data")
+    wait("the end of the earlier standby", lambda: not list(keeper.path("/var/lib/swarmd/standbys").glob("*")))
+    assert books.standby()["point"]
 
 
 @pytest.mark.slow

@@ -36,7 +36,7 @@ impl Keeper {
         let dir = self.places.standby(&check_id(call.standby_id)?);
         let step = call.step.ok_or_else(unknown_step)?;
         let id = match step {
-            Step::List(_) | Step::Remove(_) => String::new(),
+            Step::List(_) | Step::Remove(_) | Step::Clear(_) => String::new(),
             _ => check_id(call.round_id)?,
         };
         let own = dir.clone();
@@ -89,9 +89,10 @@ impl Keeper {
                 self.ends.write(transfer_id, export).await?;
             }
             Step::Promote(promote) => self.promote(own, id, promote).await?,
-            Step::Remove(_) => {
+            Step::Remove(_) | Step::Clear(_) => {
                 blocking(move || match Store::lock(own) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                    store if matches!(step, Step::Clear(_)) => store?.clear(),
                     store => store?.remove(),
                 })
                 .await?;
@@ -115,8 +116,11 @@ impl Keeper {
                 .ids()
                 .into_iter()
                 .filter(|id| !id.starts_with(Places::TEMPORARY));
-            let all =
-                ids.filter_map(|id| store::newest(&places.standby(&id)).map(|point| (id, point)));
+            let all = ids.filter_map(|id| {
+                let dir = places.standby(&id);
+                let point = store::newest(&dir).or_else(|| store::kept(&dir).into_iter().next());
+                Some((id, point?))
+            });
             Ok(StandbyAnswer {
                 all: all.collect(),
                 ..StandbyAnswer::default()

@@ -26,12 +26,10 @@ use std::{
 
 use prost::Message as _;
 use skep_images::volume::{self as content, Twin};
+use skep_model::volume::standby::retention;
 use skep_proto::skep::{CommitPoint, StandbyPoint};
 
-use super::{
-    retention,
-    room::{self, Bounded},
-};
+use super::room::{self, Bounded};
 use crate::disk;
 
 const POINT: &str = "point";
@@ -214,15 +212,16 @@ impl Store {
             .sources
             .iter()
             .any(|source| !next.sources.contains(source));
+        if was_emptied || was_replaced {
+            "before a volume was moved, replaced or emptied".clone_into(&mut point.note);
+            self.keep(&point)?;
+        }
+        // The point is kept all the same, because a database that starts again fills its volume with a new one.
         if was_emptied && !was_replaced && empty.len() == next.sources.len() {
             return Err(io::Error::other(
                 "the original is empty, so the standby keeps its data; get that back with `swarmctl volume revert`, \
                  or delete it with `swarmctl volume rm --standby`",
             ));
-        }
-        if was_emptied || was_replaced {
-            "before a volume was moved, replaced or emptied".clone_into(&mut point.note);
-            self.keep(&point)?;
         }
         Ok(())
     }
@@ -354,13 +353,26 @@ impl Store {
         )
     }
 
-    /// Deletes the standby. Its point goes first, so that a crash leaves no point with missing files.
-    pub fn remove(self) -> io::Result<()> {
+    /// Deletes all but the kept points. The newest one goes first, so that a crash leaves no point with missing files.
+    pub fn clear(&self) -> io::Result<()> {
         for point in [self.at(&[COMMITTED, POINT]), self.at(&[POINT])]
             .iter()
             .filter(|path| path.exists())
         {
             fs::remove_file(point)?;
+        }
+        for name in [INCOMING, COMMITTED, TREE] {
+            disk::remove_dir(&self.at(&[name]))?;
+        }
+        // A promoted tree shares its files with the volumes, so it must not return after a power cut.
+        disk::sync_dir(&self.dir)
+    }
+
+    /// Deletes the standby.
+    pub fn remove(self) -> io::Result<()> {
+        self.clear()?;
+        for point in kept(&self.dir) {
+            self.drop_point(&point.id)?;
         }
         disk::remove_dir(&self.dir)
     }

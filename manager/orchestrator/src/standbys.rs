@@ -3,7 +3,7 @@
 //! The store has the node of each standby, and the tasks that have a lease. Only that node knows its points.
 //!
 //! # Rules
-//! - A standby is deleted only by a command that names it, by a failover to it, or after another one has a point.
+//! - A standby is deleted only by a command that names it, or after another one has a point. Its points with a note keep it longer.
 //! - An automatic failover needs a lease on each task that may write, in the store. The leader waits until all have ended.
 //! - A task whose copy is outdated gets no lease, and is never released from it.
 
@@ -18,5 +18,7 @@ pub use self::{
     leases::Leases,
     pace::Pace,
     protected::{Protected, protected, sources},
-    records::{Standby, adopt, all, discard, discard_orphans, find, forget, tidy},
+    records::{
+        Standby, adopt, all, cleared, discard, discard_orphans, find, forget, promote, retire, tidy,
+    },
 };

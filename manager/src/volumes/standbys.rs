@@ -8,6 +8,7 @@ mod metrics;
 mod points;
 mod round;
 mod state;
+mod upkeep;
 
 use skep_orchestrator::{reconciler::Plan, standbys};
 use skep_proto::skep::{

@@ -173,6 +173,38 @@ fn an_emptied_or_replaced_original_never_takes_the_only_data() {
 }
 
 #[test]
+fn the_last_data_stays_when_an_emptied_original_is_filled_anew() {
+    let mut pair = Pair::new();
+    for volume in VOLUMES {
+        fs::remove_file(pair.original.path().join(volume).join("file")).unwrap();
+    }
+    let commit = pair.stored("");
+    assert!(pair.store().commit("p2", &commit).is_err());
+    pair.write("a new database");
+    let commit = pair.stored("");
+    pair.store().commit("p3", &commit).unwrap();
+    assert_eq!(pair.texts("p1"), ["first"; 2]);
+}
+
+#[test]
+fn after_a_failover_the_kept_points_stay_and_no_round_reaches_the_volume() {
+    let mut pair = Pair::new();
+    pair.store().tidy().unwrap();
+    let (volume, large) = (tempdir().unwrap(), "x".repeat(1 << 20));
+    pair.write(&large);
+    let commit = pair.stored("");
+    pair.store().commit("p2", &commit).unwrap();
+    pair.store().promote("p2", "data", volume.path()).unwrap();
+    pair.store().clear().unwrap();
+    assert_eq!(newest(pair.standby.path()), None);
+    pair.write(&large.replacen('x', "y", 1));
+    let commit = pair.stored("");
+    pair.store().commit("p3", &commit).unwrap();
+    assert!(fs::read_to_string(volume.path().join("file")).unwrap() == large);
+    assert_eq!(pair.texts("p1"), ["first"; 2]);
+}
+
+#[test]
 fn a_damaged_round_is_never_promoted_and_the_next_one_repairs_the_standby() {
     let mut pair = Pair::new();
     pair.write("second");

@@ -1,5 +1,7 @@
 //! The settings of a standby copy, and the times on which the leader and the nodes must agree.
 
+pub mod retention;
+
 use std::time::Duration;
 
 use humantime::format_duration;

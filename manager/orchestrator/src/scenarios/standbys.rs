@@ -93,12 +93,20 @@ fn with_lease() -> (World, Vec<String>) {
     (world, ids)
 }
 
-fn tidy(world: &mut World, is_surpassed: bool) {
-    let (snapshot, all) = (world.snapshot(), standbys::protected(&world.snapshot()));
-    let leased = |standby: &Standby| {
-        Vec::from_iter(all.iter().flat_map(|one| one.leased(&snapshot, standby)))
-    };
-    commit(world, standbys::tidy(&snapshot, leased, |_| is_surpassed));
+fn tidy(world: &mut World) {
+    let snapshot = world.snapshot();
+    commit(
+        world,
+        standbys::tidy(&snapshot, &standbys::protected(&snapshot)),
+    );
+}
+
+/// Treats each standby as surpassed.
+fn retire(world: &mut World) {
+    for standby in standbys::all(&world.snapshot()) {
+        let plan = standbys::retire(&world.snapshot(), &standby.id).unwrap();
+        commit(world, plan);
+    }
 }
 
 fn fail_over(world: &mut World) {
@@ -117,7 +125,7 @@ fn fail_over(world: &mut World) {
         cause: Cause::Replacement,
     }));
     let mut plan = volumes::switch(&world.snapshot(), &switches, "staged").unwrap();
-    standbys::discard(&world.snapshot(), &standby.id, &mut plan).unwrap();
+    standbys::promote(&world.snapshot(), &standby.id, &mut plan).unwrap();
     commit(world, plan);
     world.pass(10 * SECOND);
 }
@@ -149,7 +157,7 @@ fn a_lost_standby_is_replaced_and_deleted_only_after_its_successor_has_a_point()
     assert_eq!(arrange(&mut world, false).unwrap().id, first.id);
     let second = arrange(&mut world, true).unwrap();
     assert!(![&*first.node_id, "n0"].contains(&&*second.node_id));
-    tidy(&mut world, false);
+    tidy(&mut world);
     assert_eq!(states(&world), [State::Active, State::Replaced]);
     world.availability(&second.node_id, Availability::Drain);
     assert_eq!(
@@ -163,7 +171,7 @@ fn a_lost_standby_is_replaced_and_deleted_only_after_its_successor_has_a_point()
         first.id,
         "it has most of the data"
     );
-    tidy(&mut world, true);
+    retire(&mut world);
     assert_eq!(states(&world), [State::Active, State::Discarded]);
 }
 
@@ -185,7 +193,7 @@ fn nothing_changes_while_the_original_is_down_or_a_manager_is_older() {
 fn a_standby_outlives_its_label_and_goes_with_the_last_of_its_volumes() {
     let mut world = with_standby();
     label(&mut world, labels::STANDBY.name, None);
-    tidy(&mut world, true);
+    retire(&mut world);
     for (name, expected) in [("data", State::Active), ("wal", State::Discarded)] {
         let mut plan = volumes::forget(&world.snapshot(), name, "n0");
         standbys::discard_orphans(&world.snapshot(), name, "n0", &mut plan).unwrap();
@@ -218,7 +226,7 @@ fn the_tasks_continue_on_the_standby_and_the_old_ones_get_no_lease_again() {
     );
     assert_eq!(leases.end(&ids), 7 * SECOND + LEASE + MARGIN);
     lose(&mut world, "n0");
-    tidy(&mut world, false);
+    tidy(&mut world);
     assert_eq!(duty(&world), Duty::FailOver(ids.clone()));
     leases.revoke(&ids);
     assert_eq!(
@@ -226,7 +234,7 @@ fn the_tasks_continue_on_the_standby_and_the_old_ones_get_no_lease_again() {
         Default::default()
     );
     fail_over(&mut world);
-    tidy(&mut world, false);
+    tidy(&mut world);
     leases.restore(&ids);
     assert_eq!(
         leases.renew(&world.snapshot(), "n0", ids.clone(), 50 * SECOND),
@@ -234,6 +242,21 @@ fn the_tasks_continue_on_the_standby_and_the_old_ones_get_no_lease_again() {
     );
     assert!(nodes(&world).contains(&to), "{:?}", world.states());
     assert!(![&*to, "n0"].contains(&&*arrange(&mut world, false).unwrap().node_id));
+}
+
+#[test]
+fn a_promoted_standby_gets_no_round_until_its_node_has_parted_it_from_the_volumes() {
+    let (mut world, _) = with_lease();
+    let id = arrange(&mut world, false).unwrap().id.clone();
+    lose(&mut world, "n0");
+    fail_over(&mut world);
+    assert!(standbys::find(&world.snapshot(), &id).is_err());
+    let plan = standbys::cleared(&world.snapshot(), &id).unwrap();
+    commit(&mut world, plan);
+    assert_eq!(states(&world), [State::Replaced]);
+    retire(&mut world);
+    let plan = standbys::cleared(&world.snapshot(), &id).unwrap();
+    assert!(plan.writes.is_empty(), "a late answer has revived it");
 }
 
 #[test]
@@ -269,7 +292,7 @@ fn a_lease_is_released_only_after_the_store_has_stopped_counting_on_it() {
             .granted,
         ids
     );
-    tidy(&mut world, false);
+    tidy(&mut world);
     assert_eq!(
         leases
             .renew(&world.snapshot(), "n0", ids.clone(), SECOND)

@@ -110,7 +110,10 @@ impl Scheduler {
                 })
             };
             let node = snapshot.get::<Node>(&copy.node_id).map(|node| &**node);
-            if *tie == Tie::Bound && is_down(node) && records::exists_for(snapshot, &copy.name) {
+            if *tie == Tie::Bound
+                && is_down(node)
+                && records::exists_for(snapshot, &copy.name, &copy.node_id)
+            {
                 return wait(node.map_or(&copy.node_id, node::name), Obstacle::Lost);
             }
             let Some((place, info)) = find(&NodeId::new(&copy.node_id)) else {

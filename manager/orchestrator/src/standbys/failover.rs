@@ -69,7 +69,7 @@ impl Protected {
     }
 
     /// Returns the IDs of the tasks that should have a lease for a standby.
-    pub fn leased(&self, snapshot: &Snapshot, standby: &Standby) -> Vec<String> {
+    pub(super) fn leased(&self, snapshot: &Snapshot, standby: &Standby) -> Vec<String> {
         match self.successor(snapshot) {
             Some(Ok(own)) if own.id == standby.id => {
                 self.writers(snapshot).map(|task| task.id.clone()).collect()

@@ -9,6 +9,7 @@ use skep_proto::{
 };
 use skep_store::{By, Snapshot};
 
+use super::Protected;
 use crate::{extensions::register, reconciler::Plan, volumes};
 
 /// A stored standby.
@@ -36,10 +37,11 @@ pub fn find(snapshot: &Snapshot, id: &str) -> Result<Standby, String> {
         .ok_or_else(|| "the standby is gone; see `swarmctl volume points`".to_owned())
 }
 
-/// Whether a node of the cluster has a standby of a volume.
-pub fn exists_for(snapshot: &Snapshot, volume: &str) -> bool {
+/// Whether another node of the cluster has a standby of the volume on a node.
+pub fn exists_for(snapshot: &Snapshot, volume: &str, node_id: &str) -> bool {
     all(snapshot).iter().any(|standby| {
         standby.state() != State::Discarded
+            && standby.node_id != node_id
             && standby.volumes.iter().any(|name| name == volume)
             && snapshot.get::<Node>(&standby.node_id).is_some()
     })
@@ -90,6 +92,45 @@ pub fn discard(snapshot: &Snapshot, id: &str, plan: &mut Plan) -> Result<(), Str
     })
 }
 
+/// Adds to a plan that the newest point of a standby has become the volumes. It is not used until [`cleared`].
+///
+/// # Errors
+/// Fails if it is gone, or a newer version has written it.
+pub fn promote(snapshot: &Snapshot, id: &str, plan: &mut Plan) -> Result<(), String> {
+    change(plan, &find(snapshot, id)?, |record| {
+        (record.state, record.promoted) = (State::Discarded.into(), true)
+    })
+}
+
+/// Offers the older points of a promoted standby again, after its node has deleted the newest one.
+///
+/// # Errors
+/// Fails if a newer version has written it.
+pub fn cleared(snapshot: &Snapshot, id: &str) -> Result<Plan, String> {
+    let mut plan = Plan::default();
+    for standby in all(snapshot)
+        .iter()
+        .filter(|standby| standby.id == id && standby.promoted)
+    {
+        change(&mut plan, standby, |record| {
+            (record.state, record.promoted) = (State::Replaced.into(), false)
+        })?;
+    }
+    Ok(plan)
+}
+
+/// Discards a standby that another one has surpassed, unless it has become the active one again.
+///
+/// # Errors
+/// Fails if it is gone, or a newer version has written it.
+pub fn retire(snapshot: &Snapshot, id: &str) -> Result<Plan, String> {
+    let mut plan = Plan::default();
+    if find(snapshot, id)?.state() == State::Replaced {
+        discard(snapshot, id, &mut plan)?;
+    }
+    Ok(plan)
+}
+
 /// Discards the standbys of a volume whose copy on a node was deleted, if none of their volumes has another copy.
 ///
 /// # Errors
@@ -108,7 +149,9 @@ pub fn discard_orphans(
     };
     for standby in all(snapshot) {
         if overlaps(&standby, &[name.to_owned()]) && standby.volumes.iter().all(is_gone) {
-            change(plan, &standby, |record| record.set_state(State::Discarded))?;
+            change(plan, &standby, |record| {
+                (record.state, record.promoted) = (State::Discarded.into(), false)
+            })?;
         }
     }
     Ok(())
@@ -123,26 +166,22 @@ pub fn forget(snapshot: &Snapshot, id: &str) -> Plan {
     plan
 }
 
-/// Forgets the standbys of nodes that have left, and the leases that nothing needs. Discards those that `is_surpassed`
-/// names among the replaced ones. `leased` returns the tasks that should have a lease for a standby.
-pub fn tidy(
-    snapshot: &Snapshot,
-    leased: impl Fn(&Standby) -> Vec<String>,
-    is_surpassed: impl Fn(&Standby) -> bool,
-) -> Plan {
+/// Forgets the standbys of nodes that have left, and the leases that no protected volumes need.
+pub fn tidy(snapshot: &Snapshot, protected: &[Protected]) -> Plan {
     let mut plan = Plan::default();
     for standby in all(snapshot) {
         if snapshot.get::<Node>(&standby.node_id).is_none() {
             plan.remove(standby.resource());
             continue;
         }
-        let wanted = leased(&standby);
+        let wanted = Vec::from_iter(
+            protected
+                .iter()
+                .flat_map(|volumes| volumes.leased(snapshot, &standby)),
+        );
         // The record of a newer version stays as it is.
         let _ = change(&mut plan, &standby, |record| {
             record.fenced_task_ids.retain(|id| wanted.contains(id));
-            if record.state() == State::Replaced && is_surpassed(&standby) {
-                record.set_state(State::Discarded);
-            }
         });
     }
     plan
@@ -173,7 +212,7 @@ pub fn adopt(
                     .map(|source| source.name.clone())
                     .collect(),
                 state: State::Replaced.into(),
-                fenced_task_ids: Vec::new(),
+                ..StandbyRecord::default()
             }
         }));
     }

@@ -122,8 +122,8 @@ impl Promotion {
         })
     }
 
-    /// Switches to the staged point if `check` allows it. The volumes share their files with the standby, so that goes
-    /// in the same transaction.
+    /// Switches to the staged point if `check` allows it. The volumes share their files with the standby, so the same
+    /// transaction takes that out of use.
     async fn finish(
         self,
         revocation: Revocation,
@@ -137,10 +137,10 @@ impl Promotion {
         // A client that leaves must not end the revocation while the transaction can still succeed.
         let switched = tokio::spawn(async move {
             let _revocation = revocation;
-            let discard = |snapshot: &Snapshot, plan: &mut _| {
-                check(snapshot).and_then(|()| standbys::discard(snapshot, &standby_id, plan))
+            let promote = |snapshot: &Snapshot, plan: &mut _| {
+                check(snapshot).and_then(|()| standbys::promote(snapshot, &standby_id, plan))
             };
-            operation.switch_with(&switches, true, discard).await
+            operation.switch_with(&switches, true, promote).await
         });
         switched
             .await

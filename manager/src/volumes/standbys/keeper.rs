@@ -2,15 +2,12 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
 use skep_model::volume::standby::age;
 use skep_orchestrator::{
     reconciler::Plan,
-    standbys::{self, Duty, Pace, Protected, Standby},
+    standbys::{self, Duty, Pace, Protected},
 };
-use skep_proto::skep::{
-    FenceTasksCall, NoArguments, node_call::Call, standby_call::Step, standby_record::State,
-};
+use skep_proto::skep::{FenceTasksCall, node_call::Call};
 use skep_store::Snapshot;
 use tokio::{
     sync::{Semaphore, watch},
@@ -18,13 +15,13 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
-use tracing::{debug, warn};
+use tracing::warn;
 
 use super::{
-    calls::{self, Ends},
-    failover,
+    calls, failover,
     round::Round,
     state::{Memory, Trouble},
+    upkeep,
 };
 use crate::{
     commit::commit,
@@ -34,7 +31,7 @@ use crate::{
 
 /// The pause between two looks at the store.
 const LOOK: Duration = Duration::from_millis(500);
-/// The time in which a node must start the wardens of tasks, or delete a standby before the others get their turn.
+/// The time in which a node must start the wardens of tasks.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The number of regular rounds at a time. Each has two pipes.
 const ROUNDS: usize = MAX_PIPES / 8;
@@ -44,7 +41,7 @@ pub(crate) async fn keep_standbys(broker: CommandBroker) {
     let Ok(term) = broker.term() else { return };
     let (all, latest) = watch::channel(Vec::new());
     let _ = term
-        .run(async { tokio::join!(follow(&term, all), clean(&term, latest)) })
+        .run(async { tokio::join!(follow(&term, all), upkeep::run(&term, latest)) })
         .await;
 }
 
@@ -189,8 +186,12 @@ async fn copy(term: &Arc<Term>, latest: &watch::Receiver<Protected>, slots: &Sem
     }
 }
 
-/// Chooses the standby, and runs a round. Returns `false` if a command has the standby.
+/// Chooses the standby, and runs a round. Returns `false` if it must be tried again soon.
 async fn attempt(term: &Arc<Term>, protected: &Protected, is_lost: bool) -> Result<bool, Status> {
+    // The group has moved, and hears of that at the next look.
+    if protected.sources(&term.store.snapshot()).is_empty() {
+        return Ok(false);
+    }
     let arrange = |snapshot: &Snapshot, protected: &Protected| {
         protected.arrange(snapshot, is_lost, time::now(), |node| {
             term.session(&node.id).is_some()
@@ -275,75 +276,4 @@ async fn fence(
     fenced
         .await
         .map_err(|error| Status::internal(error.to_string()))?
-}
-
-/// Releases the leases and deletes the standbys that nothing needs.
-async fn clean(term: &Arc<Term>, latest: watch::Receiver<Vec<Protected>>) {
-    let tidy = |snapshot: &Snapshot, all: &[Protected]| {
-        let leased = |standby: &Standby| {
-            Vec::from_iter(
-                all.iter()
-                    .flat_map(|protected| protected.leased(snapshot, standby)),
-            )
-        };
-        let has_successor = |name: &String| {
-            let protected = all
-                .iter()
-                .find(|protected| protected.group.names.contains(name));
-            let point = protected.and_then(|protected| protected.standby(snapshot));
-            let point = point
-                .and_then(|active| Memory::with(term, |memory| memory.point(&active.id).cloned()));
-            point
-                .zip(protected)
-                .is_some_and(|(point, protected)| point.sources == protected.sources(snapshot))
-        };
-        standbys::tidy(snapshot, leased, |standby| {
-            standby.volumes.iter().all(has_successor)
-        })
-    };
-    loop {
-        sleep(2 * LOOK).await;
-        let all = latest.borrow().clone();
-        if !tidy(&term.store.snapshot(), &all).writes.is_empty() {
-            let anew = |snapshot: &Snapshot| Ok(tidy(snapshot, &standbys::protected(snapshot)));
-            if let Err(status) = commit(&term.store, || true, anew).await {
-                debug!(
-                    error = status.message(),
-                    "cannot tidy the records of standbys"
-                );
-            }
-        }
-        let mut discarded = standbys::all(&term.store.snapshot());
-        discarded.retain(|standby| {
-            standby.state() == State::Discarded && term.session(&standby.node_id).is_some()
-        });
-        let removals = discarded
-            .iter()
-            .map(|standby| timeout(PATIENCE, remove(term, standby)));
-        for status in join_all(removals)
-            .await
-            .into_iter()
-            .flatten()
-            .filter_map(Result::err)
-        {
-            debug!(error = status.message(), "cannot delete a standby");
-        }
-    }
-}
-
-async fn remove(term: &Arc<Term>, standby: &Standby) -> Result<(), Status> {
-    let _turn = Memory::take_turn(term, &standby.id).await?;
-    let ends = Ends {
-        term,
-        standby_id: &standby.id,
-        round_id: "",
-    };
-    ends.ask(&standby.node_id, ends.standby(Step::Remove(NoArguments {})))
-        .await?;
-    commit(
-        &term.store,
-        || true,
-        |snapshot| Ok(standbys::forget(snapshot, &standby.id)),
-    )
-    .await
 }

@@ -31,7 +31,7 @@ pub(super) async fn take(
             protected.and_then(|protected| Some((protected.standby(&snapshot)?, protected)));
         found.ok_or_else(|| {
             Status::failed_precondition(format!(
-                "the volume {volume:.255} has no standby; give its service the label {STANDBY}, and see `swarmctl volume points`"
+                "no service keeps a standby of {volume:.255}; check that name with `swarmctl volume ls`, and that its service has the label {STANDBY}"
             ))
         })
     };

@@ -44,7 +44,7 @@ impl Failover {
             standbys.node(&standby.node_id),
         );
         session.print_line(&format!(
-            "The tasks continue on {to} with {}. All later writes are lost to them, and so are the older points.",
+            "The tasks continue on {to} with {}. All later writes are lost to them.",
             describe(point)
         ))?;
         let question = match (from, standby.source_is_down) {

@@ -7,7 +7,7 @@ use skep_proto::skep::{ReturnToPointRequest, Standby, StandbyPoint, TakePointReq
 
 use super::{
     local::Consent,
-    standby::{Standbys, describe},
+    standby::{Standbys, describe, missing},
 };
 use crate::{
     Error,
@@ -45,6 +45,9 @@ impl Points {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
         let standbys = Standbys::read(&client, self.name.as_deref().unwrap_or_default()).await?;
+        if let Some(name) = self.name.as_deref().filter(|_| standbys.all.is_empty()) {
+            return Err(missing(name));
+        }
         if session.format == Format::Json {
             return session.print_lines(&standbys.all);
         }
@@ -55,7 +58,10 @@ impl Points {
             for point in points(standby) {
                 let names = Vec::from_iter(point.sources.iter().map(|source| &*source.name));
                 let note = match &*point.note {
-                    "" if standby.point.as_ref() == Some(point) => "the newest",
+                    "" if standby.point.as_ref() == Some(point) && !standby.replaced => {
+                        "the newest"
+                    }
+                    "" => "regular",
                     note => note,
                 };
                 table.row([

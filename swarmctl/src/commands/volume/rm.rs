@@ -27,8 +27,8 @@ pub(crate) struct Rm {
     /// Only the copy on this node
     #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
     node: Option<String>,
-    /// Only the standby with its points. A service that asks for one gets a new one
-    #[arg(long, conflicts_with_all = ["node", "force"])]
+    /// Only the standbys with their points. A service that asks for one gets a new one
+    #[arg(long, conflicts_with = "force")]
     standby: bool,
     #[command(flatten)]
     consent: Consent,
@@ -70,7 +70,7 @@ impl Rm {
         node_id: &str,
     ) -> Result<(), Error> {
         if self.standby {
-            return self.remove_standbys(session, client, name).await;
+            return self.remove_standbys(session, client, name, node_id).await;
         }
         let copies = Copies::read(client, name, node_id).await?;
         if copies.all.is_empty() && node_id.is_empty() {
@@ -106,8 +106,19 @@ impl Rm {
         session: &mut Session<'_>,
         client: &Client,
         name: &str,
+        node_id: &str,
     ) -> Result<(), Error> {
-        let standbys = Standbys::of(client, name).await?;
+        let mut standbys = Standbys::of(client, name).await?;
+        standbys
+            .all
+            .retain(|standby| node_id.is_empty() || standby.node_id == node_id);
+        if standbys.all.is_empty() {
+            let text = format!(
+                "{} has no standby of {name}; see `swarmctl volume points {name}`",
+                standbys.node(node_id)
+            );
+            return Err(Status::not_found(text).into());
+        }
         for standby in &standbys.all {
             let (volumes, node) = (standby.volumes.join(", "), standbys.node(&standby.node_id));
             let warning = if standby.source_is_down {
@@ -158,7 +169,7 @@ impl Prune {
             match CopyState::of(copy) {
                 CopyState::Outdated if !has_successor(copy) => {
                     session.print_line(&format!(
-                        "{} stays, because no node confirms a copy that was moved from it. To delete it: swarmctl volume rm {} --node {}",
+                        "{} stays, because it may have writes that no other copy has. To delete it: swarmctl volume rm {} --node {}",
                         copies.describe(copy),
                         copy.name,
                         copies.node(&copy.node_id)

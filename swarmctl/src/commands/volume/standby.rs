@@ -46,10 +46,7 @@ impl Standbys {
         let mut standbys = Self::read(client, name).await?;
         standbys.all.retain(|standby| !standby.id.is_empty());
         match standbys.all.is_empty() {
-            true => Err(Status::not_found(format!(
-                "the volume {name} has no standby; a service gets one with the label {STANDBY}"
-            ))
-            .into()),
+            true => Err(missing(name)),
             false => Ok(standbys),
         }
     }
@@ -74,7 +71,8 @@ impl Standbys {
                 );
                 parts.push(format!("pause {} ms", pause_of(point).as_millis()));
             }
-            None => parts.push("no point".to_owned()),
+            None if standby.answered || standby.id.is_empty() => parts.push("no point".to_owned()),
+            None => parts.push("no answer".to_owned()),
         }
         parts.extend((!standby.error.is_empty()).then(|| "failing".to_owned()));
         Some(parts.join(", "))
@@ -91,7 +89,12 @@ impl Standbys {
             };
             let (all, first) = (names.join(", "), names.first().map_or("", String::as_str));
             if !standby.error.is_empty() {
-                lines.push(format!("the standby of {all}: {}", standby.error));
+                let which = if standby.replaced {
+                    "an earlier"
+                } else {
+                    "the"
+                };
+                lines.push(format!("{which} standby of {all}: {}", standby.error));
             }
             if !standby.no_failover.is_empty() {
                 lines.push(format!(
@@ -100,11 +103,18 @@ impl Standbys {
                 ));
             }
             if standby.services.is_empty() && !standby.replaced {
-                lines.push(format!("no service asks for the standby of {all} any more; to delete it: swarmctl volume rm --standby {first}"));
+                lines.push(format!("no service asks for the standby of {all} any more; set the label {STANDBY} again, or delete it: swarmctl volume rm --standby {first}"));
             }
         }
         session.print_warnings(&lines)
     }
+}
+
+pub(super) fn missing(name: &str) -> Error {
+    let advice = format!(
+        "check that name with `swarmctl volume ls`, and that its service has the label {STANDBY}"
+    );
+    Status::not_found(format!("there is no standby of {name}; {advice}")).into()
 }
 
 /// Returns a text such as `data, wal as of 2026-03-01T10:00:00Z (2 minutes ago)`.

@@ -17,7 +17,7 @@ use skep_model::{
 };
 use skep_orchestrator::{
     reconciler::{Plan, Write},
-    standbys::{self, Duty, Leases, Protected, Standby, check_loss},
+    standbys::{self, Duty, Leases, Protected, check_loss},
     time::Time,
     volumes::{self, Cause, Switch},
 };
@@ -304,15 +304,9 @@ impl Standbys {
                 .transpose()?;
             return Ok(("fail over", plan.flatten().unwrap_or_default()));
         }
-        let leased = |standby: &Standby| {
-            Vec::from_iter(
-                all.iter()
-                    .flat_map(|protected| protected.leased(&snapshot, standby)),
-            )
-        };
         let mut upkeep = [
             volumes::release(&snapshot, ""),
-            standbys::tidy(&snapshot, leased, |_| false),
+            standbys::tidy(&snapshot, &all),
         ]
         .into_iter();
         if let Some(plan) = upkeep.find(|plan| !plan.writes.is_empty()) {
@@ -431,7 +425,7 @@ impl Standbys {
         scene.counts.moves += 1;
         let plan = volumes::switch(snapshot, &switches, "staged");
         Ok(plan
-            .and_then(|mut plan| standbys::discard(snapshot, &standby.id, &mut plan).map(|()| plan))
+            .and_then(|mut plan| standbys::promote(snapshot, &standby.id, &mut plan).map(|()| plan))
             .ok())
     }
 }

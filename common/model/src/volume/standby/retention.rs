@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use skep_model::volume::standby::age;
 use skep_proto::{Timestamp, skep::StandbyPoint};
+
+use super::age;
 
 /// The time between two regular points.
 const REGULAR: Duration = Duration::from_secs(8 * 3600);
@@ -14,19 +15,28 @@ const RECENT: Duration = Duration::from_secs(24 * 3600);
 const MANY: usize = 10;
 
 /// Whether a new point should be kept as a regular one.
-pub(super) fn is_due(kept: &[StandbyPoint], now: Timestamp) -> bool {
+pub fn is_due(kept: &[StandbyPoint], now: Timestamp) -> bool {
     !kept
         .iter()
         .any(|point| point.note.is_empty() && age(point, now) < REGULAR)
 }
 
 /// Returns the points that go.
-pub(super) fn surplus(kept: &[StandbyPoint], now: Timestamp) -> Vec<&StandbyPoint> {
+pub fn surplus(kept: &[StandbyPoint], now: Timestamp) -> Vec<&StandbyPoint> {
     let (regular, noted): (Vec<_>, Vec<_>) = kept.iter().partition(|point| point.note.is_empty());
     let noted = noted.into_iter().enumerate().skip(FEW);
     let old = noted.filter(|(rank, point)| *rank >= MANY || age(point, now) > RECENT);
     let regular = regular.into_iter().skip(FEW);
     regular.chain(old.map(|(_, point)| point)).collect()
+}
+
+/// Whether an earlier standby has a point with a note that would stay if its successor had it.
+pub fn is_needed(earlier: &[StandbyPoint], successor: &[StandbyPoint], now: Timestamp) -> bool {
+    let mut all = [successor, earlier].concat();
+    all.sort_by_key(|point| age(point, now));
+    let gone = surplus(&all, now);
+    let mut noted = earlier.iter().filter(|point| !point.note.is_empty());
+    noted.any(|point| !gone.contains(&point))
 }
 
 #[cfg(test)]
@@ -60,6 +70,23 @@ mod tests {
             ["24", "n60"]
         );
         assert_eq!(gone(&points("n", 0..12)), ["n10", "n11"]);
+    }
+
+    #[test]
+    fn an_earlier_standby_stays_until_newer_points_have_pushed_out_those_with_a_note() {
+        for (earlier, successor, expected) in [
+            (points("", [1]), vec![], false),
+            (points("n", [500]), points("", [0, 8, 16]), true),
+            (points("n", [500]), points("n", [1, 2]), true),
+            (points("n", [500]), points("n", [1, 2, 3]), false),
+            (points("n", [20]), points("n", [1, 2, 3]), true),
+        ] {
+            assert_eq!(
+                is_needed(&earlier, &successor, NOW),
+                expected,
+                "{earlier:?} {successor:?}"
+            );
+        }
     }
 
     #[test]

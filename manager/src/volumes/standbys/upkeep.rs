@@ -1,0 +1,134 @@
+//! Releases the leases and deletes the standbys that nothing needs.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use skep_model::volume::standby::retention::is_needed;
+use skep_orchestrator::standbys::{self, Protected, Standby};
+use skep_proto::skep::{NoArguments, standby_call::Step, standby_record::State};
+use skep_store::Snapshot;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+use tonic::Status;
+use tracing::debug;
+
+use super::{
+    calls::{self, Ends},
+    state::Memory,
+};
+use crate::{commit::commit, node_commands::Term, time};
+
+/// The pause between two looks at the store.
+const LOOK: Duration = Duration::from_secs(1);
+/// The pause between two looks at a replaced standby, and the time for one standby before the others get their turn.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Runs for ever. `latest` has the volumes that should have a standby.
+pub(super) async fn run(term: &Arc<Term>, latest: watch::Receiver<Vec<Protected>>) {
+    let often = async {
+        loop {
+            sleep(LOOK).await;
+            let all = latest.borrow().clone();
+            note(tidy(term, &all).await);
+            each(term, State::Discarded, |standby| remove(term, standby)).await;
+        }
+    };
+    let rarely = async {
+        loop {
+            sleep(PATIENCE).await;
+            let all = latest.borrow().clone();
+            each(term, State::Replaced, |standby| retire(term, &all, standby)).await;
+        }
+    };
+    tokio::join!(often, rarely);
+}
+
+fn note(result: Result<(), Status>) {
+    if let Err(status) = result {
+        debug!(error = status.message(), "cannot tidy the standbys");
+    }
+}
+
+/// Works on the standbys with this state whose nodes are connected.
+async fn each<F>(term: &Term, state: State, work: impl Fn(Standby) -> F)
+where
+    F: Future<Output = Result<(), Status>>,
+{
+    let mut all = standbys::all(&term.store.snapshot());
+    all.retain(|standby| standby.state() == state && term.session(&standby.node_id).is_some());
+    let attempts = Vec::from_iter(
+        all.into_iter()
+            .map(|standby| timeout(PATIENCE, work(standby))),
+    );
+    join_all(attempts)
+        .await
+        .into_iter()
+        .flatten()
+        .for_each(note);
+}
+
+async fn tidy(term: &Term, all: &[Protected]) -> Result<(), Status> {
+    // A commit costs a round of Raft, even if it is empty.
+    if standbys::tidy(&term.store.snapshot(), all)
+        .writes
+        .is_empty()
+    {
+        return Ok(());
+    }
+    let anew = |snapshot: &Snapshot| Ok(standbys::tidy(snapshot, &standbys::protected(snapshot)));
+    commit(&term.store, || true, anew).await
+}
+
+/// Discards a replaced standby when the successors of all its volumes have a point, and its own have had their time.
+async fn retire(term: &Arc<Term>, all: &[Protected], standby: Standby) -> Result<(), Status> {
+    // A return to one of its points would add another.
+    let _turn = Memory::await_turn(term, &standby.id).await?;
+    let own = calls::points(term, &standby).await?.kept;
+    for name in &standby.volumes {
+        let found = all
+            .iter()
+            .find(|protected| protected.group.names.contains(name));
+        let Some((protected, successor)) = found
+            .and_then(|protected| Some((protected, protected.standby(&term.store.snapshot())?)))
+        else {
+            return Ok(());
+        };
+        let newer = calls::points(term, &successor).await?;
+        let sources = protected.sources(&term.store.snapshot());
+        if newer.point.is_none_or(|point| point.sources != sources)
+            || is_needed(&own, &newer.kept, time::now().into())
+        {
+            return Ok(());
+        }
+    }
+    commit(
+        &term.store,
+        || true,
+        |snapshot| standbys::retire(snapshot, &standby.id),
+    )
+    .await
+}
+
+async fn remove(term: &Arc<Term>, standby: Standby) -> Result<(), Status> {
+    let _turn = Memory::take_turn(term, &standby.id).await?;
+    let ends = Ends {
+        term,
+        standby_id: &standby.id,
+        round_id: "",
+    };
+    let step = if standby.promoted {
+        Step::Clear
+    } else {
+        Step::Remove
+    };
+    ends.ask(&standby.node_id, ends.standby(step(NoArguments {})))
+        .await?;
+    Memory::with(term, |memory| memory.of(&standby.id).note(None));
+    let record = |snapshot: &Snapshot| match standby.promoted {
+        true => standbys::cleared(snapshot, &standby.id),
+        false => Ok(standbys::forget(snapshot, &standby.id)),
+    };
+    commit(&term.store, || true, record).await
+}
