@@ -10,7 +10,8 @@ use skep_model::{
     volume::{self, starts_empty, writers},
 };
 use skep_proto::{
-    skep::{Standby, StandbyPoint},
+    Timestamp,
+    skep::{StackRevision, Standby, StandbyPoint},
     v1::{NodeRole, ServiceSpec},
 };
 
@@ -32,20 +33,30 @@ pub struct Wanted<'a> {
     pub is_needed: bool,
 }
 
+fn asks(spec: &ServiceSpec) -> bool {
+    STANDBY.get(&spec.annotations().labels).is_some()
+}
+
+fn has_asked(step: &Step) -> bool {
+    step.stored
+        .as_ref()
+        .is_some_and(|stored| asks(stored.spec()))
+}
+
 /// Returns why the cluster would ignore that a service begins to ask for a standby.
 pub(crate) fn refusal(state: &State, step: &Step) -> Option<String> {
-    let asks = |spec: &ServiceSpec| STANDBY.get(&spec.annotations().labels).is_some();
-    let is_misplaced = !asks(&step.spec)
-        && container(step.spec.task())
-            .is_some_and(|container| container.labels.contains_key(STANDBY.name));
-    let is_new = asks(&step.spec)
-        && !step
-            .stored
-            .as_ref()
-            .is_some_and(|stored| asks(stored.spec()));
-    let (name, mut nodes) = (step.name(), state.nodes.iter());
+    let (name, task, is_asked) = (step.name(), step.spec.task(), asks(&step.spec));
+    let mut options = volume::named(task).flat_map(|mount| &mount.volume_options);
+    if !is_asked && options.any(|options| options.labels.contains_key(STANDBY.name)) {
+        return Some(format!(
+            "{STANDBY} has no effect on a volume; move it to the labels of the service {name}"
+        ));
+    }
+    let is_misplaced = !is_asked
+        && container(task).is_some_and(|container| container.labels.contains_key(STANDBY.name));
+    let mut nodes = state.nodes.iter();
     match nodes.find(|node| node.role() == NodeRole::Manager && !STANDBYS.is_on(node)) {
-        Some(old) if is_new || is_misplaced => Some(format!(
+        Some(old) if is_misplaced || is_asked && !has_asked(step) => Some(format!(
             "{name} asks for a standby, and the manager {} is a Docker engine or has an older swarmd; upgrade it first, or remove the label {STANDBY}",
             node::name(old)
         )),
@@ -53,8 +64,29 @@ pub(crate) fn refusal(state: &State, step: &Step) -> Option<String> {
     }
 }
 
-fn note(stack: &str, revision: u64) -> String {
-    format!("at the end of revision {revision} of {stack:.100}")
+/// Returns a warning if a step ends the standby of a service.
+pub(crate) fn ended(step: &Step) -> Option<String> {
+    (has_asked(step) && !asks(&step.spec)).then(|| {
+        format!(
+            "{} no longer has the label {STANDBY}, so its standby gets no new points",
+            step.name()
+        )
+    })
+}
+
+/// The time tells a revision from one of an earlier stack with the same name, whose points may still exist.
+fn note(stack: &str, revision: Option<&StackRevision>) -> String {
+    let Some(revision) = revision else {
+        return format!("before the first deploy of {stack:.100}");
+    };
+    let time = Timestamp {
+        nanos: 0,
+        ..revision.time.unwrap_or_default()
+    };
+    format!(
+        "at the end of revision {} of {stack:.100}, deployed {time}",
+        revision.number
+    )
 }
 
 /// Returns the standbys that the services of a stack ask for.
@@ -89,10 +121,7 @@ pub fn wanted<'a>(state: &State, plan: &Plan, standbys: &'a [Standby]) -> Vec<Wa
         };
         Some(Wanted {
             volume: standby.volumes.first()?,
-            note: note(
-                &state.stack,
-                state.history.last().map_or(0, |revision| revision.number),
-            ),
+            note: note(&state.stack, state.history.last()),
             is_needed: plan.rollback_to.is_none()
                 && changed
                     .iter()
@@ -107,17 +136,25 @@ pub fn of_rollback<'a>(
     plan: &Plan,
     standbys: &'a [Standby],
 ) -> Vec<&'a StandbyPoint> {
-    let wanted = plan
-        .rollback_to
-        .map(|revision| note(&state.stack, revision));
-    let points = of_stack(state, standbys).into_iter();
-    points
-        .filter_map(|standby| {
+    let mut history = state.history.iter();
+    let revision = history.find(|revision| plan.rollback_to == Some(revision.number));
+    let wanted = revision.map(|revision| note(&state.stack, Some(revision)));
+    let newest = |own: &Standby| {
+        // An earlier standby may have it.
+        let all = standbys.iter().filter(|standby| {
             standby
-                .kept
+                .volumes
                 .iter()
-                .find(|point| Some(&point.note) == wanted.as_ref())
-        })
+                .any(|name| own.volumes.contains(name))
+        });
+        let points = all
+            .flat_map(|standby| &standby.kept)
+            .filter(|point| Some(&point.note) == wanted.as_ref());
+        points.max_by_key(|point| point.time.map(|time| (time.seconds, time.nanos)))
+    };
+    of_stack(state, standbys)
+        .into_iter()
+        .filter_map(newest)
         .collect()
 }
 
@@ -125,9 +162,7 @@ pub fn of_rollback<'a>(
 pub fn single(plan: &Plan) -> BTreeSet<String> {
     let written = |has_label: bool| {
         let specs = plan.steps.iter().map(|step| &step.spec);
-        let specs = specs.filter(|spec| {
-            STANDBY.get(&spec.annotations().labels).is_some() == has_label && !starts_empty(spec)
-        });
+        let specs = specs.filter(|spec| asks(spec) == has_label && !starts_empty(spec));
         BTreeSet::from_iter(specs.flat_map(|spec| {
             let mounted = volume::of_task(&first_task(spec), None).into_iter();
             mounted

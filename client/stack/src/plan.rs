@@ -134,6 +134,7 @@ impl Plan {
                 }
                 errors.extend(writers.conflicts(&step));
                 errors.extend(copies::refusal(state, &step));
+                plan.warnings.extend(copies::ended(&step));
                 plan.warnings.extend(volumes::left_behind(&step));
                 plan.warnings.extend(volumes::renamed(&step, &gone));
                 plan.steps.push(step);

@@ -73,7 +73,12 @@ fn a_standby_of_another_stack_or_without_a_point_holds_no_deploy_but_a_silent_on
 
 #[test]
 fn a_rollback_needs_no_point_and_finds_the_one_that_ended_its_revision() {
-    let (mut cluster, mut standbys) = (Cluster::after(&[&file(1, 1, "")]), [standby("shop_db")]);
+    let mut cluster = Cluster::after(&[&file(1, 1, "")]);
+    let earlier = Standby {
+        services: Vec::new(),
+        ..standby("")
+    };
+    let mut standbys = [earlier, standby("shop_db")];
     for version in [2, 3] {
         let plan = cluster.plan(&file(version, 1, ""), Choices::default());
         let plan = plan.unwrap();
@@ -82,7 +87,7 @@ fn a_rollback_needs_no_point_and_finds_the_one_that_ended_its_revision() {
             note: copies::wanted(&cluster.0, &plan, &standbys).remove(0).note,
             ..Default::default()
         };
-        standbys[0].kept.insert(0, point);
+        standbys[version as usize - 2].kept.push(point);
         cluster.apply(&plan, Outcome::Done);
     }
     for (revision, expected) in [(None, "before 3"), (Some(1), "before 2")] {
@@ -94,6 +99,12 @@ fn a_rollback_needs_no_point_and_finds_the_one_that_ended_its_revision() {
         );
         assert_eq!(needs(&cluster, &plan, standby("shop_db")), [false]);
     }
+    // The stack was removed, and has got the same revisions again.
+    for revision in &mut cluster.0.history {
+        revision.time.as_mut().unwrap().seconds += 60;
+    }
+    let plan = rollback(&cluster, None).unwrap();
+    assert!(copies::of_rollback(&cluster.0, &plan, &standbys).is_empty());
 }
 
 #[test]
@@ -106,10 +117,33 @@ fn only_written_volumes_without_the_label_have_a_single_copy() {
 }
 
 #[test]
+fn the_end_of_a_standby_is_named() {
+    let cluster = Cluster::after(&[&file(1, 1, "")]);
+    let plan = cluster.plan(&file(1, 1, "").replace(LABELS, ""), Choices::default());
+    assert!(
+        plan.unwrap()
+            .warnings
+            .concat()
+            .contains("shop_db no longer has the label")
+    );
+}
+
+#[test]
 fn a_standby_that_the_cluster_would_ignore_is_refused() {
     let misplaced = format!("services: {{db: {{image: db, {LABELS}}}}}");
     let error = Cluster::new().plan(&misplaced, Choices::default());
     assert!(error.unwrap_err().to_string().contains("deploy.labels"));
+
+    let on_volume = format!(
+        "services: {{db: {{image: db, volumes: ['rows:/data']}}}}\nvolumes: {{rows: {{{LABELS}}}}}"
+    );
+    let error = Cluster::new().plan(&on_volume, Choices::default());
+    assert!(
+        error
+            .unwrap_err()
+            .to_string()
+            .contains("no effect on a volume")
+    );
 
     let mut manager = Node::default();
     manager.set_role(NodeRole::Manager);
