@@ -2,24 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use skep_model::{
-    features::STANDBYS,
-    labels::STANDBY,
-    node,
-    service::container,
-    volume::{self, starts_empty, writers},
-};
+use skep_model::volume::{self, starts_empty, writers};
 use skep_proto::{
     Timestamp,
     skep::{StackRevision, Standby, StandbyPoint},
-    v1::{NodeRole, ServiceSpec},
+    v1::ServiceSpec,
 };
 
 use crate::{
     plan::{Plan, runs_in_deploy},
     rules::first_task,
+    standby_label::asks,
     state::State,
-    step::{Action, Step},
+    step::Action,
 };
 
 /// A point that a deploy takes before it changes anything.
@@ -31,47 +26,6 @@ pub struct Wanted<'a> {
     pub note: String,
     /// Whether the deploy must stop without it, because it changes a user of the data or runs a job.
     pub is_needed: bool,
-}
-
-fn asks(spec: &ServiceSpec) -> bool {
-    STANDBY.get(&spec.annotations().labels).is_some()
-}
-
-fn has_asked(step: &Step) -> bool {
-    step.stored
-        .as_ref()
-        .is_some_and(|stored| asks(stored.spec()))
-}
-
-/// Returns why the cluster would ignore that a service begins to ask for a standby.
-pub(crate) fn refusal(state: &State, step: &Step) -> Option<String> {
-    let (name, task, is_asked) = (step.name(), step.spec.task(), asks(&step.spec));
-    let mut options = volume::named(task).flat_map(|mount| &mount.volume_options);
-    if !is_asked && options.any(|options| options.labels.contains_key(STANDBY.name)) {
-        return Some(format!(
-            "{STANDBY} has no effect on a volume; move it to the labels of the service {name}"
-        ));
-    }
-    let is_misplaced = !is_asked
-        && container(task).is_some_and(|container| container.labels.contains_key(STANDBY.name));
-    let mut nodes = state.nodes.iter();
-    match nodes.find(|node| node.role() == NodeRole::Manager && !STANDBYS.is_on(node)) {
-        Some(old) if is_misplaced || is_asked && !has_asked(step) => Some(format!(
-            "{name} asks for a standby, and the manager {} is a Docker engine or has an older swarmd; upgrade it first, or remove the label {STANDBY}",
-            node::name(old)
-        )),
-        _ => is_misplaced.then(|| format!("{name} has the rules of Swarm, so it gets a standby only if {STANDBY} is under deploy.labels; move it there")),
-    }
-}
-
-/// Returns a warning if a step ends the standby of a service.
-pub(crate) fn ended(step: &Step) -> Option<String> {
-    (has_asked(step) && !asks(&step.spec)).then(|| {
-        format!(
-            "{} no longer has the label {STANDBY}, so its standby gets no new points",
-            step.name()
-        )
-    })
 }
 
 /// The time tells a revision from one of an earlier stack with the same name, whose points may still exist.

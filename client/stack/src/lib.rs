@@ -25,6 +25,7 @@ mod remove;
 mod rollout;
 pub mod rules;
 mod selection;
+mod standby_label;
 pub mod state;
 mod step;
 mod summary;

@@ -20,8 +20,9 @@ use skep_proto::{
 };
 
 use crate::{
-    Error, compare, copies, ownership,
+    Error, compare, ownership,
     rules::{self, Extras, Home},
+    standby_label,
     state::{State, forget_login},
     step::{Action, Step, ignore_kept},
     versions, volumes,
@@ -133,8 +134,8 @@ impl Plan {
                     errors.extend(ownership::foreign_payloads(state, &step.spec));
                 }
                 errors.extend(writers.conflicts(&step));
-                errors.extend(copies::refusal(state, &step));
-                plan.warnings.extend(copies::ended(&step));
+                errors.extend(standby_label::refusal(state, &step));
+                plan.warnings.extend(standby_label::ended(&step));
                 plan.warnings.extend(volumes::left_behind(&step));
                 plan.warnings.extend(volumes::renamed(&step, &gone));
                 plan.steps.push(step);

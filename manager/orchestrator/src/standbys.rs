@@ -14,11 +14,11 @@ mod protected;
 pub(crate) mod records;
 
 pub use self::{
-    failover::{Duty, check_loss},
+    failover::{Duty, check_loss, tidy},
     leases::Leases,
     pace::Pace,
     protected::{Protected, protected, sources},
     records::{
-        Standby, adopt, all, cleared, discard, discard_orphans, find, forget, promote, retire, tidy,
+        Standby, adopt, all, cleared, discard, discard_orphans, find, forget, promote, retire,
     },
 };

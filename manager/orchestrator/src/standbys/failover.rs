@@ -11,7 +11,7 @@ use skep_store::{By, Snapshot, Task};
 
 use super::{
     Protected,
-    records::{Standby, change},
+    records::{Standby, all, change},
 };
 use crate::{
     facts::{is_down, is_on_node, state},
@@ -69,7 +69,7 @@ impl Protected {
     }
 
     /// Returns the IDs of the tasks that should have a lease for a standby.
-    pub(super) fn leased(&self, snapshot: &Snapshot, standby: &Standby) -> Vec<String> {
+    fn leased(&self, snapshot: &Snapshot, standby: &Standby) -> Vec<String> {
         match self.successor(snapshot) {
             Some(Ok(own)) if own.id == standby.id => {
                 self.writers(snapshot).map(|task| task.id.clone()).collect()
@@ -132,6 +132,27 @@ impl Protected {
         })?;
         Ok(plan)
     }
+}
+
+/// Forgets the standbys of nodes that have left, and the leases that no protected volumes need.
+pub fn tidy(snapshot: &Snapshot, protected: &[Protected]) -> Plan {
+    let mut plan = Plan::default();
+    for standby in all(snapshot) {
+        if snapshot.get::<Node>(&standby.node_id).is_none() {
+            plan.remove(standby.resource());
+            continue;
+        }
+        let wanted = Vec::from_iter(
+            protected
+                .iter()
+                .flat_map(|volumes| volumes.leased(snapshot, &standby)),
+        );
+        // The record of a newer version stays as it is.
+        let _ = change(&mut plan, &standby, |record| {
+            record.fenced_task_ids.retain(|id| wanted.contains(id));
+        });
+    }
+    plan
 }
 
 /// Checks that a failover to `point` loses no more than the user accepts. `end` is the last time at which a task could write.

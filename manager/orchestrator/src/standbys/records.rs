@@ -9,7 +9,6 @@ use skep_proto::{
 };
 use skep_store::{By, Snapshot};
 
-use super::Protected;
 use crate::{extensions::register, reconciler::Plan, volumes};
 
 /// A stored standby.
@@ -162,27 +161,6 @@ pub fn forget(snapshot: &Snapshot, id: &str) -> Plan {
     let mut plan = Plan::default();
     for standby in all(snapshot).iter().filter(|standby| standby.id == id) {
         plan.remove(standby.resource());
-    }
-    plan
-}
-
-/// Forgets the standbys of nodes that have left, and the leases that no protected volumes need.
-pub fn tidy(snapshot: &Snapshot, protected: &[Protected]) -> Plan {
-    let mut plan = Plan::default();
-    for standby in all(snapshot) {
-        if snapshot.get::<Node>(&standby.node_id).is_none() {
-            plan.remove(standby.resource());
-            continue;
-        }
-        let wanted = Vec::from_iter(
-            protected
-                .iter()
-                .flat_map(|volumes| volumes.leased(snapshot, &standby)),
-        );
-        // The record of a newer version stays as it is.
-        let _ = change(&mut plan, &standby, |record| {
-            record.fenced_task_ids.retain(|id| wanted.contains(id));
-        });
     }
     plan
 }
