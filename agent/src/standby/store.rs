@@ -212,11 +212,11 @@ impl Store {
             .sources
             .iter()
             .any(|source| !next.sources.contains(source));
+        // This comes before the refusal, because a database that starts again fills its volume, and the next round succeeds.
         if was_emptied || was_replaced {
             "before a volume was moved, replaced or emptied".clone_into(&mut point.note);
             self.keep(&point)?;
         }
-        // The point is kept all the same, because a database that starts again fills its volume with a new one.
         if was_emptied && !was_replaced && empty.len() == next.sources.len() {
             return Err(io::Error::other(
                 "the original is empty, so the standby keeps its data; get that back with `swarmctl volume revert`, \

@@ -36,7 +36,7 @@ pub fn find(snapshot: &Snapshot, id: &str) -> Result<Standby, String> {
         .ok_or_else(|| "the standby is gone; see `swarmctl volume points`".to_owned())
 }
 
-/// Whether another node of the cluster has a standby of the volume on a node.
+/// Whether a member of the cluster other than `node_id` has a standby of a volume.
 pub fn exists_for(snapshot: &Snapshot, volume: &str, node_id: &str) -> bool {
     all(snapshot).iter().any(|standby| {
         standby.state() != State::Discarded

@@ -188,7 +188,7 @@ async fn copy(term: &Arc<Term>, latest: &watch::Receiver<Protected>, slots: &Sem
 
 /// Chooses the standby, and runs a round. Returns `false` if it must be tried again soon.
 async fn attempt(term: &Arc<Term>, protected: &Protected, is_lost: bool) -> Result<bool, Status> {
-    // The group has moved, and hears of that at the next look.
+    // The volumes have just moved, and `protected` still names their old node.
     if protected.sources(&term.store.snapshot()).is_empty() {
         return Ok(false);
     }

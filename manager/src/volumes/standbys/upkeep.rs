@@ -81,7 +81,7 @@ async fn tidy(term: &Term, all: &[Protected]) -> Result<(), Status> {
     commit(&term.store, || true, anew).await
 }
 
-/// Discards a replaced standby when the successors of all its volumes have a point, and its own have had their time.
+/// Discards a replaced standby when each of its volumes has a point on a newer one, and it keeps no needed point.
 async fn retire(term: &Arc<Term>, all: &[Protected], standby: Standby) -> Result<(), Status> {
     // A return to one of its points would add another.
     let _turn = Memory::await_turn(term, &standby.id).await?;
