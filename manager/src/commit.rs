@@ -42,6 +42,18 @@ pub(crate) async fn commit(
     ))
 }
 
+/// Like [`commit`], but first looks whether there is anything to write. Even an empty commit costs a round of Raft.
+pub(crate) async fn commit_if_needed(
+    store: &Store,
+    decide: impl Fn(&Snapshot) -> Result<Plan, String>,
+) -> Result<(), Status> {
+    let plan = decide(&store.snapshot()).map_err(Status::failed_precondition)?;
+    match plan.writes.is_empty() {
+        true => Ok(()),
+        false => commit(store, || true, decide).await,
+    }
+}
+
 /// Returns a snapshot with all transactions that have begun so far.
 pub(crate) async fn newest(store: &Store) -> Result<Snapshot, Status> {
     store

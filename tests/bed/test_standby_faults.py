@@ -160,6 +160,33 @@ def test_a_lost_standby_is_replaced(books: Books, rented: RentedCluster) -> None
     wait("the end of the old one", lambda: not list(keeper.path(STANDBYS).glob("*")))
 
 
+def test_a_standby_that_was_away_keeps_the_last_data_of_an_emptied_original(books: Books) -> None:
+    (source, keeper), earlier = ends(books), books.standby()["id"]
+    books.ctl("service scale books_ledger=0")
+    transfers = check_standby(books, books.ends()[1])
+    keeper.cut_power()
+    source.run("rm /var/lib/swarmd/worker/volumes/books_*/*")
+    wait("another standby", lambda: ends(books)[1] is not keeper, 2 * DEADLINE)
+    began = time.time()
+    books.ctl("service scale books_ledger=1")
+    assert books.wait_started(source, began)["first"] == 0
+    books.wait_point()
+    keeper.boot()
+
+    def last_point() -> str:
+        (standby,) = [it for it in books.rows("volume points books_data") if it["id"] == earlier and it["answered"]]
+        return str(standby["point"]["id"])
+
+    wait("its return", last_point)
+    # The leader looks at an earlier standby every ten seconds.
+    for _ in range(12):
+        books.wait_point()
+    began = time.time()
+    books.ctl(f"volume revert --yes books_data {last_point()}")
+    assert books.wait_started(source, began)["first"] == transfers > 0
+    books.ctl(f"volume rm --yes --standby --node {keeper} books_data")
+
+
 def wait_lease(books: Books, labels: dict[str, str]) -> tuple[Rented, Rented, str]:
     books.deploy(labels)
     (source, keeper), task = ends(books), books.task()

@@ -70,7 +70,8 @@ impl Keeper {
                     .sources
                     .iter()
                     .map(|source| &source.name)
-                    .chain(&commit.empty);
+                    .chain(&commit.empty)
+                    .chain(&commit.emptied);
                 names
                     .try_for_each(|name| check_name(name))
                     .map_err(Status::invalid_argument)?;
@@ -103,6 +104,7 @@ impl Keeper {
             Ok(StandbyAnswer {
                 point: store::newest(&dir),
                 kept: store::kept(&dir),
+                empty: store::empty(&dir),
                 ..StandbyAnswer::default()
             })
         })

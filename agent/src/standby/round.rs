@@ -75,6 +75,17 @@ impl Round {
         found.ok_or_else(|| io::Error::other(format!("the round has no volume {name}")))
     }
 
+    /// Returns the names of the volumes without any file.
+    pub fn empty(&self) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for (name, volume) in &self.volumes {
+            if fs::read_dir(&volume.dir)?.next().is_none() {
+                names.push(name.clone());
+            }
+        }
+        Ok(names)
+    }
+
     pub fn learn(&mut self, name: &str, description: impl Read) -> io::Result<()> {
         let volume = self.volume(name)?;
         // The old hashes go first, so that the memory does not hold both.
@@ -102,18 +113,13 @@ impl Round {
         }
         let mut empty = Vec::new();
         let paused = freezers.pause(tasks, budget, || {
-            for (name, volume) in &mut self.volumes {
+            for volume in self.volumes.values_mut() {
                 let spool = volume.spool.as_ref().ok_or(io::ErrorKind::NotFound)?;
                 let mut out = BufWriter::with_capacity(BUFFER, Bounded::new(spool, spools));
                 volume.sender.send(&volume.dir, true, &mut out)?;
                 out.flush()?;
-                empty.extend(
-                    fs::read_dir(&volume.dir)?
-                        .next()
-                        .is_none()
-                        .then(|| name.clone()),
-                );
             }
+            empty = self.empty()?;
             Ok(())
         });
         let paused = paused.map_err(|error| match error.kind() {
@@ -129,7 +135,11 @@ impl Round {
             sources: self.sources.clone(),
             ..StandbyPoint::default()
         });
-        Ok(CommitPoint { point, empty })
+        Ok(CommitPoint {
+            point,
+            empty,
+            ..CommitPoint::default()
+        })
     }
 
     /// Returns the last pass of a volume. Its space is free when the file is closed.

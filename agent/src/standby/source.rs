@@ -57,6 +57,9 @@ impl Source {
                     id,
                     ..Default::default()
                 });
+                let (round, empty) =
+                    blocking(move || round.empty().map(|empty| (round, empty))).await?;
+                answer.empty = empty;
                 round
             }
             (step, Some(round)) if round.id == round_id => {

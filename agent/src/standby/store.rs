@@ -68,6 +68,14 @@ pub(super) fn kept(dir: &Path) -> Vec<StandbyPoint> {
     points
 }
 
+/// Returns the names of the volumes of which the newest point surely has no file.
+pub(super) fn empty(dir: &Path) -> Vec<String> {
+    let mut trees = entries(&dir.join(TREE));
+    trees.retain(|tree| !dir.join(COMMITTED).exists() && entries(tree).is_empty());
+    let names = trees.iter().filter_map(|tree| tree.file_name()?.to_str());
+    names.map(str::to_owned).collect()
+}
+
 /// A standby, locked. IDs and the names of volumes must be safe as file names.
 pub(super) struct Store {
     dir: PathBuf,
@@ -165,7 +173,7 @@ impl Store {
             commit.point.clone().unwrap_or_default(),
         );
         let prepare = || {
-            self.keep_before(&point, &commit.empty)?;
+            self.keep_before(&point, commit)?;
             let sizes = entries(&round)
                 .into_iter()
                 .filter_map(|pass| Some(pass.metadata().ok()?.len()));
@@ -201,23 +209,27 @@ impl Store {
     }
 
     /// Keeps the newest point if `next` is no continuation of it. Fails if that would leave nothing.
-    fn keep_before(&self, next: &StandbyPoint, empty: &[String]) -> io::Result<()> {
+    fn keep_before(&self, next: &StandbyPoint, commit: &CommitPoint) -> io::Result<()> {
         let Some(mut point) = read_point(&self.dir) else {
             return Ok(());
         };
-        let was_emptied = empty
-            .iter()
-            .any(|name| !entries(&self.at(&[TREE, name])).is_empty());
+        let mut emptied = commit.empty.iter().chain(&commit.emptied);
+        let was_emptied = emptied.any(|name| !entries(&self.at(&[TREE, name])).is_empty());
         let was_replaced = point
             .sources
             .iter()
             .any(|source| !next.sources.contains(source));
-        // This comes before the refusal, because a database that starts again fills its volume, and the next round succeeds.
         if was_emptied || was_replaced {
-            "before a volume was moved, replaced or emptied".clone_into(&mut point.note);
-            self.keep(&point)?;
+            retention::LAST.clone_into(&mut point.note);
+            self.keep(&point).map_err(|error| {
+                let text = format!(
+                    "the standby must first keep its data from {}, but {error}; make room, or delete that data with `swarmctl volume rm --standby`",
+                    point.note
+                );
+                io::Error::new(error.kind(), text)
+            })?;
         }
-        if was_emptied && !was_replaced && empty.len() == next.sources.len() {
+        if was_emptied && !was_replaced && commit.empty.len() == next.sources.len() {
             return Err(io::Error::other(
                 "the original is empty, so the standby keeps its data; get that back with `swarmctl volume revert`, \
                  or delete it with `swarmctl volume rm --standby`",

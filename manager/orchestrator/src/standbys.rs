@@ -19,6 +19,7 @@ pub use self::{
     pace::Pace,
     protected::{Protected, protected, sources},
     records::{
-        Standby, adopt, all, cleared, discard, discard_orphans, find, forget, promote, retire,
+        Standby, adopt, all, cleared, discard, discard_orphans, find, forget, note_empty,
+        note_point, promote, retire,
     },
 };

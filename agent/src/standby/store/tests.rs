@@ -75,6 +75,7 @@ impl Pair {
                 ..Default::default()
             }),
             empty: empty.map(str::to_owned).collect(),
+            ..Default::default()
         }
     }
 
@@ -184,6 +185,25 @@ fn the_last_data_stays_when_an_emptied_original_is_filled_anew() {
     let commit = pair.stored("");
     pair.store().commit("p3", &commit).unwrap();
     assert_eq!(pair.texts("p1"), ["first"; 2]);
+}
+
+#[test]
+fn an_original_that_was_filled_anew_waits_until_the_last_data_is_kept() {
+    let mut pair = Pair::new();
+    let obstacle = pair.standby.path().join(POINTS);
+    fs::write(&obstacle, "").unwrap();
+    pair.write("a new database");
+    let mut commit = pair.stored("");
+    commit.emptied = vec!["data".into()];
+    assert!(pair.store().commit("p2", &commit).is_err());
+    assert_eq!(pair.newest(), "p1");
+    fs::remove_file(obstacle).unwrap();
+    commit.point = pair.stored("").point;
+    pair.store().commit("p3", &commit).unwrap();
+    assert_eq!(
+        ["p1", "p3"].map(|id| pair.texts(id)),
+        [["first"; 2], ["a new database"; 2]]
+    );
 }
 
 #[test]

@@ -176,6 +176,31 @@ fn a_lost_standby_is_replaced_and_deleted_only_after_its_successor_has_a_point()
 }
 
 #[test]
+fn each_standby_remembers_an_empty_original_until_it_has_a_later_point() {
+    let mut world = with_standby();
+    let first = arrange(&mut world, false).unwrap();
+    lose(&mut world, &first.node_id);
+    let second = arrange(&mut world, true).unwrap();
+    let empty = ["data", "another"].map(String::from);
+    let plan = standbys::note_empty(&world.snapshot(), &empty).unwrap();
+    commit(&mut world, plan);
+    let again = standbys::note_empty(&world.snapshot(), &empty).unwrap();
+    assert_eq!(again.writes, []);
+    for (empty, expected) in [(&empty[..], &["data"][..]), (&[], &[])] {
+        let plan = standbys::note_point(&world.snapshot(), &second.id, empty).unwrap();
+        commit(&mut world, plan);
+        let emptied = |id| {
+            standbys::find(&world.snapshot(), id)
+                .unwrap()
+                .emptied
+                .clone()
+        };
+        assert_eq!(emptied(&first.id), ["data"]);
+        assert_eq!(emptied(&second.id), expected);
+    }
+}
+
+#[test]
 fn nothing_changes_while_the_original_is_down_or_a_manager_is_older() {
     let mut world = with_standby();
     world.change::<Node>("n2", |node| {

@@ -1,6 +1,6 @@
 //! The records of standbys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::resource::{self, Record};
 use skep_proto::{
@@ -115,6 +115,34 @@ pub fn cleared(snapshot: &Snapshot, id: &str) -> Result<Plan, String> {
             (record.state, record.promoted) = (State::Replaced.into(), false)
         })?;
     }
+    Ok(plan)
+}
+
+/// Records for all standbys of these volumes that their originals are empty. Their nodes may learn of it only much later.
+///
+/// # Errors
+/// Fails if a newer version has written one of them.
+pub fn note_empty(snapshot: &Snapshot, names: &[String]) -> Result<Plan, String> {
+    let mut plan = Plan::default();
+    for standby in all(snapshot) {
+        let own = names.iter().filter(|name| standby.volumes.contains(name));
+        let emptied = BTreeSet::from_iter(own.chain(&standby.emptied).cloned());
+        change(&mut plan, &standby, |record| {
+            record.emptied = Vec::from_iter(emptied)
+        })?;
+    }
+    Ok(plan)
+}
+
+/// Records that a standby has a new point, in which these volumes are `empty`.
+///
+/// # Errors
+/// Fails if it is gone, or a newer version has written it.
+pub fn note_point(snapshot: &Snapshot, id: &str, empty: &[String]) -> Result<Plan, String> {
+    let mut plan = Plan::default();
+    change(&mut plan, &find(snapshot, id)?, |record| {
+        record.emptied.retain(|name| empty.contains(name))
+    })?;
     Ok(plan)
 }
 

@@ -17,7 +17,7 @@ use super::{
     calls::{Ends, pipe},
     state::Memory,
 };
-use crate::{node_commands::Term, time};
+use crate::{commit::commit_if_needed, node_commands::Term, time};
 
 /// The order for a round.
 pub(super) struct Round<'a> {
@@ -46,14 +46,20 @@ impl Round<'_> {
         let open = AtSource::Open(RoundSources {
             sources: sources.clone(),
         });
-        let known = ends.ask(source, ends.source(open)).await?.point;
+        let opened = ends.ask(source, ends.source(open)).await?;
+        // A database that starts again fills an empty volume, maybe before this round or a later one reaches the standby.
+        commit_if_needed(&term.store, |snapshot| {
+            standbys::note_empty(snapshot, &opened.empty)
+        })
+        .await?;
         let last = ends
             .ask(keeper, ends.standby(AtStandby::Begin(NoArguments {})))
             .await?
             .point;
         Memory::with(term, |memory| memory.of(ends.standby_id).note(last.clone()));
         let mut sent = 0;
-        if known
+        if opened
+            .point
             .zip(last)
             .is_none_or(|(known, last)| known.id != last.id)
         {
@@ -80,7 +86,13 @@ impl Round<'_> {
         let frozen = ends
             .ask(source, ends.source(AtSource::Freeze(budget)))
             .await?;
+        commit_if_needed(&term.store, |snapshot| {
+            standbys::note_empty(snapshot, &frozen.empty)
+        })
+        .await?;
         passes.push(pass(AtSource::SendFrozen).await?);
+        let record =
+            standbys::find(&term.store.snapshot(), ends.standby_id).map_err(Status::aborted)?;
         let point = StandbyPoint {
             id: round_id.clone(),
             time: Some(time.into()),
@@ -93,12 +105,17 @@ impl Round<'_> {
         Memory::with(term, |memory| memory.of(ends.standby_id).is_current = false);
         let commit = AtStandby::Commit(CommitPoint {
             point: Some(point.clone()),
-            empty: frozen.empty,
+            empty: frozen.empty.clone(),
+            emptied: record.emptied.clone(),
         });
         ends.ask(keeper, ends.standby(commit)).await?;
         Memory::with(term, |memory| {
             memory.of(ends.standby_id).note(Some(point.clone()))
         });
+        commit_if_needed(&term.store, |snapshot| {
+            standbys::note_point(snapshot, ends.standby_id, &frozen.empty)
+        })
+        .await?;
         Ok(point)
     }
 }

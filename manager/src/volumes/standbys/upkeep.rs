@@ -85,7 +85,7 @@ async fn tidy(term: &Term, all: &[Protected]) -> Result<(), Status> {
 async fn retire(term: &Arc<Term>, all: &[Protected], standby: Standby) -> Result<(), Status> {
     // A return to one of its points would add another.
     let _turn = Memory::await_turn(term, &standby.id).await?;
-    let own = calls::points(term, &standby).await?.kept;
+    let own = calls::points(term, &standby).await?;
     for name in &standby.volumes {
         let found = all
             .iter()
@@ -98,7 +98,7 @@ async fn retire(term: &Arc<Term>, all: &[Protected], standby: Standby) -> Result
         let newer = calls::points(term, &successor).await?;
         let sources = protected.sources(&term.store.snapshot());
         if newer.point.is_none_or(|point| point.sources != sources)
-            || is_needed(&own, &newer.kept, time::now().into())
+            || is_needed(&own, &standby.emptied, &newer.kept, time::now().into())
         {
             return Ok(());
         }

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use skep_proto::{Timestamp, skep::StandbyPoint};
+use skep_proto::{
+    Timestamp,
+    skep::{StandbyAnswer, StandbyPoint},
+};
 
 use super::age;
 
@@ -30,9 +33,25 @@ pub fn surplus(kept: &[StandbyPoint], now: Timestamp) -> Vec<&StandbyPoint> {
     regular.chain(old.map(|(_, point)| point)).collect()
 }
 
-/// Whether an earlier standby has a point with a note that would stay if its successor had it.
-pub fn is_needed(earlier: &[StandbyPoint], successor: &[StandbyPoint], now: Timestamp) -> bool {
-    let mut all = [successor, earlier].concat();
+/// The note of a point that the next one does not continue.
+pub const LAST: &str = "before a volume was moved, replaced or emptied";
+
+/// Whether an earlier standby has a point with a note that would stay if its successor had it. Its newest point counts as
+/// one if that has files of an `emptied` volume.
+pub fn is_needed(
+    earlier: &StandbyAnswer,
+    emptied: &[String],
+    successor: &[StandbyPoint],
+    now: Timestamp,
+) -> bool {
+    let is_last = emptied.iter().any(|name| !earlier.empty.contains(name));
+    let last = earlier.point.clone().filter(|_| is_last);
+    let last = last.map(|point| StandbyPoint {
+        note: LAST.to_owned(),
+        ..point
+    });
+    let earlier = [last.as_slice(), &earlier.kept].concat();
+    let mut all = [successor, &earlier].concat();
     all.sort_by_key(|point| age(point, now));
     let gone = surplus(&all, now);
     let mut noted = earlier.iter().filter(|point| !point.note.is_empty());
@@ -81,12 +100,31 @@ mod tests {
             (points("n", [500]), points("n", [1, 2, 3]), false),
             (points("n", [20]), points("n", [1, 2, 3]), true),
         ] {
+            let earlier = StandbyAnswer {
+                kept: earlier,
+                ..Default::default()
+            };
             assert_eq!(
-                is_needed(&earlier, &successor, NOW),
+                is_needed(&earlier, &[], &successor, NOW),
                 expected,
                 "{earlier:?} {successor:?}"
             );
         }
+    }
+
+    #[test]
+    fn an_earlier_standby_with_the_last_data_of_an_emptied_volume_stays() {
+        let earlier = StandbyAnswer {
+            point: points("", [500]).pop(),
+            empty: vec!["unused".into()],
+            ..Default::default()
+        };
+        let stays = |emptied: &str, successor: &[StandbyPoint]| {
+            is_needed(&earlier, &[emptied.to_owned()], successor, NOW)
+        };
+        assert!(stays("data", &points("", [0, 8, 16])));
+        assert!(!stays("unused", &[]));
+        assert!(!stays("data", &points("n", [1, 2, 3])));
     }
 
     #[test]
