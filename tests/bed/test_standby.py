@@ -91,6 +91,8 @@ def test_a_failover_keeps_the_old_copy_and_protection_resumes(books: Books, clus
     assert books.ends()[0] is keeper
     books.ctl("volume prune --yes")
     assert books.copies() == {source.name: "outdated", keeper.name: "in use"}
+    exported = books.ctl("cluster export --pause 5s -- sh -c 'cat >/dev/null'")
+    assert lines_with(exported, "no copies", f"books_data on {source}, books_more on {source}")
     for volume in VOLUMES:
         books.ctl(f"volume rm --yes --node {source} {volume}")
     assert "later" in books.ctl("exec -n ledger -- sh -c 'echo /data/*'")

@@ -291,10 +291,10 @@ fn wanted(session: &mut Session<'_>, copies: &Copies) -> Result<BTreeSet<String>
             others.join(", ")
         )])?;
     }
-    if let [first, more @ ..] = &idle[..] {
+    if !idle.is_empty() {
         session.print_warnings(&[format!(
-            "an export has no copies that `swarmctl volume ls` calls outdated or not tracked: {first} and {} more",
-            more.len()
+            "an export has no copies that `swarmctl volume ls` calls outdated or not tracked: {}",
+            idle.join(", ")
         )])?;
     }
     Ok(names)
