@@ -58,10 +58,9 @@ impl Points {
             for point in points(standby) {
                 let names = Vec::from_iter(point.sources.iter().map(|source| &*source.name));
                 let note = match &*point.note {
-                    "" if standby.point.as_ref() == Some(point) && !standby.replaced => {
-                        "the newest"
-                    }
-                    "" => "regular",
+                    "" if standby.point.as_ref() != Some(point) => "regular",
+                    "" if standby.replaced => "the last of an earlier standby",
+                    "" => "the newest",
                     note => note,
                 };
                 table.row([
