@@ -174,8 +174,9 @@ def test_a_standby_that_was_away_keeps_the_last_data_of_an_emptied_original(book
     keeper.boot()
 
     def last_point() -> str:
-        (standby,) = [it for it in books.rows("volume points books_data") if it["id"] == earlier and it["answered"]]
-        return str(standby["point"]["id"])
+        found = {standby["id"]: standby for standby in books.rows("volume points books_data") if standby["answered"]}
+        assert earlier in found, "the earlier standby is gone"
+        return str(found[earlier]["point"]["id"])
 
     wait("its return", last_point)
     # The leader looks at an earlier standby every ten seconds.
@@ -185,6 +186,27 @@ def test_a_standby_that_was_away_keeps_the_last_data_of_an_emptied_original(book
     books.ctl(f"volume revert --yes books_data {last_point()}")
     assert books.wait_started(source, began)["first"] == transfers > 0
     books.ctl(f"volume rm --yes --standby --node {keeper} books_data")
+
+
+def test_the_commands_of_the_manual_find_the_writes_that_a_failover_has_lost(books: Books) -> None:
+    source, keeper = ends(books)
+    books.deploy({"standby": "1h"})
+    books.ctl("exec -n ledger -- sh -c 'echo order >/data/late'")
+    began = time.time()
+    books.ctl("volume failover --yes books_data")
+    books.wait_started(keeper, began)
+    copy = {"image": f"{REGISTRY}/ledger:1", "volumes": ["data:/data", "more:/more"]}
+    rescue = {"services": {"db": copy}, "volumes": {"data": {}, "more": {}}}
+    books.user.path("/run/books/rescue.yaml").write_text(json.dumps(rescue))
+    for name in "data", "more":
+        books.ctl(f"volume export --node {source} books_{name} {name}.tar")
+        books.ctl(f"volume import --node {source} rescue_{name} {name}.tar")
+    books.ctl("deploy -f rescue.yaml --name rescue db")
+    assert books.ctl("exec -n rescue_db -- cat /data/late").strip() == "order"
+    assert "late" not in books.ctl("exec -n ledger -- sh -c 'echo /data/*'")
+    books.ctl("stack rm --volumes --yes rescue")
+    for volume in VOLUMES:
+        books.ctl(f"volume rm --yes --node {source} {volume}")
 
 
 def wait_lease(books: Books, labels: dict[str, str]) -> tuple[Rented, Rented, str]:
