@@ -106,6 +106,8 @@ impl Freezers {
         let mut orders = before.clone();
         edit(&mut orders);
         disk::create_dir(&dir)?;
+        // Whoever reads the new orders must also find the time of the thaw.
+        let mut thawed = self.thawed.lock();
         orders.write(&dir)?;
         let mut warden = tasks.get_mut(id).and_then(|watched| watched.warden.take());
         let is_needed = group.is_some() || orders.lease.is_some() || orders.pause.is_some();
@@ -115,8 +117,9 @@ impl Freezers {
         if stops(&before) && !stops(&orders) && orders.group.exists() {
             // An error means that the group has just gone. The warden thaws it too.
             let _ = orders.group.set(false);
-            self.thawed.lock().insert(id.to_owned(), SystemTime::now());
+            thawed.insert(id.to_owned(), SystemTime::now());
         }
+        drop(thawed);
         tasks.remove(id);
         if !is_needed {
             reap(warden);
@@ -243,7 +246,7 @@ impl Freezers {
         self.thawed.lock().remove(id);
     }
 
-    /// Whether a task was frozen at any time since this one. This does not wait for a change of other tasks.
+    /// Whether a task was frozen at any time since this one. This waits for a thaw, but not for the start of a warden.
     pub fn has_rested_since(&self, id: &str, since: SystemTime) -> bool {
         let orders = Orders::read(&self.dir.join(id)).ok().flatten();
         orders.is_some_and(|orders| orders.pause.is_some() || orders.is_expired(uptime()))
