@@ -106,7 +106,7 @@ impl Freezers {
         let mut orders = before.clone();
         edit(&mut orders);
         disk::create_dir(&dir)?;
-        // Whoever reads the new orders must also find the time of the thaw.
+        // `has_rested_since` waits for this lock, so it cannot see the end of a pause without the time of the thaw.
         let mut thawed = self.thawed.lock();
         orders.write(&dir)?;
         let mut warden = tasks.get_mut(id).and_then(|watched| watched.warden.take());

@@ -68,10 +68,18 @@ pub(super) fn kept(dir: &Path) -> Vec<StandbyPoint> {
     points
 }
 
+/// Whether a tree has files. One that cannot be read may have some.
+fn may_have_files(tree: &Path) -> bool {
+    match fs::read_dir(tree) {
+        Ok(mut entries) => entries.next().is_some(),
+        Err(error) => error.kind() != ErrorKind::NotFound,
+    }
+}
+
 /// Returns the names of the volumes of which the newest point surely has no file.
 pub(super) fn empty(dir: &Path) -> Vec<String> {
     let mut trees = entries(&dir.join(TREE));
-    trees.retain(|tree| !dir.join(COMMITTED).exists() && entries(tree).is_empty());
+    trees.retain(|tree| !dir.join(COMMITTED).exists() && !may_have_files(tree));
     let names = trees.iter().filter_map(|tree| tree.file_name()?.to_str());
     names.map(str::to_owned).collect()
 }
@@ -214,7 +222,7 @@ impl Store {
             return Ok(());
         };
         let mut emptied = commit.empty.iter().chain(&commit.emptied);
-        let was_emptied = emptied.any(|name| !entries(&self.at(&[TREE, name])).is_empty());
+        let was_emptied = emptied.any(|name| may_have_files(&self.at(&[TREE, name])));
         let was_replaced = point
             .sources
             .iter()

@@ -207,6 +207,21 @@ fn an_original_that_was_filled_anew_waits_until_the_last_data_is_kept() {
 }
 
 #[test]
+fn a_volume_counts_as_empty_only_if_that_is_sure() {
+    let mut pair = Pair::new();
+    fs::remove_file(pair.original.path().join("wal/file")).unwrap();
+    let commit = pair.stored("");
+    pair.store().commit("p2", &commit).unwrap();
+    let unreadable = pair.standby.path().join("tree/unreadable");
+    fs::write(unreadable, "").unwrap();
+    assert_eq!(empty(pair.standby.path()), ["wal"]);
+    pair.write("second");
+    let commit = pair.stored("");
+    pair.crash_after_the_rename(&commit);
+    assert!(empty(pair.standby.path()).is_empty());
+}
+
+#[test]
 fn after_a_failover_the_kept_points_stay_and_no_round_reaches_the_volume() {
     let mut pair = Pair::new();
     pair.store().tidy().unwrap();

@@ -97,8 +97,11 @@ async fn retire(term: &Arc<Term>, all: &[Protected], standby: Standby) -> Result
         };
         let newer = calls::points(term, &successor).await?;
         let sources = protected.sources(&term.store.snapshot());
+        // The round for that point may have found a volume empty since `standby` was read.
+        let record =
+            standbys::find(&term.store.snapshot(), &standby.id).map_err(Status::aborted)?;
         if newer.point.is_none_or(|point| point.sources != sources)
-            || is_needed(&own, &standby.emptied, &newer.kept, time::now().into())
+            || is_needed(&own, &record.emptied, &newer.kept, time::now().into())
         {
             return Ok(());
         }
