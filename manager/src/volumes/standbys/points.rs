@@ -7,7 +7,7 @@ use skep_orchestrator::{
     standbys,
     volumes::{self, Cause, Switch, Users},
 };
-use skep_proto::skep::{StandbyPoint, VolumeContent, standby_call::Step};
+use skep_proto::skep::{StandbyPoint, VolumeContent, standby_call::Step, standby_record::State};
 use tonic::Status;
 
 use super::{
@@ -57,7 +57,20 @@ pub(super) async fn revert(
     point_id: &str,
 ) -> Result<StandbyPoint, Status> {
     let find = || standbys::find(&term.store.snapshot(), standby_id).map_err(Status::not_found);
-    let _turn = Memory::take_turn(term, &find()?.id).await?;
+    // A round for another standby of these volumes would end ours on the node of the original. Two returns cannot block
+    // each other, because both take the turns in the order of the IDs.
+    let (volumes, mut related) = (
+        find()?.volumes.clone(),
+        standbys::all(&term.store.snapshot()),
+    );
+    related.retain(|standby| {
+        standby.state() != State::Discarded
+            && standby.volumes.iter().any(|name| volumes.contains(name))
+    });
+    let mut turns = Vec::new();
+    for standby in related {
+        turns.push(Memory::take_turn(term, &standby.id).await?);
+    }
     let standby = find()?;
     let listed = calls::points(term, &standby).await?;
     let point = listed
