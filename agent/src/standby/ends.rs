@@ -50,20 +50,17 @@ impl Places {
     }
 
     /// Returns the IDs of all standbys. Blocks.
-    pub(super) fn ids(&self) -> Vec<String> {
-        let entries = fs::read_dir(self.standby(""))
-            .into_iter()
-            .flatten()
-            .flatten();
-        entries
-            .filter_map(|entry| entry.file_name().into_string().ok())
-            .collect()
+    pub(super) fn ids(&self) -> io::Result<Vec<String>> {
+        let dirs = super::store::entries(&self.standby(""))?;
+        let names = dirs.iter().filter_map(|dir| dir.file_name()?.to_str());
+        Ok(names.map(str::to_owned).collect())
     }
 
     /// Deletes the copies that exports of earlier sessions have left.
     pub fn clean(&self) {
         let left = self
             .ids()
+            .unwrap_or_default()
             .into_iter()
             .filter(|id| id.starts_with(Self::TEMPORARY));
         for dir in left.map(|id| self.standby(&id)) {

@@ -102,9 +102,9 @@ impl Keeper {
         }
         blocking(move || {
             Ok(StandbyAnswer {
-                point: store::newest(&dir),
-                kept: store::kept(&dir),
-                empty: store::empty(&dir),
+                point: store::newest(&dir)?,
+                kept: store::kept(&dir)?,
+                empty: store::empty(&dir)?,
                 ..StandbyAnswer::default()
             })
         })
@@ -114,19 +114,16 @@ impl Keeper {
     async fn list_all(&self) -> Result<StandbyAnswer, Status> {
         let places = self.places.clone();
         blocking(move || {
-            let ids = places
-                .ids()
-                .into_iter()
-                .filter(|id| !id.starts_with(Places::TEMPORARY));
-            let all = ids.filter_map(|id| {
+            let mut answer = StandbyAnswer::default();
+            for id in places.ids()? {
+                if id.starts_with(Places::TEMPORARY) {
+                    continue;
+                }
                 let dir = places.standby(&id);
-                let point = store::newest(&dir).or_else(|| store::kept(&dir).into_iter().next());
-                Some((id, point?))
-            });
-            Ok(StandbyAnswer {
-                all: all.collect(),
-                ..StandbyAnswer::default()
-            })
+                let point = store::newest(&dir)?.or(store::kept(&dir)?.into_iter().next());
+                answer.all.extend(point.map(|point| (id, point)));
+            }
+            Ok(answer)
         })
         .await
     }
@@ -138,7 +135,7 @@ impl Keeper {
         promote: PromotePoint,
     ) -> Result<(), Status> {
         let (staging_id, listed) = (check_id(promote.staging_id)?, dir.clone());
-        let point = blocking(move || Ok(store::newest(&listed))).await?;
+        let point = blocking(move || store::newest(&listed)).await?;
         for source in point.unwrap_or_default().sources {
             let staged = self
                 .volumes

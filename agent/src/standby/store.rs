@@ -12,11 +12,11 @@
 //! - A round counts after one rename, to `committed`. Only then does the tree change, and a crash repeats the present pass.
 //! - Kept points share unchanged files with each other, and never with the tree.
 
+mod listing;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    cmp::Reverse,
     fs::{self, File},
     io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Read, Write},
     os::unix::fs::MetadataExt as _,
@@ -29,6 +29,8 @@ use skep_images::volume::{self as content, Twin};
 use skep_model::volume::standby::retention;
 use skep_proto::skep::{CommitPoint, StandbyPoint};
 
+pub(super) use self::listing::{empty, entries, kept, newest};
+use self::listing::{may_have_files, read_point};
 use super::room::{self, Bounded};
 use crate::disk;
 
@@ -42,46 +44,19 @@ const BEGUN: &str = "begun";
 const MAX_POINT: u64 = 1 << 20;
 const BUFFER: usize = 128 << 10;
 
-fn read_point(dir: &Path) -> Option<StandbyPoint> {
-    StandbyPoint::decode(&*disk::read(&dir.join(POINT), MAX_POINT).ok()??).ok()
-}
-
-fn entries(dir: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let mut paths = Vec::from_iter(entries.map(|entry| entry.path()));
-    paths.sort();
-    paths
-}
-
-/// Returns the newest point of the standby in a directory.
-pub(super) fn newest(dir: &Path) -> Option<StandbyPoint> {
-    read_point(&dir.join(COMMITTED)).or_else(|| read_point(dir))
-}
-
-/// Returns the points that it keeps, the newest first.
-pub(super) fn kept(dir: &Path) -> Vec<StandbyPoint> {
-    let points = entries(&dir.join(POINTS)).into_iter();
-    let points =
-        points.filter_map(|path| read_point(&path).filter(|point| path.ends_with(&point.id)));
-    let mut points = Vec::from_iter(points);
-    points.sort_by_key(|point| Reverse(point.time.map(|time| (time.seconds, time.nanos))));
-    points
-}
-
-/// Whether a tree has files. One that cannot be read may have some.
-fn may_have_files(tree: &Path) -> bool {
-    match fs::read_dir(tree) {
-        Ok(mut entries) => entries.next().is_some(),
-        Err(error) => error.kind() != ErrorKind::NotFound,
-    }
-}
-
-/// Returns the names of the volumes of which the newest point surely has no file.
-pub(super) fn empty(dir: &Path) -> Vec<String> {
-    let mut trees = entries(&dir.join(TREE));
-    trees.retain(|tree| !dir.join(COMMITTED).exists() && !may_have_files(tree));
-    let names = trees.iter().filter_map(|tree| tree.file_name()?.to_str());
-    names.map(str::to_owned).collect()
+/// Whether an error would come again however often a round is applied.
+fn is_damage(error: &io::Error) -> bool {
+    use ErrorKind::{OutOfMemory, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+    // A lack of descriptors and a failing disk share a kind that has no name.
+    let unnamed = io::Error::from_raw_os_error(libc::EMFILE).kind();
+    ![
+        OutOfMemory,
+        QuotaExceeded,
+        ReadOnlyFilesystem,
+        StorageFull,
+        unnamed,
+    ]
+    .contains(&error.kind())
 }
 
 /// A standby, locked. IDs and the names of volumes must be safe as file names.
@@ -120,7 +95,7 @@ impl Store {
         disk::remove_dir(&self.at(&[INCOMING]))?;
         self.drop_regular_while(|| room::check(&self.dir, 0).is_err())?;
         match self.apply() {
-            Err(error) if error.kind() != ErrorKind::StorageFull => {
+            Err(error) if is_damage(&error) && self.at(&[COMMITTED, POINT]).exists() => {
                 tracing::error!(dir = %self.dir.display(), %error, "a standby is damaged; the next round repairs it");
                 fs::remove_file(self.at(&[POINT])).or_else(|error| match error.kind() {
                     ErrorKind::NotFound => Ok(()),
@@ -148,13 +123,13 @@ impl Store {
         let mut store = || {
             let has_volume =
                 |point: StandbyPoint| point.sources.iter().any(|source| source.name == volume);
-            if !newest(&self.dir).is_some_and(has_volume) {
+            if !newest(&self.dir)?.is_some_and(has_volume) {
                 return content::receive(
                     &self.tree(volume)?,
                     BufReader::with_capacity(BUFFER, &mut pass),
                 );
             }
-            let file = File::create_new(round.join(format!("{:06}", entries(&round).len())))?;
+            let file = File::create_new(round.join(format!("{:06}", entries(&round)?.len())))?;
             let mut out = BufWriter::with_capacity(BUFFER, &file);
             writeln!(out, "{volume}")?;
             io::copy(&mut pass, &mut out)?;
@@ -182,7 +157,7 @@ impl Store {
         );
         let prepare = || {
             self.keep_before(&point, commit)?;
-            let sizes = entries(&round)
+            let sizes = entries(&round)?
                 .into_iter()
                 .filter_map(|pass| Some(pass.metadata().ok()?.len()));
             room::check(&self.dir, sizes.max().unwrap_or(0))?;
@@ -200,17 +175,17 @@ impl Store {
 
     /// Keeps a regular point if one is due and the disk has ample room, and deletes old points.
     pub fn tidy(&self) -> io::Result<()> {
-        let Some(point) = read_point(&self.dir) else {
+        let Some(point) = read_point(&self.dir)? else {
             return Ok(());
         };
         let now = point.time.unwrap_or_default();
-        if point.note.is_empty() && retention::is_due(&kept(&self.dir), now) {
+        if point.note.is_empty() && retention::is_due(&kept(&self.dir)?, now) {
             match self.keep_if_there_is_room(&point, 2) {
                 Err(error) if error.kind() == ErrorKind::StorageFull => {}
                 result => result?,
             }
         }
-        let points = kept(&self.dir);
+        let points = kept(&self.dir)?;
         retention::surplus(&points, now)
             .into_iter()
             .try_for_each(|point| self.drop_point(&point.id))
@@ -218,7 +193,7 @@ impl Store {
 
     /// Keeps the newest point if `next` is no continuation of it. Fails if that would leave nothing.
     fn keep_before(&self, next: &StandbyPoint, commit: &CommitPoint) -> io::Result<()> {
-        let Some(mut point) = read_point(&self.dir) else {
+        let Some(mut point) = read_point(&self.dir)? else {
             return Ok(());
         };
         let mut emptied = commit.empty.iter().chain(&commit.emptied);
@@ -253,7 +228,7 @@ impl Store {
             return disk::remove_dir(&committed);
         };
         let point = StandbyPoint::decode(&*bytes)?;
-        for pass in entries(&committed)
+        for pass in entries(&committed)?
             .into_iter()
             .filter(|path| !path.ends_with(POINT))
         {
@@ -266,7 +241,7 @@ impl Store {
             fs::remove_file(pass)?;
             disk::sync_dir(&committed)?;
         }
-        for tree in entries(&self.at(&[TREE])) {
+        for tree in entries(&self.at(&[TREE]))? {
             if !point
                 .sources
                 .iter()
@@ -294,13 +269,13 @@ impl Store {
     /// The disk must be able to spare `factor` times the size of the tree.
     fn keep_if_there_is_room(&self, point: &StandbyPoint, factor: u64) -> io::Result<()> {
         let (tree, dir) = (self.at(&[TREE]), self.at(&[POINTS, &point.id]));
-        if let Some(kept) = read_point(&dir) {
+        if let Some(kept) = read_point(&dir)? {
             let noted = if kept.note.is_empty() { point } else { &kept };
             return disk::write(&dir.join(POINT), &noted.encode_to_vec());
         }
         let size = content::size(&tree, Instant::now() + std::time::Duration::from_secs(600));
         room::check(&self.dir, size.unwrap_or(0).saturating_mul(factor))?;
-        let last = kept(&self.dir)
+        let last = kept(&self.dir)?
             .first()
             .map(|last| self.at(&[POINTS, &last.id]));
         let since = last
@@ -312,7 +287,7 @@ impl Store {
             .zip(since)
             .map(|(directory, since)| Twin { directory, since });
         // A crash may have left an incomplete one.
-        let leftovers = entries(&self.at(&[POINTS])).into_iter();
+        let leftovers = entries(&self.at(&[POINTS]))?.into_iter();
         leftovers
             .filter(|path| path.to_string_lossy().ends_with(disk::UNFINISHED))
             .try_for_each(|path| disk::remove_dir(&path))?;
@@ -335,7 +310,7 @@ impl Store {
 
     /// Deletes regular points, the oldest first. The newest state matters more.
     fn drop_regular_while(&self, is_short: impl Fn() -> bool) -> io::Result<()> {
-        let regular = kept(&self.dir)
+        let regular = kept(&self.dir)?
             .into_iter()
             .rev()
             .filter(|point| point.note.is_empty());
@@ -346,7 +321,7 @@ impl Store {
 
     /// Returns the directory with the content of a volume at a point. It stays as it is while this lock is held.
     pub fn content(&self, point_id: &str, volume: &str) -> io::Result<PathBuf> {
-        let dir = match read_point(&self.at(&[POINTS, point_id])) {
+        let dir = match read_point(&self.at(&[POINTS, point_id]))? {
             Some(_) => self.at(&[POINTS, point_id, TREE, volume]),
             None => self.newest_tree(point_id)?.join(volume),
         };
@@ -355,7 +330,7 @@ impl Store {
 
     fn newest_tree(&self, point_id: &str) -> io::Result<PathBuf> {
         self.apply()?;
-        let is_newest = read_point(&self.dir).is_some_and(|point| point.id == point_id);
+        let is_newest = read_point(&self.dir)?.is_some_and(|point| point.id == point_id);
         is_newest.then(|| self.at(&[TREE])).ok_or_else(gone)
     }
 
@@ -391,7 +366,7 @@ impl Store {
     /// Deletes the standby.
     pub fn remove(self) -> io::Result<()> {
         self.clear()?;
-        for point in kept(&self.dir) {
+        for point in kept(&self.dir)? {
             self.drop_point(&point.id)?;
         }
         disk::remove_dir(&self.dir)

@@ -60,9 +60,11 @@ impl Pair {
             generation: self.generation,
             ..Default::default()
         };
-        let empty = VOLUMES
-            .into_iter()
-            .filter(|name| entries(&self.original.path().join(name)).is_empty());
+        let empty = VOLUMES.into_iter().filter(|name| {
+            entries(&self.original.path().join(name))
+                .unwrap()
+                .is_empty()
+        });
         CommitPoint {
             point: Some(StandbyPoint {
                 id,
@@ -87,7 +89,7 @@ impl Pair {
     }
 
     fn newest(&self) -> String {
-        newest(self.standby.path()).unwrap().id
+        newest(self.standby.path()).unwrap().unwrap().id
     }
 
     /// Does what a commit does up to its rename.
@@ -148,7 +150,12 @@ fn a_kept_point_does_not_change_with_the_tree() {
         pair.store().tidy().unwrap();
     }
     assert_eq!(
-        Vec::from_iter(kept(pair.standby.path()).into_iter().map(|point| point.id)),
+        Vec::from_iter(
+            kept(pair.standby.path())
+                .unwrap()
+                .into_iter()
+                .map(|point| point.id)
+        ),
         ["p2", "p1"]
     );
     assert_eq!(
@@ -190,10 +197,10 @@ fn the_last_data_stays_when_an_emptied_original_is_filled_anew() {
 #[test]
 fn an_original_that_was_filled_anew_waits_until_the_last_data_is_kept() {
     let mut pair = Pair::new();
-    let obstacle = pair.standby.path().join(POINTS);
-    fs::write(&obstacle, "").unwrap();
     pair.write("a new database");
     let mut commit = pair.stored("");
+    let obstacle = pair.standby.path().join(POINTS);
+    fs::write(&obstacle, "").unwrap();
     commit.emptied = vec!["data".into()];
     assert!(pair.store().commit("p2", &commit).is_err());
     assert_eq!(pair.newest(), "p1");
@@ -214,11 +221,11 @@ fn a_volume_counts_as_empty_only_if_that_is_sure() {
     pair.store().commit("p2", &commit).unwrap();
     let unreadable = pair.standby.path().join("tree/unreadable");
     fs::write(unreadable, "").unwrap();
-    assert_eq!(empty(pair.standby.path()), ["wal"]);
+    assert_eq!(empty(pair.standby.path()).unwrap(), ["wal"]);
     pair.write("second");
     let commit = pair.stored("");
     pair.crash_after_the_rename(&commit);
-    assert!(empty(pair.standby.path()).is_empty());
+    assert!(empty(pair.standby.path()).unwrap().is_empty());
 }
 
 #[test]
@@ -231,7 +238,7 @@ fn after_a_failover_the_kept_points_stay_and_no_round_reaches_the_volume() {
     pair.store().commit("p2", &commit).unwrap();
     pair.store().promote("p2", "data", volume.path()).unwrap();
     pair.store().clear().unwrap();
-    assert_eq!(newest(pair.standby.path()), None);
+    assert_eq!(newest(pair.standby.path()).unwrap(), None);
     pair.write(&large.replacen('x', "y", 1));
     let commit = pair.stored("");
     pair.store().commit("p3", &commit).unwrap();
@@ -252,7 +259,60 @@ fn a_damaged_round_is_never_promoted_and_the_next_one_repairs_the_standby() {
             .is_err()
     );
     let commit = pair.stored("");
-    assert_eq!(newest(pair.standby.path()), None);
+    assert_eq!(newest(pair.standby.path()).unwrap(), None);
     pair.store().commit("p3", &commit).unwrap();
     assert_eq!(pair.texts("p3"), ["second"; 2]);
+}
+
+/// Makes a file or directory of the standby unreadable while `work` runs.
+fn while_unreadable(pair: &Pair, name: &str, work: impl FnOnce()) {
+    let (path, aside) = (pair.standby.path().join(name), tempdir().unwrap());
+    let was_there = fs::rename(&path, aside.path().join("it")).is_ok();
+    std::os::unix::fs::symlink(&path, &path).unwrap();
+    work();
+    fs::remove_file(&path).unwrap();
+    if was_there {
+        fs::rename(aside.path().join("it"), path).unwrap();
+    }
+}
+
+#[test]
+fn an_unreadable_point_is_not_overwritten() {
+    let mut pair = Pair::new();
+    pair.write("second");
+    pair.stored("");
+    let (empty, mut nothing, mut pass) = (tempdir().unwrap(), Vec::new(), Vec::new());
+    content::describe(empty.path(), &mut nothing).unwrap();
+    let mut sender = Sender::learn(&*nothing).unwrap();
+    sender.send(empty.path(), true, &mut pass).unwrap();
+    while_unreadable(&pair, POINT, || {
+        assert!(pair.store().store("p2", "data", &*pass).is_err());
+    });
+    assert_eq!(pair.texts("p1"), ["first"; 2]);
+}
+
+#[test]
+fn a_point_is_not_given_up_for_an_error_that_may_pass() {
+    let pair = Pair::new();
+    while_unreadable(&pair, COMMITTED, || {
+        assert!(pair.store().begin("p2").is_err());
+    });
+    assert_eq!(pair.texts("p1"), ["first"; 2]);
+    let codes = [libc::EMFILE, libc::EIO, libc::ENOSPC, libc::ENOENT];
+    let verdicts = codes.map(|code| is_damage(&io::Error::from_raw_os_error(code)));
+    assert_eq!(verdicts, [false, false, false, true]);
+}
+
+#[test]
+fn points_that_cannot_be_read_are_not_listed_as_none() {
+    let pair = Pair::new();
+    pair.store().tidy().unwrap();
+    let dir = pair.standby.path();
+    for name in [POINTS, "points/p1/point"] {
+        while_unreadable(&pair, name, || assert!(kept(dir).is_err(), "{name}"));
+    }
+    for name in [POINT, COMMITTED] {
+        while_unreadable(&pair, name, || assert!(newest(dir).is_err(), "{name}"));
+    }
+    assert_eq!(kept(dir).unwrap().len(), 1);
 }
