@@ -1,5 +1,6 @@
 """Upgrades from the real programs of earlier releases."""
 
+import json
 import time
 from functools import partial
 
@@ -323,5 +324,5 @@ def test_data_of_an_older_cluster_gets_a_standby_when_all_managers_are_upgraded(
         cluster.wait_ready()
     _, keeper = books.ends()
     assert books.task() == task
-    began, (point,) = time.time(), books.rows("volume failover --yes books_data")
+    began, point = time.time(), json.loads(books.user.run("swarmctl --format json volume failover --yes books_data"))
     books.check_has(books.wait_started(keeper, began), point)
