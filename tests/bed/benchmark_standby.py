@@ -160,6 +160,9 @@ def most_memory(cluster: Cluster, nodes: list[Node]) -> list[float]:
 
 def memory(cluster: Cluster, source: Node, keeper: Node) -> Results:
     nodes = [cluster.manager, source, keeper]
+    # Memory that earlier work has freed would hide a growth.
+    for node in nodes:
+        restart(cluster, node)
     change_pages(source.path(f"{VOLUME}/quiet-0"))
     small = most_memory(cluster, nodes)
     for number in range(1, 10):
