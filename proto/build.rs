@@ -21,15 +21,17 @@ const FILES: [&str; 12] = [
 ];
 
 /// The files of our own package, with messages that SwarmKit does not have.
-const OWN_FILES: [&str; 19] = [
+const OWN_FILES: [&str; 21] = [
     "access",
     "backup",
     "checkpoint",
     "deploy",
+    "doctor",
     "explain",
     "export",
     "forecast",
     "image",
+    "kept_logs",
     "network",
     "node",
     "node_call",

@@ -33,6 +33,7 @@ pub(crate) fn next(state: &State, plan: &Plan, user: &str) -> StackRevision {
         rollback_to: plan.rollback_to.unwrap_or(0),
         spec: Some(plan.record.clone()),
         commit: plan.commit.clone(),
+        error: String::new(),
     }
 }
 

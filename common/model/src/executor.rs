@@ -12,6 +12,12 @@ pub const RUNTIME: &str = "skep.runtime";
 /// The engine label with a directory of the node whose disk is nearly full.
 pub const DISK_FULL: &str = "skep.disk-full";
 
+/// The engine label with a directory of the node whose disk has less than a tenth left.
+pub const DISK_LOW: &str = "skep.disk-low";
+
+/// The engine label with the limit of file descriptors, while `swarmd` uses most of them.
+pub const FEW_DESCRIPTORS: &str = "skep.few-descriptors";
+
 /// The start of the engine labels that name volumes with data which tasks no longer see. Each has the directory.
 pub const HIDDEN_VOLUME: &str = "skep.hidden-volume.";
 

@@ -53,6 +53,12 @@ pub const COMPOSE: Feature = Feature("compose");
 /// The node has [standby copies](crate::volume::standby) of volumes, and leases.
 pub const STANDBYS: Feature = Feature("standbys");
 
+/// The node reports its disks and descriptors before they run out. As a leader, it sends [notifications](crate::notify).
+pub const FINDINGS: Feature = Feature("findings");
+
+/// The node keeps the logs of tasks that are gone, and the last hour of its use.
+pub const HISTORY: Feature = Feature("history");
+
 /// The features of this version.
 pub const ALL: &[Feature] = &[
     MODES,
@@ -66,6 +72,8 @@ pub const ALL: &[Feature] = &[
     SCHEDULES,
     COMPOSE,
     STANDBYS,
+    FINDINGS,
+    HISTORY,
 ];
 
 /// Returns the value of [`FEATURES`] for this version.

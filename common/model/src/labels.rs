@@ -155,6 +155,8 @@ settings! {
         "If the previous run has not ended, the new one is skipped (the default), waits for it, or stops it.";
     MISSED: Missed = "skep.schedule.missed", Service,
         "The times that have passed without a leader get one run together (the default), or none.";
+    KEEP_LOGS: Duration = "skep.logs.keep", Service,
+        "Nodes keep the logs of tasks that are gone for this time. The default is seven days.";
     COMPOSE: bool = "skep.compose", Container,
         "The service follows the rules of Compose for data, names and health. A deploy sets it.";
     SHARED: Vec<String> = "skep.volumes.shared", Container,
@@ -175,10 +177,12 @@ settings! {
         "All overlay networks are encrypted.";
     ADDRESS: IpAddr = "skep.data-path-addr", Node,
         "Other nodes reach the overlay networks of the node at this address instead of its usual one.";
+    LOG_SPACE: Size = "skep.logs.space", Node,
+        "The kept logs take at most this much of the node's disk. The default is 1 GiB.";
 }
 
 /// The engine labels that nodes report, with their values.
-pub const REPORTED: [(&str, &str); 17] = [
+pub const REPORTED: [(&str, &str); 19] = [
     (features::VERSION, "the version of `swarmd`"),
     (features::FEATURES, "its features, separated by commas"),
     (
@@ -195,6 +199,14 @@ pub const REPORTED: [(&str, &str); 17] = [
         "why the node cannot run tasks at the moment",
     ),
     (executor::DISK_FULL, "a directory whose disk is nearly full"),
+    (
+        executor::DISK_LOW,
+        "a directory whose disk has less than a tenth left",
+    ),
+    (
+        executor::FEW_DESCRIPTORS,
+        "the limit of file descriptors, while `swarmd` uses most of them",
+    ),
     (
         executor::CHECKPOINTS,
         "`true` if it can create and restore checkpoints",

@@ -21,6 +21,7 @@ pub mod login;
 pub mod machine;
 pub mod node;
 pub mod node_container;
+pub mod notify;
 pub mod overlay;
 pub mod placement;
 pub mod reason;

@@ -300,6 +300,15 @@ static RPCS: &[(&str, &[Rpc])] = {
     ("skep.v1.Usage", &[
         rpc("ReadUsage",             Managers, LeaderForSocket, Unary,        Other,  Relayed),
     ]),
+    ("skep.v1.UsageHistory", &[
+        rpc("ReadUsageHistory",      Managers, LeaderForSocket, Unary,        Other,  Unfiltered),
+    ]),
+    ("skep.v1.KeptLogs", &[
+        rpc("ReadKeptLogs",          Managers, LeaderForSocket, ServerStream, Other,  Checked).with_data(),
+    ]),
+    ("skep.v1.Surroundings", &[
+        rpc("DescribeSurroundings",  Managers, Receiver,        Unary,        Other,  Refused),
+    ]),
     ("skep.v1.LocalVolumes", &[
         rpc("ListLocalVolumes",      Managers, LeaderForSocket, Unary,        Other,  Refused),
         rpc("CreateLocalVolume",     Managers, LeaderForSocket, Unary,        Change, Refused),

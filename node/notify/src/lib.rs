@@ -1,0 +1,1 @@
+//! Sends the findings of the doctor to receivers.
