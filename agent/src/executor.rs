@@ -40,6 +40,7 @@ pub use crate::{
 
 mod conditions;
 pub(crate) mod container;
+mod descriptors;
 pub mod docker;
 pub(crate) mod entrance;
 pub(crate) mod local;

@@ -9,7 +9,7 @@
 //! - [`events`] turns them into events with times, and [`LogReader`] follows logs in the same way.
 //! - [`Mirror`] keeps a copy of nodes, services and tasks up to date.
 //! - [`resources`] reads and writes objects of Skep's own kinds.
-//! - [`doctor`] finds problems, with their remedies.
+//! - [`doctor`] finds problems, with their remedies, and [`notify`] tells who gets them.
 //! - [`usage`] measures what nodes and tasks really use.
 //! - [`network_usage()`] tells how many addresses of a network are in use.
 //! - [`JoinCommands`] tells the user how to add a machine.
@@ -44,6 +44,7 @@ pub mod lookup;
 pub mod machines;
 mod mirror;
 mod network_usage;
+pub mod notify;
 pub mod pem;
 pub mod resources;
 mod seen_lines;

@@ -167,7 +167,10 @@ fn by_name(name: String) -> Filters {
     }
 }
 
-async fn find<K: Kind>(client: &Client, filters: Filters) -> Result<Vec<Resource>, Error> {
+pub(crate) async fn find<K: Kind>(
+    client: &Client,
+    filters: Filters,
+) -> Result<Vec<Resource>, Error> {
     let filters = Some(Filters {
         kind: K::NAME.to_owned(),
         ..filters

@@ -161,7 +161,7 @@ impl Manager {
             parts.cancel.clone(),
         );
         let routes = overlays.reports.clone().routes();
-        let apis = Apis::new(&parts, overlays);
+        let apis = Apis::new(&parts, overlays, &config.raft_dir);
         let (target_sender, target) = watch::channel(None);
 
         let mut tasks = TaskGroup::new(parts.cancel.clone());

@@ -26,6 +26,7 @@ mod response;
 pub mod rights;
 pub mod services;
 mod serving;
+pub(crate) mod surroundings;
 mod unlocked;
 
 use std::convert::Infallible;

@@ -15,6 +15,7 @@ COMMAND = r"(?:on (\S+): )?({}(?:\$\(.*?\)|.)*?)(?=[)`]|\. |; on |$)"
 
 @dataclass
 class Finding:
+    id: str
     severity: str
     check: str
     problem: str

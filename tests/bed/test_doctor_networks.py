@@ -74,6 +74,35 @@ def test_rules_that_a_node_cannot_restore(cluster: Cluster, doctor: Doctor) -> N
     wait_served(partial(cluster.client.ask, worker.address, 8000), tasks)
 
 
+def test_a_chain_of_nftables_that_drops_forwarded_packets(cluster: Cluster, doctor: Doctor) -> None:
+    worker = cluster.nodes[1]
+    create_probe(cluster, "web", "--constraint node.hostname==node2 -p 8000:7000")
+    tasks = cluster.tasks("web")
+    rules = "type filter hook forward priority 0; policy drop; ct state established,related accept;"
+    worker.run(f"nft 'table inet own {{ chain pass {{ {rules} }}; }}'")
+    finding = doctor.find("on node2: the firewall of the host drops the packets of containers, in the chain inet own")
+    assert not cluster.client.reaches(worker.address, 8000)
+    doctor.cure(finding, "nft 'insert")
+    wait_served(partial(cluster.client.ask, worker.address, 8000), tasks)
+    worker.run("nft delete table inet own")
+
+
+@pytest.mark.slow
+def test_two_nodes_behind_one_address(bed: Bed) -> None:
+    cluster = Cluster(bed, "oci")
+    behind, shared = cluster.nodes[1:], "198.51.100.77"
+    sources = ", ".join(node.address for node in behind)
+    rule = f"type nat hook input priority 0; ip saddr {{ {sources} }} tcp dport 4242 snat to {shared};"
+    cluster.manager.run(f"nft 'table ip fault {{ chain nat {{ {rule} }}; }}'")
+    doctor = Doctor(cluster.start())
+    doctor.create("web", "--mode global -p 8000:7000")
+    finding = doctor.find(f"node., node. share the address {shared}")
+    assert len(doctor.findings()) == 1
+    for node in behind:
+        doctor.follow(finding, "swarmctl node update", ADDRESS=node.address, NODE=node.name)
+    doctor.wait_silent()
+
+
 def test_an_engine_whose_rules_were_flushed(bed: Bed) -> None:
     cluster = Cluster(bed, "docker", size=1).start()
     doctor = Doctor(cluster)

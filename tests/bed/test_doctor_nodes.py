@@ -106,7 +106,7 @@ def test_a_manager_that_cannot_call_the_leader(bed: Bed) -> None:
 def test_a_closed_port_of_a_manager(bed: Bed) -> None:
     doctor = healthy(bed, 1)
     block(doctor.cluster.manager, "tcp dport 4242 tcp flags syn")
-    assert doctor.find("on node1 accepts no connections from here").remedy.startswith("open TCP port 4242 of node1")
+    assert doctor.find("on node1 accepts no connections from node1").remedy.startswith("open TCP port 4242 of node1")
     doctor.cluster.manager.run("nft delete table inet fault")
     doctor.wait_silent()
 
@@ -208,7 +208,6 @@ def test_a_wrong_clock(bed: Bed, offset: str, direction: str) -> None:
         doctor.find(rf"the clock of node2 is at least \d+ seconds {direction} the clocks of the managers"),
         "timedatectl",
     )
-    doctor.create("next", "--constraint node.hostname==node2")
     doctor.wait_silent()
 
 
@@ -278,13 +277,13 @@ def test_a_rotation_that_waits_for_a_lost_node(bed: Bed) -> None:
 def test_a_full_disk(bed: Bed) -> None:
     cluster = Cluster(bed, "oci", size=1)
     node = cluster.manager
-    node.run("mount -t tmpfs -o size=400m disk /var/lib")
+    node.run("mount -t tmpfs -o size=2g disk /var/lib")
     doctor = start(cluster)
     doctor.ignored.clear()
     doctor.wait_silent()
-    node.run("mkdir /var/lib/junk; fallocate -l $(($(df -m --output=avail /var/lib | tail -1) - 30))m /var/lib/junk/a")
-    sizes = doctor.follow(doctor.find("the disk with /var/lib/swarmd has .* left"), "du ")
-    assert re.search(r"\d{3}M\s+/var/lib/junk$", sizes, re.MULTILINE), sizes
+    node.run("mkdir /var/lib/junk; fallocate -l $(($(df -m --output=avail /var/lib | tail -1) - 190))m /var/lib/junk/a")
+    sizes = doctor.follow(doctor.find("node1 has less than a tenth left of the disk with /var/lib/swarmd"), "du ")
+    assert re.search(r"1\.\dG\s+/var/lib/junk$", sizes, re.MULTILINE), sizes
     node.run("rm -r /var/lib/junk")
     doctor.wait_silent()
 
@@ -298,7 +297,7 @@ def test_too_few_file_descriptors(bed: Bed) -> None:
         for client in clients:
             client.connect(str(node.path(node.api_socket)))
         node.run("prlimit --pid $(cat /run/swarmd.id) --nofile=1200:")
-        finding = doctor.find(r"swarmd uses \d+ of 1200 file descriptors")
+        finding = doctor.find("swarmd on node1 uses most of its 1200 file descriptors")
         assert "LimitNOFILE" in finding.remedy
         doctor.cure(finding, "systemctl restart")
     finally:

@@ -146,7 +146,7 @@ def test_tasks_that_find_no_node(cluster: Cluster, doctor: Doctor) -> None:
 @pytest.mark.slow
 def test_a_task_that_never_gets_healthy(cluster: Cluster, doctor: Doctor) -> None:
     doctor.create("app", f"{SWITCHED} --health-cmd 'cat /switch/on' --health-interval 1s --health-start-period 1h")
-    finding = doctor.find("0 of 1 tasks of app run$", 60 + DEADLINE)
+    finding = doctor.find("0 of 1 tasks of app run: one has not become healthy", 60 + DEADLINE)
     assert "Starting" in doctor.follow(finding, "swarmctl service ps")
     cluster.manager.run("touch /run/switch/on")
     doctor.wait_silent()
@@ -169,7 +169,7 @@ def test_a_rollback_that_has_stopped(cluster: Cluster, doctor: Doctor) -> None:
     doctor.ctl("service update --env-add VERSION=2 app")
     cluster.manager.run("rm /run/switch/on; swarmctl service rollback -d app")
     finding = doctor.find("the rollback of app has stopped: ")
-    assert "Failed" in doctor.follow(finding, "swarmctl service ps")
+    assert "/switch/on" in doctor.follow(finding, "swarmctl service logs")
     cluster.manager.run("touch /run/switch/on")
     doctor.cure(finding, "swarmctl service update")
     cluster.tasks("app")

@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import json
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -135,6 +136,8 @@ class Fault(NamedTuple):
     silences: bool = True
     # Whether tasks may end if all servers have the fault.
     ends_tasks: bool = True
+    # The doctor must name one of these kinds, if the server is not the only one.
+    findings: tuple[str, ...] = ("node-down",)
 
 
 FAULTS = {
@@ -142,17 +145,23 @@ FAULTS = {
     "cut-cable": Fault(cut_cable, ends_tasks=False),
     "one-way-loss": Fault(one_way_loss, ends_tasks=False),
     "frozen-daemon": Fault(frozen_daemon, ends_tasks=False),
-    "full-disk": Fault(full_disk, silences=False),
+    "full-disk": Fault(full_disk, silences=False, findings=("disk",)),
     "reboot": Fault(reboot),
     "late-network": Fault(late_network),
-    "clock-behind": Fault(wrong_clock("-1y"), silences=False, ends_tasks=False),
-    "clock-ahead": Fault(wrong_clock("+1y"), silences=False, ends_tasks=False),
+    "clock-behind": Fault(wrong_clock("-1y"), silences=False, ends_tasks=False, findings=("clock", "node-down")),
+    "clock-ahead": Fault(wrong_clock("+1y"), silences=False, ends_tasks=False, findings=("clock", "node-down")),
 }
 QUICK = [("cut-cable", "follower"), ("power-cut", "all")]
 CELLS = [
     pytest.param(*cell, marks=[] if cell in QUICK else [pytest.mark.slow])
     for cell in itertools.product(FAULTS, get_args(Role))
 ]
+
+
+def findings(manager: Rented) -> set[str]:
+    """Returns the IDs of the doctor's findings."""
+    lines = manager.run("swarmctl doctor --format json || test $? -lt 3").splitlines()
+    return {json.loads(line)["id"] for line in lines}
 
 
 class Orders:
@@ -217,8 +226,12 @@ def test_a_fault_stays_where_it_is(rented: RentedCluster, orders: Orders, name: 
             time.sleep(SECONDS if healthy or name != "power-cut" else 0)  # The length of the fault.
             if healthy and fault.silences:
                 wait("the verdict", lambda: rented.state(victims[0], healthy[0]) == "down", pause=1)
+            if healthy:
+                expected = {f"{kind}/{victims[0].name}" for kind in fault.findings}
+                wait("the finding", lambda: expected & findings(healthy[0]), pause=1)
         rented.wait_whole()
         orders.wait_open(rented.servers)
+        wait("the end of all findings", lambda: not findings(rented.managers[0]), pause=1)
 
     assert not must_stay - rented.processes(TASKS)
     assert not orders.lost(rented.worker)

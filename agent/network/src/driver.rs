@@ -15,7 +15,7 @@ use skep_model::{
 };
 use skep_proto::skep::TableChanges;
 
-use self::engine_rules::EngineRules;
+use self::{engine_rules::EngineRules, foreign_chains::ForeignChains};
 use crate::{
     bridge::{BridgeDriver, Port, Protocol},
     files,
@@ -32,6 +32,7 @@ use crate::{
 };
 
 mod engine_rules;
+mod foreign_chains;
 pub(crate) mod report;
 
 pub(crate) struct Driver {
@@ -52,6 +53,7 @@ pub(crate) struct Driver {
     /// `None` if the rules of the host are unknown.
     host_rules: Option<HostRules>,
     engine_rules: EngineRules,
+    foreign_chains: ForeignChains,
     path_mtu: u32,
     /// The error of each part whose last change has failed.
     errors: BTreeMap<Part, String>,
@@ -100,6 +102,7 @@ impl Driver {
             dir,
             uplink: None,
             engine_rules: EngineRules::default(),
+            foreign_chains: ForeignChains::default(),
             path_mtu: 0,
             errors: BTreeMap::new(),
         };
@@ -142,6 +145,7 @@ impl Driver {
     /// Restores what someone has removed, and repeats what has failed.
     pub(crate) fn mend(&mut self) {
         self.engine_rules.inspect();
+        self.foreign_chains.inspect();
         let mended = self.bridge.mend();
         if let Ok(bridge) = &mended {
             self.uplink

@@ -135,6 +135,7 @@ impl Executor for DockerExecutor {
         self.conditions.reset();
         self.conditions
             .watch(space::check(state_dir, self.monitor.root_dir()));
+        self.conditions.watch(super::descriptors::check);
         self.leftovers.remove(&self.engine, node_id, tasks);
     }
 

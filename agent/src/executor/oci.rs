@@ -304,6 +304,7 @@ impl Executor for OciExecutor {
         self.conditions.reset();
         self.conditions
             .watch(space::check(state_dir, Some(state_dir.join("images"))));
+        self.conditions.watch(super::descriptors::check);
         let host = Arc::clone(&self.host);
         self.conditions.watch(move |_| {
             if let Err(error) = host.images.reclaim(IMAGE_GRACE, || host.residents.images()) {

@@ -7,7 +7,10 @@ use std::{
 
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open, statvfs};
-use skep_model::{executor::DISK_FULL, labels::Labels};
+use skep_model::{
+    executor::{DISK_FULL, DISK_LOW},
+    labels::Labels,
+};
 
 const MIB: u64 = 1 << 20;
 /// The space that the daemon holds until the disk has no other. With it, tasks that must run here can still start.
@@ -22,6 +25,7 @@ struct Room {
     free_bytes: u64,
     /// `None` if the file system has no limit.
     free_files: Option<u64>,
+    total_files: u64,
 }
 
 impl Room {
@@ -31,6 +35,7 @@ impl Room {
             total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
             free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
             free_files: (disk.f_files > 0).then_some(disk.f_favail),
+            total_files: disk.f_files,
         })
     }
 
@@ -38,6 +43,15 @@ impl Room {
     fn needed(self) -> u64 {
         let least = (64 * MIB).min(self.total_bytes / 10);
         (self.total_bytes / 50).clamp(least, 2048 * MIB)
+    }
+
+    /// Whether less than a tenth of its bytes or files is left. That ends with a margin, too.
+    fn is_low(self, was_low: bool) -> bool {
+        let is_below = |free: u64, total: u64| free < total / 100 * if was_low { 12 } else { 10 };
+        is_below(self.free_bytes, self.total_bytes)
+            || self
+                .free_files
+                .is_some_and(|free| is_below(free, self.total_files))
     }
 
     /// Whether new tasks are likely to fail. A disk that `was_full` needs more room, because each change of the answer
@@ -49,6 +63,13 @@ impl Room {
                 .free_files
                 .is_some_and(|free| is_below(free, MIN_FILES))
     }
+}
+
+/// Returns the bytes that must become free on the disk of a directory, so that it is well above being full.
+pub(crate) fn lacking(dir: &Path) -> u64 {
+    Room::of(dir).map_or(0, |room| {
+        (2 * room.needed()).saturating_sub(room.free_bytes)
+    })
 }
 
 /// Returns the bytes that a copy may take from the disk of a directory, so that it does not count as full.
@@ -63,6 +84,7 @@ pub(super) fn check(
     images: Option<PathBuf>,
 ) -> impl Fn(&Labels) -> Labels + Send + Sync + use<> {
     let (worker, reserve) = (state_dir.join("worker"), Mutex::new(None));
+    let volumes = super::oci::volumes_dir(state_dir);
     move |old| {
         let was_full = old.contains_key(DISK_FULL);
         match (Room::of(&worker), &mut *reserve.lock()) {
@@ -72,7 +94,13 @@ pub(super) fn check(
         }
         let is_full = |dir: &&PathBuf| Room::of(dir).is_some_and(|room| room.is_full(was_full));
         let full = [&worker].into_iter().chain(&images).find(is_full);
-        Labels::from_iter(full.map(|dir| (DISK_FULL.to_owned(), dir.display().to_string())))
+        let was_low = old.contains_key(DISK_LOW);
+        let is_low = |dir: &&PathBuf| Room::of(dir).is_some_and(|room| room.is_low(was_low));
+        let low = [&worker, &volumes].into_iter().chain(&images).find(is_low);
+        let found = [(DISK_FULL, full), (DISK_LOW, low)].into_iter();
+        Labels::from_iter(
+            found.filter_map(|(name, dir)| Some((name.to_owned(), dir?.display().to_string()))),
+        )
     }
 }
 
@@ -95,6 +123,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_disk_is_low_with_less_than_a_tenth_of_its_bytes_or_files() {
+        for (free_bytes, free_files, expected) in [
+            (99, None, [true, true]),
+            (110, None, [false, true]),
+            (120, Some(120), [false, false]),
+            (900, Some(99), [true, true]),
+        ] {
+            let room = Room {
+                total_bytes: 1000,
+                free_bytes,
+                free_files,
+                total_files: 1000,
+            };
+            assert_eq!(
+                [false, true].map(|was_low| room.is_low(was_low)),
+                expected,
+                "{room:?}"
+            );
+        }
+    }
+
+    #[test]
     fn a_disk_is_full_without_room_or_files_and_recovers_with_a_margin() {
         for (total, free, free_files, becomes_full, stays_full) in [
             (50_000, 999, None, true, true),
@@ -109,6 +159,7 @@ mod tests {
                 total_bytes: total * MIB,
                 free_bytes: free * MIB,
                 free_files,
+                total_files: 0,
             };
             assert_eq!(
                 [false, true].map(|was_full| room.is_full(was_full)),

@@ -50,6 +50,17 @@ pub(super) fn revive(facts: &Facts, node: &Node) -> Option<String> {
         .then(|| format!("let {name} get tasks (swarmctl node activate {id})"))
 }
 
+/// Returns a name or a path for a command. It has quotes only if it needs them.
+pub(super) fn word(text: &str) -> String {
+    match text
+        .chars()
+        .all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter))
+    {
+        true => text.to_owned(),
+        false => quoted(text),
+    }
+}
+
 /// Returns a text as one word for a shell.
 pub(super) fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))

@@ -5,23 +5,30 @@ use skep_proto::{skep::Standby, v1::NodeRole};
 
 use super::{
     facts::Facts,
-    finding::{Finding, Severity},
+    finding::{Diagnosis, Severity},
+    topic::{Kind, Topic},
 };
 
 /// The seconds beyond two intervals after which a standby that reports an error is late, and one that reports none.
 const LATE: [i64; 2] = [10, 600];
 
-fn finding(severity: Severity, problem: String, consequence: String, remedy: String) -> Finding {
-    Finding {
+fn finding(
+    topic: Topic,
+    severity: Severity,
+    problem: String,
+    consequence: String,
+    remedy: String,
+) -> Diagnosis {
+    Diagnosis {
         severity,
-        check: "volumes",
+        topic,
         problem,
         consequence,
         remedy,
     }
 }
 
-pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     let wanted = facts
         .standbys
         .iter()
@@ -44,8 +51,14 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
             backup.error
         );
         let remedy =
-            "remove the cause, and repeat `swarmctl cluster export` or run its job".to_owned();
-        findings.push(finding(Severity::Warning, problem, consequence(), remedy));
+            "remove the cause, and repeat `swarmctl cluster export`, or run its job: swarmctl service run JOB".to_owned();
+        findings.push(finding(
+            Kind::Backup.of(name),
+            Severity::Warning,
+            problem,
+            consequence(),
+            remedy,
+        ));
     }
     let late = others
         .iter()
@@ -55,6 +68,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         let problem = format!("the backup of these volumes is late: {}", late.join(", "));
         let remedy = "read the log of the job that runs `swarmctl cluster export`; to end the backups: swarmctl cluster export --forget";
         findings.push(finding(
+            Kind::BackupLate.of(""),
             Severity::Warning,
             problem,
             consequence(),
@@ -64,7 +78,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
 }
 
 /// An older leader stores the label without a word, and lists no standbys.
-fn unknown_to_leader(facts: &Facts) -> Option<Finding> {
+fn unknown_to_leader(facts: &Facts) -> Option<Diagnosis> {
     let mut nodes = facts.nodes.iter();
     let old = nodes.find(|node| node.role() == NodeRole::Manager && !STANDBYS.is_on(node))?;
     let all = facts
@@ -75,6 +89,7 @@ fn unknown_to_leader(facts: &Facts) -> Option<Finding> {
     let names = Vec::from_iter(asking.map(|annotations| annotations.name.as_str()));
     (facts.standbys.is_empty() && !names.is_empty()).then(|| {
         finding(
+            Kind::OldManagers.of("standbys"),
             Severity::Warning,
             format!(
                 "the standby of {} gets no point: {} is a Docker engine or has an older swarmd",
@@ -87,12 +102,14 @@ fn unknown_to_leader(facts: &Facts) -> Option<Finding> {
     })
 }
 
-fn of_standby(facts: &Facts, standby: &Standby) -> Option<Finding> {
+fn of_standby(facts: &Facts, standby: &Standby) -> Option<Diagnosis> {
     let (services, first) = (standby.services.join(", "), standby.volumes.first());
     let age = standby
         .point
         .as_ref()
         .map(|point| facts.seconds_since(point.time));
+    let topic = Kind::Standby.of(first.map_or("", String::as_str));
+    let topic = topic.without(facts.down().next().map(node::name));
     let points = "see `swarmctl volume points`";
     if let (true, Some(age), Some(first)) = (standby.source_is_down, age, first) {
         let (source, target) = (
@@ -105,6 +122,7 @@ fn of_standby(facts: &Facts, standby: &Standby) -> Option<Finding> {
             (Some(_), why) => format!(" It does not do so unaided: {why}."),
         };
         return Some(finding(
+            topic.without(Some(&source)),
             Severity::Critical,
             format!("the data of {services} is on {source}, which is down"),
             format!(
@@ -130,6 +148,7 @@ fn of_standby(facts: &Facts, standby: &Standby) -> Option<Finding> {
         };
         let problem = format!("the standby of {services} gets no new point: {cause}");
         return Some(finding(
+            topic,
             Severity::Warning,
             problem,
             consequence,
@@ -138,6 +157,7 @@ fn of_standby(facts: &Facts, standby: &Standby) -> Option<Finding> {
     }
     (!standby.no_failover.is_empty()).then(|| {
         finding(
+            topic,
             Severity::Warning,
             format!(
                 "{services} would not fail over unaided: {}",

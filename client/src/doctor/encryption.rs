@@ -11,7 +11,8 @@ use skep_proto::v1::Node;
 
 use super::{
     facts::{Facts, is_engine},
-    finding::{Finding, Severity},
+    finding::{Diagnosis, Severity},
+    topic::Kind,
 };
 
 /// The ranges that the internet does not route, from the registries of special addresses of the IANA.
@@ -43,16 +44,21 @@ pub fn is_public(address: IpAddr) -> bool {
 
 /// Whether a node of Skep sends the packets of its overlay networks from a public address.
 pub fn has_public_overlays(node: &Node) -> bool {
+    overlay_address(node).is_some_and(is_public)
+}
+
+/// Returns the address of the overlay networks of a node of Skep.
+pub(super) fn overlay_address(node: &Node) -> Option<IpAddr> {
     let manager = node.manager_status.as_ref();
     let advertised = manager.and_then(|status| status.addr.parse::<SocketAddr>().ok());
     let address = labels::ADDRESS
         .get(&node.spec().annotations().labels)
         .or(advertised.map(|socket| socket.ip()))
         .or(node.status().addr.parse().ok());
-    has_plugin(node, "Network", overlay::PLUGIN) && address.is_some_and(is_public)
+    address.filter(|_| has_plugin(node, "Network", overlay::PLUGIN))
 }
 
-pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     let is_decided = labels::ENCRYPT
         .get(&facts.cluster.spec().annotations().labels)
         .is_some();
@@ -61,9 +67,9 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         return;
     }
     let public = facts.nodes.iter().find(|node| has_public_overlays(node));
-    findings.extend(public.map(node::name).map(|name| Finding {
+    findings.extend(public.map(node::name).map(|name| Diagnosis {
         severity: Severity::Warning,
-        check: "network",
+        topic: Kind::PlainText.of(""),
         problem: format!("overlay traffic is plain text, although {name} has a public address"),
         consequence: "Others on the path can read and forge the packets of networks without the option `encrypted`."
             .to_owned(),

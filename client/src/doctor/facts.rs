@@ -4,13 +4,19 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use jiff::Timestamp;
 use skep_model::{
+    executor,
+    features::FINDINGS,
+    labels::STACK,
     node::{self, has_plugin},
     reason::Notice,
 };
 use skep_proto::{
     skep::{
-        BackupRecord, ClusterImage, ExplainServiceRequest, GetRaftStatusResponse, NetworkReport,
-        Standby, VolumeRecord, explain_client::ExplainClient,
+        BackupRecord, ClusterImage, DescribeSurroundingsRequest, ExplainServiceRequest,
+        GetRaftStatusResponse, ManagerSurroundings, NetworkReport, ReadUsageRequest,
+        ScheduleRecord, StackLock, StackRevision, Standby, VolumeRecord,
+        explain_client::ExplainClient, surroundings_client::SurroundingsClient,
+        usage_client::UsageClient,
     },
     v1::{
         Cluster, ListClustersRequest, ListNetworksRequest, ListServiceStatusesRequest, Network,
@@ -18,25 +24,30 @@ use skep_proto::{
         service_spec::Mode,
     },
 };
-use tokio::{net::TcpStream, task::JoinSet, time::timeout};
+use tokio::time::timeout;
+use tonic::{Code, Status};
 
-use super::process::{self, Process};
-use crate::{Client, Error, Objects, SubnetUsage, network_usage, resources, standbys};
+use super::{
+    clocks,
+    deploys::{self, Deploy},
+    process::{self, Process},
+};
+use crate::{
+    Client, Error, Objects, SubnetUsage, network_usage,
+    notify::{self, ReceiverState},
+    resources, standbys,
+};
 
-/// The time in which a port must accept a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The maximum number of ports that are tried.
-const MAX_PORTS: usize = 200;
-
-/// The port on which Docker engines exchange the names of services.
-const GOSSIP_PORT: u16 = 7946;
+/// The time in which a manager must answer a question about itself, and the time for reading the whole cluster.
+const OWN_TIMEOUT: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The state of the cluster that the checks examine.
 #[derive(Debug, Clone)]
 pub(super) struct Facts {
+    /// By the clock of the manager, if it tells that.
     pub now: Timestamp,
-    /// The error if the managers do not answer. In that case, everything except `raft` is empty.
+    /// The error if the managers do not answer. In that case, only `raft` and `surroundings` are known.
     pub silence: Option<String>,
     pub raft: Option<GetRaftStatusResponse>,
     pub cluster: Cluster,
@@ -53,20 +64,17 @@ pub(super) struct Facts {
     pub standbys: Vec<Standby>,
     pub backups: BackupRecord,
     pub images: Vec<ClusterImage>,
-    /// The ports that do not accept connections.
-    pub closed_ports: Vec<ClosedPort>,
+    /// By the IDs of their jobs.
+    pub schedules: BTreeMap<String, ScheduleRecord>,
+    /// By the names of their stacks.
+    pub deploys: BTreeMap<String, Deploy>,
+    pub receivers: Vec<ReceiverState>,
+    /// The seconds by which clocks are ahead, by node ID. Nodes are only asked if a clock seems wrong.
+    pub clocks: BTreeMap<String, i64>,
+    /// Empty if the manager has an older version.
+    pub surroundings: ManagerSurroundings,
     /// The resources of the local manager process, or the reason why they could not be read.
     pub process: Result<Process, String>,
-}
-
-/// A port that other nodes need and that does not answer.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ClosedPort {
-    /// The name of the node.
-    pub node: String,
-    pub addr: String,
-    pub is_manager: bool,
-    pub error: String,
 }
 
 impl Facts {
@@ -87,7 +95,11 @@ impl Facts {
             standbys: Vec::new(),
             backups: BackupRecord::default(),
             images: Vec::new(),
-            closed_ports: Vec::new(),
+            schedules: BTreeMap::new(),
+            deploys: BTreeMap::new(),
+            receivers: Vec::new(),
+            clocks: BTreeMap::new(),
+            surroundings: ManagerSurroundings::default(),
             process: Err("it was not read".to_owned()),
         }
     }
@@ -98,7 +110,50 @@ impl Facts {
 
     /// Returns the name of a node, or its ID if it was removed.
     pub(super) fn node_name(&self, id: &str) -> String {
-        self.node(id).map_or(id, node::name).to_owned()
+        let probed = self
+            .surroundings
+            .ports
+            .iter()
+            .find(|port| port.node_id == id);
+        let name = self.node(id).map(node::name);
+        name.or(probed.map(|port| &*port.node))
+            .unwrap_or(id)
+            .to_owned()
+    }
+
+    /// Returns the node ID of the manager that was asked.
+    fn own_id(&self) -> Option<&str> {
+        let raft = self.raft.as_ref()?;
+        let own = raft
+            .members
+            .iter()
+            .find(|member| member.raft_id == raft.raft_id)?;
+        Some(&own.node_id)
+    }
+
+    pub(super) fn own_name(&self) -> String {
+        self.own_id()
+            .map_or("this manager".to_owned(), |id| self.node_name(id))
+    }
+
+    /// Whether the labels of the manager that was asked tell of its disk and its descriptors.
+    pub(super) fn is_self_reporting(&self) -> bool {
+        let own = self.own_id().and_then(|id| self.node(id));
+        let own = own.filter(|node| !has_plugin(node, executor::PLUGIN, executor::PROCESS));
+        own.is_some_and(|node| FINDINGS.is_on(node) && node.status().state() == State::Ready)
+    }
+
+    /// Returns the nodes that are down.
+    pub(super) fn down(&self) -> impl Iterator<Item = &Node> {
+        self.nodes
+            .iter()
+            .filter(|node| node.status().state() == State::Down)
+    }
+
+    /// Returns the last deploy of the stack of a service.
+    pub(super) fn deploy_of(&self, service: &Service) -> Option<&Deploy> {
+        self.deploys
+            .get(service.spec().annotations().labels.get(STACK)?)
     }
 
     pub(super) fn seconds_since(&self, time: Option<skep_proto::Timestamp>) -> i64 {
@@ -126,18 +181,60 @@ impl Facts {
 /// Reads the facts. Most calls fail if the cluster has no leader. The error is recorded in `silence`.
 pub(super) async fn read(client: &Client, sockets: &[PathBuf]) -> Result<Facts, Error> {
     let mut facts = Facts::new(Timestamp::now());
-    facts.process = process::read(sockets).await;
-    facts.raft = client.raft_status().await?;
-    match read_objects(client, &mut facts).await {
-        // A firewall may rightly keep other machines from the ports of the nodes.
-        Ok(()) if sockets.is_empty() => {}
-        Ok(()) => facts.closed_ports = closed_ports(&facts).await,
+    let result = async {
+        facts.raft = within(OWN_TIMEOUT, client.raft_status()).await?;
+        facts.surroundings = within(OWN_TIMEOUT, surroundings(client)).await?;
+        let time = facts
+            .surroundings
+            .time
+            .map(|time| Timestamp::new(time.seconds, time.nanos));
+        facts.now = time.and_then(Result::ok).unwrap_or(facts.now);
+        within(TIMEOUT, Box::pin(read_objects(client, &mut facts))).await
+    };
+    match result.await {
+        Ok(()) => {}
+        Err(error) if error.is_connection() && facts.raft.is_none() => return Err(error),
         Err(error) if error.is_transient() => {
-            facts.silence = Some(error.to_string());
+            facts = Facts {
+                silence: Some(error.to_string()),
+                raft: facts.raft,
+                surroundings: facts.surroundings,
+                ..Facts::new(facts.now)
+            };
         }
         Err(error) => return Err(error),
     }
+    if !facts.is_self_reporting() {
+        facts.process = process::read(sockets).await;
+    }
     Ok(facts)
+}
+
+async fn within<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let late = |_| Status::deadline_exceeded(format!("no answer within {limit:?}"));
+    timeout(limit, call).await.map_err(late)?
+}
+
+async fn surroundings(client: &Client) -> Result<ManagerSurroundings, Error> {
+    let mut stub = SurroundingsClient::new(client.channel());
+    match stub
+        .describe_surroundings(DescribeSurroundingsRequest {})
+        .await
+    {
+        Err(status) if status.code() == Code::Unimplemented => Ok(ManagerSurroundings::default()),
+        answer => Ok(answer?.into_inner()),
+    }
+}
+
+/// Older managers have no resources. An election must not look like that, or findings would seem to have passed.
+fn or_none<T: Default>(listed: Result<T, Error>) -> Result<T, Error> {
+    listed.or_else(|error| match error.is_transient() {
+        true => Err(error),
+        false => Ok(T::default()),
+    })
 }
 
 async fn read_objects(client: &Client, facts: &mut Facts) -> Result<(), Error> {
@@ -170,15 +267,37 @@ async fn read_objects(client: &Client, facts: &mut Facts) -> Result<(), Error> {
             Err(_) => facts.networks.push((network, Vec::new())),
         }
     }
-    // Older managers have no resources.
-    let volumes = resources::list(client).await.unwrap_or_default();
+    let volumes = or_none(resources::list(client).await)?;
     facts.volumes = volumes.into_iter().map(|(_, record)| record).collect();
     facts.standbys = standbys::list(client, "").await?;
     facts.backups = standbys::backups(client).await;
-    let images = resources::list(client).await.unwrap_or_default();
+    let images = or_none(resources::list(client).await)?;
     facts.images = images.into_iter().map(|(_, record)| record).collect();
+    facts.schedules = BTreeMap::from_iter(or_none(resources::list(client).await)?);
+    let locks = or_none(resources::find::<StackLock>(client, Default::default()).await)?;
+    let revisions = or_none(resources::find::<StackRevision>(client, Default::default()).await)?;
+    facts.deploys = deploys::last(facts, &locks, &revisions);
+    facts.receivers = or_none(notify::receivers(client).await)?;
     facts.reports = client.network_reports().await?;
+    if !clocks::of_tasks(facts).is_empty() {
+        facts.clocks = read_clocks(client, facts).await.unwrap_or_default();
+    }
     Ok(())
+}
+
+/// Returns the seconds by which the clocks of the nodes are at least ahead of the manager's, or behind it.
+async fn read_clocks(client: &Client, facts: &Facts) -> Option<BTreeMap<String, i64>> {
+    let mut usage = UsageClient::new(client.channel()).max_decoding_message_size(usize::MAX);
+    let nodes = usage.read_usage(ReadUsageRequest::default()).await.ok()?;
+    let end = surroundings(client).await.ok()?.time?.seconds;
+    let skews = nodes.into_inner().nodes.into_iter().filter_map(|node| {
+        let time = node.measured_at?.seconds;
+        Some((
+            node.node_id,
+            clocks::outside(time, facts.now.as_second(), end),
+        ))
+    });
+    Some(skews.collect())
 }
 
 /// Asks why global services have no tasks.
@@ -204,51 +323,6 @@ async fn unplaced(client: &Client, facts: &Facts) -> BTreeMap<String, String> {
         reasons.extend(wait.map(|it| (service.id.clone(), it.reason)));
     }
     reasons
-}
-
-/// Tries the ports that other nodes need. They must be open for this machine, too.
-async fn closed_ports(facts: &Facts) -> Vec<ClosedPort> {
-    let ready = facts.nodes.iter();
-    let ready = ready.filter(|node| node.status().state() == State::Ready);
-    let mut ports = Vec::new();
-    for node in ready {
-        let name = node::name(node).to_owned();
-        if let Some(manager) = &node.manager_status {
-            ports.push((name.clone(), manager.addr.clone(), true));
-        }
-        if uses_gossip(node) && !node.status().addr.is_empty() {
-            let addr = match node.status().addr.contains(':') {
-                true => format!("[{}]:{GOSSIP_PORT}", node.status().addr),
-                false => format!("{}:{GOSSIP_PORT}", node.status().addr),
-            };
-            ports.push((name, addr, false));
-        }
-    }
-    ports.truncate(MAX_PORTS);
-    let mut tried = JoinSet::new();
-    for (node, addr, is_manager) in ports {
-        tried.spawn(async move {
-            let error = match timeout(CONNECT_TIMEOUT, TcpStream::connect(&addr)).await {
-                Ok(Ok(_)) => return None,
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => "no answer".to_owned(),
-            };
-            Some(ClosedPort {
-                node,
-                addr,
-                is_manager,
-                error,
-            })
-        });
-    }
-    let mut closed: Vec<_> = tried.join_all().await.into_iter().flatten().collect();
-    closed.sort_by(|a, b| a.addr.cmp(&b.addr));
-    closed
-}
-
-/// Whether the node is a Docker engine with an address in an overlay network.
-fn uses_gossip(node: &Node) -> bool {
-    is_engine(node) && !node.attachments.is_empty()
 }
 
 /// Whether the node is a Docker engine that has joined the cluster itself.

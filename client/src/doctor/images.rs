@@ -5,10 +5,11 @@ use skep_proto::v1::node_status::State;
 
 use super::{
     facts::Facts,
-    finding::{Finding, Severity},
+    finding::{Diagnosis, Severity},
+    topic::Kind,
 };
 
-pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     let is_up = |id: &String| {
         facts
             .node(id)
@@ -35,9 +36,11 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
             .iter()
             .map(|it| facts.node_name(it))
             .collect();
-        findings.push(Finding {
+        findings.push(Diagnosis {
             severity: Severity::Critical,
-            check: "images",
+            topic: Kind::Image
+                .of(users[0])
+                .without(holders.first().map(String::as_str)),
             problem: format!("no running node stores the image of {}", users.join(", ")),
             consequence: "A task starts only on a node that has run this image before.".to_owned(),
             remedy: match holders.is_empty() {

@@ -1,68 +1,84 @@
-//! Checks the resources of the manager on this machine, and the disks that nodes report as full.
+//! Checks the disks and the file descriptors of the nodes.
 
-use skep_model::{executor::DISK_FULL, node, units::bytes};
+use skep_model::{
+    executor::{DISK_FULL, DISK_LOW, FEW_DESCRIPTORS},
+    node::{self, label},
+};
 use skep_proto::v1::node_status::State;
 
 use super::{
+    advice,
     facts::Facts,
-    finding::{Finding, Severity},
+    finding::{Diagnosis, Severity},
+    topic::Kind,
 };
 
-/// The threshold for low free disk space, in percent.
-const FREE_DISK: u64 = 10;
-const LITTLE_DISK: u64 = 3;
+/// The free share of a disk in percent below which it is low, and below which it is full.
+const LOW_DISK: u64 = 10;
+const FULL_DISK: u64 = 3;
 
-/// The threshold for file descriptor usage, in percent. The Prometheus alert rules use the same value.
+/// The threshold for file descriptor usage, in percent. Nodes and the Prometheus alert rules use the same value.
 const USED_DESCRIPTORS: u64 = 80;
 
-pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
-    let ready = facts
-        .nodes
-        .iter()
-        .filter(|node| node.status().state() == State::Ready);
-    for (name, directory) in
-        ready.filter_map(|node| Some((node::name(node), node::label(node, DISK_FULL)?)))
-    {
-        findings.push(Finding {
-            severity: Severity::Warning,
-            check: "disk",
-            problem: format!("{name} has almost no room on the disk with {directory}"),
-            consequence: "It gets only the tasks that no other node can run, and they may fail.".to_owned(),
-            remedy: format!("find what uses the space (on {name}: du -xh --max-depth=2 $(findmnt -nT {directory} -o TARGET))"),
-        });
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
+    let mut found = Vec::new();
+    let ready = facts.nodes.iter();
+    for node in ready.filter(|node| node.status().state() == State::Ready) {
+        let name = node::name(node);
+        let full = label(node, DISK_FULL).map(|directory| disk(name, directory, true));
+        found.extend(full.or_else(|| Some(disk(name, label(node, DISK_LOW)?, false))));
+        found.extend(label(node, FEW_DESCRIPTORS).map(|limit| descriptors(name, limit)));
     }
-    let Ok(process) = &facts.process else {
-        return;
+    if let Ok(process) = &facts.process {
+        let name = facts.own_name();
+        let share = process.free_bytes.saturating_mul(100) / process.total_bytes.max(1);
+        let directory = process.state_dir.to_string_lossy();
+        let (open, limit) = (process.open_descriptors, process.max_descriptors);
+        let is_short = open.saturating_mul(100) / limit.max(1) >= USED_DESCRIPTORS;
+        let own = [
+            (share < LOW_DISK).then(|| disk(&name, &directory, share < FULL_DISK)),
+            is_short.then(|| descriptors(&name, &limit.to_string())),
+        ];
+        let is_new = |own: &Diagnosis| found.iter().all(|other| other.topic != own.topic);
+        findings.extend(own.into_iter().flatten().filter(is_new));
+    }
+    findings.extend(found);
+}
+
+fn disk(node: &str, directory: &str, is_full: bool) -> Diagnosis {
+    let (severity, problem, consequence) = match is_full {
+        true => (
+            Severity::Critical,
+            format!("{node} has almost no room on the disk with {directory}"),
+            "Its tasks may fail, and a manager stops. It gets only the tasks that no other node can run.",
+        ),
+        false => (
+            Severity::Warning,
+            format!("{node} has less than a tenth left of the disk with {directory}"),
+            "When that is full, its tasks may fail, and a manager stops.",
+        ),
     };
-    let directory = process.state_dir.display();
-    let (free, total) = (process.free_bytes, process.total_bytes);
-    let share = free.saturating_mul(100) / total.max(1);
-    if share < FREE_DISK {
-        findings.push(Finding {
-            severity: match share < LITTLE_DISK {
-                true => Severity::Critical,
-                false => Severity::Warning,
-            },
-            check: "disk",
-            problem: format!(
-                "the disk with {directory} has {} left ({share} %)",
-                bytes(free.try_into().unwrap_or(i64::MAX))
-            ),
-            consequence: "A manager that cannot write its log stops.".to_owned(),
-            remedy: format!("find what uses the space: du -xh --max-depth=2 $(findmnt -nT {directory} -o TARGET)"),
-        });
+    let directory = advice::word(directory);
+    Diagnosis {
+        topic: Kind::Disk.on(node),
+        severity,
+        problem,
+        consequence: consequence.to_owned(),
+        remedy: format!(
+            "find what uses the space (on {node}: du -xh --max-depth=2 $(findmnt -nT {directory} -o TARGET))"
+        ),
     }
-    let (open, limit) = (process.open_descriptors, process.max_descriptors);
-    if open.saturating_mul(100) / limit.max(1) >= USED_DESCRIPTORS {
-        findings.push(Finding {
-            severity: Severity::Warning,
-            check: "descriptors",
-            problem: format!("swarmd uses {open} of {limit} file descriptors"),
-            consequence: "Without a free one, it accepts no more nodes and starts no more tasks."
-                .to_owned(),
-            remedy:
-                "set LimitNOFILE=1048576 (systemctl edit swarmd), then: systemctl restart swarmd"
-                    .to_owned(),
-        });
+}
+
+fn descriptors(node: &str, limit: &str) -> Diagnosis {
+    Diagnosis {
+        topic: Kind::Descriptors.on(node),
+        severity: Severity::Warning,
+        problem: format!("swarmd on {node} uses most of its {limit} file descriptors"),
+        consequence: "Without a free one, it accepts no more nodes and starts no more tasks."
+            .to_owned(),
+        remedy: format!(
+            "set LimitNOFILE=1048576 with `systemctl edit swarmd`, and restart it (on {node}: systemctl restart swarmd)"
+        ),
     }
 }

@@ -11,7 +11,8 @@ use x509_parser::{parse_x509_certificate, pem::parse_x509_pem};
 use super::{
     advice,
     facts::Facts,
-    finding::{Finding, Severity},
+    finding::{Diagnosis, Severity},
+    topic::Kind,
 };
 
 /// The number of log entries that a manager may lag behind. The Prometheus alert rules use the same value.
@@ -22,7 +23,7 @@ const ROOT_DAYS: i64 = 90;
 
 const DAY: i64 = 24 * 3600;
 
-pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     findings.extend(
         facts
             .cluster
@@ -30,30 +31,35 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
             .annotations()
             .labels
             .get(RESTORED)
-            .map(|time| Finding {
+            .map(|time| Diagnosis {
                 severity: Severity::Critical,
-                check: "managers",
+                topic: Kind::Restored.of(""),
                 problem: format!("the cluster was restored from a backup of {time}, and waits"),
                 consequence: "No task is started, stopped or replaced.".to_owned(),
                 remedy: "swarmctl cluster resume".to_owned(),
             }),
     );
-    if let Some(raft) = &facts.raft {
+    let invalid = own_certificate(facts);
+    if let Some(raft) = facts.raft.as_ref().filter(|_| invalid.is_none()) {
         quorum(facts, raft, findings);
         lag(facts, raft, findings);
     }
+    findings.extend(invalid);
     let is_explained = findings.iter().any(|it| it.severity == Severity::Critical);
     if let Some(reason) = facts.silence.as_ref().filter(|_| !is_explained) {
-        findings.push(Finding {
+        findings.push(Diagnosis {
             severity: Severity::Critical,
-            check: "quorum",
+            topic: Kind::Quorum.of(""),
             problem: format!("the managers do not answer: {reason}"),
             consequence: "Tasks keep running, but nothing can be changed or repaired.".to_owned(),
             remedy: match other_leader(facts) {
                 Some((host, port)) => format!(
                     "open TCP port {port} of {host} for all managers. It is the leader: swarmctl cluster members"
                 ),
-                None => "swarmctl cluster members".to_owned(),
+                None => format!(
+                    "see which managers answer (swarmctl cluster members), and read the log (on {}: journalctl -u swarmd)",
+                    facts.own_name()
+                ),
             },
         });
     }
@@ -67,37 +73,73 @@ fn other_leader(facts: &Facts) -> Option<(&str, &str)> {
     others.find(|it| it.leader)?.addr.rsplit_once(':')
 }
 
-/// Returns the command that starts a manager. Without a leader, only its address is known.
-fn start(facts: &Facts, member: &RaftStatusMember) -> String {
+/// Reports a manager that the others refuse because of its certificate.
+fn own_certificate(facts: &Facts) -> Option<Diagnosis> {
+    let own = &facts.surroundings;
+    let (from, until) = facts
+        .silence
+        .as_ref()
+        .and(own.valid_from.zip(own.valid_until))?;
+    let name = facts.own_name();
+    (!(from.seconds..until.seconds).contains(&facts.now.as_second())).then(|| Diagnosis {
+        topic: Kind::Certificate.of(&name).caused_by(Some(Kind::Quorum.of(""))),
+        severity: Severity::Critical,
+        problem: format!(
+            "the certificate of the manager {name} is valid from {from} to {until}, and its clock says {:.0}",
+            facts.now
+        ),
+        consequence: "The other managers refuse it, so it finds no leader.".to_owned(),
+        remedy: format!(
+            "set its clock (on {name}: timedatectl set-ntp true). If that is right, read why the certificate is not \
+             replaced (on {name}: journalctl -u swarmd)"
+        ),
+    })
+}
+
+/// Returns the advice for a manager that does not answer. One whose port is open needs no start.
+fn revive(facts: &Facts, member: &RaftStatusMember) -> String {
+    let mut ports = facts.surroundings.ports.iter();
+    let port = ports.find(|port| port.is_manager && port.node_id == member.node_id);
     let host = member
         .addr
         .rsplit_once(':')
-        .map_or(&*member.addr, |it| it.0);
-    let node = facts.node(&member.node_id);
-    node.map_or_else(
-        || format!("on {host}: systemctl start swarmd"),
-        advice::start,
-    )
+        .map_or(&*member.addr, |(host, _)| host);
+    let host = port.map_or(host, |port| &port.node);
+    match (port, facts.node(&member.node_id)) {
+        (Some(port), _) if port.error.is_empty() => format!(
+            "{host} runs, but hangs or has a wrong clock or certificate, so read its log (on {host}: journalctl -u swarmd)"
+        ),
+        (_, Some(node)) => format!("start {host} ({})", advice::start(node)),
+        (_, None) => format!("start {host} (on {host}: systemctl start swarmd)"),
+    }
 }
 
-fn quorum(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Finding>) {
+fn quorum(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Diagnosis>) {
     let Some(quorum) = raft.quorum else {
         return;
     };
     let (reachable, voters, needed) = (quorum.reachable, quorum.voters, quorum.needed);
     let dead = raft.members.iter().filter(|it| it.reachable == Some(false));
-    let starts = Vec::from_iter(dead.clone().map(|it| start(facts, it))).join("; ");
+    let starts = Vec::from_iter(dead.clone().map(|member| revive(facts, member))).join("; ");
+    let first_dead = dead
+        .clone()
+        .next()
+        .map(|member| facts.node_name(&member.node_id));
     if reachable < needed {
         // Without the directory, swarmd would create an empty cluster in the current one.
         let process = facts.process.as_ref();
-        let directory = process.map_or("DIRECTORY".into(), |it| it.state_dir.to_string_lossy());
-        findings.push(Finding {
+        let directory = match &*facts.surroundings.state_dir {
+            "" => process.map_or("DIRECTORY".into(), |it| it.state_dir.to_string_lossy()),
+            directory => directory.into(),
+        };
+        let own = facts.own_name();
+        findings.push(Diagnosis {
             severity: Severity::Critical,
-            check: "quorum",
+            topic: Kind::Quorum.of(""),
             problem: format!("{reachable} of {voters} managers are reachable, and {needed} are needed"),
             consequence: "Tasks keep running, but nothing can be changed or repaired.".to_owned(),
             remedy: format!(
-                "start the other managers ({starts}). If they are lost for good, stop this one (systemctl stop \
+                "{starts}. If they are lost for good, stop the one that is left (on {own}: systemctl stop \
                  swarmd), and run it once with its usual options and these: swarmd --state-dir {directory} \
                  --force-new-cluster"
             ),
@@ -106,14 +148,14 @@ fn quorum(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Findin
         return;
     }
     if reachable == needed && reachable < voters {
-        findings.push(Finding {
+        findings.push(Diagnosis {
             severity: Severity::Critical,
-            check: "quorum",
+            topic: Kind::QuorumAtRisk.of("").without(first_dead.as_deref()),
             problem: format!(
                 "{reachable} of {voters} managers are reachable, and all of them are needed"
             ),
             consequence: "If one more fails, nothing can be changed or repaired.".to_owned(),
-            remedy: format!("start the other managers ({starts}), or replace them"),
+            remedy: format!("{starts}, or replace what is lost"),
         });
     }
     // The demotion of a manager that works would leave the cluster with even fewer of them.
@@ -121,9 +163,9 @@ fn quorum(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Findin
     let spare =
         followers.min_by_key(|it| (it.reachable != Some(false), it.raft_id == raft.raft_id));
     if let Some(spare) = spare.filter(|_| voters % 2 == 0) {
-        findings.push(Finding {
+        findings.push(Diagnosis {
             severity: Severity::Warning,
-            check: "quorum",
+            topic: Kind::EvenManagers.of(""),
             problem: format!("the number of managers is even: {voters}"),
             consequence: format!(
                 "It tolerates no more failures than a cluster with {}, and one more machine can cause one.",
@@ -140,21 +182,21 @@ fn quorum(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Findin
     }
     for member in dead {
         let (name, id) = (facts.node_name(&member.node_id), &member.node_id);
-        findings.push(Finding {
+        findings.push(Diagnosis {
             severity: Severity::Warning,
-            check: "quorum",
+            topic: Kind::SilentManager.of(&name).without(Some(&name)),
             problem: format!("manager {name} ({}) does not answer", member.addr),
             consequence: "It still counts as a member, so the cluster tolerates one failure less."
                 .to_owned(),
             remedy: format!(
-                "start it ({}). If it is lost: swarmctl node demote {id} && swarmctl node rm {id}",
-                start(facts, member)
+                "{}. If it is lost: swarmctl node demote {id} && swarmctl node rm {id}",
+                revive(facts, member)
             ),
         });
     }
 }
 
-fn lag(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Finding>) {
+fn lag(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Diagnosis>) {
     let matched = raft.members.iter().map(|member| member.matched_index);
     let end = matched.max().unwrap_or(0).max(raft.last_index);
     let lags = raft.members.iter().map(|member| {
@@ -172,9 +214,9 @@ fn lag(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Finding>)
         let own = raft.committed_index.saturating_sub(raft.applied_index);
         let lag = if raft_id == raft.raft_id { own } else { lag };
         if lag > MAX_LAG {
-            findings.push(Finding {
+            findings.push(Diagnosis {
                 severity: Severity::Warning,
-                check: "replication",
+                topic: Kind::Lag.of(&name),
                 problem: format!("manager {name} lacks {lag} entries of the log"),
                 consequence: "It cannot take over when the leader fails. Its disk or its network may be too slow."
                     .to_owned(),
@@ -186,18 +228,18 @@ fn lag(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Finding>)
     }
 }
 
-fn root(facts: &Facts, findings: &mut Vec<Finding>) {
+fn root(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     let root = facts.cluster.root_ca();
     if let Some((_, end)) = validity(&root.ca_cert) {
         let days = (end.as_second() - facts.now.as_second()).div_euclid(DAY);
         if days < ROOT_DAYS {
-            findings.push(Finding {
+            findings.push(Diagnosis {
                 severity: if days < 7 {
                     Severity::Critical
                 } else {
                     Severity::Warning
                 },
-                check: "certificates",
+                topic: Kind::Root.of(""),
                 problem: match days {
                     ..0 => "the root certificate has expired".to_owned(),
                     days => format!("the root certificate expires in {days} days"),
@@ -214,9 +256,9 @@ fn root(facts: &Facts, findings: &mut Vec<Finding>) {
     let away = Vec::from_iter(away.filter(|node| node.status().state() == State::Down));
     let names: Vec<_> = away.iter().map(|node| facts.node_name(&node.id)).collect();
     if !names.is_empty() {
-        findings.push(Finding {
+        findings.push(Diagnosis {
             severity: Severity::Warning,
-            check: "certificates",
+            topic: Kind::Rotation.of(""),
             problem: format!(
                 "the rotation of the root CA waits for nodes that are down: {}",
                 names.join(", ")

@@ -4,12 +4,16 @@ use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
 use skep_model::service::service_networks;
-use skep_proto::v1::{Network, NetworkAttachmentConfig, Service};
+use skep_proto::{
+    skep::PortProbe,
+    v1::{Network, NetworkAttachmentConfig, Service, node_status::State},
+};
 
 use super::{
     advice,
-    facts::{ClosedPort, Facts},
-    finding::{Finding, Severity},
+    facts::Facts,
+    finding::{Diagnosis, Severity},
+    topic::Kind,
 };
 use crate::SubnetUsage;
 
@@ -20,29 +24,35 @@ const FULL: u64 = 90;
 const DEFAULT_POOL: &str = "10.0.0.0/8";
 const DEFAULT_SUBNET_SIZE: u32 = 24;
 
-pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
-    facts
-        .closed_ports
-        .iter()
-        .for_each(|port| findings.push(closed(port)));
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
+    // A node that is not ready has a finding already.
+    let is_ready = |id: &str| {
+        facts
+            .node(id)
+            .is_some_and(|node| node.status().state() == State::Ready)
+    };
+    let ports = facts.surroundings.ports.iter();
+    let ports = ports.filter(|port| !port.error.is_empty() && is_ready(&port.node_id));
+    findings.extend(ports.map(|port| closed(&facts.own_name(), port)));
     for (network, usage) in &facts.networks {
         findings.extend(usage.iter().filter_map(|usage| full(facts, network, usage)));
     }
     findings.extend(pools(facts));
 }
 
-fn closed(port: &ClosedPort) -> Finding {
-    let ClosedPort {
+fn closed(from: &str, port: &PortProbe) -> Diagnosis {
+    let PortProbe {
         node,
         addr,
         is_manager,
         error,
+        ..
     } = port;
     let number = addr.rsplit(':').next().unwrap_or_default();
-    Finding {
+    Diagnosis {
         severity: Severity::Warning,
-        check: "ports",
-        problem: format!("{addr} on {node} accepts no connections from here: {error}"),
+        topic: Kind::Port.of(&format!("{node}/{number}")),
+        problem: format!("{addr} on {node} accepts no connections from {from}: {error}"),
         consequence: match is_manager {
             true => "Nodes that cannot reach a manager lose their connection when the others fail.",
             false => "Tasks on this node may not find services by name.",
@@ -57,16 +67,16 @@ fn closed(port: &ClosedPort) -> Finding {
     }
 }
 
-fn full(facts: &Facts, network: &Network, usage: &SubnetUsage) -> Option<Finding> {
+fn full(facts: &Facts, network: &Network, usage: &SubnetUsage) -> Option<Diagnosis> {
     let total = usage.used.saturating_add(usage.free);
     let is_full = total > 0 && usage.used.saturating_mul(100) / total >= FULL;
     let name = &network.spec().annotations().name;
-    is_full.then(|| Finding {
+    is_full.then(|| Diagnosis {
         severity: match usage.free {
             0 => Severity::Critical,
             _ => Severity::Warning,
         },
-        check: "pools",
+        topic: Kind::NetworkFull.of(name),
         problem: format!(
             "network {name} uses {} of {total} addresses in {}/{}",
             usage.used, usage.address, usage.prefix_len
@@ -131,7 +141,7 @@ fn subnets(usage: &[SubnetUsage]) -> impl Iterator<Item = IpNet> {
 }
 
 /// Checks whether there are subnets left for new networks.
-fn pools(facts: &Facts) -> Option<Finding> {
+fn pools(facts: &Facts) -> Option<Diagnosis> {
     let cluster = &facts.cluster;
     let size = match cluster.subnet_size {
         0 => DEFAULT_SUBNET_SIZE,
@@ -156,12 +166,12 @@ fn pools(facts: &Facts) -> Option<Finding> {
     let unused = unused.map(|it| &*it.0.spec().annotations().name);
     let own = "give new networks a subnet outside of the pools: swarmctl network create --subnet SUBNET NAME";
     let is_full = total > 0 && used * 100 / total >= FULL;
-    is_full.then(|| Finding {
+    is_full.then(|| Diagnosis {
         severity: match used >= total {
             true => Severity::Critical,
             false => Severity::Warning,
         },
-        check: "pools",
+        topic: Kind::Pools.of(""),
         problem: format!(
             "{used} of {total} subnets in the address pools of the cluster are in use"
         ),

@@ -1,35 +1,27 @@
-//! Checks the nodes: their state, identities, engines, certificates and clocks.
+//! Checks the nodes: their state, identities, engines and certificates.
 
 use std::collections::BTreeMap;
 
 use skep_model::{
-    features,
+    executor, features,
     machine::{Pair, Pairs},
-    node::{self, label},
+    node::{self, has_plugin, label},
     reason::Notice,
 };
-use skep_proto::{
-    Timestamp,
-    v1::{Node, NodeRole, TaskState, issuance_status::State as Issuance, node_status::State},
-};
+use skep_proto::v1::{Node, NodeRole, issuance_status::State as Issuance, node_status::State};
 
 use super::{
     advice,
     facts::{Facts, is_engine},
-    finding::{Finding, Severity},
+    finding::{Diagnosis, Severity},
     managers::validity,
+    topic::Kind,
 };
-
-/// The largest tolerated clock skew, in seconds.
-const MAX_SKEW: i64 = 5;
-
-/// A time that is this many seconds ahead of the doctor's comes from a wrong clock.
-const FUTURE: i64 = 3600;
 
 /// The time in which a CA that works issues a certificate, in seconds.
 const MAX_ISSUANCE_SECONDS: i64 = 10;
 
-pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     let pairs = Pairs::among(&facts.nodes);
     for node in &facts.nodes {
         match pairs
@@ -42,20 +34,20 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         certificate(facts, node, findings);
         findings.extend(renewal(facts, node));
     }
-    clocks(facts, findings);
     findings.extend(versions(facts));
 }
 
 /// Reports an upgrade that is not complete.
-fn versions(facts: &Facts) -> Option<Finding> {
-    mixed_versions(&facts.nodes).map(|versions| Finding {
+fn versions(facts: &Facts) -> Option<Diagnosis> {
+    mixed_versions(&facts.nodes).map(|versions| Diagnosis {
         severity: Severity::Warning,
-        check: "versions",
+        topic: Kind::Versions.of(""),
         problem: format!("the nodes run different versions: {versions}"),
         consequence:
             "Newer features are refused or wait while an older node would have to provide them."
                 .to_owned(),
-        remedy: "upgrade the remaining nodes, one after the other".to_owned(),
+        remedy: "upgrade the remaining nodes, one after the other: swarmctl cluster upgrade"
+            .to_owned(),
     })
 }
 
@@ -80,12 +72,12 @@ pub fn mixed_versions(all: &[Node]) -> Option<String> {
     (nodes.len() > 1).then(|| Vec::from_iter(groups).join("; "))
 }
 
-fn state(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
+fn state(facts: &Facts, node: &Node, findings: &mut Vec<Diagnosis>) {
     let (name, id, status) = (node::name(node).to_owned(), &node.id, node.status());
     if Notice::DuplicateIdentity.begins(&status.message) {
-        findings.push(Finding {
+        findings.push(Diagnosis {
             severity: Severity::Critical,
-            check: "identity",
+            topic: Kind::NodeCopied.of(&name),
             problem: format!("{name}: {}", status.message),
             consequence: "Only one of the machines runs tasks. This happens if a machine is copied after it has \
                           joined."
@@ -97,13 +89,18 @@ fn state(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
         return;
     }
     match status.state() {
-        State::Disconnected if !status.message.is_empty() => findings.push(Finding {
+        State::Disconnected if !status.message.is_empty() => findings.push(Diagnosis {
             severity: Severity::Critical,
-            check: "engine",
+            topic: Kind::NodeUnable.of(&name).without(Some(&name)),
             problem: format!("{name} cannot run tasks: {}", status.message),
             consequence: "It gets no new tasks. If this lasts, its tasks are started elsewhere."
                 .to_owned(),
-            remedy: format!("on {name}: systemctl restart docker"),
+            remedy: match has_plugin(node, executor::PLUGIN, executor::OCI) {
+                true => {
+                    format!("wait for its boot, or read its log (on {name}: journalctl -u swarmd)")
+                }
+                false => format!("on {name}: systemctl restart docker"),
+            },
         }),
         State::Down => {
             let is_replaced = facts.nodes.iter().any(|other| {
@@ -114,9 +111,9 @@ fn state(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
                     && is_engine(other) == is_engine(node)
             });
             findings.push(match is_replaced {
-                true => Finding {
+                true => Diagnosis {
                     severity: Severity::Warning,
-                    check: "identity",
+                    topic: Kind::NodeRejoined.of(&name),
                     problem: format!(
                         "{name} has joined again, and its old entry {id} is still there"
                     ),
@@ -131,10 +128,10 @@ fn state(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
 }
 
 /// Reports a worker that is down and cannot return without a join token.
-fn expired(facts: &Facts, node: &Node) -> Option<Finding> {
+fn expired(facts: &Facts, node: &Node) -> Option<Diagnosis> {
     let (_, end) = validity(&node.certificate().certificate)?;
     let name = node::name(node);
-    (end < facts.now && node.role() == NodeRole::Worker && !is_engine(node)).then(|| Finding {
+    (end < facts.now && node.role() == NodeRole::Worker && !is_engine(node)).then(|| Diagnosis {
         problem: format!("{name} is down, and its certificate has expired"),
         remedy: format!(
             "start it ({}), get a token (swarmctl cluster join-token worker), and bring it back (on {name}: swarmd \
@@ -147,13 +144,13 @@ fn expired(facts: &Facts, node: &Node) -> Option<Finding> {
 }
 
 /// Reports a machine whose nodes are all down.
-fn down(facts: &Facts, nodes: &[&Node]) -> Finding {
+fn down(facts: &Facts, nodes: &[&Node]) -> Diagnosis {
     let name = nodes.first().map_or("", |it| node::name(it));
     let mut volumes = facts.volumes.iter().filter(|it| !it.services.is_empty());
     let start = Vec::from_iter(nodes.iter().map(|it| advice::start(it))).join("; ");
-    Finding {
+    Diagnosis {
         severity: Severity::Warning,
-        check: "nodes",
+        topic: Kind::NodeDown.of(name),
         problem: format!("{name} is down"),
         consequence: match volumes.find(|it| nodes.iter().any(|node| it.node_id == node.id)) {
             Some(volume) => format!(
@@ -170,19 +167,19 @@ fn down(facts: &Facts, nodes: &[&Node]) -> Finding {
 }
 
 /// Reports a node that is down on a machine with two.
-fn half_down(facts: &Facts, pair: &Pair, node: &Node) -> Option<Finding> {
+fn half_down(facts: &Facts, pair: &Pair, node: &Node) -> Option<Diagnosis> {
     let (name, both) = (node::name(node), [&pair.engine, &pair.swarmd]);
     if both.iter().all(|it| it.status().state() == State::Down) {
         return (node.id == pair.engine.id).then(|| down(facts, &both));
     }
     Some(match node.id == pair.engine.id {
         // The removal of its node would lock the engine out.
-        true => Finding {
+        true => Diagnosis {
             problem: format!("the Docker engine of {name} is down"),
             remedy: format!("start Docker ({})", advice::start(node)),
             ..down(facts, &[node])
         },
-        false => Finding {
+        false => Diagnosis {
             problem: format!("swarmd on {name} is down"),
             consequence: "The containers of its Docker engine run on.".to_owned(),
             ..down(facts, &[node])
@@ -190,7 +187,7 @@ fn half_down(facts: &Facts, pair: &Pair, node: &Node) -> Option<Finding> {
     })
 }
 
-fn certificate(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
+fn certificate(facts: &Facts, node: &Node, findings: &mut Vec<Diagnosis>) {
     // A node that is down has a finding already.
     if node.status().state() != State::Ready {
         return;
@@ -205,9 +202,9 @@ fn certificate(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
         return;
     }
     let name = node::name(node).to_owned();
-    findings.push(Finding {
+    findings.push(Diagnosis {
         severity: Severity::Critical,
-        check: "certificates",
+        topic: Kind::Certificate.on(&name),
         problem: match left {
             ..0 => format!("the certificate of {name} has expired"),
             left => format!(
@@ -225,16 +222,16 @@ fn certificate(facts: &Facts, node: &Node, findings: &mut Vec<Finding>) {
 }
 
 /// Reports a request for a certificate that stays open. It has replaced the stored certificate, whose end is unknown.
-fn renewal(facts: &Facts, node: &Node) -> Option<Finding> {
+fn renewal(facts: &Facts, node: &Node) -> Option<Diagnosis> {
     let state = node.certificate().status().state();
     let is_stuck = matches!(state, Issuance::Renew | Issuance::Failed)
         && node.status().state() == State::Ready
         && facts.seconds_since(node.meta().updated_at) > MAX_ISSUANCE_SECONDS;
     let mut members = facts.raft.iter().flat_map(|it| &it.members);
     let leader = members.find(|it| it.leader).filter(|_| is_stuck)?;
-    Some(Finding {
+    Some(Diagnosis {
         severity: Severity::Warning,
-        check: "certificates",
+        topic: Kind::Renewal.on(node::name(node)),
         problem: format!(
             "the managers do not issue a new certificate to {}",
             node::name(node)
@@ -247,61 +244,4 @@ fn renewal(facts: &Facts, node: &Node) -> Option<Finding> {
             facts.node_name(&leader.node_id)
         ),
     })
-}
-
-/// Compares the clocks of nodes with those of the managers.
-///
-/// The node sets the timestamp of a task's status. The managers set the creation and update times of the task. If the
-/// clocks agree, the timestamp lies between those two times. Only the newest task of a node counts, because the others
-/// keep their timestamps after the clock was set. The leader compares the clocks of the other managers directly.
-fn clocks(facts: &Facts, findings: &mut Vec<Finding>) {
-    let mut skews: BTreeMap<&str, i64> = BTreeMap::new();
-    let mut tasks = Vec::from_iter(&facts.tasks);
-    tasks.sort_by_key(|task| task.meta().created_at.map(|at| (at.seconds, at.nanos)));
-    for task in tasks {
-        let status = task.status();
-        // Managers set these states, so the timestamp does not come from the node's clock.
-        if status.state() <= TaskState::Assigned || status.state() == TaskState::Orphaned {
-            continue;
-        }
-        let seconds = |time: &Option<Timestamp>| time.as_ref().map(|time| time.seconds);
-        let meta = task.meta();
-        let (Some(created), Some(updated), Some(seen)) = (
-            seconds(&meta.created_at),
-            seconds(&meta.updated_at),
-            seconds(&status.timestamp),
-        ) else {
-            continue;
-        };
-        // A leader with a wrong clock has written this, and it would stay the newest task.
-        if updated > facts.now.as_second().saturating_add(FUTURE) || created > updated {
-            continue;
-        }
-        let skew = match seen {
-            seen if seen > updated => seen - updated,
-            seen if seen < created => seen - created,
-            _ => 0,
-        };
-        skews.insert(&task.node_id, skew);
-    }
-    let members = facts.raft.iter().flat_map(|raft| &raft.members);
-    let wrong = members.filter(|member| member.clock_offset != 0 && member.reachable == Some(true));
-    skews.extend(wrong.map(|member| (&*member.node_id, member.clock_offset)));
-    for (id, skew) in skews.into_iter().filter(|(_, skew)| skew.abs() > MAX_SKEW) {
-        let name = facts.node_name(id);
-        let direction = if skew > 0 { "ahead of" } else { "behind" };
-        findings.push(Finding {
-            severity: Severity::Warning,
-            check: "clocks",
-            problem: format!(
-                "the clock of {name} is at least {} seconds {direction} the clocks of the managers",
-                skew.abs()
-            ),
-            consequence: "Logs are in the wrong order. With a difference of an hour, certificates are refused."
-                .to_owned(),
-            remedy: format!(
-                "set the clock (on {name}: timedatectl set-ntp true). This warning ends when the node starts its next task"
-            ),
-        });
-    }
 }

@@ -9,25 +9,29 @@ use skep_proto::v1::{Node, Service, Task, TaskState, service_spec::Mode};
 use super::{
     advice,
     facts::Facts,
-    finding::{Finding, Severity},
+    finding::{Diagnosis, Severity},
+    topic::Kind,
 };
 
 /// A task is reported if it is still not running this many seconds after its creation.
-const MAX_START_SECONDS: i64 = 60;
+pub(super) const MAX_START_SECONDS: i64 = 60;
 
-/// The same for a task that waits for the node of its volume. Only an election ends such a wait without help.
+/// A task that finds no node counts as a consequence of one that went down within this many seconds of its creation.
+const SAME_TIME_SECONDS: i64 = 180;
+
+/// The time for a task that waits for the node of its volume. Only an election ends such a wait without help.
 const MAX_VOLUME_SECONDS: i64 = 3;
 
-pub(super) fn check(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Finding> {
+pub(super) fn check(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Diagnosis> {
     without_node(facts, service).or_else(|| missing_tasks(facts, service, tasks))
 }
 
-fn without_node(facts: &Facts, service: &Service) -> Option<Finding> {
+fn without_node(facts: &Facts, service: &Service) -> Option<Diagnosis> {
     let reason = facts.unplaced.get(&service.id)?;
     let name = &service.spec().annotations().name;
-    Some(Finding {
+    Some(Diagnosis {
         severity: Severity::Critical,
-        check: "services",
+        topic: Kind::Service.of(name).without(facts.down().next().map(node::name)),
         problem: format!("the global service {name} waits for {reason}"),
         consequence: "It runs nowhere.".to_owned(),
         remedy: more_nodes(facts, service).unwrap_or_else(|| {
@@ -36,7 +40,7 @@ fn without_node(facts: &Facts, service: &Service) -> Option<Finding> {
     })
 }
 
-fn missing_tasks(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Finding> {
+fn missing_tasks(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Diagnosis> {
     let status = facts.statuses.get(&service.id)?;
     let (running, desired) = (status.running_tasks, status.desired_tasks);
     let waiting = tasks.iter().filter(|task| {
@@ -48,13 +52,20 @@ fn missing_tasks(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Fi
             && task.status().state() < TaskState::Running
             && facts.seconds_since(task.meta().created_at) > limit
     });
-    let reason = waiting.map(|task| &*task.status().err).max()?;
+    let task = waiting.max_by_key(|task| &task.status().err)?;
+    let reason = &*task.status().err;
     // With start-first, all old tasks can run while an update waits for a new one.
     if running >= desired && reason.is_empty() {
         return None;
     }
     let name = &service.spec().annotations().name;
     let waiting = Waiting::of(reason);
+    let age = facts.seconds_since(task.meta().created_at);
+    let absent = facts.down().find(|down| match &waiting {
+        Some(Waiting::Volume { node, .. } | Waiting::EarlierTask(node)) => node::name(down) == node,
+        _ => (facts.seconds_since(down.meta().updated_at) - age).abs() < SAME_TIME_SECONDS,
+    });
+    let absent = absent.map(node::name);
     let is_replicated = matches!(service.spec().mode, Some(Mode::Replicated(_)));
     let is_full =
         matches!(waiting, Some(Waiting::NoNode { .. })) && (1..desired).contains(&running);
@@ -65,14 +76,20 @@ fn missing_tasks(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Fi
         false => format!("swarmctl service ps {name}"),
     });
     let reason = waiting.map_or_else(|| reason.to_owned(), |waiting| waiting.problem());
-    Some(Finding {
+    Some(Diagnosis {
         severity: match running {
             0 => Severity::Critical,
             _ => Severity::Warning,
         },
-        check: "services",
+        topic: Kind::Service.of(name).without(absent),
         problem: match reason.as_str() {
-            "" => format!("{running} of {desired} tasks of {name} run"),
+            "" if task.status().state() == TaskState::Starting => {
+                format!("{running} of {desired} tasks of {name} run: one has not become healthy")
+            }
+            "" => format!(
+                "{running} of {desired} tasks of {name} run: {}",
+                task.status().message
+            ),
             _ if running >= desired => format!("a new task of {name} waits: {reason}"),
             _ => format!("{running} of {desired} tasks of {name} run: {reason}"),
         },

@@ -8,7 +8,8 @@ use skep_proto::v1::{Node, Service, Task, TaskState, update_status::UpdateState}
 use super::{
     advice,
     facts::Facts,
-    finding::{Finding, Severity},
+    finding::{Diagnosis, Severity},
+    topic::Kind,
 };
 
 /// A slot is reported after this many failures in a row. The default history of tasks keeps four.
@@ -20,24 +21,14 @@ const RECENT_SECONDS: i64 = 30 * 60;
 /// A task that has run for this long has recovered. Managers then also reset the delay of its restart.
 const STABLE_SECONDS: i64 = 60;
 
-pub(super) fn check(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Finding> {
+pub(super) fn check(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Diagnosis> {
     let status = facts.statuses.get(&service.id)?;
     let (spec, name) = (service.spec(), &service.spec().annotations().name);
-    let mut slots = BTreeMap::<_, Vec<&Task>>::new();
-    for &task in tasks {
-        let node = is_global(spec).then_some(&task.node_id);
-        slots.entry((task.slot, node)).or_default().push(task);
-    }
-    for slot in slots.values_mut() {
-        slot.sort_by_key(|task| task.meta().created_at.map(|at| (at.seconds, at.nanos)));
-    }
-    let looping: Vec<_> = slots
-        .values()
-        .filter_map(|it| repeated(facts, it))
-        .collect();
+    let slots = slots(service, tasks);
+    let looping: Vec<_> = slots.iter().filter_map(|it| repeated(facts, it)).collect();
     // A global service wants only the tasks that it has.
     let lacks_tasks = is_global(spec) || status.running_tasks < status.desired_tasks;
-    let mut last = slots.values().filter_map(|it| it.last().copied());
+    let mut last = slots.iter().filter_map(|it| it.last().copied());
     let abandoned = last.find(|task| lacks_tasks && is_abandoned(facts, service, task));
     let (problem, consequence) = match (looping.first(), abandoned) {
         (Some(task), _) => (
@@ -57,7 +48,7 @@ pub(super) fn check(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option
         (None, None) => return None,
     };
     let mut remedy = format!(
-        "find the cause (swarmctl service logs {name}), remove it, and start again (swarmctl service update --force {name})"
+        "find the cause (swarmctl service logs --since 24h {name}), remove it, and start again (swarmctl service update --force {name})"
     );
     let previous = service.previous_spec.as_ref();
     // After a rollback, the previous spec is the one that has failed.
@@ -70,23 +61,33 @@ pub(super) fn check(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option
         remedy =
             format!("{remedy}. If the last update is the cause: swarmctl service rollback {name}");
     }
-    Some(Finding {
+    Some(Diagnosis {
         severity: match status.running_tasks == 0 || looping.len() == slots.len() {
             true => Severity::Critical,
             false => Severity::Warning,
         },
-        check: "services",
+        topic: Kind::Service.of(name),
         problem,
         consequence: consequence.to_owned(),
         remedy,
     })
 }
 
-/// Returns the last failed task of a slot that keeps failing with its present settings. The oldest task comes first.
-fn repeated<'a>(facts: &Facts, slot: &[&'a Task]) -> Option<&'a Task> {
+/// Groups the tasks of a service by their slots. The oldest task of each comes first.
+pub(super) fn slots<'a>(service: &Service, tasks: &[&'a Task]) -> Vec<Vec<&'a Task>> {
+    let mut tasks = tasks.to_vec();
+    tasks.sort_by_key(|task| task.meta().created_at.map(|at| (at.seconds, at.nanos)));
+    let mut slots = BTreeMap::<_, Vec<&Task>>::new();
+    for task in tasks {
+        let node = is_global(service.spec()).then_some(&task.node_id);
+        slots.entry((task.slot, node)).or_default().push(task);
+    }
+    slots.into_values().collect()
+}
+
+/// Returns the last failed task of a slot that keeps failing with its present settings.
+pub(super) fn repeated<'a>(facts: &Facts, slot: &[&'a Task]) -> Option<&'a Task> {
     let newest = slot.last()?;
-    let is_stable = newest.status().state() == TaskState::Running
-        && facts.seconds_since(newest.status().timestamp) > STABLE_SECONDS;
     let ended = slot.iter().rev().skip(usize::from(!has_failed(newest)));
     let failed = ended.take_while(|task| {
         has_failed(task)
@@ -94,8 +95,16 @@ fn repeated<'a>(facts: &Facts, slot: &[&'a Task]) -> Option<&'a Task> {
             && facts.seconds_since(task.meta().updated_at) < RECENT_SECONDS
     });
     let failed: Vec<_> = failed.collect();
-    let is_live = newest.desired_state() <= TaskState::Running;
-    (is_live && !is_stable && failed.len() >= FAILURES).then(|| *failed[0])
+    let last = *failed.first().filter(|_| failed.len() >= FAILURES)?;
+    // Tasks that could not start, as before a late mount, say nothing of how long this one will last.
+    let has_recovered = match newest.status().state() {
+        TaskState::Running => {
+            last.status().state() == TaskState::Rejected
+                || facts.seconds_since(newest.status().timestamp) > STABLE_SECONDS
+        }
+        state => state == TaskState::Complete,
+    };
+    (newest.desired_state() <= TaskState::Complete && !has_recovered).then_some(last)
 }
 
 /// Whether the newest task of a slot has failed, and the managers have decided against a successor.
@@ -113,7 +122,7 @@ fn is_abandoned(facts: &Facts, service: &Service, task: &Task) -> bool {
         && task.spec() == service.spec().task()
 }
 
-fn has_failed(task: &Task) -> bool {
+pub(super) fn has_failed(task: &Task) -> bool {
     matches!(
         task.status().state(),
         TaskState::Failed | TaskState::Rejected

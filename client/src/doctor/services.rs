@@ -1,65 +1,99 @@
-//! Checks the services: their tasks, stopped updates and jobs that cannot start.
+//! Checks the services: their tasks, and updates that have stopped or were undone.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
-use skep_model::service::is_job;
-use skep_proto::v1::{Service, service_spec::Mode, update_status::UpdateState};
+use skep_model::{labels::STACK, service::is_job};
+use skep_proto::v1::{Service, Task, update_status::UpdateState};
 
 use super::{
     facts::Facts,
-    finding::{Finding, Severity},
-    placement, restarts,
+    finding::{Diagnosis, Severity},
+    jobs, placement, restarts,
+    topic::Kind,
 };
 
-pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+/// An update that the managers have undone is reported for this many seconds, unless another one follows.
+const ROLLBACK_SECONDS: i64 = 24 * 3600;
+
+/// While a deploy runs, its user sees what is wrong, and its failure is a finding.
+const DEPLOY_PATIENCE: Duration = Duration::from_secs(15 * 60);
+
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     let mut tasks = BTreeMap::<_, Vec<_>>::new();
     for task in &facts.tasks {
         tasks.entry(&task.service_id).or_default().push(task);
     }
     for service in &facts.services {
-        if !is_job(service.spec()) {
-            let tasks = tasks.remove(&service.id).unwrap_or_default();
+        let tasks = tasks.remove(&service.id).unwrap_or_default();
+        let of_tasks = match is_job(service.spec()) {
+            true => jobs::check(facts, service, &tasks),
             // A task also waits during the delay before its restart. The failures are the better explanation.
-            let failures = restarts::check(facts, service, &tasks);
-            findings.extend(failures.or_else(|| placement::check(facts, service, &tasks)));
+            false => restarts::check(facts, service, &tasks)
+                .or_else(|| placement::check(facts, service, &tasks)),
+        };
+        for mut finding in of_tasks.into_iter().chain(update(facts, service, &tasks)) {
+            if facts
+                .deploy_of(service)
+                .is_some_and(|deploy| deploy.is_running)
+            {
+                finding.topic.patience = DEPLOY_PATIENCE;
+            }
+            findings.push(finding);
         }
-        findings.extend(stopped_update(service));
-        findings.extend(idle_job(service));
     }
 }
 
-fn idle_job(service: &Service) -> Option<Finding> {
-    let Some(Mode::ReplicatedJob(job)) = service.spec().mode else {
-        return None;
-    };
-    let (name, total) = (&service.spec().annotations().name, job.total_completions);
-    (job.max_concurrent == 0 && total > 0).then(|| Finding {
-        severity: Severity::Warning,
-        check: "services",
-        problem: format!("the job {name} may run 0 tasks at a time"),
-        consequence: "It never starts.".to_owned(),
-        remedy: format!("swarmctl service update --max-concurrent {total} {name}"),
-    })
-}
-
-fn stopped_update(service: &Service) -> Option<Finding> {
-    let status = service.update_status.as_ref()?;
-    let what = match status.state() {
-        UpdateState::Paused => "update",
-        UpdateState::RollbackPaused => "rollback",
+fn update(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Diagnosis> {
+    let (status, annotations) = (
+        service.update_status.as_ref()?,
+        service.spec().annotations(),
+    );
+    let name = &annotations.name;
+    let failed = tasks.iter().filter(|task| restarts::has_failed(task));
+    let is_undone = status.state() == UpdateState::RollbackCompleted;
+    let failed = failed.filter(|task| !is_undone || task.spec() != service.spec().task());
+    let failed = failed.max_by_key(|task| task.meta().version().index);
+    let cause = failed.map_or(&status.message, |task| &task.status().err);
+    let logs = format!("find the cause (swarmctl service logs --since 24h {name})");
+    let mixed = "Some tasks have the old settings, and some have the new ones.";
+    let (problem, consequence, remedy) = match status.state() {
+        UpdateState::Paused => (
+            format!("the update of {name} has stopped: {cause}"),
+            mixed,
+            format!("swarmctl service rollback {name}"),
+        ),
+        UpdateState::RollbackPaused => (
+            format!("the rollback of {name} has stopped: {cause}"),
+            mixed,
+            format!("{logs}, remove it, and start again (swarmctl service update --force {name})"),
+        ),
+        // A rollback that a user has asked for keeps the spec that it replaces.
+        UpdateState::RollbackCompleted
+            if service.previous_spec.is_none()
+                && facts.seconds_since(status.completed_at) < ROLLBACK_SECONDS
+                && !facts
+                    .deploy_of(service)
+                    .is_some_and(|deploy| deploy.has_succeeded_since(service)) =>
+        {
+            (
+                format!("the update of {name} has failed, and was rolled back: {cause}"),
+                "It runs with its earlier settings.",
+                format!("{logs}, remove it, and repeat the update"),
+            )
+        }
         _ => return None,
     };
-    let name = &service.spec().annotations().name;
-    Some(Finding {
+    let has_failed = facts
+        .deploy_of(service)
+        .is_some_and(|deploy| deploy.has_failed());
+    let stack = annotations.labels.get(STACK).filter(|_| has_failed);
+    Some(Diagnosis {
+        topic: Kind::Update
+            .of(name)
+            .caused_by(stack.map(|stack| Kind::Deploy.of(stack))),
         severity: Severity::Warning,
-        check: "services",
-        problem: format!("the {what} of {name} has stopped: {}", status.message),
-        consequence: "Some tasks have the old settings, and some have the new ones.".to_owned(),
-        remedy: match what {
-            "update" => format!("swarmctl service rollback {name}"),
-            _ => format!(
-                "find the cause (swarmctl service ps {name}), remove it, and start again (swarmctl service update --force {name})"
-            ),
-        },
+        problem,
+        consequence: consequence.to_owned(),
+        remedy,
     })
 }

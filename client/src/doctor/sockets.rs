@@ -7,10 +7,11 @@ use skep_proto::v1::{NodeRole, Task, TaskState};
 
 use super::{
     facts::{Facts, is_engine},
-    finding::{Finding, Severity},
+    finding::{Diagnosis, Severity},
+    topic::Kind,
 };
 
-pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     let pairs = Pairs::among(&facts.nodes);
     let mut managers = BTreeMap::<&str, BTreeSet<&str>>::new();
     for task in &facts.tasks {
@@ -30,9 +31,9 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         let set = |value| {
             format!("swarmctl service update --container-label-add {DOCKER_SOCKET}={value} {name}")
         };
-        findings.push(Finding {
+        findings.push(Diagnosis {
             severity: Severity::Warning,
-            check: "services",
+            topic: Kind::DockerSocket.of(name),
             problem: format!("{name} has the Docker socket of the host on the manager {managers}"),
             consequence: "A proxy or a dashboard does not see the cluster through it.".to_owned(),
             remedy: format!(

@@ -2,7 +2,9 @@
 
 use jiff::Timestamp;
 use skep_proto::{
-    skep::{GetRaftStatusResponse, Quorum, RaftStatusMember},
+    skep::{
+        GetRaftStatusResponse, NetworkProblem, NetworkReport, PortProbe, Quorum, RaftStatusMember,
+    },
     v1::{
         Network, NetworkAttachmentConfig, Node, NodeDescription, RootRotation, Service, Task,
         TaskState, UpdateStatus, list_service_statuses_response::ServiceStatus, node_status::State,
@@ -11,8 +13,8 @@ use skep_proto::{
 };
 
 use super::{
-    facts::{ClosedPort, Facts},
-    finding::{Finding, Severity},
+    facts::Facts,
+    finding::{Diagnosis, Severity},
     findings,
     process::Process,
 };
@@ -129,7 +131,7 @@ fn network(used: u64, free: u64) -> (Network, Vec<SubnetUsage>) {
 
 /// Changes the healthy cluster, and returns the only problem.
 #[track_caller]
-fn found(change: impl FnOnce(&mut Facts)) -> Finding {
+fn found(change: impl FnOnce(&mut Facts)) -> Diagnosis {
     let mut facts = healthy();
     change(&mut facts);
     let mut findings = findings(&facts);
@@ -381,39 +383,40 @@ fn full_disks_and_few_descriptors_are_found() {
     check(
         |facts| process(facts, (9 * gib, 100 * gib), (1, 10)),
         Severity::Warning,
-        "/var/lib/swarmd has 9 GiB left (9 %)",
+        "host-1 has less than a tenth left",
         "du -xh",
     );
     check(
         |facts| process(facts, (0, 100 * gib), (1, 10)),
         Severity::Critical,
-        "0 B left",
+        "almost no room",
         "du -xh",
     );
     check(
         |facts| process(facts, (50 * gib, 100 * gib), (900, 1024)),
         Severity::Warning,
-        "900 of 1024 file descriptors",
+        "most of its 1024 file descriptors",
         "LimitNOFILE",
     );
 }
 
 #[test]
 fn closed_ports_are_found() {
-    let port = |addr: &str, is_manager| ClosedPort {
+    let port = |addr: &str, is_manager| PortProbe {
+        node_id: "n2".to_owned(),
         node: "host-2".to_owned(),
         addr: addr.to_owned(),
         is_manager,
         error: "Connection refused".to_owned(),
     };
     check(
-        |facts| facts.closed_ports = vec![port("10.0.0.2:4242", true)],
+        |facts| facts.surroundings.ports = vec![port("10.0.0.2:4242", true)],
         Severity::Warning,
         "10.0.0.2:4242 on host-2 accepts no connections",
         "open TCP port 4242",
     );
     check(
-        |facts| facts.closed_ports = vec![port("10.0.0.2:7946", false)],
+        |facts| facts.surroundings.ports = vec![port("10.0.0.2:7946", false)],
         Severity::Warning,
         "Connection refused",
         "4789",
@@ -521,7 +524,7 @@ fn repeated_failures_are_found_until_a_task_lasts() {
         |facts| fail_thrice(facts, 10),
         Severity::Critical,
         "tasks of web fail again and again: exit 1",
-        "service logs web",
+        "service logs --since 24h web",
     );
     let ends: [fn(&mut Facts); 4] = [
         |facts| facts.now = Timestamp::from_second(NOW + 60).unwrap(),
@@ -587,5 +590,164 @@ fn a_global_task_that_its_node_no_longer_suits_has_not_failed_for_good() {
     check(suiting, Severity::Warning, "failed for good", "--force");
     let mut facts = healthy();
     rejected(&mut facts, "node.role==manager");
+    assert_eq!(findings(&facts), []);
+}
+
+fn report(node: &mut Node, label: &str, value: &str) {
+    let engine = node
+        .description
+        .get_or_insert_default()
+        .engine
+        .get_or_insert_default();
+    engine.labels.insert(label.to_owned(), value.to_owned());
+}
+
+#[test]
+fn the_disk_of_another_node_is_found_before_it_is_full_and_keeps_its_id() {
+    use skep_model::executor::{DISK_FULL, DISK_LOW};
+    for (label, severity) in [
+        (DISK_LOW, Severity::Warning),
+        (DISK_FULL, Severity::Critical),
+    ] {
+        let finding = found(|facts| {
+            report(&mut facts.nodes[2], DISK_LOW, "/my disk");
+            report(&mut facts.nodes[2], label, "/my disk");
+        });
+        assert_eq!(
+            (&*finding.topic.id, finding.severity),
+            ("disk/host-3", severity)
+        );
+        assert!(finding.remedy.contains("-nT '/my disk' "), "{finding:?}");
+    }
+}
+
+#[test]
+fn all_findings_of_a_dead_server_are_one_incident() {
+    let mut facts = healthy();
+    raft(&mut facts).quorum.as_mut().unwrap().reachable = 2;
+    raft(&mut facts).members[2].reachable = Some(false);
+    facts.nodes[2].status_mut().set_state(State::Down);
+    facts.nodes[2].meta_mut().updated_at = at(NOW - 500);
+    facts.statuses = [("s1".to_owned(), status(0))].into();
+    facts.tasks[0].status_mut().set_state(TaskState::Pending);
+    let incidents = |facts: &Facts| {
+        Vec::from_iter(
+            findings(facts)
+                .into_iter()
+                .map(|finding| finding.topic.incident),
+        )
+    };
+    assert_eq!(incidents(&facts), ["node-down/host-3"; 4]);
+    facts.nodes[2].meta_mut().updated_at = at(NOW - 86_400);
+    assert!(incidents(&facts).contains(&"service/web".to_owned()));
+}
+
+#[test]
+fn an_automatic_rollback_is_found_with_its_cause_and_one_by_hand_is_not() {
+    let undone = |facts: &mut Facts| {
+        let mut failed = facts.tasks[0].clone();
+        failed.spec_mut().force_update = 1;
+        failed.meta_mut().created_at = at(NOW - 600);
+        failed.status_mut().set_state(TaskState::Failed);
+        failed.status_mut().err = "exit 7".to_owned();
+        facts.tasks.push(failed);
+        facts.services[0].update_status = Some(UpdateStatus {
+            state: UpdateState::RollbackCompleted.into(),
+            completed_at: at(NOW - 400),
+            ..Default::default()
+        });
+    };
+    check(
+        undone,
+        Severity::Warning,
+        "was rolled back: exit 7",
+        "service logs",
+    );
+    let mut facts = healthy();
+    undone(&mut facts);
+    facts.services[0].previous_spec = Some(Default::default());
+    assert_eq!(findings(&facts), []);
+}
+
+#[test]
+fn nodes_behind_one_address_are_one_finding() {
+    let behind = |facts: &mut Facts| {
+        for node in &mut facts.nodes[1..] {
+            node.status_mut().addr = "10.9.9.9".to_owned();
+            let engine = node
+                .description
+                .get_or_insert_default()
+                .engine
+                .get_or_insert_default();
+            engine.plugins.push(skep_proto::v1::PluginDescription {
+                r#type: "Network".to_owned(),
+                name: skep_model::overlay::PLUGIN.to_owned(),
+            });
+        }
+        let ids = ["n1", "n2", "n3"];
+        let lost = |peer: &str| NetworkProblem {
+            peer_id: peer.to_owned(),
+            ..Default::default()
+        };
+        facts.reports = Vec::from_iter(ids.map(|id| {
+            NetworkReport {
+                node_id: id.to_owned(),
+                problems: ids
+                    .into_iter()
+                    .filter(|peer| *peer != id)
+                    .map(lost)
+                    .collect(),
+                ..Default::default()
+            }
+        }));
+    };
+    check(
+        behind,
+        Severity::Critical,
+        "host-2, host-3 share the address 10.9.9.9",
+        "skep.data-path-addr",
+    );
+}
+
+#[test]
+fn managers_that_run_are_not_to_be_started() {
+    let refused = |facts: &mut Facts| {
+        facts.silence = Some("The swarm does not have a leader".to_owned());
+        raft(facts).quorum.as_mut().unwrap().reachable = 1;
+        raft(facts).members[1].reachable = Some(false);
+        facts.surroundings.ports = vec![PortProbe {
+            node_id: "n2".to_owned(),
+            node: "host-2".to_owned(),
+            is_manager: true,
+            ..Default::default()
+        }];
+    };
+    assert!(!found(refused).remedy.contains("systemctl start"));
+    let expired = |facts: &mut Facts| {
+        refused(facts);
+        (
+            facts.surroundings.valid_from,
+            facts.surroundings.valid_until,
+        ) = (at(0), at(NOW - 1));
+    };
+    check(
+        expired,
+        Severity::Critical,
+        "certificate of the manager host-1",
+        "timedatectl",
+    );
+}
+
+#[test]
+fn a_task_that_starts_after_a_late_mount_and_a_clock_that_was_set_end_their_findings() {
+    let mut facts = healthy();
+    fail_thrice(&mut facts, 10);
+    for task in &mut facts.tasks[..3] {
+        task.status_mut().set_state(TaskState::Rejected);
+    }
+    assert_eq!(findings(&facts), []);
+    facts.tasks[3].status_mut().timestamp = at(NOW + 500);
+    assert_eq!(findings(&facts).len(), 1);
+    facts.clocks.insert("n2".to_owned(), 0);
     assert_eq!(findings(&facts), []);
 }

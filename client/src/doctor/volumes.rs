@@ -13,13 +13,14 @@ use skep_proto::v1::NodeRole;
 use super::{
     advice,
     facts::Facts,
-    finding::{Finding, Severity},
+    finding::{Diagnosis, Severity},
+    topic::{Kind, Topic},
 };
 
-pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
-    let warn = |problem: String, consequence: &str, remedy: &str| Finding {
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
+    let warn = |topic: Topic, problem: String, consequence: &str, remedy: &str| Diagnosis {
         severity: Severity::Warning,
-        check: "volumes",
+        topic,
         problem,
         consequence: consequence.to_owned(),
         remedy: remedy.to_owned(),
@@ -38,6 +39,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         unaware.map(|it| (node::name(it), &*it.id)).unzip();
     if !unaware.is_empty() && services().next().is_some() {
         findings.push(warn(
+            Kind::OldManagers.of("volumes"),
             format!(
                 "as a leader, {} would not know where volumes are",
                 unaware.join(", ")
@@ -60,7 +62,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
             let (Some(volume), host) = (label.strip_prefix(HIDDEN_VOLUME), node::name(node)) else {
                 continue;
             };
-            findings.push(warn(
+            findings.push(warn(Kind::HiddenVolume.of(&format!("{host}/{volume}")),
                 format!("the volume {volume} on {host} has data that tasks no longer see"),
                 &format!("An earlier version kept two copies of a directory that the image declares as a volume. Tasks continue on one of them, and the other is in {path}."),
                 &format!("save what you need (swarmctl volume export {volume} FILE --node {host}), then remove it (swarmctl volume rm {volume} --node {host})"),
@@ -74,7 +76,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         .map(|it| &*it.spec().annotations().name)
         .collect();
     if !names.is_empty() {
-        findings.push(warn(
+        findings.push(warn(Kind::Unbound.of(""),
             format!("these services are not bound to their volumes: {}", names.join(", ")),
             "If its node is down, drained or paused, a task starts on another one with an empty volume.",
             "swarmctl volume bind",

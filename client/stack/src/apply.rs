@@ -15,6 +15,8 @@ use crate::{
 
 /// The number of secrets and configs that are sent at a time.
 const PARALLEL: usize = 8;
+/// The length of the cause of a failure in a revision, in bytes.
+const MAX_ERROR: usize = 500;
 
 /// Waits until the services of a plan that [is done](Plan::is_done) run. This needs no lock.
 ///
@@ -93,6 +95,15 @@ pub async fn apply(
         Ok(()) => Outcome::Done,
         Err(_) => Outcome::Failed,
     });
+    if let Err(error) = &result {
+        let text = error.to_string();
+        // The last of several lines is the advice.
+        let cause = text
+            .rsplit_once('\n')
+            .map_or(&*text, |(cause, _)| cause)
+            .replace('\n', ". ");
+        cause[..cause.floor_char_boundary(MAX_ERROR)].clone_into(&mut revision.error);
+    }
     let finished = async {
         lock.renew().await?;
         history::write(client, stack, &revision).await?;

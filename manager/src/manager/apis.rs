@@ -1,16 +1,19 @@
 //! The gRPC services of a manager: the remote API for nodes and other managers, and the control socket for
 //! local users.
 
+use std::path::Path;
+
 use skep_proto::{
     skep::{
         backups_server::BackupsServer, checkpoints_server::CheckpointsServer,
         deploys_server::DeploysServer, explain_server::ExplainServer,
         exports_server::ExportsServer, forecast_server::ForecastServer,
-        images_server::ImagesServer, jobs_server::JobsServer, leadership_server::LeadershipServer,
-        leases_server::LeasesServer, local_volumes_server::LocalVolumesServer,
-        node_calls_server::NodeCallsServer, node_commands_server::NodeCommandsServer,
-        node_server::NodeServer, overlays_server::OverlaysServer,
-        raft_status_server::RaftStatusServer, standbys_server::StandbysServer,
+        images_server::ImagesServer, jobs_server::JobsServer,
+        leadership_server::LeadershipServer, leases_server::LeasesServer,
+        local_volumes_server::LocalVolumesServer, node_calls_server::NodeCallsServer,
+        node_commands_server::NodeCommandsServer, node_server::NodeServer,
+        overlays_server::OverlaysServer, raft_status_server::RaftStatusServer,
+        standbys_server::StandbysServer, surroundings_server::SurroundingsServer,
         takeover_server::TakeoverServer, task_access_server::TaskAccessServer,
         usage_server::UsageServer,
     },
@@ -49,6 +52,7 @@ use crate::{
         rights::Rights,
         serve,
         services::Services,
+        surroundings::SurroundingsService,
     },
     volumes,
     watch::Watch,
@@ -68,7 +72,7 @@ pub(super) struct Apis {
 }
 
 impl Apis {
-    pub(super) fn new(parts: &Parts, overlays: Overlays) -> Self {
+    pub(super) fn new(parts: &Parts, overlays: Overlays, raft_dir: &Path) -> Self {
         let Parts {
             raft,
             store,
@@ -122,6 +126,12 @@ impl Apis {
             .add_service(JobsServer::new(control.clone()))
             .add_service(TakeoverServer::new(control.clone()))
             .add_service(RaftStatusServer::new(raft_status))
+            .add_service(SurroundingsServer::new(SurroundingsService {
+                store: store.clone(),
+                status: status.clone(),
+                tls: tls.clone(),
+                state_dir: raft_dir.parent().unwrap_or(raft_dir).to_owned(),
+            }))
             .add_service(OverlaysServer::new(overlays).max_decoding_message_size(MAX_REPORT_BYTES))
             .add_service(CaServer::new(ca.clone()))
             .add_service(NodeCaServer::new(ca).max_decoding_message_size(MAX_REQUEST_BYTES));

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use clap::Args;
 use serde_json::{Value, json};
-use skep_client::doctor::{self, Finding, Report, Severity};
+use skep_client::doctor::{self, Diagnosis, Report, Severity};
 
 use super::Session;
 use crate::{
@@ -14,8 +14,6 @@ use crate::{
 };
 
 /// Looks for problems in the cluster. Shows the consequence of each problem and a command that fixes it.
-///
-/// Run it on a manager as root. Then it also checks the disk and the file descriptors of that manager.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Exit codes, as monitoring systems expect them:
@@ -47,7 +45,12 @@ impl Doctor {
         if !self.quiet {
             print(session, &report)?;
         }
-        match report.findings.iter().map(|finding| finding.severity).max() {
+        match report
+            .diagnoses
+            .iter()
+            .map(|finding| finding.severity)
+            .max()
+        {
             None => Ok(()),
             Some(severity) => Err(Error::Unhealthy {
                 is_critical: severity == Severity::Critical,
@@ -57,7 +60,7 @@ impl Doctor {
 }
 
 fn print(session: &mut Session<'_>, report: &Report) -> Result<(), Error> {
-    let findings = &report.findings;
+    let findings = &report.diagnoses;
     match session.format {
         Format::Json => {
             for finding in findings {
@@ -84,10 +87,11 @@ fn print(session: &mut Session<'_>, report: &Report) -> Result<(), Error> {
     session.print_note(note)
 }
 
-fn to_json(finding: &Finding) -> Value {
+fn to_json(finding: &Diagnosis) -> Value {
     json!({
         "severity": finding.severity.word(),
-        "check": finding.check,
+        "id": finding.topic.id,
+        "check": finding.topic.kind.check(),
         "problem": finding.problem,
         "consequence": finding.consequence,
         "remedy": finding.remedy,
@@ -95,7 +99,7 @@ fn to_json(finding: &Finding) -> Value {
 }
 
 /// Writes the problem as human-readable text.
-fn write(finding: &Finding, out: &mut dyn Write, colours: bool) -> io::Result<()> {
+fn write(finding: &Diagnosis, out: &mut dyn Write, colours: bool) -> io::Result<()> {
     let (start, end) = match (colours, finding.severity) {
         (false, _) => ("", ""),
         (true, Severity::Warning) => ("\u{1b}[33m", "\u{1b}[0m"),
@@ -104,24 +108,33 @@ fn write(finding: &Finding, out: &mut dyn Write, colours: bool) -> io::Result<()
     // Some of the texts come from nodes.
     writeln!(
         out,
-        "{start}{}{end}: {}",
+        "{start}{}{end}: {} [{}]",
         finding.severity.word(),
-        one_line(&finding.problem)
+        one_line(&finding.problem),
+        one_line(&finding.topic.id)
     )?;
     writeln!(out, "  {}", one_line(&finding.consequence))?;
     writeln!(out, "  -> {}\n", one_line(&finding.remedy))
 }
 
 /// Returns the problems as rows for templates.
-fn table(findings: &[Finding]) -> Table {
-    let mut table = Table::new(["SEVERITY", "CHECK", "PROBLEM", "CONSEQUENCE", "REMEDY"]);
+fn table(findings: &[Diagnosis]) -> Table {
+    let mut table = Table::new([
+        "SEVERITY",
+        "CHECK",
+        "PROBLEM",
+        "CONSEQUENCE",
+        "REMEDY",
+        "ID",
+    ]);
     for finding in findings {
         table.row([
             finding.severity.word().to_owned(),
-            finding.check.to_owned(),
+            finding.topic.kind.check().to_owned(),
             finding.problem.clone(),
             finding.consequence.clone(),
             finding.remedy.clone(),
+            finding.topic.id.clone(),
         ]);
     }
     table

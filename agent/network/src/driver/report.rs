@@ -83,6 +83,17 @@ impl Driver {
                 "restart the engine on that node, and its containers with it: systemctl restart docker",
             );
         }
+        if let Some(chain) = &self.foreign_chains.dropping {
+            add(
+                format!(
+                    "the firewall of the host drops the packets of containers, in the chain {chain} of nftables"
+                ),
+                &format!(
+                    "let them pass on that node (nft 'insert rule {chain} iifname \"sk*\" accept; insert rule {chain} \
+                     oifname \"sk*\" accept'), and add both rules to /etc/nftables.conf"
+                ),
+            );
+        }
         for (protocol, port) in self.mesh_ports().0 {
             add(
                 format!("port {port}/{protocol} is not published, because the cluster uses it"),

@@ -1,0 +1,182 @@
+//! Checks for jobs that fail, hang or do not start.
+
+use skep_model::labels::STOPPED;
+use skep_proto::{
+    skep::{ScheduleRecord, job_run::State, skipped_run::Reason, stack_revision::Outcome},
+    v1::{Service, Task, TaskState, service_spec::Mode},
+};
+
+use super::{
+    facts::Facts,
+    finding::{Diagnosis, Severity},
+    placement::MAX_START_SECONDS,
+    restarts::{self, has_failed},
+    topic::Kind,
+};
+
+/// A run hangs if it has kept another one from starting, and has lasted this many seconds.
+const MAX_RUN_SECONDS: i64 = 3600;
+
+/// The seconds in which a failed task gets its successor, if it gets one.
+const SUCCESSOR_SECONDS: i64 = 5;
+
+pub(super) fn check(facts: &Facts, job: &Service, tasks: &[&Task]) -> Option<Diagnosis> {
+    let annotations = job.spec().annotations();
+    let name = &annotations.name;
+    let found = |problem: String, consequence: &str, remedy: String| Diagnosis {
+        topic: Kind::Job.of(name),
+        severity: Severity::Warning,
+        problem,
+        consequence: consequence.to_owned(),
+        remedy,
+    };
+    if let Some(Mode::ReplicatedJob(mode)) = job.spec().mode
+        && let (0, total @ 1..) = (mode.max_concurrent, mode.total_completions)
+    {
+        let problem = format!("the job {name} may run 0 tasks at a time");
+        let remedy = format!("swarmctl service update --max-concurrent {total} {name}");
+        return Some(found(problem, "It never starts.", remedy));
+    }
+    if STOPPED.get(&annotations.labels).is_some() {
+        return None;
+    }
+    let iteration = job.job_status.and_then(|status| status.job_iteration);
+    let mut tasks = tasks.to_vec();
+    tasks.retain(|task| task.job_iteration.unwrap_or_default() == iteration.unwrap_or_default());
+    let (problem, again) = match facts.schedules.get(&job.id) {
+        Some(schedule) => (
+            of_tasks(facts, job, &tasks).or_else(|| of_runs(facts, name, schedule))?,
+            format!("swarmctl service run --replace {name}"),
+        ),
+        None => (
+            of_tasks(facts, job, &tasks).or_else(|| given_up(facts, job, &tasks))?,
+            format!("swarmctl service update --force {name}"),
+        ),
+    };
+    let remedy = format!(
+        "find the cause (swarmctl service logs --since 48h {name}), remove it, and run the job again ({again})"
+    );
+    Some(found(problem, "Its work is not done.", remedy))
+}
+
+/// Describes tasks of the present run that keep failing or do not start.
+fn of_tasks(facts: &Facts, job: &Service, tasks: &[&Task]) -> Option<String> {
+    let (name, slots) = (&job.spec().annotations().name, restarts::slots(job, tasks));
+    if let Some(task) = slots
+        .iter()
+        .find_map(|slot| restarts::repeated(facts, slot))
+    {
+        let cause = &task.status().err;
+        return Some(format!("tasks of the job {name} keep failing: {cause}"));
+    }
+    let waiting = tasks.iter().find(|task| {
+        task.desired_state() == TaskState::Complete
+            && task.status().state() < TaskState::Running
+            && !task.status().err.is_empty()
+            && facts.seconds_since(task.meta().created_at) > MAX_START_SECONDS
+    });
+    waiting.map(|task| format!("the job {name} does not start: {}", task.status().err))
+}
+
+/// Describes a job without a schedule that gets no further attempt. A deploy that has waited for it reports it itself.
+fn given_up(facts: &Facts, job: &Service, tasks: &[&Task]) -> Option<String> {
+    if facts
+        .deploy_of(job)
+        .is_some_and(|deploy| deploy.revision.outcome() != Outcome::Detached)
+    {
+        return None;
+    }
+    let slots = restarts::slots(job, tasks);
+    let task = slots.iter().filter_map(|slot| slot.last()).find(|task| {
+        has_failed(task) && facts.seconds_since(task.meta().updated_at) > SUCCESSOR_SECONDS
+    })?;
+    let (name, cause) = (&job.spec().annotations().name, &task.status().err);
+    Some(format!("the job {name} has given up: {cause}"))
+}
+
+fn of_runs(facts: &Facts, name: &str, schedule: &ScheduleRecord) -> Option<String> {
+    let ended = schedule.runs.iter().rev();
+    let ended = Vec::from_iter(ended.filter(|run| run.state() != State::Running));
+    let last = schedule.runs.last();
+    let age = facts.seconds_since(last.and_then(|run| run.started_at));
+    let skipped = schedule.skipped;
+    let skipped = skipped.filter(|skipped| facts.seconds_since(skipped.scheduled_at) < age);
+    let is_open = last.is_some_and(|run| run.state() == State::Running);
+    Some(
+        match (&ended[..], skipped.map(|skipped| skipped.reason())) {
+            ([run, ..], _) if run.state() == State::Failed => {
+                format!("the last run of the job {name} has failed: {}", run.error)
+            }
+            ([a, b, ..], _) if [a.state(), b.state()] == [State::Replaced; 2] => {
+                format!("each run of the job {name} is stopped by the next one")
+            }
+            (_, Some(Reason::Overlap)) if is_open && age > MAX_RUN_SECONDS => format!(
+                "a run of the job {name} has lasted {} minutes, so the next one was skipped",
+                age / 60
+            ),
+            (_, Some(Reason::Missed)) => {
+                format!("the job {name} has missed its time while the cluster had no leader")
+            }
+            _ => return None,
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::{
+        Timestamp,
+        skep::{JobRun, SkippedRun},
+    };
+
+    use super::*;
+
+    const NOW: i64 = 100_000;
+
+    fn ago(seconds: i64) -> Option<Timestamp> {
+        Some(Timestamp {
+            seconds: NOW - seconds,
+            nanos: 0,
+        })
+    }
+
+    #[test]
+    fn a_schedule_is_reported_until_a_run_succeeds() {
+        use State::{Failed, Replaced, Running, Succeeded};
+        let facts = Facts::new(jiff::Timestamp::from_second(NOW).unwrap());
+        for (states, age, skipped, expected) in [
+            (&[][..], 0, None, ""),
+            (&[Failed, Succeeded], 9, None, ""),
+            (&[Succeeded, Failed], 9, None, "has failed: exit 3"),
+            (&[Failed, Running], 9, None, "has failed: exit 3"),
+            (&[Succeeded, Replaced, Running], 9, None, ""),
+            (&[Replaced, Replaced, Running], 9, None, "by the next one"),
+            (&[Running], 9, Some((Reason::Overlap, 5)), ""),
+            (&[Running], 7200, None, ""),
+            (&[Running], 7200, Some((Reason::Overlap, 5)), "120 minutes"),
+            (&[Succeeded], 7200, Some((Reason::Overlap, 5)), ""),
+            (&[Succeeded], 9, Some((Reason::Missed, 5)), "has missed"),
+            (&[Succeeded], 9, Some((Reason::Missed, 50)), ""),
+        ] {
+            let run = |state: &State| JobRun {
+                state: (*state).into(),
+                started_at: ago(age),
+                error: "exit 3".into(),
+                ..Default::default()
+            };
+            let schedule = ScheduleRecord {
+                runs: states.iter().map(run).collect(),
+                skipped: skipped.map(|(reason, age)| SkippedRun {
+                    scheduled_at: ago(age),
+                    reason: reason.into(),
+                }),
+                ..Default::default()
+            };
+            let found = of_runs(&facts, "backup", &schedule).unwrap_or_default();
+            assert!(
+                found.contains(expected) && found.is_empty() == expected.is_empty(),
+                "{states:?} {skipped:?}: {found}"
+            );
+        }
+    }
+}
