@@ -118,3 +118,21 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the file descriptors that it may have"
+
+      - alert: SwarmDiskRunsOut
+        expr: swarm_node_space_used_bytes / swarm_node_space_bytes > 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its disk"
+
+      # The rules above also work without a leader. This one has the rest: deploys, jobs, standbys, backups, networks.
+      - alert: SwarmDoctorFinding
+        expr: >
+          max by (job, id, severity) (swarm_doctor_finding{
+          kind!~"quorum-at-risk|manager-silent|manager-lag|node-down|root-certificate|certificate|descriptors"})
+        for: 2m
+        annotations:
+          summary: "The doctor of {{ $labels.job }} has found {{ $labels.id }}"
+          description: "`swarmctl doctor` names the cause and the remedy."

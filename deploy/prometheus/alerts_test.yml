@@ -80,3 +80,29 @@ tests:
             exp_annotations:
               summary: prod has no leader
               description: Tasks run on, but nothing can be changed or repaired. More than half of the managers must run and reach each other.
+
+  # A backup fails, a node is down, and a disk fills up.
+  - interval: 1m
+    input_series:
+      - series: swarm_doctor_finding{job="prod", instance="a", id="job/backup", kind="job", severity="warning"}
+        values: 1x10
+      - series: swarm_doctor_finding{job="prod", instance="a", id="node-down/c", kind="node-down", severity="warning"}
+        values: 1x10
+      - series: swarm_node_space_used_bytes{job="prod", instance="b"}
+        values: 95x10
+      - series: swarm_node_space_bytes{job="prod", instance="b"}
+        values: 100x10
+    alert_rule_test:
+      - alertname: SwarmDoctorFinding
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { job: prod, id: job/backup, severity: warning }
+            exp_annotations:
+              summary: The doctor of prod has found job/backup
+              description: "`swarmctl doctor` names the cause and the remedy."
+      - alertname: SwarmDiskRunsOut
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { job: prod, instance: b, severity: warning }
+            exp_annotations:
+              summary: b uses 95% of its disk

@@ -4,7 +4,9 @@
 use std::{sync::Arc, time::UNIX_EPOCH};
 
 use skep_metrics::Sample;
+use skep_model::resource::{self, Record};
 use skep_orchestrator::machines::engine_of;
+use skep_proto::skep::{ScheduleRecord, job_run::State as RunState};
 use skep_proto::v1::{
     Cluster, Config, Extension, Network, Node, Resource, Secret, Service, TaskState, Volume,
     list_service_statuses_response::ServiceStatus, node_status::State as NodeState,
@@ -12,7 +14,7 @@ use skep_proto::v1::{
 };
 use skep_raft::Status as RaftStatus;
 use skep_security::RootCa;
-use skep_store::{Object, Snapshot, Store, Task};
+use skep_store::{By, Object, Snapshot, Store, Task};
 use tokio::sync::watch;
 
 use crate::{
@@ -53,6 +55,16 @@ impl Observer {
         }
     }
 
+    /// Whether this manager leads.
+    pub fn is_leading(&self) -> bool {
+        self.status.borrow().leading
+    }
+
+    /// Whether it knows a leader.
+    pub fn has_leader(&self) -> bool {
+        self.status.borrow().leader.is_some()
+    }
+
     /// Returns the objects that this manager has.
     pub fn snapshot(&self) -> Snapshot {
         self.store.snapshot()
@@ -65,6 +77,7 @@ impl Observer {
         let snapshot = self.store.snapshot();
         objects(sample, &snapshot);
         services(sample, &snapshot);
+        jobs(sample, &snapshot);
         root_certificate(sample, &snapshot);
         standbys::sample(&self.command_broker, sample);
         sample.gauge(
@@ -223,6 +236,25 @@ fn services(sample: &mut Sample, snapshot: &Snapshot) {
         "How many tasks of the service run.",
         ["service"],
         values(|status| status.running_tasks),
+    );
+}
+
+fn jobs(sample: &mut Sample, snapshot: &Snapshot) {
+    let successes = snapshot.all::<Service>().filter_map(|job| {
+        let name = resource::name::<ScheduleRecord>(&job.id);
+        let record = Record::<ScheduleRecord>::of(snapshot.find(By::name(&name)).next()?);
+        let success = record
+            .runs
+            .iter()
+            .rfind(|run| run.state() == RunState::Succeeded);
+        let time = success.and_then(|run| u64::try_from(run.ended_at?.seconds).ok());
+        Some(([job.name().to_owned()], time.unwrap_or(0)))
+    });
+    sample.gauges(
+        "swarm_job_last_success_timestamp_seconds",
+        "When a run of the scheduled job last succeeded, in Unix time. 0 if none of its last ten runs has.",
+        ["service"],
+        successes,
     );
 }
 

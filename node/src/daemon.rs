@@ -38,6 +38,7 @@ use crate::{
     local_engine::{self, LocalEngine},
     monitoring::{Endpoint, Observer},
     node::opened::Opened,
+    notifications,
     pairing::Pairing,
     readmission, shutdown,
 };
@@ -316,6 +317,11 @@ impl Daemon {
                 .clone()
                 .run(node.observer(), node.agent().labels()),
         );
+        joining.spawn(notifications::run(
+            &self.config,
+            node.observer(),
+            self.stop.metrics.is_some(),
+        ));
         joining.spawn(readmission::run(self.config.clone(), node.tls().clone()));
         if let Some(engine) = self.local_engine.clone() {
             joining.spawn(engine.join(node.identity().node_id));

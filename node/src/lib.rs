@@ -32,6 +32,7 @@ mod manager_state;
 mod membership;
 pub mod monitoring;
 mod node;
+mod notifications;
 mod pairing;
 mod readmission;
 mod renewal;

@@ -38,6 +38,7 @@ pub struct Observer {
     pub(crate) session: watch::Receiver<Option<Arc<SessionMessage>>>,
     /// `None` while the node is a worker.
     pub(crate) manager: watch::Receiver<Option<ManagerObserver>>,
+    pub(crate) findings: skep_notify::Findings,
 }
 
 impl Observer {
@@ -59,6 +60,7 @@ impl Observer {
         let manager = self.manager.borrow().clone();
         if let Some(manager) = &manager {
             manager.sample(&mut sample);
+            self.findings.sample(&mut sample);
         }
         sample.gauge(
             "swarm_node_manager",

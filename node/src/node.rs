@@ -35,6 +35,7 @@ pub struct Node {
     manager_state: ManagerState,
     supervisor: Supervisor,
     agent: Agent,
+    findings: skep_notify::Findings,
     /// The renewal of the certificate.
     renewal: JoinSet<()>,
     local_socket: LocalSocket,
@@ -115,6 +116,7 @@ impl Node {
             manager_state: state,
             supervisor,
             agent,
+            findings: Default::default(),
             renewal: tasks,
             local_socket: LocalSocket::open(&state_dir, tls.clone()),
             tls,
@@ -157,6 +159,7 @@ impl Node {
             containers: self.agent.containers(),
             session: self.agent.session(),
             manager: self.supervisor.observe(),
+            findings: self.findings.clone(),
         }
     }
 

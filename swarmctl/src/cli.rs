@@ -24,6 +24,7 @@ use crate::{
         inside::{cp::Cp, exec::Exec, port_forward::PortForward},
         network::NetworkCommand,
         node::NodeCommand,
+        notify::NotifyCommand,
         secret::SecretCommand,
         service::ServiceCommand,
         stack::{Deploy, Run, StackCommand},
@@ -170,6 +171,9 @@ pub(crate) enum Command {
     Stats(Stats),
     /// Look for problems of the cluster, and name the commands that help
     Doctor(Doctor),
+    /// Manage receivers: they get a message when the doctor finds a problem
+    #[command(subcommand, arg_required_else_help = true)]
+    Notify(NotifyCommand),
     /// Show services, nodes and waiting tasks while they change
     Top(Top),
     /// Show the changes of the cluster while they happen

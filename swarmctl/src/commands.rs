@@ -15,6 +15,7 @@ mod logs;
 mod many;
 pub(crate) mod network;
 pub(crate) mod node;
+pub(crate) mod notify;
 mod payload;
 mod project;
 mod quorum;
@@ -58,6 +59,7 @@ pub(crate) async fn run(cli: Cli, io: &mut Io) -> Result<(), Error> {
         Command::DialStdio => dial_stdio::run(&session).await,
         Command::Man(command) => command.run(crate::cli::command()),
         Command::Doctor(command) => Box::pin(command.run(&mut session)).await,
+        Command::Notify(command) => Box::pin(command.run(&mut session)).await,
         Command::Events(command) => Box::pin(command.run(&mut session)).await,
         Command::Volume(command) => command.run(&mut session).await,
         Command::Task(command) => command.run(&mut session).await,

@@ -1,0 +1,105 @@
+//! Sends a request to a receiver.
+
+use std::{error::Error, sync::Arc, time::Duration};
+
+use reqwest::{Client, Url, header::CONTENT_TYPE, redirect::Policy};
+use rustls::{ClientConfig, RootCertStore, crypto::ring};
+use tokio::{sync::OnceCell, task::spawn_blocking};
+
+use crate::message::{Letter, shorten};
+
+/// The time in which a receiver must answer.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Reading the system's certificates takes a while, so that waits for the first request.
+static CLIENT: OnceCell<Client> = OnceCell::const_new();
+
+fn client() -> Result<Client, Box<dyn Error + Send + Sync>> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    // A redirect could lead the message into the cluster's own network.
+    let builder = Client::builder()
+        .redirect(Policy::none())
+        .pool_max_idle_per_host(0);
+    let builder = builder.user_agent(concat!("skep/", env!("CARGO_PKG_VERSION")));
+    Ok(builder.tls_backend_preconfigured(tls).build()?)
+}
+
+/// Sends a letter.
+///
+/// # Errors
+/// The reason has no part of the URL, and nothing of the answer, which could repeat it.
+pub(crate) async fn send(url: &str, letter: Letter) -> Result<(), String> {
+    let url = Url::parse(url).map_err(|error| format!("its URL is not valid: {error}"))?;
+    let client = CLIENT
+        .get_or_try_init(async || spawn_blocking(client).await?)
+        .await;
+    let client = client.map_err(|error| format!("cannot prepare TLS: {error}"))?;
+    let request = match letter.body {
+        Some(body) => client
+            .post(url.clone())
+            .header(CONTENT_TYPE, letter.content_type)
+            .body(body),
+        None => client.get(url.clone()),
+    };
+    match request.query(&letter.query).timeout(TIMEOUT).send().await {
+        Ok(answer) if answer.status().is_success() => Ok(()),
+        Ok(answer) if answer.status().is_redirection() => Err(format!(
+            "it answers {}, and redirects are not followed",
+            answer.status()
+        )),
+        Ok(answer) => Err(format!("it answers {}", answer.status())),
+        Err(error) if error.is_timeout() => Err(format!("it has not answered within {TIMEOUT:?}")),
+        Err(error) => {
+            let error = error.without_url();
+            let causes = std::iter::successors(Some(&error as &dyn Error), |&error| error.source());
+            let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+            let host = url.host_str().filter(|host| host.contains('.'));
+            Err(shorten(
+                &host.map_or(cause.clone(), |host| cause.replace(host, "HOST")),
+            ))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpListener,
+    };
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_success_counts_and_no_error_has_the_url() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/hunter2", listener.local_addr().unwrap());
+        for (status, expected) in [
+            ("204 No Content", None),
+            ("500 hunter2", Some("it answers 500 Internal Server Error")),
+            ("302 Found", Some("redirects are not followed")),
+            ("nonsense", Some("invalid")),
+        ] {
+            let serve = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+                let answer =
+                    format!("HTTP/1.1 {status}\r\nlocation: {url}\r\ncontent-length: 0\r\n\r\n");
+                stream.write_all(answer.as_bytes()).await.unwrap();
+            };
+            let (result, ()) = tokio::join!(send(&url, Letter::default()), serve);
+            assert_eq!(result.is_ok(), expected.is_none(), "{result:?}");
+            let error = result.err().unwrap_or_default();
+            assert!(error.contains(expected.unwrap_or_default()), "{error}");
+            assert!(
+                !error.contains("hunter2") && !error.contains("127.0.0.1"),
+                "{error}"
+            );
+        }
+    }
+}

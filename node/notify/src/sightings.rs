@@ -1,0 +1,296 @@
+//! Decides from a series of examinations what a receiver must be told. This module does no I/O.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use skep_client::doctor::{Diagnosis, Severity};
+use skep_proto::skep::ToldIncident;
+use tokio::time::Instant;
+
+use crate::message::{News, Resolved, shorten};
+
+/// The largest number of open incidents in the record of a receiver. Further ones wait until some have ended.
+const MAX_TOLD: usize = 500;
+
+/// The incidents that a receiver knows as open, by ID.
+pub(crate) type Told = BTreeMap<String, ToldIncident>;
+
+/// The IDs of findings and the names of kinds that are muted now. The empty text stands for all.
+#[derive(Default)]
+pub(crate) struct Mutes(pub BTreeSet<String>);
+
+impl Mutes {
+    fn cover(&self, id: &str) -> bool {
+        let kind = id.split('/').next().unwrap_or_default();
+        ["", kind, id].into_iter().any(|name| self.0.contains(name))
+    }
+}
+
+/// A finding of the last examination.
+struct Sighting {
+    finding: Diagnosis,
+    since: Instant,
+    /// Whether it has lasted long enough for a message.
+    is_confirmed: bool,
+}
+
+/// The findings of the last two examinations.
+pub(crate) struct Sightings {
+    /// The worst first.
+    present: Vec<Sighting>,
+    /// The incidents that either of them has found. `None` unless both were able to see all.
+    open: Option<BTreeSet<String>>,
+    absent_nodes: Vec<String>,
+    was_complete: bool,
+    /// Before this time, a finding may be missing only because a new leader does not know it yet.
+    settled: Instant,
+}
+
+impl Sightings {
+    pub fn new(now: Instant, settling: Duration) -> Self {
+        Self {
+            present: Vec::new(),
+            open: None,
+            absent_nodes: Vec::new(),
+            was_complete: false,
+            settled: now + settling,
+        }
+    }
+
+    pub fn findings(&self) -> impl Iterator<Item = &Diagnosis> {
+        self.present.iter().map(|sighting| &sighting.finding)
+    }
+
+    /// Notes an examination that has failed.
+    pub fn miss(&mut self) {
+        (self.open, self.was_complete) = (None, false);
+    }
+
+    pub fn is_current(&self) -> bool {
+        self.was_complete
+    }
+
+    pub fn observe(&mut self, findings: Vec<Diagnosis>, absent_nodes: Vec<String>, now: Instant) {
+        let key = |finding: &Diagnosis| [finding.topic.id.clone(), finding.topic.incident.clone()];
+        let all = self.findings().chain(&findings);
+        let open = all.map(|finding| finding.topic.incident.clone()).collect();
+        self.open = (self.was_complete && now >= self.settled).then_some(open);
+        let before = std::mem::take(&mut self.present).into_iter();
+        let before = BTreeMap::from_iter(before.map(|old| (key(&old.finding), old)));
+        self.present = Vec::from_iter(findings.into_iter().map(|finding| {
+            let old = before.get(&key(&finding));
+            let since = old.map_or(now, |old| old.since);
+            let has_lasted = old.is_some_and(|old| old.finding.severity == finding.severity)
+                && now - since >= finding.topic.patience;
+            Sighting {
+                is_confirmed: has_lasted || finding.topic.occasion.is_some(),
+                finding,
+                since,
+            }
+        }));
+        (self.absent_nodes, self.was_complete) = (absent_nodes, true);
+    }
+
+    /// Returns what is new to a receiver, and enters that in `told`.
+    pub fn news(&self, told: &mut Told, mutes: &Mutes) -> News {
+        let mut news = News::default();
+        told.retain(|id, incident| {
+            let has_ended = self.open.as_ref().is_some_and(|open| !open.contains(id))
+                && !self.absent_nodes.contains(&incident.node)
+                && !mutes.cover(id);
+            news.resolved.extend(has_ended.then(|| Resolved {
+                id: id.clone(),
+                problem: incident.problem.clone(),
+            }));
+            !has_ended
+        });
+        let mut incidents = BTreeMap::<&str, Vec<&Sighting>>::new();
+        for sighting in &self.present {
+            let topic = &sighting.finding.topic;
+            if !mutes.cover(&topic.id) && !mutes.cover(&topic.incident) {
+                incidents.entry(&topic.incident).or_default().push(sighting);
+            }
+        }
+        for (id, mut members) in incidents {
+            let old = told.get(id);
+            let is_due = |member: &&Sighting| member.is_confirmed && is_new(&member.finding, old);
+            if !members.iter().any(is_due) || old.is_none() && told.len() >= MAX_TOLD {
+                continue;
+            }
+            // The cause comes before its consequences.
+            members.sort_by_key(|member| member.finding.topic.id != id);
+            let findings = Vec::from_iter(members.iter().map(|member| member.finding.clone()));
+            let first = &findings[0];
+            let incident = ToldIncident {
+                is_critical: findings
+                    .iter()
+                    .any(|finding| finding.severity == Severity::Critical),
+                problem: shorten(&first.problem),
+                node: first.topic.reporter.clone().unwrap_or_default(),
+                occasion: first.topic.occasion.clone().unwrap_or_default(),
+            };
+            told.insert(id.to_owned(), incident);
+            news.findings.extend(findings);
+        }
+        news
+    }
+}
+
+/// An open incident gets another message only if it has become critical, or has happened again.
+fn is_new(finding: &Diagnosis, told: Option<&ToldIncident>) -> bool {
+    told.is_none_or(|told| {
+        let occasion = finding.topic.occasion.as_ref();
+        finding.severity == Severity::Critical && !told.is_critical
+            || occasion.is_some_and(|occasion| *occasion != told.occasion)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_client::doctor::{Kind, Topic};
+
+    use super::*;
+
+    /// A leader that examines every ten seconds, and one receiver.
+    struct Leader {
+        sightings: Sightings,
+        now: Instant,
+        told: Told,
+        mutes: Mutes,
+        absent: Vec<String>,
+    }
+
+    impl Leader {
+        fn new() -> Self {
+            let now = Instant::now();
+            Self {
+                sightings: Sightings::new(now, Duration::ZERO),
+                now,
+                told: Told::new(),
+                mutes: Mutes::default(),
+                absent: Vec::new(),
+            }
+        }
+
+        /// Finds the same for some rounds. Returns the messages, with `+` and `-` before each ID.
+        fn finds(&mut self, rounds: usize, findings: &[&Diagnosis]) -> Vec<String> {
+            let mut messages = Vec::new();
+            for _ in 0..rounds {
+                self.now += Duration::from_secs(10);
+                let findings = findings.iter().copied().cloned().collect();
+                self.sightings
+                    .observe(findings, self.absent.clone(), self.now);
+                let news = self.sightings.news(&mut self.told, &self.mutes);
+                let opened = news
+                    .findings
+                    .iter()
+                    .map(|finding| format!("+{}", finding.topic.id));
+                let ended = news.resolved.iter().map(|ended| format!("-{}", ended.id));
+                messages.extend(
+                    Some(String::from_iter(opened.chain(ended))).filter(|ids| !ids.is_empty()),
+                );
+            }
+            messages
+        }
+    }
+
+    const NONE: [&str; 0] = [];
+
+    fn warning(topic: Topic) -> Diagnosis {
+        Diagnosis::new(topic, Severity::Warning, "text".to_owned())
+    }
+
+    fn critical(topic: Topic) -> Diagnosis {
+        Diagnosis::new(topic, Severity::Critical, "text".to_owned())
+    }
+
+    #[test]
+    fn a_finding_is_sent_once_after_two_results_and_resolved_once() {
+        let (mut leader, down) = (Leader::new(), critical(Kind::Service.of("web")));
+        assert_eq!(leader.finds(1, &[&down]), NONE);
+        assert_eq!(leader.finds(1, &[]), NONE);
+        assert_eq!(leader.finds(9, &[&down]), ["+service/web"]);
+        assert_eq!(leader.finds(1, &[]), NONE);
+        assert_eq!(leader.finds(9, &[&down]), NONE);
+        assert_eq!(leader.finds(9, &[]), ["-service/web"]);
+    }
+
+    #[test]
+    fn a_dead_server_is_one_message_and_restarts_in_turn_are_none() {
+        let risk = |node| critical(Kind::QuorumAtRisk.of("").without(Some(node)));
+        let mut leader = Leader::new();
+        for node in ["a", "b", "c"] {
+            assert_eq!(leader.finds(3, &[&risk(node)]), NONE);
+        }
+        let (risk, down) = (risk("a"), warning(Kind::NodeDown.of("a")));
+        let waits = critical(Kind::Service.of("db").without(Some("a")));
+        assert_eq!(leader.finds(2, &[&risk]), NONE);
+        assert_eq!(
+            leader.finds(9, &[&risk, &down]),
+            ["+node-down/a+quorum-at-risk"]
+        );
+        assert_eq!(leader.finds(9, &[&risk, &waits, &down]), NONE);
+        assert_eq!(leader.finds(2, &[&waits]), NONE);
+        assert_eq!(leader.finds(9, &[]), ["-node-down/a"]);
+    }
+
+    #[test]
+    fn a_disk_is_sent_again_when_it_is_full_and_not_resolved_by_the_death_of_its_node() {
+        let (low, full) = (warning(Kind::Disk.on("a")), critical(Kind::Disk.on("a")));
+        let mut leader = Leader::new();
+        assert_eq!(leader.finds(3, &[&low]), ["+disk/a"]);
+        assert_eq!(leader.finds(3, &[&full]), ["+disk/a"]);
+        assert_eq!(leader.finds(3, &[&low]), NONE);
+        assert_eq!(leader.finds(3, &[&full]), NONE);
+        leader.absent = vec!["a".to_owned()];
+        assert_eq!(leader.finds(9, &[]), NONE);
+        leader.absent.clear();
+        assert_eq!(leader.finds(1, &[]), ["-disk/a"]);
+    }
+
+    #[test]
+    fn each_failed_deploy_is_sent_at_once() {
+        let mut leader = Leader::new();
+        for occasion in ["7", "8"] {
+            let mut failed = warning(Kind::Deploy.of("shop"));
+            failed.topic.occasion = Some(occasion.to_owned());
+            assert_eq!(leader.finds(1, &[&failed]), ["+deploy/shop"]);
+            assert_eq!(leader.finds(9, &[&failed]), NONE);
+        }
+    }
+
+    #[test]
+    fn a_new_leader_repeats_nothing_and_resolves_nothing_that_it_cannot_know() {
+        let (mut leader, late) = (Leader::new(), warning(Kind::BackupLate.of("")));
+        assert_eq!(leader.finds(2, &[&late]), ["+backup-late"]);
+        leader.sightings = Sightings::new(leader.now, Duration::from_secs(60));
+        assert_eq!(leader.finds(5, &[]), NONE);
+        assert_eq!(leader.finds(5, &[&late]), NONE);
+        for _ in 0..3 {
+            leader.sightings.miss();
+            assert_eq!(leader.finds(1, &[]), NONE);
+        }
+        assert_eq!(leader.finds(1, &[]), ["-backup-late"]);
+    }
+
+    #[test]
+    fn what_is_muted_waits_for_the_end_of_the_mute() {
+        let (web, db) = (
+            critical(Kind::Service.of("web")),
+            critical(Kind::Service.of("db")),
+        );
+        for (mute, sent, later) in [
+            ("", &NONE[..], "+service/db+service/web"),
+            ("service", &NONE, "+service/db+service/web"),
+            ("service/web", &["+service/db"], "+service/web"),
+        ] {
+            let mut leader = Leader::new();
+            leader.mutes.0.insert(mute.to_owned());
+            assert_eq!(leader.finds(9, &[&web, &db]), sent);
+            leader.mutes.0.clear();
+            assert_eq!(leader.finds(9, &[&web, &db]), [later]);
+        }
+    }
+}
