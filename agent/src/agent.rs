@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::join};
 use skep_proto::v1::{self, TaskState};
 use skep_security::Tls;
 use tokio::{
@@ -22,6 +22,7 @@ use crate::{
     error::Error,
     executor::{Executor, local::procfs},
     isolation::Isolation,
+    kept_logs,
     leases::{Leases, Managers},
     logs::Source,
     metrics::Observer,
@@ -173,7 +174,13 @@ impl Agent {
         let meter = Meter {
             worker: handle.clone(),
             state_dir: config.state_dir,
+            history: Default::default(),
         };
+        if !config.ephemeral {
+            let tidying = kept_logs::tidy(meter.state_dir.clone(), session.clone());
+            let both = join(tidying, meter.history.clone().record(meter.clone()));
+            parts.spawn(stop.clone().run_until_cancelled_owned(both).map(drop));
+        }
         let containers = config.executor.images().map(|images| Containers {
             source: Source {
                 node_id: node.id.clone(),

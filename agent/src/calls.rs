@@ -12,8 +12,8 @@ use tokio::task::{AbortHandle, JoinSet};
 use tonic::{Code, Status, transport::Channel};
 
 use crate::{
-    access, cluster_images, error::Error, executor::Executor, standby::Standbys, usage::Meter,
-    volumes::transfers::Transfers, worker,
+    access, cluster_images, error::Error, executor::Executor, kept_logs::Readers,
+    standby::Standbys, usage::Meter, volumes::transfers::Transfers, worker,
 };
 
 const CALL: &str = "calls";
@@ -33,6 +33,7 @@ pub(crate) struct Callee {
     /// `None` if the executor has no volumes.
     pub transfers: Option<Transfers>,
     pub standbys: Option<Standbys>,
+    pub readers: Readers,
 }
 
 /// Serves calls until their stream ends.
@@ -115,6 +116,18 @@ impl Callee {
             Some(Call::ListRunningTasks(_)) => answer.tasks = self.running_tasks().await,
             Some(Call::ReadUsage(request)) => {
                 answer.usage = Some(self.meter.measure(request.service_ids).await)
+            }
+            Some(Call::ReadUsageHistory(request)) => {
+                answer.samples = self.meter.history.read(&request)
+            }
+            Some(Call::ReadLogs(call)) => {
+                answer.lines = Box::pin(self.readers.answer(
+                    &self.worker,
+                    &*self.executor,
+                    &self.meter.state_dir,
+                    call,
+                ))
+                .await?
             }
             Some(Call::Access(call)) => access::open(&self.worker, data, call).await?,
             Some(Call::ListVolumes(_)) if transfers.is_err() => {}

@@ -44,6 +44,7 @@ mod failure;
 mod freezer;
 mod host_paths;
 mod isolation;
+mod kept_logs;
 mod leases;
 mod leftovers;
 mod local_tasks;

@@ -264,6 +264,7 @@ impl Sessions {
             executor: Arc::clone(&self.node.executor),
             worker: self.worker.clone(),
             meter: self.meter.clone(),
+            readers: Default::default(),
             transfers: self
                 .volumes
                 .clone()

@@ -1,5 +1,6 @@
-//! Measures the use of this machine and of its tasks. Nothing is measured or stored between two questions.
+//! Measures the use of this machine and of its tasks.
 
+mod history;
 mod machine;
 mod sample;
 mod task;
@@ -33,6 +34,7 @@ const PARALLEL: usize = 8;
 pub(crate) struct Meter {
     pub(crate) worker: worker::Handle,
     pub(crate) state_dir: PathBuf,
+    pub(crate) history: history::History,
 }
 
 impl Meter {

@@ -14,8 +14,9 @@ use skep_proto::{
     skep::{
         GetRaftStatusRequest, GetRaftStatusResponse, ListNetworkReportsRequest, NetworkReport,
         checkpoints_client::CheckpointsClient, images_client::ImagesClient,
-        local_volumes_client::LocalVolumesClient, node_client::NodeClient,
-        overlays_client::OverlaysClient, raft_status_client::RaftStatusClient,
+        kept_logs_client::KeptLogsClient, local_volumes_client::LocalVolumesClient,
+        node_client::NodeClient, overlays_client::OverlaysClient,
+        raft_status_client::RaftStatusClient,
     },
     v1::{ca_client::CaClient, control_client::ControlClient, logs_client::LogsClient},
 };
@@ -190,6 +191,11 @@ impl Client {
     pub fn logs(&self) -> LogsClient<Channel> {
         // A message contains whole lines, which have no maximum length. The manager is trusted.
         LogsClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
+    }
+
+    /// Returns a stub of the service for the logs that nodes keep.
+    pub fn kept_logs(&self) -> KeptLogsClient<Channel> {
+        KeptLogsClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
     }
 
     /// Returns a stub of the service that checkpoints and moves tasks. Dropping a call cancels its operation.

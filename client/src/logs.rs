@@ -73,6 +73,11 @@ impl LogReader {
         Ok(())
     }
 
+    /// Notes a line that has come another way, so that no subscription returns it.
+    pub fn skip(&mut self, line: &LogMessage) {
+        self.seen.take(line);
+    }
+
     /// Returns the time from which the logs must be read again. `None` if no line has arrived.
     pub fn resume_at(&self) -> Option<Timestamp> {
         self.seen.resume_at()

@@ -34,6 +34,7 @@ pub mod dispatcher;
 mod first_node;
 mod gossip_relay;
 mod images;
+mod kept_logs;
 mod keys;
 pub mod leader;
 mod leadership;

@@ -1,11 +1,16 @@
-//! The service `Usage`.
+//! The services `Usage` and `UsageHistory`.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
+use skep_model::{features::HISTORY, machine::swarmd_id, usage};
 use skep_orchestrator::machines::engine_of;
 use skep_proto::{
-    skep::{NodeUsage, ReadUsageRequest, ReadUsageResponse, node_call::Call, usage_server::Usage},
+    skep::{
+        NodeUsage, ReadUsageHistoryRequest, ReadUsageHistoryResponse, ReadUsageRequest,
+        ReadUsageResponse, node_call::Call, usage_history_server::UsageHistory,
+        usage_server::Usage,
+    },
     v1::{Node, TaskState, node_status::State},
 };
 use skep_store::Task;
@@ -18,6 +23,9 @@ use crate::node_commands::{CommandBroker, Term};
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of nodes that are asked at a time.
 const PARALLEL: usize = 256;
+/// The number of services whose history is added up, and the number of samples that count from one node.
+const MAX_SERVICES: usize = 1000;
+const MAX_SAMPLES: usize = 120;
 
 /// Asks a node for its counters.
 async fn ask(
@@ -85,5 +93,50 @@ impl Usage for CommandBroker {
             response.silent_nodes.insert(id, reason);
         }
         Ok(Response::new(response))
+    }
+}
+
+#[async_trait]
+impl UsageHistory for CommandBroker {
+    /// Any node may have had tasks of a service. The share of one that does not answer is missing.
+    async fn read_usage_history(
+        &self,
+        request: Request<ReadUsageHistoryRequest>,
+    ) -> Result<Response<ReadUsageHistoryResponse>, Status> {
+        let (term, wanted) = (self.term()?, request.into_inner());
+        if wanted.node_id.is_empty() == wanted.service_ids.is_empty()
+            || wanted.service_ids.len() > MAX_SERVICES
+        {
+            return Err(Status::invalid_argument(format!(
+                "name either a node or up to {MAX_SERVICES} services"
+            )));
+        }
+        let ids: Vec<String> = if wanted.node_id.is_empty() {
+            let snapshot = term.store.snapshot();
+            let nodes = snapshot.all::<Node>().filter(|node| HISTORY.is_on(node));
+            nodes.map(|node| node.id.clone()).collect()
+        } else {
+            let node = term.node(&wanted.node_id)?;
+            vec![swarmd_id(&node).unwrap_or(&node.id).to_owned()]
+        };
+        let (term, wanted, deadline) = (&term, &wanted, Instant::now() + TIMEOUT);
+        let answers = stream::iter(ids).map(|id| async move {
+            timeout_at(
+                deadline,
+                term.call(&id, Call::ReadUsageHistory(wanted.clone())),
+            )
+            .await
+        });
+        let (mut answers, mut samples) = (answers.buffer_unordered(PARALLEL), Vec::new());
+        while let Some(answer) = answers.next().await {
+            if let Ok(Ok(answer)) = answer {
+                samples = usage::sum(
+                    samples
+                        .iter()
+                        .chain(answer.samples.iter().take(MAX_SAMPLES)),
+                );
+            }
+        }
+        Ok(Response::new(ReadUsageHistoryResponse { samples }))
     }
 }

@@ -351,8 +351,7 @@ impl Executor for OciExecutor {
             has_init,
         );
         backend.isolate(&context.task);
-        let (id, dir) = (context.task.id.clone(), context.dir);
-        Ok(Box::new(LocalController::new(backend, id, dir, setup)))
+        Ok(Box::new(LocalController::new(backend, context, setup)))
     }
 
     fn logs(

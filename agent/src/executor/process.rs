@@ -85,8 +85,7 @@ impl Executor for ProcessExecutor {
         context.create_dir()?;
         let backend = ProcessTask::new(self.host.clone(), &context);
         let spec = ProcessSpec::new(&context.task);
-        let (id, dir) = (context.task.id.clone(), context.dir);
-        Ok(Box::new(LocalController::new(backend, id, dir, spec)))
+        Ok(Box::new(LocalController::new(backend, context, spec)))
     }
 
     fn logs(

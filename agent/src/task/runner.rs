@@ -32,7 +32,7 @@ use crate::{
     executor::{
         Adopted, Controller, Entrance, Executor, Failure, TaskContext, Withdrawal, oci::volumes_dir,
     },
-    host_paths,
+    host_paths, kept_logs,
     local_tasks::LocalTask,
     reporter::Reporter,
     task::errors::EXECUTOR_ERRORS,
@@ -425,6 +425,16 @@ impl Runner {
         compose::network_owner(self.desired.borrow().task.spec())
     }
 
+    fn context(&self, task: Arc<v1::Task>) -> TaskContext {
+        TaskContext {
+            task,
+            dir: self.shared.store.dir(&self.id),
+            record: self.shared.store.record(&self.id),
+            state_dir: self.shared.state_dir.clone(),
+            dependencies: self.dependencies.clone(),
+        }
+    }
+
     /// Creates the controller of the task. Returns `None` if that failed; then the task has failed too.
     async fn controller(&mut self) -> Option<Box<dyn Controller>> {
         let task = Arc::clone(&self.desired.borrow().task);
@@ -451,13 +461,7 @@ impl Runner {
             .shared
             .dependencies
             .of_task(Arc::clone(&task), Arc::clone(&self.shared.node));
-        let context = TaskContext {
-            task,
-            dir: self.shared.store.dir(&self.id),
-            record: self.shared.store.record(&self.id),
-            state_dir: self.shared.state_dir.clone(),
-            dependencies: self.dependencies.clone(),
-        };
+        let context = self.context(task);
         loop {
             match self.shared.executor.controller(context.clone()) {
                 Ok(mut controller) => {
@@ -627,6 +631,7 @@ impl Runner {
         &mut self,
         controller: Option<&mut (dyn Controller + 'static)>,
     ) -> Result<(), String> {
+        let context = self.context(Arc::clone(&self.desired.borrow().task));
         if let Some(controller) = controller {
             if self.status.state() < TaskState::Complete {
                 self.shut_down(controller)
@@ -639,11 +644,13 @@ impl Runner {
                 volumes.end_lease().await;
                 volumes.bequeath().await?;
             }
+            Box::pin(kept_logs::fetch(&*self.shared.executor, &context)).await;
             controller
                 .remove()
                 .await
                 .map_err(|failure| failure.to_string())?;
         }
+        kept_logs::keep(&context, self.status.state() == TaskState::Failed).await;
         let removed = self.shared.store.remove(&self.id).await;
         removed.map_err(|error| error.to_string())
     }

@@ -8,14 +8,14 @@ use skep_proto::{
         backups_server::BackupsServer, checkpoints_server::CheckpointsServer,
         deploys_server::DeploysServer, explain_server::ExplainServer,
         exports_server::ExportsServer, forecast_server::ForecastServer,
-        images_server::ImagesServer, jobs_server::JobsServer,
+        images_server::ImagesServer, jobs_server::JobsServer, kept_logs_server::KeptLogsServer,
         leadership_server::LeadershipServer, leases_server::LeasesServer,
         local_volumes_server::LocalVolumesServer, node_calls_server::NodeCallsServer,
         node_commands_server::NodeCommandsServer, node_server::NodeServer,
         overlays_server::OverlaysServer, raft_status_server::RaftStatusServer,
         standbys_server::StandbysServer, surroundings_server::SurroundingsServer,
         takeover_server::TakeoverServer, task_access_server::TaskAccessServer,
-        usage_server::UsageServer,
+        usage_history_server::UsageHistoryServer, usage_server::UsageServer,
     },
     v1::{
         ca_server::CaServer, control_server::ControlServer, dispatcher_server::DispatcherServer,
@@ -113,6 +113,8 @@ impl Apis {
             .add_service(ImagesServer::new(command_broker.clone()))
             .add_service(DeploysServer::new(command_broker.clone()))
             .add_service(UsageServer::new(command_broker.clone()))
+            .add_service(UsageHistoryServer::new(command_broker.clone()))
+            .add_service(KeptLogsServer::new(command_broker.clone()))
             .add_service(BackupsServer::new(command_broker.clone()))
             .add_service(ExplainServer::new(control.clone()))
             .add_service(ResourceAllocatorServer::new(ResourceAllocator::new(

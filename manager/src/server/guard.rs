@@ -144,6 +144,10 @@ impl Guard {
                 let method = service_fn(|request| self.subscribe_logs(request));
                 Box::pin(Grpc::new(ProstCodec::default()).server_streaming(method, call)).await
             }
+            "ReadKeptLogs" => {
+                let method = service_fn(|request| self.read_kept_logs(request));
+                Box::pin(Grpc::new(ProstCodec::default()).server_streaming(method, call)).await
+            }
             "Watch" => {
                 let method = service_fn(|request| self.watch(request));
                 Box::pin(Grpc::new(ProstCodec::default()).server_streaming(method, call)).await

@@ -2,13 +2,18 @@
 //! tasks.
 
 mod backlog;
+mod kept;
 mod print;
 mod read;
 pub(crate) mod since;
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::{Client, Error as ClientError, lookup};
-use skep_proto::{Timestamp, v1::LogSelector};
+use skep_proto::{
+    Timestamp,
+    skep::LogQuery,
+    v1::{LogSelector, Service},
+};
 
 use super::Session;
 use crate::Error;
@@ -27,35 +32,78 @@ impl Logs {
     /// Shows the logs of all tasks of a service, or of one task.
     pub(crate) async fn of_service(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
-        let name = self.name.unwrap_or_default();
-        let selector = match service(&client, &name).await {
-            Err(not_found @ ClientError::NotFound { .. }) => match task(&client, &name).await {
-                Err(ClientError::NotFound { .. }) => return Err(not_found.into()),
-                found => found?,
-            },
-            found => found?,
+        let (name, options) = (self.name.unwrap_or_default(), &self.options);
+        let query = |service: &str| LogQuery {
+            service: service.to_owned(),
+            ..options.query()
         };
-        read::read(session, &client, selector, &self.options).await
+        let wanted = match lookup::service(&client, &name).await {
+            Ok(service) => Wanted {
+                kept: options
+                    .reaches_back()
+                    .then(|| query(&service.spec().annotations().name)),
+                selector: of_services(vec![service]),
+                missing: None,
+            },
+            Err(not_found @ ClientError::NotFound { .. }) => match task(&client, &name).await {
+                Err(ClientError::NotFound { .. }) => Wanted {
+                    kept: Some(query(&name)),
+                    selector: LogSelector::default(),
+                    missing: Some(not_found.into()),
+                },
+                found => found?.into(),
+            },
+            Err(error) => return Err(error.into()),
+        };
+        read::read(session, &client, wanted, options).await
     }
 
     /// Shows the logs of all services of a stack.
     pub(crate) async fn of_stack(self, session: &mut Session<'_>) -> Result<(), Error> {
-        let client = session.connect().await?;
-        let services =
-            skep_stack::state::services(&client, &super::project::or_this_stack(self.name)?)
-                .await?;
-        let selector = LogSelector {
-            service_ids: services.into_iter().map(|it| it.id).collect(),
-            ..Default::default()
+        let (client, stack) = (
+            session.connect().await?,
+            super::project::or_this_stack(self.name)?,
+        );
+        let (services, missing) = match skep_stack::state::services(&client, &stack).await {
+            Err(unknown @ skep_stack::Error::Refused(_)) => (Vec::new(), Some(unknown.into())),
+            found => (found?, None),
         };
-        read::read(session, &client, selector, &self.options).await
+        let wanted = Wanted {
+            kept: Some(LogQuery {
+                stack,
+                ..self.options.query()
+            }),
+            selector: of_services(services),
+            missing,
+        };
+        read::read(session, &client, wanted, &self.options).await
     }
 
     /// Shows the log of a task.
     pub(crate) async fn of_task(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
         let selector = task(&client, &self.name.unwrap_or_default()).await?;
-        read::read(session, &client, selector, &self.options).await
+        read::read(session, &client, selector.into(), &self.options).await
+    }
+}
+
+/// The logs that a command shows.
+struct Wanted {
+    /// The present tasks.
+    selector: LogSelector,
+    /// Present if the logs of tasks that are gone count too.
+    kept: Option<LogQuery>,
+    /// If the service or the stack does not exist: the error for the case that no node has its logs either.
+    missing: Option<Error>,
+}
+
+impl From<LogSelector> for Wanted {
+    fn from(selector: LogSelector) -> Self {
+        Self {
+            selector,
+            kept: None,
+            missing: None,
+        }
     }
 }
 
@@ -68,6 +116,8 @@ pub(super) async fn follow_raw(
     let options = Options {
         follow: true,
         since: None,
+        until: None,
+        grep: None,
         tail: Tail::All,
         timestamps: false,
         no_trunc: false,
@@ -75,15 +125,20 @@ pub(super) async fn follow_raw(
         no_resolve: false,
         raw: true,
     };
-    read::read(session, client, task(client, task_id).await?, &options).await
+    read::read(
+        session,
+        client,
+        task(client, task_id).await?.into(),
+        &options,
+    )
+    .await
 }
 
-async fn service(client: &Client, wanted: &str) -> Result<LogSelector, ClientError> {
-    let service = lookup::service(client, wanted).await?;
-    Ok(LogSelector {
-        service_ids: vec![service.id],
+fn of_services(services: Vec<Service>) -> LogSelector {
+    LogSelector {
+        service_ids: services.into_iter().map(|service| service.id).collect(),
         ..Default::default()
-    })
+    }
 }
 
 async fn task(client: &Client, wanted: &str) -> Result<LogSelector, ClientError> {
@@ -101,9 +156,15 @@ struct Options {
     #[arg(short, long)]
     follow: bool,
     /// Only show lines since this time (2026-01-02T03:04:05Z, 2026-01-02, Unix seconds), or from this last
-    /// period (42m)
+    /// period (42m). For a service, this includes the tasks that are gone
     #[arg(long, value_name = "TIME", value_parser = since::parse)]
     since: Option<Timestamp>,
+    /// Only show lines before this time
+    #[arg(long, value_name = "TIME", value_parser = since::parse, conflicts_with = "follow")]
+    until: Option<Timestamp>,
+    /// Only show lines that contain this text, in any case
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    grep: Option<String>,
     /// Number of lines to show from the end, of all tasks together
     #[arg(short = 'n', long, default_value = "all", value_name = "LINES", value_parser = Tail::parse,
         allow_negative_numbers = true)]
@@ -123,6 +184,30 @@ struct Options {
     /// Print only the lines themselves
     #[arg(long)]
     raw: bool,
+}
+
+impl Options {
+    fn reaches_back(&self) -> bool {
+        self.since.is_some() || self.is_filtered()
+    }
+
+    fn is_filtered(&self) -> bool {
+        self.until.is_some() || self.grep.is_some()
+    }
+
+    /// Returns the conditions, without a stack and a service.
+    fn query(&self) -> LogQuery {
+        LogQuery {
+            since: self.since,
+            until: self.until,
+            search: self.grep.clone().unwrap_or_default(),
+            tail: match self.tail {
+                Tail::All => None,
+                Tail::Last(lines) => Some(lines.unsigned_abs()),
+            },
+            ..Default::default()
+        }
+    }
 }
 
 /// The part of a log that is shown.

@@ -47,6 +47,7 @@ pub(crate) struct LocalController<B: Backend> {
     spared: Option<Failure>,
     /// The directory of the task, with its log.
     dir: PathBuf,
+    shelf: Option<logs::Shelf>,
     /// The program or container to run, or the reason why the task cannot run here.
     spec: Result<B::Spec, String>,
     settings: Settings,
@@ -80,22 +81,21 @@ struct Running {
 }
 
 impl<B: Backend> LocalController<B> {
-    /// Creates the controller of the task `task_id` with the directory `dir`. `spec` is what to run, or the reason why
-    /// the task cannot run here.
+    /// Creates the controller of a task. `spec` is what to run, or the reason why the task cannot run here.
     pub(crate) fn new(
         backend: B,
-        task_id: String,
-        dir: PathBuf,
+        context: crate::executor::TaskContext,
         spec: Result<B::Spec, String>,
     ) -> Self {
         let mut controller = Self {
             backend,
-            task_id,
+            task_id: context.task.id.clone(),
             withdrawal: Withdrawal::default(),
             patience: Patience::default(),
             rest: Rest::default(),
             spared: None,
-            dir,
+            shelf: logs::Shelf::of(&context),
+            dir: context.dir,
             spec,
             settings: Settings::default(),
             stage: Stage::Idle,
@@ -126,7 +126,7 @@ impl<B: Backend> LocalController<B> {
         self.update_settings();
         self.collector = pipes.zip(self.settings.logs).and_then(|(pipes, options)| {
             // If this fails, the task runs without a log.
-            Collector::start(&self.dir, options, pipes)
+            Collector::start(&self.dir, options, self.shelf.clone(), pipes)
                 .inspect_err(|error| {
                     tracing::error!(task_id = self.task_id, %error, "cannot log a task's output");
                 })

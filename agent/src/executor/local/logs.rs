@@ -15,21 +15,54 @@ mod options;
 pub(crate) mod pieces;
 mod reader;
 mod routing;
+pub(crate) mod shelf;
 
 pub(crate) use self::reader::read;
 pub(crate) use self::{
     collector::{Collector, Pipes},
     options::Options,
     routing::{ImageFacts, Routing},
+    shelf::Shelf,
 };
 
 use std::{fs, io, path::Path};
+
+use crate::executor::LogLine;
 
 /// The names of the log drivers.
 pub(crate) const DRIVERS: [&str; 4] = ["journald", "json-file", "local", "syslog"];
 
 /// This file exists if the log is complete.
 pub(crate) const END: &str = "log.end";
+
+/// The start of a line that stands for missing ones.
+pub(crate) const GAP: &str = "[skep]";
+
+/// Whether a directory has the files of a log.
+pub(crate) fn exists(dir: &Path) -> bool {
+    files::path(dir, 0).exists()
+}
+
+/// Adds lines from another source to the log in a directory. Blocks.
+pub(crate) fn append(dir: &Path, lines: &[LogLine]) -> io::Result<()> {
+    let mut text = Vec::new();
+    for LogLine {
+        timestamp,
+        stream,
+        data,
+    } in lines
+    {
+        let time = jiff::Timestamp::new(timestamp.seconds, timestamp.nanos).unwrap_or_default();
+        for piece in data
+            .split_inclusive(|byte| *byte == b'\n')
+            .flat_map(|text| text.chunks(line::MAX_PIECE))
+        {
+            line::encode(&mut text, time, *stream, piece);
+        }
+    }
+    crate::disk::create_dir(dir)?;
+    files::Writer::open(dir, Options::default())?.write(&text)
+}
 
 /// Marks a log as complete.
 pub(crate) fn end(dir: &Path) -> io::Result<()> {

@@ -2,7 +2,10 @@
 
 use futures_util::{Stream, StreamExt as _};
 use skep_proto::{
-    skep::{GetRaftStatusRequest, GetRaftStatusResponse, raft_status_client::RaftStatusClient},
+    skep::{
+        GetRaftStatusRequest, GetRaftStatusResponse, LogPage, LogQuery,
+        kept_logs_client::KeptLogsClient, raft_status_client::RaftStatusClient,
+    },
     v1::{
         GetServiceRequest, GetTaskRequest, LogSelector, SubscribeLogsMessage, SubscribeLogsRequest,
         WatchMessage, WatchRequest, logs_client::LogsClient, object::Object,
@@ -43,6 +46,27 @@ impl Guard {
         let mut logs = LogsClient::new(self.inner.clone()).max_decoding_message_size(usize::MAX);
         let messages = logs.subscribe_logs(request).await?;
         Ok(Response::new(messages.into_inner()))
+    }
+
+    /// A team reads only what tasks with the label of its stack have written.
+    pub(super) async fn read_kept_logs(
+        &self,
+        request: Request<LogQuery>,
+    ) -> Result<Response<Streaming<LogPage>>, Status> {
+        let mut query = request.into_inner();
+        if let Some(stack) = &self.access.stack {
+            if ![stack, ""].contains(&&*query.stack) {
+                return Err(denied(format!(
+                    "this socket has only the logs of the stack {stack}"
+                )));
+            }
+            query.stack.clone_from(stack);
+        }
+        let mut logs =
+            KeptLogsClient::new(self.inner.clone()).max_decoding_message_size(usize::MAX);
+        Ok(Response::new(
+            logs.read_kept_logs(query).await?.into_inner(),
+        ))
     }
 
     pub(super) async fn watch(

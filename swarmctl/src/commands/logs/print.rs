@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, io::Write as _};
 use skep_client::{Client, lookup};
 use skep_proto::{
     Timestamp,
-    v1::{LogMessage, LogStream, Node, Task},
+    skep::KeptLine,
+    v1::{LogMessage, LogStream, Node},
 };
 
 use super::Options;
@@ -43,6 +44,13 @@ fn write(
     Ok(())
 }
 
+/// The place of a task in its service.
+#[derive(Clone)]
+struct Place {
+    service: String,
+    slot: u64,
+}
+
 /// Prints lines, each with its origin.
 pub(super) struct Printer<'a> {
     client: &'a Client,
@@ -50,6 +58,8 @@ pub(super) struct Printer<'a> {
     /// The origins of lines by task ID and node ID.
     tasks: BTreeMap<(String, String), String>,
     nodes: BTreeMap<String, String>,
+    /// The places of tasks that may be gone, by their IDs.
+    places: BTreeMap<String, Place>,
     /// The width of the longest origin so far. Shorter ones are padded.
     width: usize,
 }
@@ -61,8 +71,23 @@ impl<'a> Printer<'a> {
             options,
             tasks: BTreeMap::new(),
             nodes: BTreeMap::new(),
+            places: BTreeMap::new(),
             width: 0,
         }
+    }
+
+    /// Notes the origin of a kept line, and returns the line itself.
+    pub(super) fn learn(&mut self, line: KeptLine) -> Option<LogMessage> {
+        let KeptLine {
+            message,
+            service,
+            slot,
+        } = line;
+        let task_id = &message.as_ref()?.context().task_id;
+        if !self.places.contains_key(task_id) {
+            self.places.insert(task_id.clone(), Place { service, slot });
+        }
+        message
     }
 
     /// Prints lines and flushes the output, because a reader may be waiting for them.
@@ -106,7 +131,15 @@ impl<'a> Printer<'a> {
         if let Some(known) = self.tasks.get(&key) {
             return known.clone();
         }
-        let task = lookup::task(self.client, &from.task_id).await;
+        let task = match self.places.get(&from.task_id) {
+            Some(place) => Ok(place.clone()),
+            None => lookup::task(self.client, &from.task_id)
+                .await
+                .map(|task| Place {
+                    service: task.service_annotations().name.clone(),
+                    slot: task.slot,
+                }),
+        };
         let mut origin = self.task(&from.task_id, &from.service_id, task.as_ref().ok());
         origin.push('@');
         origin.push_str(&self.node(&from.node_id).await);
@@ -117,8 +150,8 @@ impl<'a> Printer<'a> {
         origin
     }
 
-    fn task(&self, task_id: &str, service_id: &str, task: Option<&Task>) -> String {
-        let name = task.map_or("", |task| &task.service_annotations().name);
+    fn task(&self, task_id: &str, service_id: &str, task: Option<&Place>) -> String {
+        let name = task.map_or("", |task| &task.service);
         let service = match name {
             "" => service_id,
             _ if self.options.no_resolve => service_id,

@@ -7,15 +7,19 @@
 use std::{pin::pin, time::Duration};
 
 use skep_client::{Client, LogReader};
-use skep_model::reason::Notice;
+use skep_model::{kept_logs::Filter, reason::Notice};
 use skep_proto::{
     Timestamp,
-    v1::{GetServiceRequest, GetTaskRequest, LogSelector, LogSubscriptionOptions, TaskState},
+    skep::LogQuery,
+    v1::{
+        GetServiceRequest, GetTaskRequest, LogMessage, LogSelector, LogSubscriptionOptions,
+        TaskState,
+    },
 };
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::{Code, Status};
 
-use super::{Options, Tail, backlog::Backlog, print::Printer};
+use super::{Options, Tail, Wanted, backlog::Backlog, kept, print::Printer};
 use crate::{Error, commands::Session, output::one_line};
 
 /// How long `--follow` collects existing lines before it prints them. The limit is needed because a node may not
@@ -29,13 +33,18 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(250);
 
-/// Prints the logs of the tasks in `selector` until they end.
+/// Prints logs until they end.
 pub(super) async fn read(
     session: &mut Session<'_>,
     client: &Client,
-    selector: LogSelector,
+    wanted: Wanted,
     options: &Options,
 ) -> Result<(), Error> {
+    let Wanted {
+        selector,
+        kept,
+        missing,
+    } = wanted;
     let now = jiff::Timestamp::now();
     let mut reader = Reader {
         client,
@@ -46,11 +55,22 @@ pub(super) async fn read(
             seconds: now.as_second(),
             nanos: now.subsec_nanosecond(),
         },
+        kept,
+        filter: Filter::of(&options.query()),
+        floor: None,
         rounds: 0,
         is_complete: true,
         warning: String::new(),
         printer: Printer::new(client, options),
     };
+    if let Some(missing) = missing {
+        return match Box::pin(reader.kept(session)).await? {
+            Some(1..) => Ok(()),
+            // The conditions may be what leaves no line.
+            _ if reader.has_any_kept().await? => Ok(()),
+            _ => Err(missing),
+        };
+    }
     let mut answered = Instant::now();
     loop {
         match reader.round(session).await {
@@ -71,6 +91,10 @@ struct Reader<'a> {
     /// The time when this command started.
     started: Timestamp,
     logs: LogReader,
+    kept: Option<LogQuery>,
+    filter: Filter,
+    /// The time before which `--tail` has left out kept lines.
+    floor: Option<Timestamp>,
     /// The number of times that the existing lines were read.
     rounds: usize,
     /// Whether all nodes sent their existing lines last time.
@@ -85,7 +109,9 @@ impl Reader<'_> {
     async fn round(&mut self, session: &mut Session<'_>) -> Result<bool, Error> {
         // Check this before reading the log. If the task has ended now, its last lines are in the log.
         let is_over = !self.options.follow || self.is_over().await?;
-        self.backlog(session).await?;
+        if self.rounds > 0 || Box::pin(self.kept(session)).await?.is_none() {
+            self.backlog(session).await?;
+        }
         if is_over {
             return Ok(true);
         }
@@ -126,13 +152,18 @@ impl Reader<'_> {
         } else {
             (Tail::All, self.resume_at())
         };
-        let options = LogSubscriptionOptions {
+        self.logs.subscribe(self.wire(follow, tail, since)).await
+    }
+
+    fn wire(&self, follow: bool, tail: Tail, since: Option<Timestamp>) -> LogSubscriptionOptions {
+        // The last lines that a filter leaves can be anywhere.
+        let is_whole = self.options.is_filtered() && tail != Tail::Last(0);
+        LogSubscriptionOptions {
             streams: Vec::new(),
             follow,
-            tail: tail.on_wire(),
+            tail: if is_whole { Tail::All } else { tail }.on_wire(),
             since,
-        };
-        self.logs.subscribe(options).await
+        }
     }
 
     /// Returns the time since which lines may be missing.
@@ -143,10 +174,102 @@ impl Reader<'_> {
             _ => self.options.since,
         };
         let seen = self.logs.resume_at().filter(|_| self.is_complete);
-        [first, seen]
+        [first, seen, self.floor]
             .into_iter()
             .flatten()
             .max_by_key(|at| (at.seconds, at.nanos))
+    }
+
+    /// Prints the lines that nodes keep, with those of present tasks. Returns their number, or `None` if they are not
+    /// wanted or the leader has none.
+    async fn kept(&mut self, session: &mut Session<'_>) -> Result<Option<usize>, Error> {
+        let Some(query) = self.kept.clone() else {
+            return Ok(None);
+        };
+        let Some(mut pages) = kept::open(self.client, query).await? else {
+            return Ok(None);
+        };
+        let (mut backlog, mut count) = (Backlog::new(self.options.tail), 0);
+        let mut problems = Vec::new();
+        if let Some(selector) = kept::left_out(self.client, &self.selector.service_ids).await? {
+            let mut others = LogReader::new(self.client, selector);
+            others
+                .subscribe(self.wire(false, self.options.tail, self.options.since))
+                .await?;
+            loop {
+                match others.receive().await {
+                    Ok(Some(lines)) => {
+                        self.take(session, &mut backlog, self.filtered(lines))
+                            .await?
+                    }
+                    Ok(None) => break,
+                    Err(status) if is_incomplete(&status) => {
+                        problems.push(status.message().to_owned())
+                    }
+                    Err(status) => return Err(status.into()),
+                }
+            }
+        }
+        // From here on, a new attempt continues with the present tasks, so that no line is repeated.
+        (self.rounds, self.is_complete) = (1, false);
+        while let Some(page) = pages.message().await? {
+            let lines = Vec::from_iter(
+                page.lines
+                    .into_iter()
+                    .filter_map(|line| self.printer.learn(line)),
+            );
+            count += lines.len();
+            problems.extend(
+                page.problems
+                    .iter()
+                    .map(|problem| format!("some logs are missing: {problem}")),
+            );
+            self.take(session, &mut backlog, lines).await?;
+        }
+        let lines = backlog.finish();
+        if self.options.tail == Tail::Last(lines.len() as i64) {
+            self.floor = lines.first().and_then(|line| line.timestamp);
+        }
+        self.printer.print(session, &lines).await?;
+        self.is_complete = problems.is_empty();
+        session.print_warnings(&problems)?;
+        Ok(Some(count))
+    }
+
+    async fn has_any_kept(&self) -> Result<bool, Status> {
+        let LogQuery { stack, service, .. } = self.kept.clone().unwrap_or_default();
+        let query = LogQuery {
+            stack,
+            service,
+            tail: Some(1),
+            ..Default::default()
+        };
+        let Some(mut pages) = kept::open(self.client, query).await? else {
+            return Ok(false);
+        };
+        Ok(pages
+            .message()
+            .await?
+            .is_some_and(|page| !page.lines.is_empty()))
+    }
+
+    /// Adds lines that have not come from the subscription.
+    async fn take(
+        &mut self,
+        session: &mut Session<'_>,
+        backlog: &mut Backlog,
+        lines: Vec<LogMessage>,
+    ) -> Result<(), Error> {
+        lines.iter().for_each(|line| self.logs.skip(line));
+        self.printer.print(session, &backlog.add(lines)).await
+    }
+
+    fn filtered(&self, mut lines: Vec<LogMessage>) -> Vec<LogMessage> {
+        lines.retain(|line| {
+            self.filter
+                .passes(line.timestamp.unwrap_or_default(), &line.data)
+        });
+        lines
     }
 
     /// Prints the existing lines that were not printed yet.
@@ -169,7 +292,7 @@ impl Reader<'_> {
             };
             match message {
                 Ok(Some(lines)) => {
-                    let ready = backlog.add(lines);
+                    let ready = backlog.add(self.filtered(lines));
                     self.printer.print(session, &ready).await?;
                 }
                 Ok(None) => break,
@@ -214,6 +337,7 @@ impl Reader<'_> {
                 Err(error) if error.is_transient() => return Ok(false),
                 Err(error) => return Err(error.into()),
             };
+            let lines = self.filtered(lines);
             self.printer.print(session, &lines).await?;
         }
     }

@@ -25,7 +25,9 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{Options, Routing, files::Writer, forwarder::Forwarder, pieces::Pieces};
+use super::{
+    GAP, Options, Routing, Shelf, files::Writer, forwarder::Forwarder, line, pieces::Pieces,
+};
 
 /// The size of a pipe in bytes, four times the kernel's default. A task can write this much while no daemon runs.
 const PIPE_SIZE: usize = 256 << 10;
@@ -153,10 +155,18 @@ pub(crate) struct Collector {
 
 impl Collector {
     /// Starts to write the output to the log in `dir`.
-    pub(crate) fn start(dir: &Path, options: Options, pipes: Pipes) -> io::Result<Self> {
+    pub(crate) fn start(
+        dir: &Path,
+        options: Options,
+        shelf: Option<Shelf>,
+        pipes: Pipes,
+    ) -> io::Result<Self> {
+        let mut writer = Writer::open(dir, options)?;
+        writer.shelf = shelf.filter(|_| !options.is_limited);
         let (ended, receiver) = oneshot::channel();
         let work = Work {
-            writer: Some(Writer::open(dir, options)?),
+            writer: Some(writer),
+            lost_since: None,
             forwarder: Routing::load(dir).and_then(Forwarder::start),
             dir: dir.to_owned(),
             stdout: Stream::new(pipes.stdout, LogStream::Stdout)?,
@@ -193,6 +203,8 @@ impl Drop for Collector {
 struct Work {
     /// `None` while a thread writes.
     writer: Option<Writer>,
+    /// The time of the first failed write that the log does not mention yet.
+    lost_since: Option<Timestamp>,
     forwarder: Option<Forwarder>,
     dir: std::path::PathBuf,
     stdout: Stream,
@@ -243,8 +255,17 @@ impl Work {
             return lines.clear();
         };
         let taken = std::mem::take(lines);
+        let mut gap = Vec::new();
+        if let Some(since) = self.lost_since {
+            // The failed write may have left the start of a line.
+            gap.push(b'\n');
+            let text = format!(
+                "{GAP} lines from {since:.0} on were lost, because the disk did not take them\n"
+            );
+            line::encode(&mut gap, since, LogStream::Stderr, text.as_bytes());
+        }
         let written = tokio::task::spawn_blocking(move || {
-            let done = writer.write(&taken);
+            let done = writer.write(&gap).and_then(|()| writer.write(&taken));
             (writer, taken, done)
         });
         let Ok((writer, mut taken, done)) = written.await else {
@@ -256,6 +277,9 @@ impl Work {
         }
         taken.clear();
         *lines = taken;
+        self.lost_since = done
+            .is_err()
+            .then(|| self.lost_since.unwrap_or_else(Timestamp::now));
         if let Err(error) = done {
             tracing::error!(dir = %self.dir.display(), %error, "cannot write a task's log; lines are lost");
             tokio::time::sleep(DISK_RETRY).await;

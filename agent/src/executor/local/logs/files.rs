@@ -4,16 +4,17 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read as _, Seek as _, SeekFrom, Write as _},
+    ops::Range,
     os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
 use flate2::{Compression, GzBuilder, read::GzDecoder};
 
-use super::Options;
+use super::{Options, Shelf, shelf::Ending};
 
 /// Returns the path of a file. The newest one has the age 0.
-fn path(dir: &Path, age: usize) -> PathBuf {
+pub(super) fn path(dir: &Path, age: usize) -> PathBuf {
     match age {
         0 => dir.join("log"),
         age => dir.join(format!("log.{age}")),
@@ -27,6 +28,8 @@ pub(super) struct Writer {
     options: Options,
     file: File,
     size: u64,
+    /// Gets the files that a rotation would delete.
+    pub(super) shelf: Option<Shelf>,
 }
 
 impl Writer {
@@ -49,6 +52,7 @@ impl Writer {
             options,
             file,
             size,
+            shelf: None,
         })
     }
 
@@ -76,7 +80,17 @@ impl Writer {
         // Removes the oldest file. There can be more than one if the limit was higher before.
         let mut age = self.options.max_files - 1;
         while fs::exists(path(&self.dir, age))? {
-            fs::remove_file(path(&self.dir, age))?;
+            let oldest = path(&self.dir, age);
+            if let Some(Err(error)) = self
+                .shelf
+                .as_ref()
+                .map(|shelf| shelf.put(&oldest, Ending::Plain))
+            {
+                tracing::warn!(dir = %self.dir.display(), %error, "cannot keep the older part of a log");
+            }
+            if fs::exists(&oldest)? {
+                fs::remove_file(oldest)?;
+            }
             age += 1;
         }
         for age in (0..self.options.max_files - 1).rev() {
@@ -150,6 +164,20 @@ impl io::Read for Part {
             None => self.file.read(buffer),
         }
     }
+}
+
+/// Returns Unix seconds that include all lines of a file. `None` if it is empty.
+pub(super) fn span(path: &Path) -> io::Result<Option<Range<i64>>> {
+    let file = File::open(path)?;
+    // The kernel's time of a change can lag by some milliseconds.
+    let (end, mut start) = (file.metadata()?.mtime() + 2, Vec::new());
+    Part::new(file)?.take(64).read_to_end(&mut start)?;
+    let time = String::from_utf8_lossy(&start)
+        .split(' ')
+        .next()
+        .and_then(|time| time.parse().ok());
+    let first = time.map_or(0, jiff::Timestamp::as_second);
+    Ok((!start.is_empty()).then(|| first..end.max(first + 1)))
 }
 
 fn open_append(path: &Path) -> io::Result<File> {

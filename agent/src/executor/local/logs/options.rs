@@ -32,6 +32,8 @@ pub(crate) struct Options {
     pub(super) max_files: usize,
     /// Whether all files but the newest are compressed.
     pub(super) compress: bool,
+    /// Whether the user has limited the log of the running task, so that older lines are not kept.
+    pub(super) is_limited: bool,
 }
 
 impl Default for Options {
@@ -40,6 +42,7 @@ impl Default for Options {
             max_size: MAX_SIZE,
             max_files: MAX_FILES,
             compress: false,
+            is_limited: false,
         }
     }
 }
@@ -70,6 +73,8 @@ impl Options {
         let mut options = Self::default();
         for (name, value) in &driver.options {
             let wrong = |form: &str| format!("log option {name}={value} is invalid: use {form}");
+            options.is_limited |=
+                matches!(name.strip_prefix(prefix), Some("max-size" | "max-file"));
             match name.strip_prefix(prefix) {
                 Some("max-size") => {
                     options.max_size = size(value).ok_or_else(|| wrong("a size such as 10m"))?;
@@ -136,7 +141,8 @@ mod tests {
             Options {
                 max_size: 10 << 20,
                 max_files: 3,
-                compress: false
+                compress: false,
+                is_limited: true
             }
         );
         assert_eq!(of("none", &[]), Ok(None));

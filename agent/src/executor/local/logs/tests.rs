@@ -40,6 +40,7 @@ const SMALL: Options = Options {
     max_size: 400,
     max_files: 3,
     compress: false,
+    is_limited: true,
 };
 
 #[tokio::test]
@@ -174,11 +175,11 @@ async fn without_a_collector_the_output_waits_in_the_pipe() {
     let dir = tempfile::tempdir().unwrap();
     let (pipes, mut ends) = Pipes::create(dir.path(), None).unwrap();
     ends.stdout.write_all(b"1\n2").unwrap();
-    drop(Collector::start(dir.path(), Options::default(), pipes).unwrap());
+    drop(Collector::start(dir.path(), Options::default(), None, pipes).unwrap());
     ends.stdout.write_all(b"3\n").unwrap();
     ends.stderr.write_all(b"4").unwrap();
     let pipes = Pipes::find(dir.path()).unwrap().unwrap();
-    let mut collector = Collector::start(dir.path(), Options::default(), pipes).unwrap();
+    let mut collector = Collector::start(dir.path(), Options::default(), None, pipes).unwrap();
     collector.finish().await;
     let mut lines = numbers(&dir, Default::default()).await;
     lines.sort_unstable();
@@ -189,7 +190,7 @@ async fn without_a_collector_the_output_waits_in_the_pipe() {
 async fn long_lines_are_split_into_pieces() {
     let dir = tempfile::tempdir().unwrap();
     let (pipes, mut ends) = Pipes::create(dir.path(), None).unwrap();
-    let mut collector = Collector::start(dir.path(), Options::default(), pipes).unwrap();
+    let mut collector = Collector::start(dir.path(), Options::default(), None, pipes).unwrap();
     let long: Vec<u8> = (0..50_000_u32).map(|at| b'a' + (at % 26) as u8).collect();
     let text = [long.as_slice(), b"\nshort\n"].concat();
     let sent = text.clone();

@@ -1,0 +1,166 @@
+//! Tests logs from their tasks to their readers.
+
+use std::{path::PathBuf, sync::Arc};
+
+use futures_util::TryStreamExt as _;
+use skep_model::labels::{KEEP_LOGS, STACK};
+use skep_proto::{
+    Timestamp,
+    skep::LogQuery,
+    v1::{LogStream, Task},
+};
+use tempfile::{TempDir, tempdir};
+
+use super::*;
+use crate::{
+    Dependencies,
+    executor::{LogLine, TaskRecord, local::logs::shelf, process::ProcessExecutor},
+};
+
+/// A node whose tasks have written numbers. Each is also the time of its line, in seconds after `start`.
+struct Node {
+    dir: TempDir,
+    start: i64,
+    present: Vec<TaskContext>,
+}
+
+impl Node {
+    fn new() -> Self {
+        Self {
+            dir: tempdir().unwrap(),
+            start: jiff::Timestamp::now().as_second() - 1000,
+            present: Vec::new(),
+        }
+    }
+
+    fn root(&self) -> PathBuf {
+        shelf::root(self.dir.path())
+    }
+
+    fn at(&self, number: i64) -> Timestamp {
+        Timestamp {
+            seconds: self.start + number,
+            nanos: 0,
+        }
+    }
+
+    fn task(&self, service: &str, numbers: &[i64]) -> TaskContext {
+        let mut task = Task {
+            id: skep_proto::id::random(),
+            service_id: "s".to_owned(),
+            ..Default::default()
+        };
+        let annotations = task.service_annotations.get_or_insert_default();
+        annotations.name = service.to_owned();
+        let stack = service
+            .split_once('_')
+            .map(|(stack, _)| (STACK.to_owned(), stack.to_owned()));
+        annotations.labels.extend(stack);
+        let dir = self.dir.path().join(&task.id);
+        let lines = numbers.iter().map(|number| LogLine {
+            timestamp: self.at(*number),
+            stream: LogStream::Stdout,
+            data: format!("Line {number}\n").into(),
+        });
+        logs::append(&dir, &Vec::from_iter(lines)).unwrap();
+        TaskContext {
+            task: Arc::new(task),
+            dir,
+            state_dir: self.dir.path().to_owned(),
+            record: TaskRecord::in_memory(),
+            dependencies: Dependencies::default(),
+        }
+    }
+
+    async fn read(&self, stack: &str, service: &str, change: impl FnOnce(&mut LogQuery)) -> String {
+        let mut wanted = LogQuery {
+            stack: stack.to_owned(),
+            service: service.to_owned(),
+            ..Default::default()
+        };
+        change(&mut wanted);
+        let mut tasks = self.present.clone();
+        tasks.retain(|context| query::selects(&wanted, &context.task));
+        let lines = query::read(&self.root(), &ProcessExecutor::default(), &tasks, &wanted).await;
+        let lines: Vec<_> = lines.unwrap().try_collect().await.unwrap();
+        let words = lines.into_iter().map(|line| {
+            let text = String::from_utf8(line.message.unwrap().data.to_vec()).unwrap();
+            text.strip_prefix("Line ")
+                .map_or("gap".to_owned(), |number| number.trim().to_owned())
+        });
+        Vec::from_iter(words).join(" ")
+    }
+}
+
+#[tokio::test]
+async fn kept_and_present_lines_come_in_order_and_are_filtered() {
+    let mut node = Node::new();
+    for (service, numbers) in [
+        ("shop_web", [1, 4, 11]),
+        ("shop_db", [2, 3, 12]),
+        ("other", [5, 6, 7]),
+    ] {
+        keep(&node.task(service, &numbers), false).await;
+    }
+    node.present = vec![node.task("shop_web", &[8, 13]), node.task("blog_web", &[9])];
+    assert_eq!(node.read("shop", "", |_| ()).await, "1 2 3 4 8 11 12 13");
+    assert_eq!(node.read("", "shop_web", |_| ()).await, "1 4 8 11 13");
+    assert_eq!(node.read("", "other", |_| ()).await, "5 6 7");
+    for (stack, service) in [
+        ("blog", "shop_web"),
+        ("..", ""),
+        ("=", "other"),
+        ("shop", "../=/other"),
+    ] {
+        assert_eq!(
+            node.read(stack, service, |_| ()).await,
+            "",
+            "{stack} {service}"
+        );
+    }
+    let span =
+        |query: &mut LogQuery| (query.since, query.until) = (Some(node.at(3)), Some(node.at(11)));
+    assert_eq!(node.read("shop", "", span).await, "3 4 8");
+    assert_eq!(
+        node.read("shop", "", |query| query.tail = Some(4)).await,
+        "8 11 12 13"
+    );
+    assert_eq!(
+        node.read("shop", "", |query| query.tail = Some(0)).await,
+        ""
+    );
+    let search = |query: &mut LogQuery| (query.search, query.tail) = ("lINE 1".to_owned(), Some(9));
+    assert_eq!(node.read("shop", "", search).await, "1 11 12 13");
+}
+
+#[tokio::test]
+async fn a_crash_loop_keeps_its_first_failure_and_marks_the_gap() {
+    let node = Node::new();
+    keep(&node.task("quiet", &[0]), false).await;
+    for number in 1..=9 {
+        keep(&node.task("loop", &[number]), true).await;
+    }
+    let one = shelf::list(&node.root(), "", "").unwrap()[0].size();
+    assert_eq!(janitor::sweep(&node.root(), 5 * one).unwrap(), 4 * one);
+    assert_eq!(node.read("", "loop", |_| ()).await, "1 gap 8 9");
+    assert_eq!(
+        node.read("", "loop", |query| query.search = "9".to_owned())
+            .await,
+        "gap 9"
+    );
+    assert_eq!(node.read("", "quiet", |_| ()).await, "0");
+}
+
+#[tokio::test]
+async fn a_service_can_decline() {
+    let node = Node::new();
+    let mut context = node.task("secretive", &[1]);
+    let annotations = Arc::make_mut(&mut context.task)
+        .service_annotations
+        .get_or_insert_default();
+    annotations
+        .labels
+        .insert(KEEP_LOGS.name.to_owned(), "0s".to_owned());
+    keep(&context, true).await;
+    assert!(!node.root().exists());
+}
