@@ -178,7 +178,7 @@ pub(crate) enum Command {
     Top(Top),
     /// Show the changes of the cluster while they happen
     Events(Events),
-    /// Print a link that opens the web page of this manager
+    /// Serve the web page of the cluster, and print a link that opens it
     Web(Web),
     /// Manage contexts: managers on other machines, each with a name
     #[command(subcommand, arg_required_else_help = true)]

@@ -72,7 +72,7 @@ pub(crate) async fn run(cli: Cli, io: &mut Io) -> Result<(), Error> {
         Command::Cp(command) => Box::pin(command.run(&mut session)).await,
         Command::PortForward(command) => Box::pin(command.run(&mut session)).await,
         Command::Stats(command) => Box::pin(command.run(&mut session)).await,
-        Command::Web(command) => command.run(&mut session).await,
+        Command::Web(command) => Box::pin(command.run(&mut session)).await,
     }?;
     Ok(session.io.out.flush()?)
 }

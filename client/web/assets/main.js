@@ -117,7 +117,7 @@ async function follow() {
     } catch (error) {
       if (error instanceof NotLoggedIn) return refuse(error);
     }
-    problem = "The connection to this manager broke. Trying again.";
+    problem = "The server of this page does not answer. Trying again.";
     refresh();
     await pause(wait);
     wait = Math.min(wait * 2, 5000);

@@ -1,6 +1,6 @@
 //! The findings of the doctor.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use serde::Serialize;
 use skep_client::doctor::{self, Finding};
@@ -17,8 +17,8 @@ const MIN_AGE: Duration = Duration::from_secs(2);
 const MAX_FINDINGS: usize = 200;
 
 /// Examines the cluster for browsers with the same rights.
+#[derive(Default)]
 pub struct Doctor {
-    control_socket: PathBuf,
     report: Recent<Arc<Report>>,
 }
 
@@ -44,19 +44,10 @@ struct FindingView {
 }
 
 impl Doctor {
-    /// Creates a doctor that also examines the process behind this socket.
-    pub fn new(control_socket: PathBuf) -> Self {
-        Self {
-            control_socket,
-            report: Recent::default(),
-        }
-    }
-
     /// Returns a recent report, or a new one if the user has asked for that.
     pub async fn report(&self, from: &Connection, is_new: bool) -> Result<Arc<Report>, Error> {
         let examine = Box::pin(async {
-            let sockets = std::slice::from_ref(&self.control_socket);
-            let report = doctor::examine(from.client().await?, sockets).await?;
+            let report = doctor::examine(from.client().await?, from.sockets()).await?;
             let more = report.findings.len().saturating_sub(MAX_FINDINGS);
             let findings = report.findings.into_iter().take(MAX_FINDINGS);
             Ok(Arc::new(Report {

@@ -1,10 +1,11 @@
-//! The web page of a manager.
+//! The web page of a cluster.
 //!
 //! It shows where tasks run, why tasks are waiting, and how an update proceeds. It can scale, update and roll back
 //! services, and drain nodes. Everything that a browser loads is in `assets` and compiled into the program: plain HTML,
 //! CSS and JavaScript without a build step.
 //!
-//! This crate is a client of the control API of the local manager, as `swarmctl` is. It has no access to the store.
+//! This crate is a client of the control API, and has no access to the store. A manager serves it through its control
+//! socket, and `swarmctl web` through its own connection.
 //!
 //! - [`server`](serve) accepts connections, with limits for their number, size and time.
 //! - `guard` refuses requests that another web site has caused.

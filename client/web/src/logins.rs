@@ -1,4 +1,4 @@
-//! Logins and sessions. They are in memory only, so a restart of the daemon ends them.
+//! Logins and sessions. They are in memory only, so they end with the process.
 
 use std::{collections::VecDeque, sync::Mutex, time::Duration};
 

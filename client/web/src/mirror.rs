@@ -113,8 +113,7 @@ impl Mirror {
             let Err(error) = ended.await;
             debug!(%error, "reloading the state for the web page");
             self.state().set_problem(match error.is_connection() {
-                true => "The manager of this page does not answer. It may be starting, or this node is a worker."
-                    .to_owned(),
+                true => connection.outage().to_owned(),
                 false => format!("{error}."),
             });
             self.send_changes();

@@ -13,6 +13,7 @@ use http::{
 };
 use http_body_util::{BodyExt as _, Limited};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use skep_client::Client;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
@@ -64,7 +65,7 @@ const HEADERS: [(&str, &str); 5] = [
     ("cross-origin-resource-policy", "same-origin"),
 ];
 
-/// The configuration of the page.
+/// The configuration of the page that a manager serves.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The control socket of the manager on this node.
@@ -81,7 +82,6 @@ pub struct Web {
 
 struct Shared {
     addr: SocketAddr,
-    /// The manager refuses changes on the connection of these sessions.
     reading: Sessions,
     changing: Sessions,
     logins: Arc<Logins>,
@@ -98,10 +98,10 @@ struct Sessions {
 }
 
 impl Sessions {
-    fn new(control_socket: PathBuf, is_read_only: bool) -> Self {
+    fn new(connection: Connection) -> Self {
         Self {
-            connection: Connection::new(control_socket.clone(), is_read_only),
-            doctor: Doctor::new(control_socket),
+            connection,
+            doctor: Doctor::default(),
             usage: Usage::default(),
             volumes: Volumes::default(),
         }
@@ -126,10 +126,22 @@ struct Whoami {
 impl Web {
     /// Creates the page. It connects to the manager when the first browser comes.
     pub fn new(config: Config) -> Self {
+        let reading = Connection::local(config.control_socket.clone(), true);
+        let changing = Connection::local(config.control_socket, false);
+        Self::with(config.addr, reading, changing)
+    }
+
+    /// Creates a page that is served at `addr`, and reaches the cluster through `client`.
+    pub fn carried(addr: SocketAddr, client: &Client) -> Self {
+        let connection = || Connection::Carried(client.clone());
+        Self::with(addr, connection(), connection())
+    }
+
+    fn with(addr: SocketAddr, reading: Connection, changing: Connection) -> Self {
         let shared = Shared {
-            addr: config.addr,
-            reading: Sessions::new(config.control_socket.clone(), true),
-            changing: Sessions::new(config.control_socket, false),
+            addr,
+            reading: Sessions::new(reading),
+            changing: Sessions::new(changing),
             logins: Arc::default(),
             mirror: Mirror::new(),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
@@ -200,7 +212,11 @@ impl Web {
             session.ok_or_else(|| Error::new(StatusCode::UNAUTHORIZED, NO_SESSION))?;
         let sessions = match rights {
             Rights::Change => &shared.changing,
-            Rights::Read => &shared.reading,
+            Rights::Read if is_for_readers(request.method(), call) => &shared.reading,
+            Rights::Read => {
+                let refusal = "This login is read-only.";
+                return Err(Error::new(StatusCode::FORBIDDEN, refusal));
+            }
         };
         let connection = &sessions.connection;
         match (request.method(), call) {
@@ -301,6 +317,16 @@ impl Web {
         let slot = self.shared.streams.clone().try_acquire_owned();
         let full = "Too many pages are open. Close some of them.";
         slot.map_err(|_| Error::new(StatusCode::SERVICE_UNAVAILABLE, full))
+    }
+}
+
+/// Whether a read-only session may make a call. With a carried connection, nothing else limits such a session.
+fn is_for_readers(method: &Method, call: &str) -> bool {
+    match call {
+        // The doctor reads the settings of the cluster, and connects to nodes.
+        "doctor" => false,
+        "logs" | "logout" | "plan" | "volumes" => true,
+        _ => method == Method::GET,
     }
 }
 

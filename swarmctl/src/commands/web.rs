@@ -1,28 +1,120 @@
 //! `swarmctl web`.
 
+use std::{
+    io::{self, BufRead, BufReader, Read as _},
+    net::{Ipv4Addr, SocketAddr},
+    pin::pin,
+};
+
 use clap::Args;
-use skep_proto::skep::CreateWebLoginRequest;
+use rustix::{process::getpgrp, termios::tcgetpgrp};
+use skep_client::Client;
+use skep_proto::skep::{CreateWebLoginRequest, CreateWebLoginResponse};
+use tokio::{
+    net::TcpListener,
+    signal::unix::{SignalKind, signal},
+    sync::mpsc,
+};
+use tonic::{Code, Status};
 
-use crate::{Error, commands::Session};
+use crate::{Error, Io, commands::Session, host::Host};
 
-/// Prints a link that opens the web page of this manager. It is good for one login within five minutes.
+/// Serves the web page of the cluster on this machine until Ctrl-C, and prints a link that opens it.
 ///
-/// The manager must have been started with `swarmd --listen-web 8420`. To use the page from another machine, forward
-/// the port: `ssh -L 8420:127.0.0.1:8420 MANAGER`.
+/// A link is good for one login within five minutes; Enter prints another one. If the manager serves a page itself
+/// (`swarmd --listen-web`), the command only prints a link to that page.
 #[derive(Debug, Args)]
 pub(crate) struct Web {
     /// The browser may look at everything, but change nothing
     #[arg(long)]
     read_only: bool,
+    /// Serve the page on 127.0.0.1 even if the manager has one [default port: a free one]
+    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "0")]
+    listen: Option<u16>,
 }
 
 impl Web {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
+        if self.listen.is_none()
+            && let Some(login) = self.login_at_manager(&client).await?
+        {
+            session.print_result(&login, &login.url)?;
+            if !matches!(session.manager.manager()?.host, Host::Sockets(_)) {
+                session.print_line(
+                    "This address is that of the manager. `swarmctl web --listen` serves the page on this machine.",
+                )?;
+            }
+            return Ok(());
+        }
+        // A manager that is locked or does not answer must show now, and not in the browser.
+        client.raft_status().await?;
+        self.serve(session, &client).await
+    }
+
+    /// Returns `None` if the manager has no page for this client.
+    async fn login_at_manager(
+        &self,
+        client: &Client,
+    ) -> Result<Option<CreateWebLoginResponse>, Status> {
         let request = CreateWebLoginRequest {
             read_only: self.read_only,
         };
-        let login = client.node().create_web_login(request).await?.into_inner();
-        session.print_result(&login, &login.url)
+        match client.node().create_web_login(request).await {
+            Ok(login) => Ok(Some(login.into_inner())),
+            Err(status) => match status.code() {
+                Code::FailedPrecondition | Code::Unimplemented | Code::PermissionDenied => Ok(None),
+                _ => Err(status),
+            },
+        }
     }
+
+    async fn serve(&self, session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.listen.unwrap_or(0)));
+        let listener = TcpListener::bind(address).await.map_err(|error| {
+            Status::failed_precondition(format!(
+                "cannot listen on {address}: {error}; choose another port with --listen"
+            ))
+        })?;
+        let web = skep_web::Web::carried(listener.local_addr()?, client);
+        let print_link = |session: &mut Session<'_>| {
+            let url = web.login_url(self.read_only);
+            session.print_result(&CreateWebLoginResponse { url: url.clone() }, &url)?;
+            Ok::<_, Error>(session.io.out.flush()?)
+        };
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        print_link(session)?;
+        session.print_line(
+            "Open this link within five minutes. Enter prints another one, and Ctrl-C ends the page.",
+        )?;
+        let mut enters = enters(session.io);
+        let mut serving = pin!(skep_web::serve(web.clone(), listener));
+        loop {
+            tokio::select! {
+                () = &mut serving => break,
+                _ = interrupt.recv() => break,
+                Some(()) = enters.recv() => print_link(session)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns a message for each line of the standard input.
+fn enters(streams: &mut Io) -> mpsc::Receiver<()> {
+    let (sender, receiver) = mpsc::channel(1);
+    // The kernel would stop a background job that reads from its terminal. The terminal is asked first, because
+    // `getpgrp` of rustix aborts if the group is outside of the PID namespace.
+    let is_foreground = tcgetpgrp(io::stdin()).is_ok_and(|group| group == getpgrp());
+    let input: Box<dyn BufRead + Send> = match streams.input.take() {
+        Some(input) => input,
+        None if is_foreground => Box::new(BufReader::new(io::stdin())),
+        None => return receiver,
+    };
+    std::thread::spawn(move || {
+        let bytes = input.bytes().map_while(Result::ok);
+        let mut ends = bytes.filter(|byte| *byte == b'\n');
+        ends.try_for_each(|_| sender.blocking_send(()))
+    });
+    receiver
 }

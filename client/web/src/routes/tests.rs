@@ -36,8 +36,8 @@ impl Browser {
         self.web.answer(request).await
     }
 
-    async fn log_in(&mut self) -> StatusCode {
-        let url = self.web.login_url(false);
+    async fn log_in(&mut self, rights: Rights) -> StatusCode {
+        let url = self.web.login_url(rights == Rights::Read);
         let token = url.strip_prefix("http://127.0.0.1:8420/#login=").unwrap();
         let body = format!(r#"{{"token":"{token}"}}"#);
         let response = self.send(Method::POST, "/api/login", body).await;
@@ -75,7 +75,7 @@ async fn only_the_static_files_are_public() {
     ] {
         assert_eq!(browser.get(path).await, StatusCode::UNAUTHORIZED, "{path}");
     }
-    assert_eq!(browser.log_in().await, StatusCode::OK);
+    assert_eq!(browser.log_in(Rights::Change).await, StatusCode::OK);
     assert_eq!(browser.get("/api/whoami").await, StatusCode::OK);
     let other = browser.key.replace("0".repeat(25));
     assert_eq!(browser.get("/api/whoami").await, StatusCode::UNAUTHORIZED);
@@ -89,6 +89,27 @@ async fn only_the_static_files_are_public() {
     let left = browser.send(Method::POST, "/api/logout", "{}".to_owned());
     assert_eq!(left.await.status(), StatusCode::OK);
     assert_eq!(browser.get("/api/whoami").await, StatusCode::UNAUTHORIZED);
+}
+
+#[tokio::test]
+async fn a_read_only_session_cannot_use_the_rights_of_a_carried_connection() {
+    let channel = tonic::transport::Endpoint::from_static("unix:///nonexistent").connect_lazy();
+    let mut browser = Browser::new();
+    browser.web = Web::carried("127.0.0.1:8420".parse().unwrap(), &Client::new(channel));
+    let restart = r#"{"change":"restart","service":"s","stack":"s","seen":0}"#;
+    // A call that gets as far as the connection finds no manager.
+    let (refused, passed) = (StatusCode::FORBIDDEN, StatusCode::BAD_GATEWAY);
+    for (rights, path, status) in [
+        (Rights::Read, "/api/plan", passed),
+        (Rights::Read, "/api/apply", refused),
+        (Rights::Read, "/api/doctor", refused),
+        (Rights::Read, "/api/future", refused),
+        (Rights::Change, "/api/apply", passed),
+    ] {
+        browser.log_in(rights).await;
+        let response = browser.send(Method::POST, path, restart.to_owned()).await;
+        assert_eq!(response.status(), status, "{rights:?} {path}");
+    }
 }
 
 #[tokio::test]
