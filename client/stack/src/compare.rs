@@ -102,6 +102,11 @@ fn is_pinned_form(stored: &str, wanted: &str) -> bool {
     })
 }
 
+/// Returns the names of the settings in which two revisions of a service differ.
+pub(crate) fn settings(new: &ServiceSpec, old: &ServiceSpec) -> Vec<&'static str> {
+    differences(&canonical(new), &canonical(old))
+}
+
 fn canonical(spec: &ServiceSpec) -> ServiceSpec {
     fn sort<T: Debug>(items: &mut [T]) {
         items.sort_by_cached_key(|it| format!("{it:?}"));

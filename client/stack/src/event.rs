@@ -5,7 +5,9 @@
 pub enum Event {
     /// This user has the lock. The deploy waits to see whether that command still runs.
     Locked(String),
-    /// The managers have accepted a service, with this warning.
+    /// The standby of this volume takes a point.
+    Point(String),
+    /// The deploy goes on, with this warning.
     Warning(String),
     /// The state of a service has changed.
     Progress {

@@ -1,13 +1,20 @@
 //! The revisions of a stack.
 
-use std::{collections::BTreeSet, time::SystemTime};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::SystemTime,
+};
 
 use skep_client::{Client, resources};
 use skep_model::service::container;
-use skep_proto::skep::{StackRevision, stack_revision::Outcome};
+use skep_proto::{
+    skep::{StackRevision, stack_revision::Outcome},
+    v1::ServiceSpec,
+};
 
 use crate::{
     Error, Plan, compare,
+    plan::runs_in_deploy,
     rules::container_mut,
     state::{self, State},
     versions::references,
@@ -99,6 +106,67 @@ pub fn earlier(state: &State, number: Option<u64>) -> Result<&StackRevision, Err
         let wanted = number.map_or("earlier revision that has succeeded".to_owned(), |it| format!("revision {it}"));
         Error::Refused(format!("{stack} has no {wanted}; `swarmctl stack history {stack}` lists those of `swarmctl deploy`"))
     })
+}
+
+/// Tells what a rollback leaves as it is.
+pub fn rollback_warning(state: &State) -> String {
+    let specs = state.own_services().map(|service| service.spec());
+    let jobs = specs.filter(|spec| runs_in_deploy(spec));
+    let jobs = match Vec::from_iter(jobs.map(|spec| &*spec.annotations().name))
+        .join(", ")
+        .as_str()
+    {
+        "" => String::new(),
+        names => format!(", and these jobs do not run: {names}"),
+    };
+    format!("a rollback does not undo migrations: the data in volumes stays as it is{jobs}")
+}
+
+/// A service that differs between two revisions.
+#[derive(Debug)]
+pub struct Change<'a> {
+    /// Its name.
+    pub service: &'a str,
+    /// Its spec before. `None` if it is new.
+    pub old: Option<&'a ServiceSpec>,
+    /// Its spec afterwards. `None` if the revision lacks it.
+    pub new: Option<&'a ServiceSpec>,
+}
+
+impl Change<'_> {
+    /// Returns the names of the changed settings, without their values. A service that is new or gone has none.
+    pub fn settings(&self) -> Vec<&'static str> {
+        let both = self.new.zip(self.old);
+        both.map_or_else(Vec::new, |(new, old)| compare::settings(new, old))
+    }
+}
+
+/// Returns the changes of a revision, ordered by name. Returns `None` if `before` is not the revision just before it.
+pub fn changes<'a>(
+    revision: &'a StackRevision,
+    before: Option<&'a StackRevision>,
+) -> Option<Vec<Change<'a>>> {
+    let previous = before.map_or(0, |before| before.number);
+    (previous.checked_add(1)? == revision.number).then_some(())?;
+    let (new, old) = (specs(revision), before.map(specs).unwrap_or_default());
+    let names = BTreeSet::from_iter(new.keys().chain(old.keys()).copied());
+    let all = names.into_iter().map(|service| Change {
+        service,
+        old: old.get(service).copied(),
+        new: new.get(service).copied(),
+    });
+    Some(all.filter(|change| change.old != change.new).collect())
+}
+
+fn specs(revision: &StackRevision) -> BTreeMap<&str, &ServiceSpec> {
+    let specs = revision
+        .spec()
+        .services
+        .iter()
+        .map(|service| service.spec());
+    specs
+        .map(|spec| (&*spec.annotations().name, spec))
+        .collect()
 }
 
 pub(crate) fn has_succeeded(revision: &StackRevision) -> bool {

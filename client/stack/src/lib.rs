@@ -20,6 +20,7 @@ pub mod one_off;
 mod order;
 mod ownership;
 mod plan;
+pub mod points;
 mod power;
 mod remove;
 mod rollout;

@@ -19,7 +19,7 @@ const EXPIRY: Duration = Duration::from_secs(15);
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(250);
 
-/// The lock of a stack. Its holder must [keep](Self::keep) it while it works.
+/// The lock of a stack. Its holder must [keep](Self::keep_during) it while it works.
 pub struct Lock {
     client: Client,
     stack: String,
@@ -83,8 +83,22 @@ impl Lock {
         }
     }
 
+    /// Renews the lock while `work` runs.
+    ///
+    /// # Errors
+    /// If a renewal fails, `work` is dropped.
+    pub async fn keep_during<T, E: From<Error>>(
+        &self,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        tokio::select! {
+            result = work => result,
+            error = self.keep() => Err(error.into()),
+        }
+    }
+
     /// Renews the lock until that fails.
-    pub async fn keep(&self) -> Error {
+    async fn keep(&self) -> Error {
         loop {
             sleep(RENEWAL).await;
             if let Err(error) = self.renew().await {

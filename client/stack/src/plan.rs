@@ -12,7 +12,7 @@ use skep_model::{
     volume,
 };
 use skep_proto::{
-    skep::{StackService, StackSpec, stack_revision::Outcome},
+    skep::{StackRevision, StackService, StackSpec, stack_revision::Outcome},
     v1::{
         NetworkSpec, Service, ServiceSpec, Task, TaskState, port_config::PublishMode,
         task_spec::Runtime, update_status::UpdateState,
@@ -157,6 +157,27 @@ impl Plan {
         } else {
             Err(Error::mistakes(errors))
         }
+    }
+
+    /// Decides how a stack returns to a revision. `wanted` is its spec, to which the caller may have added logins.
+    ///
+    /// # Errors
+    /// Those of [`Plan::new`].
+    pub fn rollback(
+        state: &State,
+        revision: &StackRevision,
+        wanted: StackSpec,
+        prune: bool,
+    ) -> Result<Self, Error> {
+        let choices = Choices {
+            prune,
+            force: false,
+            rollback_to: Some(revision.number),
+        };
+        Ok(Self {
+            commit: revision.commit.clone(),
+            ..Self::new(state, wanted, Vec::new(), choices)?
+        })
     }
 
     /// Adds the parts of a deploy that are no specs.

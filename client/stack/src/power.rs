@@ -26,6 +26,11 @@ pub enum Switch {
 }
 
 impl Switch {
+    /// Whether it changes a service.
+    pub fn changes(self, stored: &ServiceSpec) -> bool {
+        self.apply(stored).is_some()
+    }
+
     /// Returns the new spec of a service. `None` if it stays as it is.
     pub(crate) fn apply(self, stored: &ServiceSpec) -> Option<ServiceSpec> {
         let mut spec = stored.clone();

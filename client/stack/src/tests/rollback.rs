@@ -23,11 +23,25 @@ fn deployed(outcomes: &[Outcome]) -> Cluster {
 
 pub(super) fn rollback(cluster: &Cluster, number: Option<u64>) -> Result<Plan, Error> {
     let revision = history::earlier(&cluster.0, number)?;
-    let choices = Choices {
-        rollback_to: Some(revision.number),
-        ..Default::default()
+    Plan::rollback(&cluster.0, revision, revision.spec().clone(), false)
+}
+
+#[test]
+fn the_changes_of_a_revision_name_services_and_settings() {
+    let cluster = Cluster::after(&[
+        "services: {db: {image: db}, old: {image: a}, web: {image: 'web:1', environment: {KEY: a}}}",
+        "services: {db: {image: db}, new: {image: a}, web: {image: 'web:2', environment: {KEY: b}}}",
+    ]);
+    let [first, second] = &cluster.0.history[..] else {
+        panic!("{:?}", cluster.0.history)
     };
-    Plan::new(&cluster.0, revision.spec().clone(), Vec::new(), choices)
+    let changes = history::changes(second, Some(first)).unwrap();
+    let names = Vec::from_iter(changes.iter().map(|change| change.service));
+    assert_eq!(names, ["shop_new", "shop_old", "shop_web"]);
+    assert!(changes[0].old.is_none() && changes[1].new.is_none());
+    assert_eq!(changes[2].settings(), ["image", "environment"]);
+    assert_eq!(history::changes(first, None).unwrap().len(), 3);
+    assert!(history::changes(second, None).is_none());
 }
 
 #[test]

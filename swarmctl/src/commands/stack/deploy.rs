@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use skep_client::Client;
-use skep_stack::{Action, Event, Lock, Options, forecast};
+use skep_stack::{Action, Event, Lock, Options, forecast, history, points};
 
 use super::{
     builds::Built,
@@ -166,7 +166,8 @@ async fn deploy(
         }
         let is_done = now.plan.is_done(&now.state) && !planned.state.is_locked;
         if !flags.no_point {
-            now.take_points(session, &client).await?;
+            let report = &mut |event| lock::print(session, stack, 0, event);
+            points::take(&client, &now.state, &now.plan, report).await?;
         }
         now.run(session, &client, (!is_done).then_some(lock), flags)
             .await
@@ -179,7 +180,7 @@ impl Planned {
         session.print_warnings(&self.plan.warnings)?;
         session.print_line(&format!("Stack {}, from {}", self.state.stack, self.origin))?;
         if let Goal::Revision(_) = planner.goal {
-            session.print_warnings(&[show::rollback_warning(&self.state)])?;
+            session.print_warnings(&[history::rollback_warning(&self.state)])?;
         }
         let uploads = planner.uploads.missing(&self.state, &self.plan).into_iter();
         let uploads = Vec::from_iter(uploads.map(|position| planner.uploads.name(position)));

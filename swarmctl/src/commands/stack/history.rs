@@ -4,11 +4,8 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use skep_model::task::short_name;
-use skep_proto::{
-    skep::{StackRevision, StackService},
-    v1::TaskState,
-};
-use skep_stack::{State, revision_of, state};
+use skep_proto::{skep::StackRevision, v1::TaskState};
+use skep_stack::{State, history, revision_of, state};
 
 use crate::{
     Error,
@@ -97,23 +94,8 @@ fn changes(revision: &StackRevision, before: Option<&StackRevision>) -> String {
     if revision.rollback_to != 0 {
         return format!("rollback to {}", revision.rollback_to);
     }
-    if before.map_or(0, |it| it.number) + 1 != revision.number {
-        return "unknown; the revision before is gone".to_owned();
+    match history::changes(revision, before) {
+        Some(changes) => Vec::from_iter(changes.iter().map(|change| change.service)).join(", "),
+        None => "unknown; the revision before is gone".to_owned(),
     }
-    let (new, old) = (
-        &revision.spec().services[..],
-        before.map_or(&[][..], |it| &it.spec().services),
-    );
-    let only_in = |one: &[StackService], other: &[StackService]| -> Vec<String> {
-        let changed = one
-            .iter()
-            .filter(|it| !other.iter().any(|same| same.spec == it.spec));
-        changed
-            .map(|it| it.spec().annotations().name.clone())
-            .collect()
-    };
-    let mut names = [only_in(new, old), only_in(old, new)].concat();
-    names.sort();
-    names.dedup();
-    names.join(", ")
 }

@@ -37,10 +37,7 @@ pub(super) async fn with_lock<T>(
     let locked = async {
         lock.take(&mut |event| print(session, stack, 0, event))
             .await?;
-        tokio::select! {
-            result = Box::pin(work(session, &lock)) => result,
-            error = lock.keep() => Err(error.into()),
-        }
+        lock.keep_during(Box::pin(work(session, &lock))).await
     };
     let result = tokio::select! {
         result = Box::pin(locked) => result,
@@ -63,6 +60,9 @@ pub(super) fn print(session: &mut Session<'_>, stack: &str, width: usize, event:
         Event::Locked(user) => session.print_line(&format!(
             "{user} has locked {stack}; checking whether that command still runs"
         )),
+        Event::Point(volume) => {
+            session.print_line(&format!("Keeping a point of {volume} on its standby."))
+        }
         Event::Warning(text) => session.print_warnings(&[text]),
         Event::Progress { service, text } => {
             session.print_line(&format!("{service:width$}  {}", one_line(&text)))

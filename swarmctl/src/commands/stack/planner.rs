@@ -86,13 +86,7 @@ impl Planner<'_> {
         wanted
             .specs_mut()
             .try_for_each(|spec| self.registry.apply(spec))?;
-        let choices = Choices {
-            prune: self.prune,
-            rollback_to: Some(revision.number),
-            ..Default::default()
-        };
-        let mut plan = Plan::new(&state, wanted.spec, Vec::new(), choices)?;
-        plan.commit.clone_from(&revision.commit);
+        let plan = Plan::rollback(&state, revision, wanted.spec, self.prune)?;
         Ok(Planned {
             origin: format!("revision {}", revision.number),
             state,

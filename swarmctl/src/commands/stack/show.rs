@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use skep_model::service::{container, is_job};
-use skep_stack::{Action, State, rules::Copied, runs_in_deploy};
+use skep_stack::{Action, rules::Copied};
 
 use super::planner::Planned;
 use crate::{
@@ -13,19 +13,6 @@ use crate::{
 
 /// The number of changed files of a volume that a plan names.
 const MAX_COPIED: usize = 50;
-
-pub(super) fn rollback_warning(state: &State) -> String {
-    let specs = state.own_services().map(|service| service.spec());
-    let jobs = specs.filter(|spec| runs_in_deploy(spec));
-    let jobs = match Vec::from_iter(jobs.map(|spec| &*spec.annotations().name))
-        .join(", ")
-        .as_str()
-    {
-        "" => String::new(),
-        names => format!(", and these jobs do not run: {names}"),
-    };
-    format!("a rollback does not undo migrations: the data in volumes stays as it is{jobs}")
-}
 
 pub(super) fn plan(
     session: &mut Session<'_>,

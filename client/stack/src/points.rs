@@ -1,0 +1,56 @@
+//! Takes and finds the points that standbys keep for the deploys of a stack.
+
+use skep_client::{Client, standbys};
+use skep_proto::skep::{Standby, StandbyPoint, TakePointRequest};
+
+use crate::{Error, Event, Plan, State, copies, standby_label::asks};
+
+/// Has the standbys keep the data as it is before a plan is applied.
+///
+/// # Errors
+/// Also fails if a point is missing that the plan [needs](copies::Wanted::is_needed).
+pub async fn take(
+    client: &Client,
+    state: &State,
+    plan: &Plan,
+    report: &mut impl FnMut(Event),
+) -> Result<(), Error> {
+    for wanted in copies::wanted(state, plan, &list(client, state).await?) {
+        let (volume, note) = (wanted.volume.to_owned(), wanted.note);
+        report(Event::Point(volume.clone()));
+        let request = TakePointRequest { volume, note };
+        let Err(status) = standbys::stub(client).take_point(request).await else {
+            continue;
+        };
+        let problem = format!(
+            "the standby of {} has no point for this deploy: {}",
+            wanted.volume,
+            status.message()
+        );
+        if wanted.is_needed {
+            return Err(Error::Refused(format!(
+                "{problem}\nNo service was changed. Remove the cause, or add --no-point."
+            )));
+        }
+        report(Event::Warning(problem));
+    }
+    Ok(())
+}
+
+/// Returns the points with the data of the revision to which a rollback returns.
+pub async fn of_rollback(
+    client: &Client,
+    state: &State,
+    plan: &Plan,
+) -> Result<Vec<StandbyPoint>, Error> {
+    let standbys = list(client, state).await?;
+    let points = copies::of_rollback(state, plan, &standbys);
+    Ok(points.into_iter().cloned().collect())
+}
+
+async fn list(client: &Client, state: &State) -> Result<Vec<Standby>, Error> {
+    match state.own_services().any(|service| asks(service.spec())) {
+        true => Ok(standbys::list(client, "").await?),
+        false => Ok(Vec::new()),
+    }
+}
