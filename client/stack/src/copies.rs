@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use skep_model::volume::{self, starts_empty, writers};
 use skep_proto::{
     Timestamp,
-    skep::{StackRevision, Standby, StandbyPoint},
+    skep::{StackRevision, Standby, StandbyPoint, VolumeRecord},
     v1::ServiceSpec,
 };
 
@@ -125,4 +125,29 @@ pub fn single(plan: &Plan) -> BTreeSet<String> {
         }))
     };
     &written(false) - &written(true)
+}
+
+/// Returns the volumes and directories in which services keep data. `records` are those of the whole cluster.
+pub fn data(specs: &[&ServiceSpec], records: &[VolumeRecord]) -> BTreeSet<String> {
+    let written = records
+        .iter()
+        .filter(|copy| !copy.outdated && !copy.unwritten);
+    let mut names = BTreeSet::new();
+    for spec in specs.iter().filter(|spec| !starts_empty(spec)) {
+        let service = &spec.annotations().name;
+        let own = written
+            .clone()
+            .filter(|copy| copy.services.contains(service));
+        names.extend(own.map(|copy| copy.name.clone()));
+        // A volume on a stock engine has no record, and one of several replicas has no owner.
+        let mounted = volume::of_task(&first_task(spec), None).into_iter();
+        let mounted = mounted.filter(|volume| {
+            let is_known = || written.clone().any(|copy| copy.name == volume.name);
+            !volume.is_readonly
+                && !volume.is_uploaded
+                && (volume.belongs_to_slot(spec) || is_known())
+        });
+        names.extend(mounted.map(|volume| volume.name));
+    }
+    names
 }

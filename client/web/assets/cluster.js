@@ -6,6 +6,8 @@ export const cluster = {
   nodes: new Map(),
   services: new Map(),
   tasks: new Map(),
+  /** The latest end of a task, by service. */
+  ends: new Map(),
   managers: { leader: "", members: [], voters: 0, reachable: 0, needed: 0 },
   waits: {},
   lately: [],
@@ -23,7 +25,7 @@ export function take(message) {
     if (part in message) cluster[part] = message[part];
   }
   const isWhole = "loaded" in message;
-  for (const kind of ["nodes", "services"]) {
+  for (const kind of ["nodes", "services", "ends"]) {
     if (isWhole) cluster[kind].clear();
     for (const [id, value] of Object.entries(message[kind] ?? {})) {
       if (value) cluster[kind].set(id, value);
@@ -64,6 +66,11 @@ export const endings = (service) => `${lastEnded.get(service)} ${cluster.lately.
 
 export const nodeName = (id) =>
   (cluster.nodes.get(id) ?? [...cluster.nodes.values()].find((node) => node.swarmd === id))?.name ?? id.slice(0, 8);
+
+export const servicesOf = (stack) => [...cluster.services.values()].filter((service) => stack && service.stack === stack);
+
+/** Returns the name of a service without that of its stack. */
+export const shortName = ({ name, stack }) => (stack && name.startsWith(`${stack}_`) ? name.slice(stack.length + 1) : name);
 
 export function taskName(task) {
   const service = cluster.services.get(task.service)?.name ?? task.service.slice(0, 8);

@@ -5,7 +5,7 @@ import { span } from "./words.js";
 
 /** The shortest time that a graph shows, and the pause that interrupts a line, in seconds. */
 const MIN_SPAN = 60;
-const GAP = 12;
+const GAP = 45;
 /** A mark is only drawn up to this multiple of the highest figure. Otherwise the line would be flat. */
 const MAX_MARK = 8;
 

@@ -14,7 +14,7 @@ const FLUSH = 150;
 /** The words for levels that get a colour in lines without colours. */
 const LEVEL = /\b(?:(ERROR|FATAL|PANIC|CRITICAL)|WARN|WARNING)\b|(?<=level"?[=:] ?"?)(?:(error|fatal|panic)|warn(?:ing)?)\b/;
 
-/** Follows a log until `close`. `describe` returns the name and the colour of a task. */
+/** Follows a log until `close`. `describe` returns the name and the colour for a line. */
 export class Logbook {
   box = h("div", { key: Symbol(), class: "logs", tabindex: 0, role: "log", "aria-live": "off", "aria-label": "Logs" });
   /** The lines in the order of their times. */
@@ -84,7 +84,7 @@ export class Logbook {
     this.#top = scrollTop;
   }
 
-  #take({ at, task, node, text: raw, error, end }) {
+  #take({ at, service, task, node, text: raw, error, end }) {
     if (end != null) {
       this.problem = end;
       return;
@@ -94,7 +94,7 @@ export class Logbook {
     for (let i = place - 1; this.entries[i]?.at === at; i--) {
       if (this.entries[i].task === task && this.entries[i].raw === raw) return;
     }
-    this.entries.splice(place, 0, { at, task, node, raw, error });
+    this.entries.splice(place, 0, { at, service, task, node, raw, error });
     this.#characters += raw.length;
     while (this.entries.length > MAX_LINES || this.#characters > MAX_CHARACTERS) {
       const old = this.entries.shift();
@@ -124,7 +124,7 @@ export class Logbook {
   }
 
   #draw(entry) {
-    const { name, title, hue } = this.#describe(entry.task, entry.node);
+    const { name, title, hue } = this.#describe(entry);
     const time = new Date(parseFloat(entry.at) * 1000);
     const matches = this.#search ? [...entry.text.matchAll(this.#search)].slice(0, MAX_MARKS) : [];
     let offset = 0;

@@ -1,18 +1,22 @@
 // Connects the parts: the session, the stream of changes, the address of the page, and the keyboard.
 
 import { NotLoggedIn, call, lines, logIn, pause } from "./api.js";
-import { cluster, take } from "./cluster.js";
+import { cluster, servicesOf, take } from "./cluster.js";
+import { headline } from "./condition.js";
 import { doctorBadge, doctorPanel } from "./doctor.js";
 import { h, show } from "./dom.js";
+import { home } from "./home.js";
 import { closeLogs } from "./logs.js";
 import { nodePanel } from "./node.js";
-import { headline, overview, showWaiting, summary } from "./overview.js";
+import { overview, showWaiting, summary } from "./overview.js";
 import { servicePanel } from "./service.js";
+import { stackPanel } from "./stack.js";
 import { volumesPanel } from "./volumes.js";
 import * as yard from "./yard.js";
 
 const SILENCE = 15000;
 const REFRESH = 250;
+const UNKNOWN = "The state of the applications is unknown";
 const byId = (id) => document.getElementById(id);
 
 let mayChange = false;
@@ -20,7 +24,7 @@ let problem = "";
 let timer = 0;
 let told = Infinity;
 
-/** Returns the parts of the URL fragment: `service/id/tab/task`, `node/id`, `volumes/filter`, `doctor`, or nothing. */
+/** Returns the parts of the URL fragment: `stack/name/tab/service`, `service/id/tab/task`, `node/id`, `tasks`, `volumes/filter`, `doctor`, or nothing. */
 function chosen() {
   try {
     return location.hash.slice(2).split("/").map(decodeURIComponent);
@@ -36,15 +40,21 @@ function view() {
     const known = ["logs", "settings"].includes(tab) ? tab : "";
     return [known || "service", () => servicePanel(id, known, task, mayChange)];
   }
+  if (kind === "stack") {
+    const known = ["logs", "history"].includes(tab) ? tab : "";
+    return [known || kind, () => stackPanel(id, known, task, mayChange)];
+  }
+  if (kind === "tasks") return ["overview", overview];
   if (kind === "node") return [kind, () => nodePanel(id, mayChange)];
   if (kind === "volumes") return [kind, () => volumesPanel(id)];
-  return kind === "doctor" ? [kind, doctorPanel] : ["overview", overview];
+  return kind === "doctor" ? [kind, doctorPanel] : ["home", home];
 }
 
 function places(name) {
   const link = (to, isCurrent, ...content) => h("a", { href: `#/${to}`, "aria-current": isCurrent && "page" }, content);
   return [
-    link("", !["volumes", "doctor"].includes(name), "Cluster"),
+    link("", !["overview", "node", "volumes", "doctor"].includes(name), "Applications"),
+    link("tasks", ["overview", "node"].includes(name), "Tasks"),
     link("volumes", name === "volumes", "Volumes"),
     link("doctor", name === "doctor", h("span", { class: "name" }, "Doctor"), doctorBadge()),
   ];
@@ -63,14 +73,19 @@ function render() {
   document.querySelector("main").hidden = !cluster.loaded;
   byId("places").hidden = !cluster.loaded;
   const [name, panel] = view();
-  if (name !== "logs" || !cluster.services.has(chosen()[1])) closeLogs();
+  const [, id] = chosen();
+  if (name !== "logs" || !(cluster.services.has(id) || servicesOf(id).length)) closeLogs();
+  if (!cluster.loaded && cluster.problem) byId("headline").textContent = UNKNOWN;
   if (!cluster.loaded) return;
   document.body.dataset.view = name;
   show(byId("places"), places(name));
   show(byId("panel"), panel());
   showWaiting();
   yard.showHives();
-  const text = headline();
+  // Without a leader, nobody records that a task has ended.
+  const isStale = Boolean(problem || cluster.problem || !cluster.managers.leader);
+  document.body.classList.toggle("stale", isStale);
+  const text = isStale ? UNKNOWN : headline();
   if (byId("headline").textContent !== text) byId("headline").textContent = text;
   byId("summary").textContent = summary();
   document.title = `${text} – Skep`;

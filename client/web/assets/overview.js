@@ -1,6 +1,5 @@
-// The overview panel, shown when nothing is selected, and the summary above the picture of the cluster.
+// The panel beside the picture of all tasks, and the summary below the headline.
 
-import { logOut } from "./api.js";
 import { cluster, isUpdating, nodeName, taskName } from "./cluster.js";
 import { h, show } from "./dom.js";
 import { lately } from "./parts.js";
@@ -41,30 +40,13 @@ export function showWaiting() {
   ]);
 }
 
-/** Summarises the health of the cluster. */
-export function headline() {
-  const { managers, nodes, services, tasks } = cluster;
-  const down = [...nodes.values()].filter((node) => node.state === "down");
-  const without = [...tasks.values()].filter(isWithoutPlace).length;
-  const updates = [...services.values()].filter(isUpdating);
-  const paused = [...services.values()].filter((service) => /paused/.test(service.update?.state));
-  const live = [...tasks.values()].filter((task) => !task.stopping);
-  const running = live.filter((task) => task.state === "running").length;
-  if (!managers.leader) return "The cluster has no leader";
-  if (down.length) return `${list(down.map((node) => node.name), 3)} ${down.length > 1 ? "are" : "is"} down`;
-  if (paused.length) return `The update of ${list(paused.map((service) => service.name), 2)} is paused`;
-  if (without) return `${count(without, "task")} ${without > 1 ? "wait" : "waits"} for a place`;
-  if (updates.length) return `${list(updates.map((service) => service.name), 2)} ${updates.length > 1 ? "are" : "is"} being updated`;
-  if (!live.length) return "No task runs";
-  return running < live.length ? `${running} of ${live.length} tasks run` : running === 1 ? "1 task runs" : `All ${running} tasks run`;
-}
-
 export function summary() {
-  const { managers, nodes, services } = cluster;
-  const size = `${count(nodes.size, "node")}, ${count(services.size, "service")}.`;
-  if (!managers.leader && managers.reachable >= managers.needed) return `${size} The managers elect one.`;
+  const { managers, nodes } = cluster;
+  const down = [...nodes.values()].filter((node) => node.state === "down").map((node) => node.name);
+  const size = down.length ? `${down.length} of ${nodes.size} servers ${down.length > 1 ? "are" : "is"} down: ${list(down, 3)}.` : `${count(nodes.size, "server")}.`;
+  if (!managers.leader && managers.reachable >= managers.needed) return `${size} The managers elect a leader.`;
   if (!managers.leader) {
-    return `${size} ${managers.reachable} of ${managers.voters} managers can be reached, and ${managers.needed} are needed. Tasks go on, but nothing can be changed.`;
+    return `${size} There is no leader: ${managers.reachable} of ${managers.voters} managers can be reached, and ${managers.needed} are needed. Tasks go on, but nothing can be changed.`;
   }
   const spare = managers.reachable - managers.needed;
   const hope = managers.voters < 2 ? "It is the only manager." :
@@ -78,7 +60,6 @@ export function overview() {
     serviceList(),
     h("section", { key: "managers" }, h("h2", {}, "Managers"), h("ul", { class: "rows" }, members.map(manager))),
     h("section", { key: "lately" }, h("h2", {}, "Lately"), lately(cluster.lately, 12)),
-    h("p", { key: "end" }, h("button", { type: "button", on: { click: logOut } }, "Log out")),
   ];
 }
 

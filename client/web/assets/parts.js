@@ -4,7 +4,7 @@ import { cluster, hue, isOld, isUpdating, nodeName, tasksOf } from "./cluster.js
 import { h } from "./dom.js";
 import { ago } from "./words.js";
 
-export const back = () => h("a", { class: "back", href: "#/" }, "Overview");
+export const back = () => h("a", { class: "back", href: "#/" }, "Applications");
 
 export const nodeLink = (id) => (cluster.nodes.has(id) ? h("a", { href: `#/node/${id}` }, nodeName(id)) : nodeName(id));
 

@@ -7,22 +7,23 @@ import { count, list, span } from "./words.js";
 
 const dialog = document.getElementById("plan");
 
-/** Asks for the plan of a change, and shows it. */
-export async function propose(wanted) {
+/** Asks for the plan of a change, and shows it. The change of a stack has its own `path` and `describe`. */
+export async function propose(request) {
+  const wanted = { path: "", describe, ...request };
   fill(wanted, [h("p", { class: "quiet" }, "Working out what would happen")]);
   if (!dialog.open) dialog.showModal();
   try {
-    const plan = await (await call("plan", wanted.change)).json();
-    fill(wanted, describe(plan), plan);
+    const plan = await (await call(`${wanted.path}plan`, wanted.change)).json();
+    fill(wanted, wanted.describe(plan), plan);
   } catch (error) {
     fill(wanted, [h("p", { class: "bad" }, error.message)]);
   }
 }
 
 async function apply(wanted, plan) {
-  fill(wanted, describe(plan), plan, true);
+  fill(wanted, wanted.describe(plan), plan, true);
   try {
-    await call("apply", { ...wanted.change, seen: plan.seen });
+    await call(`${wanted.path}apply`, { ...wanted.change, seen: plan.seen });
     dialog.close();
   } catch (error) {
     fill(wanted, [h("p", { class: "bad" }, error.message)]);

@@ -1,12 +1,11 @@
 // The view of a service, with its three tabs.
 
-import { cluster, endings, hue, isOld, isUpdating, nodeName, taskName, tasksOf } from "./cluster.js";
+import { cluster, endings, hue, isOld, isUpdating, nodeName, servicesOf, shortName, taskName, tasksOf } from "./cluster.js";
 import { colours, drawCells, prepare, sheet } from "./comb.js";
 import { h, refresh } from "./dom.js";
 import { logs } from "./logs.js";
 import { back, health, lately, nodeLink, section, serviceCell, table } from "./parts.js";
 import { propose } from "./plan.js";
-import { shortName } from "./services.js";
 import { lastChange, settingsView } from "./settings.js";
 import { Source } from "./source.js";
 import { TRAFFIC_COLUMNS, USE_COLUMNS, graphs, trafficCells, usage, useCells } from "./usage.js";
@@ -37,12 +36,11 @@ export function servicePanel(id, tab, task, mayChange) {
 
 function head(service, tab) {
   const [state, tone] = health(service);
-  const siblings = [...cluster.services.values()].filter((other) => service.stack && other.stack === service.stack);
-  siblings.sort((a, b) => byName(a.name, b.name));
+  const siblings = servicesOf(service.stack).sort((a, b) => byName(a.name, b.name));
   const link = (id, to, isCurrent, ...content) => h("a", { key: `${id} ${to}`, href: `#/service/${id}/${to}`, "aria-current": isCurrent && "page" }, content);
   return h("div", { key: `title ${service.id}` },
     h("nav", { class: "siblings", "aria-label": "Services of this stack" }, back(),
-      service.stack && h("bdi", { class: "quiet" }, `${service.stack}:`),
+      service.stack && h("a", { class: "back", href: `#/stack/${encodeURIComponent(service.stack)}` }, h("bdi", {}, service.stack), ":"),
       siblings.slice(0, MAX_SIBLINGS).map((other) => link(other.id, tab, other === service, serviceCell(other.id), shortName(other))),
       siblings.length > MAX_SIBLINGS && h("span", { class: "quiet" }, `and ${siblings.length - MAX_SIBLINGS} more`)),
     h("div", { class: "head" },

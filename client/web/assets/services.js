@@ -1,6 +1,6 @@
 // The list of all services, grouped by stack.
 
-import { cluster } from "./cluster.js";
+import { cluster, shortName } from "./cluster.js";
 import { h, refresh } from "./dom.js";
 import { health, section, serviceCell } from "./parts.js";
 import { byName, count } from "./words.js";
@@ -66,9 +66,6 @@ function row(service) {
       h("span", { class: "image quiet small" }, service.image.split("/").at(-1))),
     h("span", { class: `end ${tone}` }, state));
 }
-
-/** Returns the name of a service without that of its stack. */
-export const shortName = ({ name, stack }) => (stack && name.startsWith(`${stack}_`) ? name.slice(stack.length + 1) : name);
 
 /** Returns the listeners that show these services in the hives. */
 function lights(services) {

@@ -1,4 +1,4 @@
-// The real use of the service or node that the page shows, with its history.
+// The real use of the services or the node that the page shows, with its history.
 
 import { nodeName } from "./cluster.js";
 import { h } from "./dom.js";
@@ -6,14 +6,18 @@ import { graph } from "./graph.js";
 import { Source } from "./source.js";
 import { cores, list, size } from "./words.js";
 
-/** The seconds between two readings, and the seconds of history. */
+/** The seconds between two readings, and the seconds for which the page keeps them. */
 const PERIOD = 1.8;
 const HISTORY = 600;
 const MAX_SAMPLES = 400;
 /** The number of services and nodes whose history is kept. */
 const MAX_HISTORIES = 20;
 
+/** The seconds between two samples that nodes remember. */
+const STEP = 30;
+
 const source = new Source(record);
+const lastHour = new Source();
 /** The samples by path. The path that was shown last is the last one. */
 const histories = new Map();
 
@@ -31,13 +35,20 @@ export function total(rates) {
   return { cpus: sum((it) => it.cpus), memory: sum((it) => it.memory), network: both("network"), disk: both("disk") };
 }
 
-/** Returns the use of one of the `services` or `nodes`. Nodes measure only while this function is called. */
+/** Adds the samples that the nodes remember, for the times at which the page has none of its own. */
+function withPast(live, past) {
+  const isMissing = ({ at }) => at < (live.at(-1)?.at ?? Infinity) && !live.some((sample) => sample.at <= at && sample.at > at - STEP / 2);
+  return [...past.filter(isMissing), ...live].sort((a, b) => a.at - b.at);
+}
+
+/** Returns the use of `services`, whose IDs are separated by commas, or of one of the `nodes`. */
 export function usage(kind, id) {
   const path = `usage/${kind}/${id}`;
   const reading = source.read(path, { every: PERIOD });
   // Old figures must not look like current ones.
   const current = source.problem ? null : reading;
-  return { machine: current?.machine, tasks: current?.tasks ?? {}, silent: current?.silent ?? {}, isKnown: current != null, samples: histories.get(path) ?? [] };
+  const samples = withPast(histories.get(path) ?? [], lastHour.read(`last-hour/${kind}/${id}`, { every: 2 * STEP }) ?? []);
+  return { machine: current?.machine, tasks: current?.tasks ?? {}, silent: current?.silent ?? {}, isKnown: current != null, samples };
 }
 
 const rate = (bytes) => `${size(bytes)}/s`;

@@ -6,7 +6,7 @@ use skep_client::{Access, Caller, Client, Error};
 use tokio::sync::OnceCell;
 
 /// The name under which the page appears in logs and histories.
-const NAME: &str = "web page";
+pub const NAME: &str = "web page";
 
 /// The way in which the page reaches the control API.
 pub enum Connection {

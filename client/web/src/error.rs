@@ -21,6 +21,14 @@ impl Error {
         Self { status, message }
     }
 
+    pub fn unknown_call() -> Self {
+        Self::new(StatusCode::NOT_FOUND, "There is no such call.")
+    }
+
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
     /// Whether the request was refused. Repeating it would not help.
     pub fn is_refusal(&self) -> bool {
         self.status == StatusCode::FORBIDDEN
@@ -43,6 +51,15 @@ impl From<ClientError> for Error {
             _ => StatusCode::BAD_GATEWAY,
         };
         Self::new(status, error.to_string())
+    }
+}
+
+impl From<skep_stack::Error> for Error {
+    fn from(error: skep_stack::Error) -> Self {
+        match error {
+            skep_stack::Error::Client(error) => error.into(),
+            error => Self::new(StatusCode::UNPROCESSABLE_ENTITY, error.to_string()),
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The web page of a cluster.
 //!
-//! It shows where tasks run, why tasks are waiting, and how an update proceeds. It can scale, update and roll back
-//! services, and drain nodes. Everything that a browser loads is in `assets` and compiled into the program: plain HTML,
+//! It shows whether applications are up, their deploys and logs, and where their tasks run. It can roll back and restart
+//! stacks, change services, and drain nodes. Everything that a browser loads is in `assets` and compiled into the program: plain HTML,
 //! CSS and JavaScript without a build step.
 //!
 //! This crate is a client of the control API, and has no access to the store. A manager serves it through its control
@@ -13,8 +13,8 @@
 //! - `mirror` follows the cluster with one watch for all browsers. It runs only while a browser is connected.
 //! - `state` is the copy of the cluster that all browsers share, and finds out what has changed in it.
 //! - `view` contains the objects as the page needs them. Its functions are pure.
-//! - `recent` shares expensive answers between browsers: the findings of the doctor, the volumes, and `usage`.
-//! - `change` previews and applies changes.
+//! - `recent` shares expensive answers between browsers: the findings of the doctor, the volumes, `applications` and `usage`.
+//! - `change` and `stack_change` preview and apply changes. `operations` runs those of stacks, which take minutes.
 //!
 //! # Security
 //!
@@ -22,6 +22,8 @@
 //! page keeps in the storage of its origin. Browsers send the cookies of a host to all its ports, so another program on
 //! `127.0.0.1` may see the cookie. It does not see the key.
 
+mod address;
+mod applications;
 mod assets;
 mod change;
 mod connection;
@@ -29,14 +31,18 @@ mod details;
 mod doctor;
 mod error;
 mod guard;
+mod last_hour;
 mod lately;
 mod logins;
 mod logs;
 mod mirror;
+mod operations;
 mod recent;
+mod revisions;
 mod routes;
 mod server;
 mod settings;
+mod stack_change;
 mod state;
 mod status;
 mod stream;

@@ -29,6 +29,9 @@ const MAX_LINE_BYTES: usize = 8 * 1024;
 pub struct Wanted {
     #[serde(default)]
     service: String,
+    /// Further services, such as those of a stack.
+    #[serde(default)]
+    services: Vec<String>,
     #[serde(default)]
     task: String,
     /// The time of the last line that the page has, if its connection was interrupted.
@@ -44,6 +47,7 @@ pub struct Wanted {
 struct Line<'a> {
     /// The timestamp in seconds and nanoseconds, as a sortable string.
     at: String,
+    service: &'a str,
     task: &'a str,
     node: &'a str,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -63,7 +67,7 @@ pub async fn follow(
         id => vec![id.to_owned()],
     };
     let selector = LogSelector {
-        service_ids: ids(&wanted.service),
+        service_ids: [ids(&wanted.service), wanted.services].concat(),
         task_ids: ids(&wanted.task),
         node_ids: Vec::new(),
     };
@@ -102,6 +106,7 @@ fn line(message: &LogMessage) -> Vec<u8> {
     let time = message.timestamp.unwrap_or_default();
     to_json(&Line {
         at: format!("{}.{:09}", time.seconds, time.nanos),
+        service: &from.service_id,
         task: &from.task_id,
         node: &from.node_id,
         error: message.stream() == LogStream::Stderr,

@@ -114,7 +114,7 @@ impl Mirror {
             debug!(%error, "reloading the state for the web page");
             self.state().set_problem(match error.is_connection() {
                 true => connection.outage().to_owned(),
-                false => format!("{error}."),
+                false => format!("{}.", error.to_string().trim_end_matches('.')),
             });
             self.send_changes();
             sleep(RETRY_PAUSE).await;

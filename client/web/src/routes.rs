@@ -12,6 +12,7 @@ use http::{
     header::{CACHE_CONTROL, CONTENT_TYPE, COOKIE, SET_COOKIE},
 };
 use http_body_util::{BodyExt as _, Limited};
+use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use skep_client::Client;
 use tokio::{
@@ -21,16 +22,18 @@ use tokio::{
 use tracing::debug;
 
 use crate::{
+    applications::Applications,
     assets, change,
-    connection::Connection,
+    connection::{self, Connection},
     details,
     doctor::Doctor,
     error::{Error, text},
-    guard,
+    guard, last_hour,
     logins::{Keys, Logins, Rights},
     logs,
     mirror::Mirror,
-    stream,
+    operations::Operations,
+    revisions, stack_change, stream,
     usage::Usage,
     volumes::Volumes,
 };
@@ -86,12 +89,16 @@ struct Shared {
     changing: Sessions,
     logins: Arc<Logins>,
     mirror: Arc<Mirror>,
+    operations: Operations,
+    /// The name in the locks and histories of stacks.
+    user: String,
     streams: Arc<Semaphore>,
 }
 
 /// The connection and the answers that all sessions with the same rights share.
 struct Sessions {
     connection: Connection,
+    applications: Applications,
     doctor: Doctor,
     usage: Usage,
     volumes: Volumes,
@@ -101,6 +108,7 @@ impl Sessions {
     fn new(connection: Connection) -> Self {
         Self {
             connection,
+            applications: Applications::default(),
             doctor: Doctor::default(),
             usage: Usage::default(),
             volumes: Volumes::default(),
@@ -128,22 +136,25 @@ impl Web {
     pub fn new(config: Config) -> Self {
         let reading = Connection::local(config.control_socket.clone(), true);
         let changing = Connection::local(config.control_socket, false);
-        Self::with(config.addr, reading, changing)
+        Self::with(config.addr, connection::NAME.to_owned(), reading, changing)
     }
 
-    /// Creates a page that is served at `addr`, and reaches the cluster through `client`.
-    pub fn carried(addr: SocketAddr, client: &Client) -> Self {
+    /// Creates a page that is served at `addr`, and reaches the cluster through the `client` of `user`.
+    pub fn carried(addr: SocketAddr, client: &Client, user: &str) -> Self {
         let connection = || Connection::Carried(client.clone());
-        Self::with(addr, connection(), connection())
+        let user = format!("{user} ({})", connection::NAME);
+        Self::with(addr, user, connection(), connection())
     }
 
-    fn with(addr: SocketAddr, reading: Connection, changing: Connection) -> Self {
+    fn with(addr: SocketAddr, user: String, reading: Connection, changing: Connection) -> Self {
         let shared = Shared {
             addr,
             reading: Sessions::new(reading),
             changing: Sessions::new(changing),
             logins: Arc::default(),
             mirror: Mirror::new(),
+            operations: Operations::default(),
+            user,
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
         };
         Self {
@@ -169,6 +180,11 @@ impl Web {
         format!("http://{addr}/#login={token}")
     }
 
+    /// Returns the stacks whose rollback or restart has not ended.
+    pub fn changing_stacks(&self) -> Vec<String> {
+        self.shared.operations.running()
+    }
+
     /// Keeps the page up to date while there are browsers. Never returns.
     pub(crate) async fn follow(&self) {
         self.shared
@@ -181,7 +197,7 @@ impl Web {
     pub async fn answer(&self, request: Request) -> Response {
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         let answer = match guard::check(&method, request.headers()) {
-            Ok(()) => timeout(TIMEOUT, self.route(&path, request)).await,
+            Ok(()) => timeout(TIMEOUT, Box::pin(self.route(&path, request))).await,
             Err(refusal) => Ok(Err(Error::new(StatusCode::FORBIDDEN, refusal))),
         };
         let late = || Error::new(StatusCode::GATEWAY_TIMEOUT, "The managers did not answer.");
@@ -240,12 +256,37 @@ impl Web {
                 json(&*sessions.volumes.list(connection, is_new).await?)
             }
             (&Method::GET, call) if call.starts_with("usage/services/") => {
-                let id = call.trim_start_matches("usage/services/");
-                json(&sessions.usage.service(connection, id).await?)
+                let ids = call.trim_start_matches("usage/services/");
+                json(&sessions.usage.services(connection, ids).await?)
             }
             (&Method::GET, call) if call.starts_with("usage/nodes/") => {
                 let id = call.trim_start_matches("usage/nodes/");
                 json(&sessions.usage.node(connection, id).await?)
+            }
+            (&Method::GET, "usage/nodes") => json(&sessions.usage.machines(connection).await?),
+            (&Method::GET, call) if call.starts_with("last-hour/") => {
+                let path = call.trim_start_matches("last-hour/");
+                json(&last_hour::read(connection.client().await?, path).await?)
+            }
+            (&Method::GET, "applications") => json(&*sessions.applications.list(connection).await?),
+            (&Method::GET, call) if call.starts_with("revisions/") => {
+                let stack =
+                    percent_decode_str(call.trim_start_matches("revisions/")).decode_utf8_lossy();
+                json(&revisions::read(connection.client().await?, &stack).await?)
+            }
+            (&Method::GET, "operations") => json(&shared.operations.all()),
+            (&Method::POST, "stack/plan") => {
+                let change: stack_change::Request = read(request).await?;
+                json(&change.plan(connection.client().await?).await?)
+            }
+            (&Method::POST, "stack/apply") => {
+                let change: stack_change::Request = read(request).await?;
+                let client = connection.client().await?;
+                change.check(client).await?;
+                shared
+                    .operations
+                    .start(client.clone(), change, shared.user.clone())?;
+                Ok(text(StatusCode::OK, ""))
             }
             (&Method::POST, "logs") => {
                 let wanted = read(request).await?;
@@ -264,7 +305,7 @@ impl Web {
                 shared.logins.log_out(&keys);
                 Ok(text(StatusCode::OK, ""))
             }
-            _ => Err(Error::new(StatusCode::NOT_FOUND, "There is no such call.")),
+            _ => Err(Error::unknown_call()),
         }
     }
 
@@ -325,7 +366,7 @@ fn is_for_readers(method: &Method, call: &str) -> bool {
     match call {
         // The doctor reads the settings of the cluster, and connects to nodes.
         "doctor" => false,
-        "logs" | "logout" | "plan" | "volumes" => true,
+        "logs" | "logout" | "plan" | "stack/plan" | "volumes" => true,
         _ => method == Method::GET,
     }
 }

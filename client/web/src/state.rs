@@ -10,7 +10,7 @@ use skep_proto::v1::{
 use crate::{
     lately::{self, Lately},
     status::{Managers, Waits},
-    view::{NodeView, ServiceView, TaskView, unix_now},
+    view::{EndView, NodeView, ServiceView, TaskView, unix_now},
 };
 
 /// The maximum number of services that the managers are asked about at a time.
@@ -35,6 +35,8 @@ struct Contents {
     nodes: BTreeMap<String, NodeView>,
     services: BTreeMap<String, ServiceView>,
     tasks: BTreeMap<String, TaskView>,
+    /// The latest end of a task, by service. It tells a service that is done from one that is down.
+    ends: BTreeMap<String, EndView>,
     managers: Managers,
     waits: BTreeMap<String, Waits>,
     lately: Lately,
@@ -46,6 +48,7 @@ struct Pending {
     nodes: BTreeSet<String>,
     services: BTreeSet<String>,
     tasks: BTreeSet<String>,
+    ends: BTreeSet<String>,
     managers: bool,
     waits: bool,
     lately: bool,
@@ -63,6 +66,8 @@ struct Changes<'a> {
     services: BTreeMap<&'a str, Option<&'a ServiceView>>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     tasks: BTreeMap<&'a str, Option<&'a TaskView>>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    ends: BTreeMap<&'a str, Option<&'a EndView>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     managers: Option<&'a Managers>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -129,6 +134,19 @@ impl Contents {
         managers
     }
 
+    /// Keeps the end of a task if it is the latest of its service. Returns whether that has changed.
+    fn note_end(&mut self, task: &Task) -> bool {
+        let old = self.ends.get(&task.service_id);
+        let is_new = |end: &EndView| old.is_none_or(|old| old.at <= end.at && old != end);
+        match EndView::new(task).filter(is_new) {
+            Some(end) if self.services.contains_key(&task.service_id) => {
+                self.ends.insert(task.service_id.clone(), end);
+                true
+            }
+            _ => false,
+        }
+    }
+
     fn node_name(&self, id: &str) -> &str {
         self.nodes.get(id).map_or("", |node| &node.name)
     }
@@ -155,6 +173,9 @@ impl State {
             ..Contents::default()
         };
         copy.managers = copy.by_machine(managers);
+        for task in tasks {
+            copy.note_end(task);
+        }
         copy.lately.begin(copy.past(tasks));
         let pending = Pending {
             all: true,
@@ -212,6 +233,8 @@ impl State {
     fn service(&mut self, service: &Service, is_removed: bool) {
         let now = unix_now();
         let happened = if is_removed {
+            self.copy.ends.remove(&service.id);
+            self.pending.ends.insert(service.id.clone());
             let old = self.copy.services.remove(&service.id);
             old.map(|old| lately::event(now, "plain", format!("{} was removed", old.name), ""))
         } else {
@@ -227,6 +250,9 @@ impl State {
     }
 
     fn task(&mut self, task: &Task, is_removed: bool) {
+        if self.copy.note_end(task) {
+            self.pending.ends.insert(task.service_id.clone());
+        }
         let new = TaskView::new(task).filter(|_| !is_removed);
         let old = match new.clone() {
             Some(new) => self.copy.tasks.insert(task.id.clone(), new),
@@ -289,6 +315,7 @@ impl State {
             nodes: pick(&pending.nodes, &copy.nodes),
             services: pick(&pending.services, &copy.services),
             tasks: pick(&pending.tasks, &copy.tasks),
+            ends: pick(&pending.ends, &copy.ends),
             managers: pending.managers.then_some(&copy.managers),
             waits: pending.waits.then_some(&copy.waits),
             lately: pending.lately.then_some(&copy.lately),

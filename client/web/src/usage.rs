@@ -1,4 +1,4 @@
-//! The real use of a service or a node. Nodes measure only while a browser asks, and the browser keeps the history.
+//! The present use of services and nodes. Nodes give these figures only while a browser asks.
 
 use std::{
     collections::BTreeMap,
@@ -8,7 +8,7 @@ use std::{
 
 use http::StatusCode;
 use serde::Serialize;
-use skep_client::usage::{Meter, Rates, Reading, TaskUse};
+use skep_client::usage::{Meter, NodeUse, Rates, Reading, TaskUse};
 use tokio::{sync::Mutex, time::Instant};
 
 use crate::{connection::Connection, error::Error, recent::Recent, view::short};
@@ -25,7 +25,7 @@ const MAX_METERS: usize = 64;
 /// Measures for browsers with the same rights.
 #[derive(Default)]
 pub struct Usage {
-    /// The meters by service. All nodes share the meter `None`, which measures the whole cluster.
+    /// The meters by their services. All nodes share the meter `None`, which measures the whole cluster.
     meters: Mutex<BTreeMap<Option<String>, Used>>,
 }
 
@@ -48,8 +48,9 @@ pub struct UseView {
     silent: BTreeMap<String, String>,
 }
 
+/// The use of a whole machine.
 #[derive(Serialize)]
-struct Machine {
+pub struct Machine {
     #[serde(flatten)]
     rates: RatesView,
     used_space: u64,
@@ -66,10 +67,12 @@ struct RatesView {
 }
 
 impl Usage {
-    /// Returns the use of the tasks of a service.
-    pub async fn service(&self, from: &Connection, id: &str) -> Result<UseView, Error> {
-        let (at, reading) = self.read(from, Some(id.to_owned())).await?;
-        Ok(view(at, &reading, |task| task.service_id == id))
+    /// Returns the use of the tasks of services. `ids` are separated by commas.
+    pub async fn services(&self, from: &Connection, ids: &str) -> Result<UseView, Error> {
+        let (at, reading) = self.read(from, Some(ids.to_owned())).await?;
+        Ok(view(at, &reading, |task| {
+            ids.split(',').any(|id| id == task.service_id)
+        }))
     }
 
     /// Returns the use of a machine and of its tasks.
@@ -77,12 +80,15 @@ impl Usage {
         let (at, reading) = self.read(from, None).await?;
         let mut view = view(at, &reading, |task| task.node_id == id);
         view.silent.retain(|node, _| node == id);
-        view.machine = reading.nodes.get(id).map(|node| Machine {
-            rates: node.rates.into(),
-            used_space: node.used_space,
-            total_space: node.total_space,
-        });
+        view.machine = reading.nodes.get(id).map(Machine::from);
         Ok(view)
+    }
+
+    /// Returns the use of all machines, by node ID.
+    pub async fn machines(&self, from: &Connection) -> Result<BTreeMap<String, Machine>, Error> {
+        let (_, reading) = self.read(from, None).await?;
+        let nodes = reading.nodes.iter();
+        Ok(nodes.map(|(id, node)| (id.clone(), node.into())).collect())
     }
 
     async fn read(
@@ -110,7 +116,9 @@ impl Usage {
                 return Err(Error::new(StatusCode::SERVICE_UNAVAILABLE, full));
             }
             None => Arc::new(SharedMeter {
-                meter: Mutex::new(Meter::of_services(Vec::from_iter(service.clone()))),
+                meter: Mutex::new(Meter::of_services(
+                    service.iter().flat_map(|ids| split_ids(ids)).collect(),
+                )),
                 latest: Recent::default(),
             }),
         };
@@ -129,6 +137,21 @@ fn view(at: f64, reading: &Reading, is_wanted: impl Fn(&TaskUse) -> bool) -> Use
             .map(|(id, task)| (id.clone(), task.rates.into()))
             .collect(),
         silent: silent.map(|(id, why)| (id.clone(), short(why))).collect(),
+    }
+}
+
+/// Splits the IDs in the path of a request.
+pub fn split_ids(ids: &str) -> Vec<String> {
+    ids.split(',').map(str::to_owned).collect()
+}
+
+impl From<&NodeUse> for Machine {
+    fn from(node: &NodeUse) -> Self {
+        Self {
+            rates: node.rates.into(),
+            used_space: node.used_space,
+            total_space: node.total_space,
+        }
     }
 }
 

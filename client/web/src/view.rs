@@ -7,7 +7,10 @@ use std::{
 
 use prost::Message as _;
 use serde::Serialize;
-use skep_model::{image::without_digest, labels::STACK};
+use skep_model::{
+    image::without_digest,
+    labels::{STACK, STOPPED},
+};
 use skep_proto::{
     Timestamp,
     v1::{
@@ -16,6 +19,8 @@ use skep_proto::{
         update_status::UpdateState,
     },
 };
+
+use crate::address::{Entrance, sites};
 
 /// The maximum length of a reason in bytes. Errors of container engines can be long.
 const MAX_REASON_BYTES: usize = 500;
@@ -58,6 +63,11 @@ pub struct ServiceView {
     pub spec: u32,
     pub update: Option<UpdateView>,
     pub ports: Vec<String>,
+    pub entrances: Vec<Entrance>,
+    /// The URLs at which a proxy serves it.
+    pub sites: Vec<String>,
+    /// Whether the user wants no task of it.
+    pub stopped: bool,
     /// Whether there is a previous spec.
     pub undo: bool,
     pub created: i64,
@@ -89,6 +99,27 @@ pub struct TaskView {
     /// The resources that the task has reserved.
     pub cpus: f64,
     pub memory: i64,
+}
+
+/// The end of a task that was not told to stop.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct EndView {
+    pub at: i64,
+    pub failed: bool,
+    pub reason: String,
+}
+
+impl EndView {
+    /// Returns `None` unless the task has completed or failed.
+    pub fn new(task: &Task) -> Option<Self> {
+        let status = task.status();
+        let failed = matches!(status.state(), TaskState::Failed | TaskState::Rejected);
+        (failed || status.state() == TaskState::Complete).then(|| Self {
+            at: seconds(status.timestamp.as_ref()),
+            failed,
+            reason: short(&status.err),
+        })
+    }
 }
 
 impl From<&Node> for NodeView {
@@ -175,6 +206,14 @@ impl From<&Service> for ServiceView {
                     )
                 })
                 .collect(),
+            entrances: ports
+                .iter()
+                .filter(|port| port.published_port != 0)
+                .map(Entrance::from)
+                .collect(),
+            sites: sites(spec),
+            stopped: replicas == Some(0)
+                || (replicas.is_none() && spec.annotations().labels.contains_key(STOPPED.name)),
             undo: service.previous_spec.is_some(),
             created: seconds(service.meta().created_at.as_ref()),
         }

@@ -57,8 +57,9 @@ struct VolumeView {
     backup: Option<i64>,
 }
 
+/// The standby of a volume.
 #[derive(Serialize)]
-struct StandbyView {
+pub struct StandbyView {
     node: String,
     /// The Unix time of the newest point, and its pause in milliseconds.
     time: Option<i64>,

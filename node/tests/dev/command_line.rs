@@ -9,6 +9,11 @@ use crate::{cluster::Dev, wait::eventually};
 /// Runs `swarmctl` with the sockets of three managers. Returns its result and its output, which is also in the file `out`.
 /// Its error output is in the file `err`.
 pub async fn swarmctl(dir: &Path, words: &[&str]) -> (Exit, String) {
+    swarmctl_reading(dir, words, "").await
+}
+
+/// As [`swarmctl`], with this standard input.
+pub async fn swarmctl_reading(dir: &Path, words: &[&str], input: &'static str) -> (Exit, String) {
     let out = dir.join("out");
     let mut io = Io {
         out: Box::new(fs::File::create(&out).unwrap()),
@@ -17,7 +22,7 @@ pub async fn swarmctl(dir: &Path, words: &[&str]) -> (Exit, String) {
         err_is_terminal: false,
         columns: None,
         colours: false,
-        input: None,
+        input: Some(Box::new(input.as_bytes())),
     };
     let sockets = [1, 2, 3].map(|it| format!("{}/manager-{it}/swarmd.sock", dir.display()));
     let socket = format!("--socket={}", sockets.join(":"));

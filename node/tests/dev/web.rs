@@ -1,6 +1,6 @@
-//! The web page of a manager in a real browser.
+//! The web page in a real browser.
 
-use std::path::Path;
+use std::{fs, path::Path};
 
 use serde_json::json;
 use skep_client::{Client, Objects, doctor, lookup, resources};
@@ -13,7 +13,7 @@ use swarmctl::Exit;
 use crate::{
     browser::Browser,
     cluster::{Dev, processes_of},
-    command_line::swarmctl,
+    command_line::{swarmctl, swarmctl_reading},
     wait::eventually,
 };
 
@@ -77,7 +77,8 @@ async fn the_page_shows_a_rollout_and_survives_the_leader() {
     let follower = managers.into_iter().find(|name| *name != leader).unwrap();
 
     browser.open(&link(dir.path(), follower, false).await).await;
-    browser.shows("All 3 tasks run").await;
+    browser.lists("h1", &["demo is up"]).await;
+    browser.click("Tasks").await;
     browser.shows(&format!("{leader} leads.")).await;
     let hives = "document.querySelectorAll('.hive').length";
     assert_eq!(browser.evaluate(hives).await, json!(5));
@@ -99,7 +100,8 @@ async fn the_page_shows_a_rollout_and_survives_the_leader() {
     scale(&mut browser, 4).await;
     dev.start_again(&leader).await;
     dev.node_is(&leader, State::Ready).await;
-    browser.shows("All 4 tasks run").await;
+    browser.shows("4 of 4 tasks run.").await;
+    browser.shows("5 servers.").await;
     assert_eq!(browser.errors, Vec::<String>::new());
 
     dev.interrupt().await;
@@ -182,6 +184,12 @@ async fn objects_are_shown_within_the_rights_of_a_login(
     .await;
 
     browser.open(&link(dir, "manager-1", true).await).await;
+    shows_as_text(browser, HOSTILE).await;
+    browser.click(HOSTILE).await;
+    browser.click("History").await;
+    browser.shows("This stack has no history").await;
+    browser.lists("#panel button", &[]).await;
+    browser.click("Tasks").await;
     browser.lists(".stack h3 .name", &[HOSTILE, "shop"]).await;
     browser
         .lists(".stack .services .name", &["odd", "db"])
@@ -243,7 +251,7 @@ async fn use_is_shown_beside_reservations(browser: &mut Browser, dev: &Dev, dir:
     let create = "service create -d --name idle --reserve-memory 48M -- sleep 1000";
     run(dir, create, &[]).await;
     dev.task_processes("idle", 1).await;
-    browser.click("Cluster").await;
+    browser.click("Tasks").await;
 
     browser.click("idle").await;
     browser.shows("cores used").await;
@@ -275,7 +283,7 @@ async fn logs_are_wide_coloured_and_searchable(browser: &mut Browser, dev: &Dev,
     let words = [script, HOSTILE, flood.to_str().unwrap()];
     run(dir, "service create -d --name talk -- sh -c", &words).await;
     dev.task_processes("talk", 1).await;
-    browser.click("Cluster").await;
+    browser.click("Applications").await;
     browser.click("talk").await;
     browser.click("Logs").await;
 
@@ -311,9 +319,166 @@ async fn logs_are_wide_coloured_and_searchable(browser: &mut Browser, dev: &Dev,
     browser.write("alert(1)>").await;
     browser.lists(".logs samp", &[HOSTILE]).await;
 
-    std::fs::write(&flood, "").unwrap();
+    fs::write(&flood, "").unwrap();
     browser.evaluate("document.activeElement.select()").await;
     browser.write("4000").await;
     browser.lists(".logs samp", &["4000"]).await;
     browser.shows("1 of 3000 lines").await;
+}
+
+/// Deploys a version of a stack. Its service `app` fails while the file `broken` exists.
+async fn deploy(dir: &Path, version: u32) {
+    let (broken, file) = (dir.join("broken"), dir.join("compose.yaml"));
+    let script = format!(
+        "echo app $$KEY | cut -c -5; until [ -e {} ]; do sleep 0.1; done; exit 3",
+        broken.display()
+    );
+    let common = "image: process, networks: [host]";
+    let text = format!(
+        "name: shop
+networks: {{host: {{external: true}}}}
+services:
+  app: {{{common}, command: [sh, -c, '{script}'], environment: {{KEY: {version}hunter}},
+         deploy: {{restart_policy: {{delay: 1s}}, update_config: {{monitor: 1s}}}}}}
+  web: {{{common}, command: [sh, -c, 'echo web listens; exec sleep 1000'],
+         deploy: {{labels: {{traefik.http.routers.a.rule: 'Host(`shop.example`) || Host(`javascript:x`)'}}}}}}"
+    );
+    fs::write(&file, text).unwrap();
+    let exit = swarmctl(dir, &["deploy", "-f", file.to_str().unwrap()])
+        .await
+        .0;
+    assert_eq!(exit, Exit::Ok, "{:?}", fs::read_to_string(dir.join("err")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_page_of_swarmctl_shows_a_stack_and_rolls_it_back() {
+    let Some(mut browser) = Browser::find().await else {
+        return;
+    };
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let mut dev = Dev::start(dir, &["--managers", "1", "--workers", "1"]).await;
+    run(dir, "service rm demo", &[]).await;
+    deploy(dir, 1).await;
+    deploy(dir, 2).await;
+    let (exit, own) = swarmctl(dir, &["web"]).await;
+    assert!(
+        exit == Exit::Ok && own.contains("/#login="),
+        "the manager has a page: {own}"
+    );
+    fs::remove_file(dir.join("out")).unwrap();
+    let visit = async {
+        let second = eventually("a second link after Enter", async || {
+            let links = fs::read_to_string(dir.join("out"))
+                .ok()
+                .filter(|text| text.ends_with('\n'))?;
+            Some(links.lines().nth(1)?.to_owned())
+        });
+        browser.resize(1280, 800).await;
+        browser.open(&second.await).await;
+        a_stack_has_its_facts_logs_and_graphs(&mut browser).await;
+        a_rollback_goes_on_without_the_browser(&mut browser, dir).await;
+        the_headline_names_an_outage_and_a_failed_restart_is_shown(&mut browser, dir).await;
+    };
+    tokio::select! {
+        ended = swarmctl_reading(dir, &["web", "--listen"], "\n") => panic!("{ended:?}"),
+        () = Box::pin(visit) => {}
+    }
+    assert_eq!(browser.errors, Vec::<String>::new());
+    dev.interrupt().await;
+}
+
+async fn a_stack_has_its_facts_logs_and_graphs(browser: &mut Browser) {
+    browser.lists("h1", &["shop is up"]).await;
+    browser.shows("Revision 2 succeeded").await;
+    browser.shows("no data").await;
+    let links = "[...document.querySelectorAll('a[target]')].map((link) => link.href).join()";
+    browser.has(links, "http://shop.example/").await;
+    browser
+        .has("document.querySelectorAll('#servers meter').length", 6)
+        .await;
+    fits_a_phone(browser).await;
+
+    // A new cluster has no past, so the test supplies one.
+    let past = "const real = fetch, end = Date.now() / 1000;
+        const samples = Array.from({ length: 120 }, (_, i) => ({ at: end - 3600 + 30 * i, cpus: 1, memory: 1 }));
+        window.fetch = (url, options) => real(url, options).then((answer) =>
+            url.includes('last-hour') && answer.ok ? Response.json(samples) : answer)";
+    browser.evaluate(past).await;
+    browser.click("shop").await;
+    browser.shows("0 to 1 core, 60 min").await;
+    fits_a_phone(browser).await;
+
+    browser.click("Logs").await;
+    for line in ["web: web listens", "app: app 2"] {
+        let lines = "[...document.querySelectorAll('.logs p')].map(({ children: [, name, text] }) => `${name.textContent}: ${text.textContent}`)";
+        browser
+            .has(&format!("{lines}.includes({line:?})"), true)
+            .await;
+    }
+}
+
+async fn a_rollback_goes_on_without_the_browser(browser: &mut Browser, dir: &Path) {
+    browser.click("History").await;
+    browser
+        .lists(
+            ".revisions li:first-child :is(dt, dd)",
+            &["app", "environment"],
+        )
+        .await;
+    browser
+        .has("document.body.innerHTML.includes('hunter')", false)
+        .await;
+    fits_a_phone(browser).await;
+
+    browser.click("Roll back to 1").await;
+    browser
+        .lists("dialog :is(dt, dd)", &["app", "environment"])
+        .await;
+    deploy(dir, 3).await;
+    browser.click("Roll back").await;
+    browser.shows("Somebody else has changed the stack").await;
+    browser.click("Close").await;
+
+    browser.click("Roll back to 1").await;
+    browser.shows("It returns to revision 1.").await;
+    browser.click("Roll back").await;
+    browser
+        .has("document.querySelector('dialog').open", false)
+        .await;
+    let page = browser.evaluate("location.href").await;
+    browser.open("about:blank").await;
+    eventually("the end of the rollback", async || {
+        let history = swarmctl(dir, &["stack", "history", "shop"]).await.1;
+        let words = ["(web page)", "done", "rollback to 1"];
+        let last = history.lines().nth(1)?;
+        words.iter().all(|word| last.contains(word)).then_some(())
+    })
+    .await;
+    browser.open(page.as_str().unwrap()).await;
+    browser.shows("The rollback is done").await;
+    browser.shows("A rollback to revision 1.").await;
+}
+
+async fn the_headline_names_an_outage_and_a_failed_restart_is_shown(
+    browser: &mut Browser,
+    dir: &Path,
+) {
+    fs::write(dir.join("broken"), "").unwrap();
+    browser
+        .lists("h1", &["shop is partly down: app does not run"])
+        .await;
+    browser.click("Restart").await;
+    browser.lists("dialog dt", &["app", "web"]).await;
+    browser.click("Restart").await;
+    browser.shows("The restart has failed").await;
+    browser.click("Applications").await;
+    browser.shows("app does not run: ").await;
+    browser.shows("The restart has failed").await;
+    fits_a_phone(browser).await;
+
+    run(dir, "service scale -d shop_web=0", &[]).await;
+    browser.lists("h1", &["shop is down"]).await;
+    run(dir, "stack stop shop", &[]).await;
+    browser.lists("h1", &["No application runs"]).await;
 }

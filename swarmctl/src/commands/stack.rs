@@ -18,7 +18,7 @@ mod uploads;
 use clap::{Args, Subcommand};
 use skep_stack::{State, Switch, state::services};
 
-pub(crate) use self::{deploy::Deploy, run::Run};
+pub(crate) use self::{deploy::Deploy, lock::user, run::Run};
 use super::{Session, list::ListFlags, logs::Logs, project::or_this_stack, service};
 use crate::Error;
 

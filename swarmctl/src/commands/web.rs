@@ -17,7 +17,11 @@ use tokio::{
 };
 use tonic::{Code, Status};
 
-use crate::{Error, Io, commands::Session, host::Host};
+use crate::{
+    Error, Io,
+    commands::{Session, stack},
+    host::Host,
+};
 
 /// Serves the web page of the cluster on this machine until Ctrl-C, and prints a link that opens it.
 ///
@@ -76,7 +80,7 @@ impl Web {
                 "cannot listen on {address}: {error}; choose another port with --listen"
             ))
         })?;
-        let web = skep_web::Web::carried(listener.local_addr()?, client);
+        let web = skep_web::Web::carried(listener.local_addr()?, client, &stack::user());
         let print_link = |session: &mut Session<'_>| {
             let url = web.login_url(self.read_only);
             session.print_result(&CreateWebLoginResponse { url: url.clone() }, &url)?;
@@ -95,6 +99,11 @@ impl Web {
                 _ = interrupt.recv() => break,
                 Some(()) = enters.recv() => print_link(session)?,
             }
+        }
+        for stack in web.changing_stacks() {
+            session.print_line(&format!(
+                "The change of {stack} was interrupted. The changes so far stay; repeat it to continue."
+            ))?;
         }
         Ok(())
     }

@@ -161,3 +161,22 @@ fn a_standby_that_the_cluster_would_ignore_is_refused() {
     // The leader reports this for a standby that exists, and a release must not wait for it.
     plan(Cluster::after(&[&file(1, 1, "")])).unwrap();
 }
+
+#[test]
+fn the_data_of_a_stack_is_what_its_services_write() {
+    let cluster = Cluster::after(&[&file(1, 1, "cache: {image: cache}")]);
+    let record = |name: &str, outdated| skep_proto::skep::VolumeRecord {
+        name: name.into(),
+        services: vec!["shop_db".into()],
+        outdated,
+        ..Default::default()
+    };
+    let records = [record("second_slot", false), record("moved", true)];
+    let data = |name| copies::data(&[cluster.0.service(name).unwrap().spec()], &records);
+    assert_eq!(
+        Vec::from_iter(data("shop_db")),
+        ["second_slot", "shop_rows"]
+    );
+    assert_eq!(Vec::from_iter(data("shop_web")), ["shop_uploads"]);
+    assert!(data("shop_cache").is_empty());
+}

@@ -70,6 +70,8 @@ async fn only_the_static_files_are_public() {
         "/api/services/a",
         "/api/doctor",
         "/api/volumes",
+        "/api/applications",
+        "/api/operations",
         "/api/usage/nodes/a",
         "/api/x",
     ] {
@@ -95,13 +97,20 @@ async fn only_the_static_files_are_public() {
 async fn a_read_only_session_cannot_use_the_rights_of_a_carried_connection() {
     let channel = tonic::transport::Endpoint::from_static("unix:///nonexistent").connect_lazy();
     let mut browser = Browser::new();
-    browser.web = Web::carried("127.0.0.1:8420".parse().unwrap(), &Client::new(channel));
+    browser.web = Web::carried(
+        "127.0.0.1:8420".parse().unwrap(),
+        &Client::new(channel),
+        "me",
+    );
     let restart = r#"{"change":"restart","service":"s","stack":"s","seen":0}"#;
     // A call that gets as far as the connection finds no manager.
     let (refused, passed) = (StatusCode::FORBIDDEN, StatusCode::BAD_GATEWAY);
     for (rights, path, status) in [
         (Rights::Read, "/api/plan", passed),
         (Rights::Read, "/api/apply", refused),
+        (Rights::Read, "/api/stack/plan", passed),
+        (Rights::Read, "/api/stack/apply", refused),
+        (Rights::Change, "/api/stack/apply", passed),
         (Rights::Read, "/api/doctor", refused),
         (Rights::Read, "/api/future", refused),
         (Rights::Change, "/api/apply", passed),

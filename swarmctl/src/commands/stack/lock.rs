@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Returns the name of the user and of this machine.
-fn user() -> String {
+pub(crate) fn user() -> String {
     let name = ["SUDO_USER", "USER", "LOGNAME"]
         .iter()
         .find_map(|it| env::var(it).ok());
