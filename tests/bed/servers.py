@@ -1,7 +1,9 @@
 """Simulated servers on a switch. None of them has a route to the real machine."""
 
+import contextlib
 import json
 import os
+import re
 import shlex
 import subprocess
 import tempfile
@@ -87,7 +89,18 @@ class Server(Host):
     def halt(self) -> None:
         if self._power:
             power, self._power = self._power, None
-            power.communicate(timeout=DEADLINE)
+            groups = []
+            with contextlib.suppress(OSError):
+                groups = re.findall(r"^\d+:freezer:(.*/bed-\d+)", (self.proc / "cgroup").read_text(), re.MULTILINE)
+            try:
+                power.communicate(timeout=2)
+            except subprocess.TimeoutExpired:
+                # In version 1 of control groups, a frozen process dies only when it is thawed.
+                for group in groups:
+                    for state in Path(f"/sys/fs/cgroup/freezer{group}").rglob("freezer.state"):
+                        with contextlib.suppress(OSError):
+                            state.write_text("THAWED")
+                power.communicate(timeout=DEADLINE)
 
     def start(self, daemon: str, command: str) -> None:
         """Starts a daemon. Nothing restarts it, so a crash fails the test."""
