@@ -29,6 +29,6 @@ export function doctorPanel() {
   ];
 }
 
-const finding = ({ severity, check, problem, consequence, remedy }) => h("li", {},
-  h("p", { class: "small" }, h("span", { class: `badge ${severity}` }, severity), " ", h("span", { class: "quiet" }, check)),
+const finding = ({ severity, id, problem, consequence, remedy }) => h("li", {},
+  h("p", { class: "small" }, h("span", { class: `badge ${severity}` }, severity), " ", h("span", { class: "quiet" }, id)),
   h("div", {}, h("h3", {}, problem), h("p", {}, consequence), h("p", { class: "remedy" }, h("span", { class: "quiet" }, "Remedy: "), h("code", {}, remedy))));

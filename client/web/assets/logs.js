@@ -42,7 +42,7 @@ export function logs(service, task, ended) {
 export function stackLogs({ href, parts }, only) {
   const services = parts.map(({ service }) => service);
   const ids = services.some(({ id }) => id === only) ? [only] : services.map(({ id }) => id);
-  open(href, { services: ids }, ids.flatMap(tasksOf).length, ({ service: id, task, node }) => {
+  open(href, { services: ids, stack: ids.includes(only) ? "" : services[0]?.stack }, ids.flatMap(tasksOf).length, ({ service: id, task, node }) => {
     const service = cluster.services.get(id) ?? { name: id.slice(0, 8) };
     return { name: shortName(service), title: title(service, cluster.tasks.get(task)?.slot, node), hue: hue(id) };
   });

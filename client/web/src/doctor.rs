@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use serde::Serialize;
-use skep_client::doctor::{self, Finding};
+use skep_client::doctor::{self, Diagnosis};
 
 use crate::{connection::Connection, error::Error, recent::Recent, view::unix_now};
 
@@ -38,6 +38,7 @@ pub struct Report {
 struct FindingView {
     severity: &'static str,
     check: &'static str,
+    id: String,
     problem: String,
     consequence: String,
     remedy: String,
@@ -48,8 +49,8 @@ impl Doctor {
     pub async fn report(&self, from: &Connection, is_new: bool) -> Result<Arc<Report>, Error> {
         let examine = Box::pin(async {
             let report = doctor::examine(from.client().await?, from.sockets()).await?;
-            let more = report.findings.len().saturating_sub(MAX_FINDINGS);
-            let findings = report.findings.into_iter().take(MAX_FINDINGS);
+            let more = report.diagnoses.len().saturating_sub(MAX_FINDINGS);
+            let findings = report.diagnoses.into_iter().take(MAX_FINDINGS);
             Ok(Arc::new(Report {
                 at: unix_now(),
                 findings: findings.map(FindingView::from).collect(),
@@ -63,11 +64,12 @@ impl Doctor {
     }
 }
 
-impl From<Finding> for FindingView {
-    fn from(finding: Finding) -> Self {
+impl From<Diagnosis> for FindingView {
+    fn from(finding: Diagnosis) -> Self {
         Self {
             severity: finding.severity.word(),
-            check: finding.check,
+            check: finding.topic.kind.check(),
+            id: finding.topic.id,
             problem: finding.problem,
             consequence: finding.consequence,
             remedy: finding.remedy,

@@ -4,12 +4,13 @@ use std::convert::Infallible;
 
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, stream};
 use http::{HeaderValue, header::CONTENT_TYPE};
 use serde::{Deserialize, Serialize};
 use skep_client::{Client, LogReader};
 use skep_proto::{
     Timestamp,
+    skep::{LogPage, LogQuery},
     v1::{LogMessage, LogSelector, LogStream, LogSubscriptionOptions},
 };
 use tokio::sync::OwnedSemaphorePermit;
@@ -32,6 +33,9 @@ pub struct Wanted {
     /// Further services, such as those of a stack.
     #[serde(default)]
     services: Vec<String>,
+    /// The stack, if the lines of tasks that are gone are wanted too.
+    #[serde(default)]
+    stack: String,
     #[serde(default)]
     task: String,
     /// The time of the last line that the page has, if its connection was interrupted.
@@ -83,7 +87,15 @@ pub async fn follow(
     let messages = stream::unfold(reader, async |mut reader| {
         Some((reader.next().await.transpose()?, reader))
     });
-    let lines = messages.map(move |received| {
+    // The page sorts the lines, and drops those that it has.
+    let query = (!wanted.stack.is_empty() && since.is_none()).then(|| LogQuery {
+        stack: wanted.stack,
+        tail: Some(tail.unsigned_abs()),
+        ..Default::default()
+    });
+    let client = client.clone();
+    let kept = stream::iter(query).flat_map(move |query| kept(client.clone(), query));
+    let lines = stream::select(messages, kept.map(Ok)).map(move |received| {
         // The connection counts towards the limit until this closure is dropped.
         let _slot = &slot;
         Ok::<_, Infallible>(match received {
@@ -97,6 +109,21 @@ pub async fn follow(
     let kind = HeaderValue::from_static("application/x-ndjson");
     response.headers_mut().insert(CONTENT_TYPE, kind);
     Ok(response)
+}
+
+/// Returns the lines that nodes keep. An older leader has none, and the other lines are shown in any case.
+fn kept(client: Client, query: LogQuery) -> impl Stream<Item = Vec<LogMessage>> {
+    let pages = stream::once(async move { client.kept_logs().read_kept_logs(query).await });
+    let pages = pages
+        .flat_map(stream::iter)
+        .flat_map(tonic::Response::into_inner);
+    let lines = |page: LogPage| {
+        page.lines
+            .into_iter()
+            .filter_map(|line| line.message)
+            .collect()
+    };
+    pages.flat_map(stream::iter).map(lines)
 }
 
 fn line(message: &LogMessage) -> Vec<u8> {
