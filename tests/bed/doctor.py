@@ -65,7 +65,7 @@ class Doctor:
 
     def create(self, name: str, options: str = "", script: str = "sleep 9999") -> None:
         """Creates a service whose tasks start and stop quickly."""
-        quick = "--stop-signal KILL --update-monitor 1s --rollback-monitor 1s"
+        quick = "--stop-signal KILL" + ("" if "-job" in options else " --update-monitor 1s --rollback-monitor 1s")
         self.ctl(f"service create -d --name {name} {quick} {options} --image {PROBE_IMAGE} -- sh -c '{script}'")
 
     def findings(self) -> list[Finding]:

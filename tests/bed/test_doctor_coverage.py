@@ -5,9 +5,11 @@ import re
 from registry import HERE
 
 ROOT = HERE.parents[1]
+SENTENCE = r'format!\(\s*("(?:the|each|tasks|revision|a run|\{node\}) .*?")'
 # The files that describe problems, and a pattern for the code in them that does.
 SOURCES = {
     "client/src/doctor/*.rs": r"(?:problem: |\(problem, consequence\) =|push\(warn\()(.*?)(?:consequence|remedy|\)\);)",
+    **{f"client/src/doctor/{name}.rs": SENTENCE for name in ["deploys", "jobs", "machine", "services"]},
     "agent/network/src/driver/report.rs": r'\badd\(\s*(?:format!\(\s*)?(".*?")',
     "agent/network/src/networks/paths.rs": r'\(\s+format!\((".*?")',
     "manager/src/overlays/gossip.rs": r'text(?::| =) format!\(\s*(".*?")',
@@ -17,6 +19,10 @@ EXCEPTIONS = {
     "the nodes run different versions": "test_upgrades.py has it, with earlier releases",
     "these services are not bound to their volumes": "test_upgrades.py has it, with earlier releases",
     "cannot encrypt networks": "test_encryption.py has it, on a kernel with WireGuard",
+    "would send no notifications": "test_upgrades.py has it, with earlier releases",
+    "the certificate of the manager": "a manager with the key of the CA mends it first; a test in Rust has it",
+    "so the next one was skipped": "it takes an hour; a test in Rust has it",
+    "has missed its time while the cluster had no leader": "a test in Rust has it",
 }
 
 

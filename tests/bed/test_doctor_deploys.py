@@ -45,7 +45,7 @@ def test_a_failed_deploy_is_sent_with_its_cause(cluster: Cluster, doctor: Doctor
     doctor.ctl("notify mute disk")
     cluster.manager.run(deploy_command(cluster, "sleep 9999"))
     cluster.manager.run(deploy_command(cluster, "exit 7"), check=False)
-    finding = doctor.find(r"revision 2 of site, deployed by \S+ has failed: .*exit \(7\)")
+    finding = doctor.find(r"revision 2 of site, deployed by \S+ has failed: .*exited with code 7")
     test, failure = wait("the message", lambda: hooks.bodies("deploys")[1:] and hooks.bodies("deploys")[:2])
     assert (test["status"], failure["findings"][0]["id"]) == ("test", finding.id)
     assert failure["findings"][0]["remedy"] == finding.remedy
@@ -80,7 +80,7 @@ def test_an_update_that_the_managers_have_undone(cluster: Cluster, doctor: Docto
     doctor.create("app", "--restart-delay 100ms", 'test -z "$BROKEN" && sleep 9999; echo no $BROKEN; exit 3')
     cluster.tasks("app")
     doctor.ctl("service update -d --update-monitor 1m --update-failure-action rollback --env-add BROKEN=key app")
-    finding = doctor.find(r"the update of app has failed, and was rolled back: .*exit \(3\)")
+    finding = doctor.find(r"the update of app has failed, and was rolled back: .*exited with code 3")
     assert "no key" in doctor.follow(finding, "swarmctl service logs")
     doctor.ctl("service update --env-add VERSION=2 app")
     doctor.wait_silent()
@@ -92,7 +92,11 @@ def test_jobs_that_fail(cluster: Cluster, doctor: Doctor) -> None:
     doctor.create("once", f"{SWITCHED} {JOB} --restart-condition none", check)
     doctor.create("stubborn", f"{SWITCHED} {JOB}", check)
     cluster.manager.run("swarmctl service run nightly", check=False)
-    problems = ["the last run of the job nightly has failed: ", "the job once has given up: ", "stubborn keep failing: "]
+    problems = [
+        "the last run of the job nightly has failed: ",
+        "the job once has given up: ",
+        "tasks of the job stubborn keep failing: ",
+    ]
     findings = [doctor.find(f"{problem}.*exit") for problem in problems]
     assert "/switch/on" in doctor.follow(findings[0], "swarmctl service logs")
     cluster.manager.run("touch /run/switch/on")

@@ -96,7 +96,7 @@ def test_two_nodes_behind_one_address(bed: Bed) -> None:
     cluster.manager.run(f"nft 'table ip fault {{ chain nat {{ {rule} }}; }}'")
     doctor = Doctor(cluster.start())
     doctor.create("web", "--mode global -p 8000:7000")
-    finding = doctor.find(f"node., node. share the address {shared}")
+    finding = doctor.find(f"node., node. share the address {shared}, as behind one NAT, and lose overlay traffic")
     assert len(doctor.findings()) == 1
     for node in behind:
         doctor.follow(finding, "swarmctl node update", ADDRESS=node.address, NODE=node.name)

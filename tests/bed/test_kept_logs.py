@@ -32,7 +32,11 @@ def user(cluster: Cluster) -> Iterator[Doctor]:
 def test_the_releases_of_a_removed_stack_come_in_order(cluster: Cluster, user: Doctor) -> None:
     expected = []
     for release, node in enumerate(["node1", "node2", "node3", "node2"]):
-        web = {"image": PROBE_IMAGE, "command": ["sh", "-c", f"echo Release {release}; sleep 999"], "stop_signal": "KILL"}
+        web = {
+            "image": PROBE_IMAGE,
+            "command": ["sh", "-c", f"echo Release {release}; sleep 999"],
+            "stop_signal": "KILL",
+        }
         deploy = {"placement": {"constraints": [f"node.hostname=={node}"]}, "update_config": {"monitor": "1s"}}
         cluster.manager.path("/run/site.yaml").write_text(json.dumps({"services": {"web": web | {"deploy": deploy}}}))
         user.ctl("deploy --file /run/site.yaml --name site")
@@ -64,7 +68,7 @@ def test_noise_pushes_out_neither_others_nor_the_first_failure(cluster: Cluster,
     user.ctl("service rm quiet")
     crash = "test -e /data/ran && echo locked || echo the cause; touch /data/ran; exit 1"
     user.create("loop", f"{there} --restart-delay 100ms --mount src=state,dst=/data", crash)
-    user.create("loud", there, 'yes $(printf %01000d 0) | head -50000; echo last words; sleep 999')
+    user.create("loud", there, "yes $(printf %01000d 0) | head -50000; echo last words; sleep 999")
     wait("the noise", lambda: user.ctl("service logs --raw --tail 1 loud") == "last words", pause=1)
     wait("the gap", lambda: "were deleted to make room" in user.ctl("service logs --grep absent loud"), pause=1)
     wait("the limit", lambda: int(node.run(f"du -sm {KEPT}").split()[0]) <= 16)

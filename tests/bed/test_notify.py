@@ -84,7 +84,10 @@ def test_a_service_that_is_down_while_a_receiver_hangs(rented: RentedCluster, in
     answers = {machine.run(doctor, check=False) for machine in [rented.user.machine, *rented.managers]}
     assert len(answers) == 1, answers
     inbox.hooks.set_answer("chat", "200")
-    wait("the late message", lambda: "tasks of web" in inbox.hooks.bodies("chat")[1]["text"] if inbox.hooks.bodies("chat")[1:] else None)
+    wait(
+        "the late message",
+        lambda: "tasks of web" in inbox.hooks.bodies("chat")[1]["text"] if inbox.hooks.bodies("chat")[1:] else None,
+    )
     rented.user.swarmctl("service update --constraint-rm node.labels.disk==ssd web")
     inbox.expect("resolved: 0 of 1 tasks of web")
     for command in "notify rm chat", "service rm web":
@@ -94,7 +97,7 @@ def test_a_service_that_is_down_while_a_receiver_hangs(rented: RentedCluster, in
 def test_a_crash_loop_across_a_change_of_the_leader(rented: RentedCluster, inbox: Inbox) -> None:
     create(rented, "loop", script="exit 3")
     rented.leader().run("systemctl restart swarmd")
-    inbox.expect("tasks of loop fail again and again", "exit (3)")
+    inbox.expect("tasks of loop fail again and again", "exited with code 3")
     rented.leader().run("systemctl restart swarmd")
     rented.wait_whole()
     rented.user.swarmctl("service rm loop")
@@ -104,7 +107,7 @@ def test_a_crash_loop_across_a_change_of_the_leader(rented: RentedCluster, inbox
 def test_a_failed_job(rented: RentedCluster, inbox: Inbox) -> None:
     options = "--mode replicated-job --restart-condition none --label 'skep.schedule=@every 5s' --env CODE=2"
     create(rented, "backup", options, "exit $CODE")
-    inbox.expect("the last run of the job backup has failed", "exit (2)")
+    inbox.expect("the last run of the job backup has failed", "exited with code 2")
     rented.user.swarmctl("service update --detach --env-add CODE=0 backup")
     inbox.expect("resolved: the last run of the job backup")
     rented.user.swarmctl("service rm backup")

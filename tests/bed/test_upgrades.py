@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 from cluster import PROBE_IMAGE, Cluster, Node, lines_with
+from receivers import Hooks
 from registry import HERE
 from servers import Bed
 from stacks import create_probe, probe, wait_served
@@ -326,3 +327,27 @@ def test_data_of_an_older_cluster_gets_a_standby_when_all_managers_are_upgraded(
     assert books.task() == task
     began, point = time.time(), json.loads(books.user.run("swarmctl --format json volume failover --yes books_data"))
     books.check_has(books.wait_started(keeper, began), point)
+
+
+def test_a_manager_that_would_send_no_notifications_is_named(bed: Bed) -> None:
+    cluster, hooks = Cluster(bed, "oci", size=2), Hooks(bed.client)
+    install(cluster.nodes[1], THIRD)
+    cluster.start()
+    cluster.manager.run(f"swarmctl notify add --kind json team {hooks.url('team')}")
+    cluster.manager.run("swarmctl node promote node2")
+    wait("the finding", lambda: cluster.findings("node2 would send no notifications"))
+    with pytest.raises(ChildProcessError, match="older swarmd"):
+        cluster.manager.run(f"swarmctl notify add --kind json other {hooks.url('other')}")
+
+
+def test_the_logs_of_a_stack_include_those_of_older_nodes(bed: Bed) -> None:
+    cluster = Cluster(bed, "oci", size=2)
+    install(cluster.nodes[1], THIRD)
+    cluster.start()
+    each = {
+        "image": PROBE_IMAGE,
+        "command": ["sh", "-c", "echo noise; echo up; sleep 999"],
+        "deploy": {"mode": "global"},
+    }
+    cluster.deploy("site", {"each": each})
+    wait("both lines", lambda: cluster.manager.run("swarmctl stack logs --raw --grep up site").split() == ["up"] * 2)
