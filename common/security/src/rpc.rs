@@ -474,7 +474,7 @@ mod tests {
         };
         assert_eq!(
             methods(Limited::Unfiltered),
-            "ExplainNode ExplainService ForecastNode ForecastService ListStandbys"
+            "ExplainNode ExplainService ForecastNode ForecastService ListStandbys ReadUsageHistory"
         );
         assert_eq!(
             methods(Limited::Relayed),
