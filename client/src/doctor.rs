@@ -1,6 +1,6 @@
 //! Finds problems in a cluster, with their consequences and remedies.
 //!
-//! The module `facts` reads everything that the checks look at. The checks are functions of these facts, without any
+//! The module `reading` reads everything that the checks look at. The checks are functions of these facts, without any
 //! other input.
 
 mod advice;
@@ -19,6 +19,7 @@ mod nodes;
 mod overlays;
 mod placement;
 mod process;
+mod reading;
 mod receivers;
 mod restarts;
 mod services;
@@ -66,7 +67,7 @@ pub struct Report {
 /// # Errors
 /// Fails if the manager does not answer or refuses a call. A cluster without a leader is a finding.
 pub async fn examine(client: &Client, sockets: &[PathBuf]) -> Result<Report, Error> {
-    let facts = facts::read(client, sockets).await?;
+    let facts = reading::read(client, sockets).await?;
     let diagnoses = findings(&facts);
     let absent = facts
         .nodes

@@ -84,7 +84,7 @@ pub(super) fn check(
     images: Option<PathBuf>,
 ) -> impl Fn(&Labels) -> Labels + Send + Sync + use<> {
     let (worker, reserve) = (state_dir.join("worker"), Mutex::new(None));
-    let volumes = super::oci::volumes_dir(state_dir);
+    let volumes = worker.join("volumes");
     move |old| {
         let was_full = old.contains_key(DISK_FULL);
         match (Room::of(&worker), &mut *reserve.lock()) {

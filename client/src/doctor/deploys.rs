@@ -5,40 +5,18 @@ use std::collections::BTreeMap;
 use skep_model::{labels::STACK, resource};
 use skep_proto::{
     skep::{StackRevision, stack_revision::Outcome},
-    v1::{Resource, Service},
+    v1::Resource,
 };
 
 use super::{
     advice,
-    facts::Facts,
+    facts::{Deploy, Facts},
     finding::{Diagnosis, Severity},
     topic::{Kind, Topic},
 };
 
 /// A client that has not renewed the lock of its stack for this many seconds has ended.
 const LOCK_SECONDS: i64 = 45;
-
-/// The last deploy of a stack.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Deploy {
-    pub revision: StackRevision,
-    /// The version of its record, which changes with each attempt.
-    pub version: u64,
-    /// Whether a client works on the stack.
-    pub is_running: bool,
-}
-
-impl Deploy {
-    pub fn has_failed(&self) -> bool {
-        self.revision.outcome() == Outcome::Failed
-    }
-
-    /// Whether it has succeeded after the last change of a service.
-    pub fn has_succeeded_since(&self, service: &Service) -> bool {
-        let has_succeeded = matches!(self.revision.outcome(), Outcome::Done | Outcome::Detached);
-        has_succeeded && self.version > service.meta().version().index
-    }
-}
 
 /// Returns the last deploys by the names of their stacks. The locks must have been read before the revisions.
 pub(super) fn last(

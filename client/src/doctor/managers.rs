@@ -104,7 +104,8 @@ fn revive(facts: &Facts, member: &RaftStatusMember) -> String {
         .addr
         .rsplit_once(':')
         .map_or(&*member.addr, |(host, _)| host);
-    let host = port.map_or(host, |port| &port.node);
+    let known = facts.node(&member.node_id).map(skep_model::node::name);
+    let host = known.or(port.map(|port| &*port.node)).unwrap_or(host);
     match (port, facts.node(&member.node_id)) {
         (Some(port), _) if port.error.is_empty() => format!(
             "{host} runs, but hangs or has a wrong clock or certificate, so read its log (on {host}: journalctl -u swarmd)"

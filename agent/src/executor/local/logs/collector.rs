@@ -27,6 +27,7 @@ use tokio::{
 
 use super::{
     GAP, Options, Routing, Shelf, files::Writer, forwarder::Forwarder, line, pieces::Pieces,
+    shelf::Ending,
 };
 
 /// The size of a pipe in bytes, four times the kernel's default. A task can write this much while no daemon runs.
@@ -162,7 +163,9 @@ impl Collector {
         pipes: Pipes,
     ) -> io::Result<Self> {
         let mut writer = Writer::open(dir, options)?;
-        writer.shelf = shelf.filter(|_| !options.is_limited);
+        if let Some(shelf) = shelf.filter(|_| !options.is_limited) {
+            writer.keeper = Some(Box::new(move |path| shelf.put(path, Ending::Plain)));
+        }
         let (ended, receiver) = oneshot::channel();
         let work = Work {
             writer: Some(writer),

@@ -11,7 +11,10 @@ use std::{
 
 use flate2::{Compression, GzBuilder, read::GzDecoder};
 
-use super::{Options, Shelf, shelf::Ending};
+use super::Options;
+
+/// Moves a file elsewhere.
+type Keeper = Box<dyn Fn(&Path) -> io::Result<()> + Send>;
 
 /// Returns the path of a file. The newest one has the age 0.
 pub(super) fn path(dir: &Path, age: usize) -> PathBuf {
@@ -22,14 +25,13 @@ pub(super) fn path(dir: &Path, age: usize) -> PathBuf {
 }
 
 /// Appends to a log. There must be only one writer per log. All methods block.
-#[derive(Debug)]
 pub(super) struct Writer {
     dir: PathBuf,
     options: Options,
     file: File,
     size: u64,
     /// Gets the files that a rotation would delete.
-    pub(super) shelf: Option<Shelf>,
+    pub(super) keeper: Option<Keeper>,
 }
 
 impl Writer {
@@ -52,7 +54,7 @@ impl Writer {
             options,
             file,
             size,
-            shelf: None,
+            keeper: None,
         })
     }
 
@@ -81,11 +83,7 @@ impl Writer {
         let mut age = self.options.max_files - 1;
         while fs::exists(path(&self.dir, age))? {
             let oldest = path(&self.dir, age);
-            if let Some(Err(error)) = self
-                .shelf
-                .as_ref()
-                .map(|shelf| shelf.put(&oldest, Ending::Plain))
-            {
+            if let Some(Err(error)) = self.keeper.as_ref().map(|keep| keep(&oldest)) {
                 tracing::warn!(dir = %self.dir.display(), %error, "cannot keep the older part of a log");
             }
             if fs::exists(&oldest)? {
