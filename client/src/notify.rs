@@ -15,7 +15,7 @@ pub struct ReceiverState {
     pub name: String,
     /// Its settings.
     pub receiver: Receiver,
-    /// What it has got.
+    /// The incidents that the leader has sent to it, and the last error.
     pub delivery: DeliveryRecord,
 }
 

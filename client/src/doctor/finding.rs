@@ -30,7 +30,7 @@ pub struct Finding {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Diagnosis {
-    /// What it is about.
+    /// Its kind, its ID and its cause.
     pub topic: Topic,
     /// How urgent it is.
     pub severity: Severity,

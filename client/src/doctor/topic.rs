@@ -1,4 +1,4 @@
-//! What a finding is about. Unlike its text, that stays the same while the problem lasts.
+//! The kinds and IDs of findings. An ID stays the same while its problem lasts, although the text may change.
 
 use std::time::Duration;
 

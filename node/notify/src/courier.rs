@@ -32,7 +32,7 @@ fn client() -> Result<Client, Box<dyn Error + Send + Sync>> {
 /// Sends a letter.
 ///
 /// # Errors
-/// The reason has no part of the URL, and nothing of the answer, which could repeat it.
+/// Returns the reason for the user to read. It has no part of the URL, and nothing of the answer, which could repeat it.
 pub(crate) async fn send(url: &str, letter: Letter) -> Result<(), String> {
     let url = Url::parse(url).map_err(|error| format!("its URL is not valid: {error}"))?;
     let client = CLIENT

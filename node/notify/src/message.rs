@@ -12,7 +12,7 @@ const MAX_BODY: usize = 3800;
 /// The number of findings and of resolved incidents in JSON.
 const MAX_LISTED: usize = 100;
 
-/// What a receiver does not know yet.
+/// The findings and the resolved incidents that a receiver has not got yet.
 #[derive(Debug, Default)]
 pub(crate) struct News {
     pub findings: Vec<Diagnosis>,

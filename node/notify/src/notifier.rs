@@ -61,7 +61,7 @@ struct Line {
     delivery: JoinSet<Option<Told>>,
     /// Nothing but a test is sent before this time.
     quiet_until: Instant,
-    /// What this manager has told it while there was no leader, who could store that.
+    /// The incidents that this manager has sent without a leader. They are only in memory, because the store takes no write then.
     outage: Told,
     /// The number of the last test that was started.
     tests: Option<u64>,

@@ -22,7 +22,7 @@ const MAX_URL: usize = 2000;
 /// keeps it out of the history of the shell.
 #[derive(Debug, Args)]
 pub(crate) struct Add {
-    /// What it expects [default: by the host for Slack and ntfy.sh]
+    /// The form of its messages [default: slack for hooks.slack.com, ntfy for ntfy.sh]
     #[arg(long, value_enum)]
     kind: Option<Kind>,
     /// Letters, digits, `-` and `_`

@@ -20,7 +20,7 @@ const MAX_TIME: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
 
 /// Send no messages about a finding, or about any, for some time
 ///
-/// What is still wrong afterwards is sent then. Heartbeats go on, and `doctor` shows everything.
+/// The leader sends the remaining findings when the mute ends. Heartbeats go on, and `doctor` shows everything.
 #[derive(Debug, Args)]
 pub(crate) struct Mute {
     /// The length of the mute
