@@ -2,7 +2,7 @@
 
 use skep_notify::Local;
 
-use crate::{Config, monitoring::Observer};
+use crate::{Config, monitoring::Observer, state_dir::OUTAGES};
 
 /// Runs for ever, and works while the node is a manager.
 pub(crate) fn run(
@@ -12,6 +12,7 @@ pub(crate) fn run(
 ) -> impl Future<Output = ()> + use<> {
     let config = skep_notify::Config {
         control_socket: config.listen_control_api.clone(),
+        outage_dir: config.state_dir.join(OUTAGES),
         cluster_id: node.tls.current().identity().cluster_id.clone(),
         hostname: config.hostname.clone(),
         metrics: has_metrics.then_some(node.findings),

@@ -22,9 +22,12 @@ pub(crate) const ASIDE: &str = "before-restore";
 /// The name of the file with the address that the manager has last advertised.
 pub(crate) const ADVERTISED: &str = "advertised";
 
+/// The directory with the notifications that the manager has sent without a leader.
+pub(crate) const OUTAGES: &str = "outages";
+
 /// The files and directories that belong to the membership of a node, in the order in which they are deleted. The Raft
 /// log goes before the certificate that it needs. If that is interrupted, the next start reports the problem.
-const MEMBERSHIP: [&str; 18] = [
+const MEMBERSHIP: [&str; 19] = [
     RESTORING,
     ASIDE,
     "reconnect",
@@ -43,6 +46,7 @@ const MEMBERSHIP: [&str; 18] = [
     "paired-engine.json",
     "network",
     "local.sock",
+    OUTAGES,
 ];
 
 /// A state directory. It is locked until this value is dropped.

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from bare import newer_programs
 from cluster import PROBE_IMAGE
 from receivers import Hooks, Ntfy
 from rented import RentedCluster
@@ -120,28 +121,28 @@ def test_a_full_disk(rented: RentedCluster, inbox: Inbox) -> None:
     inbox.expect(f"resolved: {rented.worker.name} has almost no room")
 
 
-def test_a_lost_quorum(rented: RentedCluster, inbox: Inbox) -> None:
+def test_a_lost_quorum_and_a_reboot_of_the_manager_that_has_told(rented: RentedCluster, inbox: Inbox) -> None:
     lost = rented.managers[1:]
     for server in lost:
         server.cut_power()
     inbox.expect("1 of 3 managers are reachable", f"on {lost[0].name}: systemctl start swarmd")
     beats = len(inbox.hooks.bodies("beats"))
-    for server in lost:
+    rented.managers[0].cut_power()
+    for server in rented.managers:
         server.boot()
     inbox.expect("resolved: 1 of 3 managers")
     wait("a heartbeat", lambda: len(inbox.hooks.bodies("beats")) > beats, pause=1)
 
 
-def test_deploys_and_an_upgrade_send_nothing(rented: RentedCluster, inbox: Inbox) -> None:
+def test_deploys_and_an_upgrade_send_nothing(rented: RentedCluster, inbox: Inbox, programs: Path) -> None:
     rented.wait_whole()
     for number in range(100 if FULL else 10):
         web = {"image": PROBE_IMAGE, "environment": {"VERSION": str(number)}, "stop_signal": "KILL"}
         web |= {"ports": ["8000:7000"], "deploy": {"replicas": 2, "update_config": {"monitor": "1s"}}}
         rented.user.machine.path("/run/site.yaml").write_text(json.dumps({"services": {"web": web}}))
         rented.user.swarmctl("deploy --file /run/site.yaml --name site")
-    for server in reversed(rented.servers):
-        server.run("systemctl restart swarmd")
-        rented.wait_whole()
+    upgraded = rented.user.rows(f"cluster upgrade --from {newer_programs(rented.bed, programs)}")
+    assert [server["result"] for server in upgraded] == ["upgraded"] * 4
     with contextlib.suppress(TimeoutError):
         wait("a message", inbox.unread, SETTLING, pause=1)
     assert not inbox.unread()

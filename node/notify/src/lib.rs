@@ -3,8 +3,9 @@
 //! It runs beside each manager, as a client of its control API. The leader examines the cluster regularly. Without a
 //! leader, each manager reports that. The store is read directly for the URLs, which the API does not return.
 //!
-//! - `sightings` decides what is news to a receiver, and `message` gives that the form of each kind. Both are pure.
-//! - `courier` sends it. `stored` reads the store, and `notifier` joins the parts.
+//! - `sightings` decides what is news to a receiver, `line` when it gets that, and `message` gives it the form of each
+//!   kind. These are pure.
+//! - `courier` sends it, and `delivery` records that. `stored` reads the store, and `notifier` joins the parts.
 //!
 //! # Rules
 //! - There is no queue. A message is the difference between the findings and the record of its receiver, which is
@@ -13,6 +14,8 @@
 //! - No log line, error or record contains a URL.
 
 mod courier;
+mod delivery;
+mod line;
 mod message;
 mod metrics;
 mod notifier;

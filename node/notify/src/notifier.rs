@@ -1,25 +1,22 @@
 //! Examines the cluster when that is due, and starts the deliveries.
 
-use std::{
-    collections::BTreeMap,
-    path::PathBuf,
-    time::{Duration, SystemTime},
-};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use skep_client::{Access, Caller, Client, doctor, resources};
-use skep_model::resource;
-use skep_proto::skep::{DeliveryRecord, NotifySettings, Receiver, receiver::Kind};
+use skep_proto::skep::DeliveryRecord;
 use skep_store::{Snapshot, Task};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep},
 };
-use tracing::{debug, info, warn};
+use tracing::warn;
 
 use crate::{
-    Findings, courier,
-    message::{Letter, News, Sender},
-    sightings::{Sightings, Told},
+    Findings,
+    delivery::{Delivery, OutageFile},
+    line::{Errand, Line, Receipt, View},
+    message::Sender,
+    sightings::Sightings,
     stored,
 };
 
@@ -29,14 +26,13 @@ const PERIOD: Duration = Duration::from_secs(10);
 const PER_TASK: Duration = Duration::from_millis(2);
 /// The time in which the nodes tell a new leader all that the old one knew.
 const SETTLING: Duration = Duration::from_secs(60);
-const HEARTBEAT: Duration = Duration::from_secs(60);
-/// The pause after a failed delivery.
-const RETRY: Duration = Duration::from_secs(30);
 
 /// The settings of a notifier.
 pub struct Config {
     /// The control socket of this node.
     pub control_socket: PathBuf,
+    /// The directory for what was sent without a leader. It need not exist.
+    pub outage_dir: PathBuf,
     /// The ID of the cluster.
     pub cluster_id: String,
     /// The name of this node.
@@ -55,21 +51,17 @@ pub struct Local {
     pub has_leader: bool,
 }
 
-/// The state of the deliveries to one receiver.
-struct Line {
-    /// Has at most one task. That returns `None` if it has failed, and otherwise the new value of `outage`.
-    delivery: JoinSet<Option<Told>>,
-    /// Nothing but a test is sent before this time.
-    quiet_until: Instant,
-    /// The incidents that this manager has sent without a leader. They are only in memory, because the store takes no write then.
-    outage: Told,
-    /// The number of the last test that was started.
-    tests: Option<u64>,
+/// The way to one receiver.
+struct Route {
+    line: Line,
+    /// Has at most one task.
+    delivery: JoinSet<Option<Receipt>>,
 }
 
 struct Notifier {
     client: Client,
     sender: Sender,
+    outage_dir: PathBuf,
     /// `None` while another manager leads.
     leading: Option<Sightings>,
     outage: Sightings,
@@ -77,7 +69,7 @@ struct Notifier {
     /// The version of the newest revision of any stack.
     seen: u64,
     /// By the ID of the secret, which tells a receiver from an earlier one with its name.
-    lines: BTreeMap<String, Line>,
+    routes: BTreeMap<String, Route>,
 }
 
 /// Runs for ever. `local` returns `None` while the node is a worker.
@@ -120,11 +112,12 @@ impl Notifier {
                 cluster_id: config.cluster_id.clone(),
                 manager: config.hostname.clone(),
             },
+            outage_dir: config.outage_dir.clone(),
             leading: None,
             outage: Sightings::new(Instant::now(), Duration::ZERO),
             next_examination: Instant::now(),
             seen: 0,
-            lines: BTreeMap::new(),
+            routes: BTreeMap::new(),
         })
     }
 
@@ -159,7 +152,7 @@ impl Notifier {
             return;
         }
         let tasks = u32::try_from(snapshot.count::<Task>()).unwrap_or(u32::MAX);
-        let orphans = orphans(&snapshot, &settings);
+        let orphans = stored::orphans(&snapshot);
         drop(snapshot);
         match doctor::examine(&self.client, &[]).await {
             Ok(report) if report.is_complete == is_leading => {
@@ -179,121 +172,43 @@ impl Notifier {
     }
 
     fn deliver(&mut self, local: &Local) {
-        let (settings, now) = (stored::settings(&local.snapshot), Instant::now());
-        let mutes = stored::mutes(&settings);
-        let exists = |id: &String| {
-            settings
-                .receivers
-                .values()
-                .any(|receiver| receiver.secret_id == *id)
+        let settings = stored::settings(&local.snapshot);
+        let view = View {
+            leading: self.leading.as_ref().filter(|_| local.is_leading),
+            outage: &self.outage,
+            mutes: &stored::mutes(&settings),
+            now: Instant::now(),
         };
-        self.lines.retain(|id, _| exists(id));
+        self.routes
+            .retain(|id, _| stored::has_receiver(&settings, id));
         for (name, receiver) in &settings.receivers {
-            let line = self
-                .lines
-                .entry(receiver.secret_id.clone())
-                .or_insert_with(|| Line {
-                    delivery: JoinSet::new(),
-                    quiet_until: now,
-                    outage: Told::new(),
-                    tests: None,
-                });
-            match line.delivery.try_join_next() {
-                Some(Ok(Some(outage))) => line.outage = outage,
-                Some(_) => line.quiet_until = now + RETRY,
-                None if line.delivery.is_empty() => {}
-                None => continue,
-            }
-            let stored = stored::record::<DeliveryRecord>(&local.snapshot, &receiver.secret_id);
-            let mut record = stored.as_deref().cloned().unwrap_or_default();
-            let leading = self.leading.as_ref().filter(|_| local.is_leading);
-            let (is_heartbeat, is_due) =
-                (receiver.kind() == Kind::Heartbeat, now >= line.quiet_until);
-            let is_test = leading.is_some()
-                && record.tests != receiver.tests
-                && (is_due || line.tests != Some(receiver.tests));
-            let (mut outage, mut news) = (line.outage.clone(), News::default());
-            let mut is_stored = true;
-            if is_test {
-                (record.tests, line.tests) = (receiver.tests, Some(receiver.tests));
-            } else if is_due && is_heartbeat && leading.is_some_and(Sightings::is_current) {
-                line.quiet_until = now + HEARTBEAT;
-            } else if is_due && !is_heartbeat {
-                news = self.outage.news(&mut outage, &mutes);
-                is_stored = news.is_empty();
-                if let Some(sightings) = leading.filter(|_| is_stored) {
-                    news = sightings.news(&mut record.told, &mutes);
+            let outage_file = OutageFile::of(&self.outage_dir, receiver);
+            let route = self.routes.entry(receiver.secret_id.clone());
+            let Route { line, delivery } = route.or_insert_with(|| Route {
+                line: Line::new(view.now, outage_file.read()),
+                delivery: JoinSet::new(),
+            });
+            match delivery.try_join_next() {
+                // The snapshot may be older than its record.
+                Some(ended) => line.finish(ended.ok().flatten(), view.now),
+                None if delivery.is_empty() => {
+                    let record =
+                        stored::record::<DeliveryRecord>(&local.snapshot, &receiver.secret_id);
+                    let record = record.as_deref().cloned().unwrap_or_default();
+                    if let Some(Errand { news, receipt }) = line.next(receiver, record, &view) {
+                        let due = Delivery {
+                            name: name.clone(),
+                            receiver: receiver.clone(),
+                            url: stored::url(&local.snapshot, &receiver.secret_id),
+                            letter: news.letter(receiver.kind(), &self.sender),
+                            receipt,
+                            outage_file,
+                        };
+                        delivery.spawn(due.run(self.client.clone()));
+                    }
                 }
-                if news.is_empty() {
-                    continue;
-                }
-            } else {
-                continue;
+                None => {}
             }
-            let delivery = Delivery {
-                name: name.clone(),
-                receiver: receiver.clone(),
-                url: stored::url(&local.snapshot, &receiver.secret_id),
-                letter: news.letter(receiver.kind(), &self.sender),
-                record: is_stored.then_some(record),
-            };
-            let client = self.client.clone();
-            line.delivery
-                .spawn(async move { delivery.run(&client).await.then_some(outage) });
         }
-    }
-}
-
-/// Returns the names of the records whose receivers were removed.
-fn orphans(snapshot: &Snapshot, settings: &NotifySettings) -> Vec<String> {
-    let prefix = resource::name::<DeliveryRecord>("");
-    let names = stored::all::<DeliveryRecord>(snapshot);
-    let names = names.filter_map(|record| record.annotations().name.strip_prefix(&prefix));
-    let is_orphan = |id: &&str| {
-        settings
-            .receivers
-            .values()
-            .all(|receiver| receiver.secret_id != *id)
-    };
-    names.filter(is_orphan).map(str::to_owned).collect()
-}
-
-struct Delivery {
-    name: String,
-    receiver: Receiver,
-    url: Option<String>,
-    letter: Letter,
-    /// The record after a success. `None` if this manager cannot store one.
-    record: Option<DeliveryRecord>,
-}
-
-impl Delivery {
-    /// Returns whether the letter has arrived, and that is recorded.
-    async fn run(self, client: &Client) -> bool {
-        let (receiver, is_message) = (&self.name, self.receiver.kind() != Kind::Heartbeat);
-        let sent = match &self.url {
-            Some(url) => courier::send(url, self.letter).await,
-            None => Err("the secret with its URL was removed; add the receiver again".to_owned()),
-        };
-        match &sent {
-            Ok(()) if is_message => info!(receiver, "sent a notification"),
-            Ok(()) => debug!(receiver, "sent a heartbeat"),
-            Err(error) => warn!(receiver, error, "cannot notify a receiver"),
-        }
-        let Some(new) = self.record else {
-            return sent.is_ok();
-        };
-        let note = |record: &mut DeliveryRecord| {
-            let old = record.clone();
-            (record.tests, record.error) = (new.tests, sent.clone().err().unwrap_or_default());
-            if sent.is_ok() && is_message {
-                (record.told, record.sent_at) = (new.told, Some(SystemTime::now().into()));
-            }
-            *record != old
-        };
-        let noted = resources::change_if(client, &self.receiver.secret_id, None, note).await;
-        let noted =
-            noted.inspect_err(|error| warn!(receiver, %error, "cannot record a notification"));
-        sent.is_ok() && noted.is_ok()
     }
 }
