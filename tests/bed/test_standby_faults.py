@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import signal
 import subprocess
 import tempfile
@@ -263,6 +264,11 @@ def test_writers_never_overlap_although_the_cut_off_daemon_is_dead(books: Books,
     wait("the end of the old task", lambda: not source.path(f"/sys/fs/cgroup/freezer/skep/{task}").exists())
     assert last_write(source) == end
     assert ends(books)[0] is keeper and books.copies()[source.name] == "outdated"
+    report = books.ctl("doctor", check=False)
+    assert lines_with(report, "books_data", f"has failed over from {source.name}"), report
+    [remedy] = re.findall(r"old copy \(swarmctl (.*)\)", report)
+    books.ctl(f"{remedy} --yes")
+    assert "failed over" not in books.ctl("doctor", check=False)
 
 
 def test_a_standby_that_is_too_old_is_not_promoted_and_the_task_thaws(books: Books, rented: RentedCluster) -> None:

@@ -1,7 +1,13 @@
 //! Checks that the second copies of volumes are as new as the user has asked for.
 
-use skep_model::{features::STANDBYS, labels::STANDBY, node};
-use skep_proto::{skep::Standby, v1::NodeRole};
+use std::collections::BTreeMap;
+
+use skep_model::{
+    features::STANDBYS,
+    labels::{FAILOVER, STANDBY},
+    node,
+};
+use skep_proto::{Timestamp, skep::Standby, v1::NodeRole};
 
 use super::{
     facts::Facts,
@@ -35,6 +41,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
         .filter(|standby| !standby.services.is_empty());
     findings.extend(wanted.filter_map(|standby| of_standby(facts, standby)));
     findings.extend(unknown_to_leader(facts));
+    findings.extend(failovers(facts));
     let exists = |name: &String| facts.volumes.iter().any(|record| record.name == *name);
     let backups = facts
         .backups
@@ -77,6 +84,36 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     }
 }
 
+/// Nobody may have noticed the failover, because the node can be back within a minute.
+fn failovers(facts: &Facts) -> impl Iterator<Item = Diagnosis> {
+    let mut groups = BTreeMap::<_, Vec<&str>>::new();
+    for copy in &facts.volumes {
+        if let (Some(time), Some(node)) = (copy.abandoned_after, facts.node(&copy.node_id)) {
+            groups
+                .entry((node::name(node), time.seconds))
+                .or_default()
+                .push(&copy.name);
+        }
+    }
+    groups.into_iter().map(|((node, seconds), mut names)| {
+        names.sort_unstable();
+        let (first, time) = (names[0], Timestamp { seconds, nanos: 0 });
+        finding(
+            Topic {
+                occasion: Some(seconds.to_string()),
+                ..Kind::Failover.of(&format!("{node}/{first}"))
+            },
+            Severity::Warning,
+            format!("the data of {} has failed over from {node}, without its writes after {time}", names.join(", ")),
+            format!("Only the old copy on {node} has those writes."),
+            format!(
+                "when {node} runs, save what you need (swarmctl volume export --node {node} {first} FILE), then remove the old copy (swarmctl volume rm --node {node} {})",
+                names.join(" ")
+            ),
+        )
+    })
+}
+
 /// An older leader stores the label without a word, and lists no standbys.
 fn unknown_to_leader(facts: &Facts) -> Option<Diagnosis> {
     let mut nodes = facts.nodes.iter();
@@ -110,7 +147,6 @@ fn of_standby(facts: &Facts, standby: &Standby) -> Option<Diagnosis> {
         .map(|point| facts.seconds_since(point.time));
     let topic = Kind::Standby.of(first.map_or("", String::as_str));
     let topic = topic.without(facts.down().next().map(node::name));
-    let points = "see `swarmctl volume points`";
     if let (true, Some(age), Some(first)) = (standby.source_is_down, age, first) {
         let (source, target) = (
             facts.node_name(&standby.source_node_id),
@@ -136,9 +172,16 @@ fn of_standby(facts: &Facts, standby: &Standby) -> Option<Diagnosis> {
     let limit = 2 * standby.interval.unwrap_or_default().seconds
         + LATE[usize::from(standby.error.is_empty())];
     if age.map_or(!standby.error.is_empty(), |age| age > limit) {
-        let cause = match &*standby.error {
-            "" => "its rounds take longer than their interval",
-            error => error,
+        let (cause, remedy) = match (&*standby.error, first) {
+            ("", _) => (
+                "its rounds take longer than their interval",
+                format!("give the label {STANDBY} a longer time"),
+            ),
+            (error, Some(first)) => (
+                error,
+                format!("remove that cause, and check with: swarmctl volume snapshot {first}"),
+            ),
+            (error, None) => (error, format!("change the service, or its label {STANDBY}")),
         };
         let consequence = match age {
             Some(age) => {
@@ -152,7 +195,7 @@ fn of_standby(facts: &Facts, standby: &Standby) -> Option<Diagnosis> {
             Severity::Warning,
             problem,
             consequence,
-            format!("remove the cause; {points}"),
+            remedy,
         ));
     }
     (!standby.no_failover.is_empty()).then(|| {
@@ -164,7 +207,7 @@ fn of_standby(facts: &Facts, standby: &Standby) -> Option<Diagnosis> {
                 standby.no_failover
             ),
             "If its node is lost, it waits for `swarmctl volume failover`.".to_owned(),
-            format!("remove the cause; {points}"),
+            format!("remove that cause, or the label {FAILOVER}"),
         )
     })
 }
@@ -172,7 +215,6 @@ fn of_standby(facts: &Facts, standby: &Standby) -> Option<Diagnosis> {
 #[cfg(test)]
 mod tests {
     use skep_proto::{
-        Timestamp,
         skep::{StandbyPoint, VolumeBackup, VolumeRecord},
         v1::{Node, Service},
     };
@@ -256,6 +298,31 @@ mod tests {
                 "{found}"
             );
         }
+    }
+
+    #[test]
+    fn a_failover_is_named_once_until_its_old_copies_or_their_node_are_removed() {
+        let mut facts = facts();
+        for (name, abandoned_after) in [("rows", ago(0)), ("files", ago(0)), ("moved", None)] {
+            facts.volumes.push(VolumeRecord {
+                name: name.into(),
+                node_id: "n1".into(),
+                outdated: true,
+                abandoned_after,
+                ..Default::default()
+            });
+        }
+        assert_eq!(problems(&facts), "");
+        facts.nodes.push(Node {
+            id: "n1".into(),
+            ..Default::default()
+        });
+        let found = problems(&facts);
+        assert!(found.starts_with("the data of files, rows has failed over from n1, without its writes after 1970-01-02T03:46:40"), "{found}");
+        assert!(
+            found.ends_with("rm --node n1 files rows)") && found.lines().count() == 1,
+            "{found}"
+        );
     }
 
     #[test]

@@ -75,6 +75,7 @@ kinds! {
     HiddenVolume = "hidden-volume", "volumes", 0, "A volume has data that tasks no longer see.";
     Unbound = "unbound", "volumes", 0, "Services are not bound to their volumes.";
     Standby = "standby", "volumes", 40, "A standby gets no points, would not take over, or its original is down.";
+    Failover = "failover", "volumes", 0, "An unaided failover has left writes behind, in a copy that still exists.";
     Backup = "backup", "volumes", 0, "The last backup of a volume has failed.";
     BackupLate = "backup-late", "volumes", 0, "Backups are late.";
     Receiver = "receiver", "notify", 0, "A receiver does not get its messages.";

@@ -65,6 +65,25 @@ fn no_move_replaces_the_copy_that_a_replacement_has_left() {
 }
 
 #[test]
+fn only_the_copy_that_an_unaided_failover_has_left_tells_of_it() {
+    let (mut world, point) = (world(1, &["data"]), skep_proto::Timestamp::default());
+    let times = |world: &World| {
+        ["n0", "n1"].map(|id| {
+            volumes::copy_on(&world.snapshot(), "data", id)
+                .unwrap()
+                .abandoned_after
+        })
+    };
+    switch(&mut world, "n0", "n1", Cause::Failover(point)).unwrap();
+    assert_eq!(
+        (times(&world), targets(&world)),
+        ([Some(point), None], vec!["n2".to_owned()])
+    );
+    switch(&mut world, "n1", "n0", Cause::Replacement).unwrap();
+    assert_eq!(times(&world), [None; 2]);
+}
+
+#[test]
 fn new_content_has_no_ancestors() {
     // The content replaces the present copy, goes to a third node, or is that of the older copy.
     for (to, expected) in [("n1", vec!["n2"]), ("n2", vec![]), ("n0", vec!["n2"])] {

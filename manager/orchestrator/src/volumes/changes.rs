@@ -11,6 +11,7 @@ use skep_model::{
     volume::{GENERATION, directory::is_directory, is_ancestor},
 };
 use skep_proto::{
+    Timestamp,
     skep::{StoredVolume, VolumeRecord},
     v1::{Node, NodeRole, Service},
 };
@@ -57,6 +58,8 @@ pub enum Cause {
     Move,
     /// It is an archive, another copy, or nothing. The earlier copies have data that it lacks.
     Replacement,
+    /// It is a point from this time, and no user has asked for it.
+    Failover(Timestamp),
 }
 
 impl Switch {
@@ -224,7 +227,11 @@ pub fn switch(snapshot: &Snapshot, switches: &[Switch], staging_id: &str) -> Res
             lineage: lineage.to_owned(),
             ..VolumeRecord::default()
         };
-        supersede(&mut plan, from, to, record);
+        let abandoned_after = match switch.cause {
+            Cause::Failover(time) => Some(time),
+            Cause::Move | Cause::Replacement => None,
+        };
+        supersede(&mut plan, from, to, record, abandoned_after);
     }
     Ok(plan)
 }
@@ -236,6 +243,7 @@ fn supersede(
     from: Option<&Recorded>,
     to: Option<&Recorded>,
     mut record: VolumeRecord,
+    abandoned_after: Option<Timestamp>,
 ) {
     for old in from.iter().chain(&to) {
         old.services
@@ -254,6 +262,7 @@ fn supersede(
         from.change(plan, |record| {
             record.outdated = true;
             record.lineage = lineage;
+            record.abandoned_after = abandoned_after;
             record.hold.clear();
             record.services.clear();
             record.earlier_service_ids.clear();
@@ -281,6 +290,7 @@ pub(crate) fn follow(snapshot: &Snapshot, newer: &[(&String, &StoredVolume)]) ->
             from.as_ref(),
             copy_on(snapshot, &volume.name, node_id).as_ref(),
             record,
+            None,
         );
     }
     plan

@@ -66,6 +66,7 @@ impl Promotion {
         term: &Arc<Term>,
         standby: &Standby,
         point: &StandbyPoint,
+        cause: Cause,
     ) -> Result<Self, Status> {
         let (to, mut switches) = (&standby.node_id, Vec::new());
         let snapshot = term.store.snapshot();
@@ -84,7 +85,7 @@ impl Promotion {
                 from,
                 to: to.clone(),
                 stored: 0,
-                cause: Cause::Replacement,
+                cause,
             });
         }
         drop(snapshot);
@@ -154,7 +155,7 @@ pub(super) async fn by_hand(term: &Arc<Term>, standby_id: &str) -> Result<Standb
     let standby = find()?;
     let point = calls::points(term, &standby).await?.point;
     let point = point.ok_or_else(|| Status::failed_precondition("the standby has no point yet"))?;
-    let promotion = Box::pin(Promotion::stage(term, &standby, &point)).await?;
+    let promotion = Box::pin(Promotion::stage(term, &standby, &point, Cause::Replacement)).await?;
     promotion.operation.stop_tasks(&Hold::Replacement).await?;
     // The user has said that the node is off. Where leases can prove that no task runs, they do.
     let snapshot = term.store.snapshot();
@@ -219,14 +220,18 @@ pub(super) async fn unaided(
             .then_some(())
             .ok_or_else(|| "the node has returned, or the service has changed".to_owned())
     };
-    let promotion = Box::pin(Promotion::stage(term, &standby, &point)).await?;
+    let taken = point.time.unwrap_or_default();
+    let promotion = Box::pin(Promotion::stage(
+        term,
+        &standby,
+        &point,
+        Cause::Failover(taken),
+    ))
+    .await?;
     is_still_due(&term.store.snapshot()).map_err(Status::aborted)?;
     promotion.operation.stop_tasks(&Hold::Replacement).await?;
     promotion.finish(revocation, is_still_due).await?;
-    let (volumes, taken) = (
-        protected.group.names.join(", "),
-        point.time.unwrap_or_default(),
-    );
+    let volumes = protected.group.names.join(", ");
     warn!(volumes, node_id = standby.node_id, point = %taken, "a node is lost; its volumes continue on their standby, without the writes after this point");
     Ok(())
 }
