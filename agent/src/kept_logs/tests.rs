@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use futures_util::TryStreamExt as _;
+use futures_util::{TryStreamExt as _, stream};
 use skep_model::labels::{KEEP_LOGS, STACK};
 use skep_proto::{
     Timestamp,
@@ -44,6 +44,15 @@ impl Node {
         }
     }
 
+    fn lines(&self, numbers: &[i64]) -> Vec<LogLine> {
+        let lines = numbers.iter().map(|number| LogLine {
+            timestamp: self.at(*number),
+            stream: LogStream::Stdout,
+            data: format!("Line {number}\n").into(),
+        });
+        lines.collect()
+    }
+
     fn task(&self, service: &str, numbers: &[i64]) -> TaskContext {
         let mut task = Task {
             id: skep_proto::id::random(),
@@ -57,12 +66,9 @@ impl Node {
             .map(|(stack, _)| (STACK.to_owned(), stack.to_owned()));
         annotations.labels.extend(stack);
         let dir = self.dir.path().join(&task.id);
-        let lines = numbers.iter().map(|number| LogLine {
-            timestamp: self.at(*number),
-            stream: LogStream::Stdout,
-            data: format!("Line {number}\n").into(),
-        });
-        logs::append(&dir, &Vec::from_iter(lines)).unwrap();
+        if !numbers.is_empty() {
+            logs::append(&dir, &self.lines(numbers)).unwrap();
+        }
         TaskContext {
             task: Arc::new(task),
             dir,
@@ -163,4 +169,51 @@ async fn a_service_can_decline() {
         .insert(KEEP_LOGS.name.to_owned(), "0s".to_owned());
     keep(&context, true).await;
     assert!(!node.root().exists());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_copy_of_an_engine_is_whole_after_a_crash_or_has_a_gap() {
+    let node = Node::new();
+    let lines = |numbers| stream::iter(node.lines(numbers)).map(Ok);
+    let hanging = || lines(&[1]).chain(stream::pending());
+    let (crashed, slow) = (node.task("crashed", &[]), node.task("slow", &[]));
+    let interrupted = tokio::time::timeout(COPY_TIMEOUT / 2, copy(hanging(), &crashed.dir));
+    assert!(interrupted.await.is_err() && logs::exists(&crashed.dir.join(DRAFT)));
+    copy(lines(&[1, 2]), &crashed.dir).await.unwrap();
+    copy(hanging(), &slow.dir).await.unwrap();
+    for (task, expected) in [(crashed, "1 2"), (slow, "1 gap")] {
+        keep(&task, false).await;
+        assert_eq!(
+            node.read("", &task.task.service_annotations().name, |_| ())
+                .await,
+            expected
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_older_lines_of_a_running_task_are_kept_unless_its_options_limit_them() {
+    let mut node = Node::new();
+    let (count, padding) = (1100, " ".repeat(10 << 10));
+    for (service, is_limited) in [("free", false), ("limited", true)] {
+        let task = node.task(service, &[]);
+        fs::create_dir(&task.dir).unwrap();
+        let (pipes, mut ends) = logs::Pipes::create(&task.dir, None).unwrap();
+        let mut options = logs::Options::default();
+        options.is_limited = is_limited;
+        let mut collector =
+            logs::Collector::start(&task.dir, options, Shelf::of(&task), pipes).unwrap();
+        let text = String::from_iter((0..count).map(|number| format!("Line {number}{padding}\n")));
+        let written =
+            spawn_blocking(move || io::Write::write_all(&mut ends.stdout, text.as_bytes()));
+        written.await.unwrap().unwrap();
+        collector.finish().await;
+        node.present.push(task);
+        let all = Vec::from_iter((0..count).map(|number| number.to_string())).join(" ");
+        let read = node.read("", service, |_| ()).await;
+        assert!(
+            all.ends_with(&read) && (read == all) != is_limited,
+            "{service}"
+        );
+    }
 }

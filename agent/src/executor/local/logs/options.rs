@@ -33,7 +33,7 @@ pub(crate) struct Options {
     /// Whether all files but the newest are compressed.
     pub(super) compress: bool,
     /// Whether the user has limited the log of the running task, so that older lines are not kept.
-    pub(super) is_limited: bool,
+    pub(crate) is_limited: bool,
 }
 
 impl Default for Options {
