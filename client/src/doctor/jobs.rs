@@ -141,6 +141,32 @@ mod tests {
     }
 
     #[test]
+    fn a_job_without_a_schedule_is_reported_when_its_last_task_has_failed() {
+        use TaskState::{Complete, Failed};
+        let facts = Facts::new(jiff::Timestamp::from_second(NOW).unwrap());
+        for (states, age, expected) in [
+            (&[Complete][..], 9, ""),
+            (&[Failed, Complete], 9, ""),
+            (&[Failed], 1, ""),
+            (&[Failed], 9, "has given up: exit 3"),
+            (&[Failed; 3], 1, "keep failing: exit 3"),
+        ] {
+            let tasks = Vec::from_iter(states.iter().map(|state| {
+                let mut task = Task::default();
+                task.status_mut().set_state(*state);
+                (task.status_mut().err, task.meta_mut().updated_at) = ("exit 3".into(), ago(age));
+                task
+            }));
+            let found = check(&facts, &Service::default(), &Vec::from_iter(&tasks));
+            let found = found.map(|finding| finding.problem).unwrap_or_default();
+            assert!(
+                found.ends_with(expected) && found.is_empty() == expected.is_empty(),
+                "{states:?}: {found}"
+            );
+        }
+    }
+
+    #[test]
     fn a_schedule_is_reported_until_a_run_succeeds() {
         use State::{Failed, Replaced, Running, Succeeded};
         let facts = Facts::new(jiff::Timestamp::from_second(NOW).unwrap());
