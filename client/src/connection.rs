@@ -262,6 +262,7 @@ fn start(command: &[OsString]) -> io::Result<Join<ChildStdout, ChildStdin>> {
         .args(args)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
+        .stderr(crate::relayed_stderr())
         .spawn()?;
     let streams = child.stdout.take().zip(child.stdin.take());
     let (output, input) = streams.ok_or(io::ErrorKind::BrokenPipe)?;

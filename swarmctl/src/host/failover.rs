@@ -256,6 +256,8 @@ impl Login {
         command.args(["-o", "ConnectTimeout=20", "-o", "ServerAliveInterval=4"]);
         if terminal == Terminal::Forbidden {
             command.args(["-o", "BatchMode=yes"]).stderr(Stdio::null());
+        } else {
+            command.stderr(skep_client::relayed_stderr());
         }
         command.args(SSH_OPTIONS).args(ssh.dial_arguments());
         let mut child = command

@@ -50,6 +50,7 @@ impl Shell {
             .arg(LOGIN)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
+            .stderr(skep_client::relayed_stderr())
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| {

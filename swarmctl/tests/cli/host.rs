@@ -14,8 +14,10 @@ async fn ssh_leads_to_the_socket_of_another_machine() {
     let dir = tempfile::tempdir().unwrap();
     let ssh = dir.path().join("ssh");
     // The last argument is the command for the remote shell.
-    let script =
-        format!("#!/bin/sh\nfor last; do :; done\nexec sh -c \"{program} ${{last#swarmctl}}\"\n");
+    let own_errors = "[ /proc/$$/fd/2 -ef /proc/$PPID/fd/2 ] || echo a pipe of its own >&2";
+    let script = format!(
+        "#!/bin/sh\n{own_errors}\nfor last; do :; done\nexec sh -c \"{program} ${{last#swarmctl}}\"\n"
+    );
     fs::write(&ssh, script).unwrap();
     fs::set_permissions(&ssh, fs::Permissions::from_mode(0o755)).unwrap();
     let url = format!("ssh://me@host{}", fake.socket.display());
@@ -32,6 +34,7 @@ async fn ssh_leads_to_the_socket_of_another_machine() {
         "far-away\n",
         "{error}"
     );
+    assert_eq!(error, "a pipe of its own\n");
     let output = run("ssh://host/nothing.sock".to_owned()).await.unwrap();
     assert_eq!(output.status.code(), Some(3), "{output:?}");
 }
