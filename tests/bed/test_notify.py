@@ -105,6 +105,17 @@ def test_a_crash_loop_across_a_change_of_the_leader(rented: RentedCluster, inbox
     inbox.expect("resolved: tasks of loop")
 
 
+def test_the_output_of_a_health_check_is_not_sent(rented: RentedCluster, inbox: Inbox) -> None:
+    check = "--health-cmd 'echo $TOKEN; false' --health-interval 1s --health-retries 1 --restart-delay 1s"
+    create(rented, "sick", f"{check} --env TOKEN=hunter2")
+    inbox.expect("tasks of sick fail again and again", "unhealthy")
+    assert "hunter2" in rented.user.machine.run("swarmctl doctor", check=False)
+    assert "no finding" in rented.user.machine.run("swarmctl notify mute service/sic 2>&1; swarmctl notify mute --end")
+    rented.user.swarmctl("service rm sick")
+    inbox.expect("resolved: tasks of sick")
+    assert "hunter2" not in str(inbox.ntfy.messages())
+
+
 def test_a_failed_job(rented: RentedCluster, inbox: Inbox) -> None:
     options = "--mode replicated-job --restart-condition none --label 'skep.schedule=@every 5s' --env CODE=2"
     create(rented, "backup", options, "exit $CODE")

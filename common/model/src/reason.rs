@@ -78,6 +78,8 @@ pub enum Notice {
     NoIngress,
     /// A node cannot be removed without force. Its ID comes first.
     NodeIsUp,
+    /// A task is unhealthy. The output of its health check follows.
+    FailedChecks,
 }
 
 impl fmt::Display for Notice {
@@ -90,6 +92,7 @@ impl fmt::Display for Notice {
             Self::Joining => "joining from ",
             Self::NoIngress => "service needs ingress network, but no ingress network is present",
             Self::NodeIsUp => "is not down and can't be removed",
+            Self::FailedChecks => "checks failed, the last one: ",
         })
     }
 }

@@ -1,7 +1,8 @@
 //! The form of a message for each kind of receiver. This module does no I/O.
 
 use serde_json::{Value, json};
-use skep_client::doctor::{Diagnosis, Severity};
+use skep_client::doctor::{self, Diagnosis, Severity};
+use skep_model::reason::Notice;
 use skep_proto::skep::receiver::Kind;
 
 /// The length of each text of a finding, in bytes.
@@ -48,9 +49,14 @@ fn cut(text: &str, bytes: usize) -> String {
     }
 }
 
-/// Returns a text as one line of limited length. It may come from a task.
+/// Returns a text as one line of limited length. It may come from a task, whose output can have secrets.
 pub(crate) fn shorten(text: &str) -> String {
-    cut(text, MAX_TEXT)
+    match Notice::FailedChecks.before(text) {
+        Some(before) => {
+            cut(before, MAX_TEXT) + "checks failed; `swarmctl doctor` shows their output"
+        }
+        None => cut(text, MAX_TEXT),
+    }
 }
 
 impl News {
@@ -100,7 +106,16 @@ impl News {
 
     fn title(&self) -> String {
         let title = match (self.findings.first(), self.resolved.first()) {
-            (Some(finding), _) => format!("Skep: {}", finding.problem),
+            (Some(first), _) => {
+                // A dead server matters because of the services that it takes down.
+                let mut others = self.findings[1..].iter();
+                let service = others.find(|other| other.topic.kind == doctor::Kind::Service);
+                let problems = [first].into_iter().chain(service);
+                format!(
+                    "Skep: {}",
+                    Vec::from_iter(problems.map(|finding| shorten(&finding.problem))).join("; ")
+                )
+            }
             (None, Some(resolved)) => format!("Skep, resolved: {}", resolved.problem),
             (None, None) => "Skep: a test".to_owned(),
         };
@@ -165,8 +180,6 @@ fn texts(finding: &Diagnosis) -> [String; 4] {
 
 #[cfg(test)]
 mod tests {
-    use skep_client::doctor;
-
     use super::*;
 
     fn letter(kind: Kind, problem: &str, count: usize) -> Letter {
@@ -204,6 +217,18 @@ mod tests {
         let ntfy = letter(Kind::Ntfy, problem, 1);
         assert_eq!(ntfy.query[0], ("title", format!("Skep: {plain}")));
         assert!(!ntfy.body.unwrap().contains("\nresolved"));
+    }
+
+    #[test]
+    fn the_output_of_a_health_check_stays_in_the_cluster() {
+        let problem = "web fails: unhealthy: 2 checks failed, the last one: exit status: 1: postgres://u:hunter2@db";
+        for kind in [Kind::Json, Kind::Slack, Kind::Ntfy] {
+            let sent = format!("{:?}", letter(kind, problem, 2));
+            assert!(
+                sent.contains("unhealthy: 2 checks failed") && !sent.contains("hunter2"),
+                "{sent}"
+            );
+        }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use skep_model::reason::Notice;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
@@ -84,9 +85,7 @@ impl HealthMonitor {
                     return Health::Unknown;
                 }
                 let times = self.failures;
-                Health::Unhealthy(format!(
-                    "unhealthy: {times} checks failed, the last one: {why}"
-                ))
+                Health::Unhealthy(format!("unhealthy: {times} {}{why}", Notice::FailedChecks))
             }
         }
     }

@@ -32,6 +32,13 @@ impl Notice {
         message.starts_with(&self.to_string())
     }
 
+    /// Returns what comes before this notice, if a message has it.
+    pub fn before(self, message: &str) -> Option<&str> {
+        message
+            .split_once(&self.to_string())
+            .map(|(before, _)| before)
+    }
+
     /// Returns what follows this notice, if a message has it.
     pub fn rest(self, message: &str) -> Option<&str> {
         message.split_once(&self.to_string()).map(|(_, rest)| rest)
