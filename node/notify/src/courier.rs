@@ -1,18 +1,46 @@
 //! Sends a request to a receiver.
 
-use std::{error::Error, sync::Arc, time::Duration};
+use std::{error::Error, io, sync::Arc, time::Duration};
 
 use reqwest::{Client, Url, header::CONTENT_TYPE, redirect::Policy};
 use rustls::{ClientConfig, RootCertStore, crypto::ring};
-use tokio::{sync::OnceCell, task::spawn_blocking};
+use tokio::{sync::Mutex, task::spawn_blocking};
 
 use crate::message::{Letter, shorten};
 
 /// The time in which a receiver must answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Reading the system's certificates takes a while, so that waits for the first request.
-static CLIENT: OnceCell<Client> = OnceCell::const_new();
+/// Reading the system's certificates takes a while, so that waits for the first request. A failure repeats it.
+static CLIENT: Mutex<Option<Client>> = Mutex::const_new(None);
+
+async fn shared_client() -> Result<Client, Box<dyn Error + Send + Sync>> {
+    let mut shared = CLIENT.lock().await;
+    Ok(match &*shared {
+        Some(client) => client.clone(),
+        None => shared.insert(spawn_blocking(client).await??).clone(),
+    })
+}
+
+/// Returns the first cause of an error, and what can be done about one of TLS.
+fn explain(error: &(dyn Error + 'static)) -> String {
+    let wrapped = error
+        .downcast_ref::<io::Error>()
+        .and_then(io::Error::get_ref);
+    let inner = wrapped
+        .map(|inner| inner as &dyn Error)
+        .or_else(|| error.source());
+    match (error.downcast_ref(), inner) {
+        (Some(rustls::Error::InvalidCertificate(why)), _) => format!(
+            "its certificate is not trusted ({why}); it must be valid for its name, and come from a CA that the system of each manager trusts"
+        ),
+        (Some(rustls::Error::InvalidMessage(_)), _) => {
+            "it does not speak TLS on that port".to_owned()
+        }
+        (_, Some(inner)) => explain(inner),
+        (_, None) => error.to_string(),
+    }
+}
 
 fn client() -> Result<Client, Box<dyn Error + Send + Sync>> {
     let mut roots = RootCertStore::empty();
@@ -35,9 +63,7 @@ fn client() -> Result<Client, Box<dyn Error + Send + Sync>> {
 /// Returns the reason for the user to read. It has no part of the URL, and nothing of the answer, which could repeat it.
 pub(crate) async fn send(url: &str, letter: Letter) -> Result<(), String> {
     let url = Url::parse(url).map_err(|error| format!("its URL is not valid: {error}"))?;
-    let client = CLIENT
-        .get_or_try_init(async || spawn_blocking(client).await?)
-        .await;
+    let client = shared_client().await;
     let client = client.map_err(|error| format!("cannot prepare TLS: {error}"))?;
     let request = match letter.body {
         Some(body) => client
@@ -55,9 +81,8 @@ pub(crate) async fn send(url: &str, letter: Letter) -> Result<(), String> {
         Ok(answer) => Err(format!("it answers {}", answer.status())),
         Err(error) if error.is_timeout() => Err(format!("it has not answered within {TIMEOUT:?}")),
         Err(error) => {
-            let error = error.without_url();
-            let causes = std::iter::successors(Some(&error as &dyn Error), |&error| error.source());
-            let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+            *CLIENT.lock().await = None;
+            let cause = explain(&error.without_url());
             let host = url.host_str().filter(|host| host.contains('.'));
             Err(shorten(
                 &host.map_or(cause.clone(), |host| cause.replace(host, "HOST")),
@@ -79,11 +104,17 @@ mod tests {
     async fn only_a_success_counts_and_no_error_has_the_url() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/hunter2", listener.local_addr().unwrap());
-        for (status, expected) in [
-            ("204 No Content", None),
-            ("500 hunter2", Some("it answers 500 Internal Server Error")),
-            ("302 Found", Some("redirects are not followed")),
-            ("nonsense", Some("invalid")),
+        let secure = url.replace("http", "https");
+        for (url, status, expected) in [
+            (&url, "204 No Content", None),
+            (
+                &url,
+                "500 hunter2",
+                Some("it answers 500 Internal Server Error"),
+            ),
+            (&url, "302 Found", Some("redirects are not followed")),
+            (&url, "nonsense", Some("invalid")),
+            (&secure, "400 Bad Request", Some("does not speak TLS")),
         ] {
             let serve = async {
                 let (mut stream, _) = listener.accept().await.unwrap();
@@ -92,7 +123,7 @@ mod tests {
                     format!("HTTP/1.1 {status}\r\nlocation: {url}\r\ncontent-length: 0\r\n\r\n");
                 stream.write_all(answer.as_bytes()).await.unwrap();
             };
-            let (result, ()) = tokio::join!(send(&url, Letter::default()), serve);
+            let (result, ()) = tokio::join!(send(url, Letter::default()), serve);
             assert_eq!(result.is_ok(), expected.is_none(), "{result:?}");
             let error = result.err().unwrap_or_default();
             assert!(error.contains(expected.unwrap_or_default()), "{error}");
