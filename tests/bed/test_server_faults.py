@@ -257,3 +257,17 @@ def test_a_leader_whose_clock_jumps_keeps_no_server_out(rented: RentedCluster, o
     rented.wait_whole()
     assert not must_stay - rented.processes(TASKS)
     wait("the end of the finding", lambda: "clock" not in healthy[0].run("swarmctl doctor", check=False), pause=1)
+
+
+@pytest.mark.slow
+def test_a_slow_reader_on_the_laptop_gets_a_whole_log_with_the_mark_of_a_power_cut(rented: RentedCluster) -> None:
+    options = f"--name counter --constraint node.role==worker --restart-condition none --image {PROBE_IMAGE}"
+    rented.user.swarmctl(f"service create {options} -- sh -c 'seq 50000; sleep 9999'")
+    read = "swarmctl service logs --raw --since 1h counter 2>&1 | (read first; echo $first; sleep 3; cat)"
+    wait("the last line", lambda: rented.user.swarmctl("service logs --raw --tail 1 counter").endswith("50000"))
+    assert rented.user.machine.run(read).split() == [str(number) for number in range(1, 50_001)]
+    rented.worker.run("sync --file-system /var/lib")
+    rented.worker.cut_power()
+    rented.worker.boot()
+    wait("the mark", lambda: "\n50000\n[skep] the machine has restarted" in rented.user.machine.run(read))
+    rented.user.swarmctl("service rm counter")

@@ -144,6 +144,8 @@ pub(crate) enum SearchResult {
     Ended(Exit),
     /// The task continues from a checkpoint later.
     Held,
+    /// The process ran when the machine stopped. The text is the error of its task.
+    Rebooted(&'static str),
     Nothing(Adopted),
 }
 

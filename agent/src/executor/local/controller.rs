@@ -361,15 +361,24 @@ impl<B: Backend> LocalController<B> {
                 self.stage = Stage::Held;
                 Ok(Adopted::Running)
             }
-            SearchResult::Nothing(adopted) => {
-                if adopted != Adopted::Absent {
-                    self.sweep().await?;
-                    self.settle().await;
-                    self.end_log();
+            SearchResult::Rebooted(why) => {
+                let dir = self.dir.clone();
+                if let Err(failure) = blocking(move || logs::mark_cut(&dir)).await {
+                    tracing::warn!(task_id = self.task_id, %failure, "cannot mark the end of a task's log");
                 }
-                Ok(adopted)
+                self.bury(Adopted::Gone(why.to_owned())).await
             }
+            SearchResult::Nothing(Adopted::Absent) => Ok(Adopted::Absent),
+            SearchResult::Nothing(adopted) => self.bury(adopted).await,
         }
+    }
+
+    /// Removes what a process that is gone has left.
+    async fn bury(&mut self, adopted: Adopted) -> Result<Adopted, Failure> {
+        self.sweep().await?;
+        self.settle().await;
+        self.end_log();
+        Ok(adopted)
     }
 }
 

@@ -27,6 +27,8 @@ pub(crate) use self::{
 
 use std::{fs, io, path::Path};
 
+use skep_proto::v1::LogStream;
+
 use crate::executor::LogLine;
 
 /// The names of the log drivers.
@@ -62,6 +64,25 @@ pub(crate) fn append(dir: &Path, lines: &[LogLine]) -> io::Result<()> {
     }
     crate::disk::create_dir(dir)?;
     files::Writer::open(dir, Options::default())?.write(&text)
+}
+
+/// Ends the log of a task that ran when the machine stopped. The kernel may not have stored its last lines. Blocks.
+pub(crate) fn mark_cut(dir: &Path) -> io::Result<()> {
+    if !exists(dir) || dir.join(END).exists() {
+        return Ok(());
+    }
+    let (mut text, mut unlimited) = (Vec::new(), Options::default());
+    let words =
+        format!("{GAP} the machine has restarted; the last lines before that may be missing\n");
+    line::encode(
+        &mut text,
+        jiff::Timestamp::now(),
+        LogStream::Stderr,
+        words.as_bytes(),
+    );
+    unlimited.max_size = u64::MAX;
+    files::Writer::open(dir, unlimited)?.write(&text)?;
+    end(dir)
 }
 
 /// Marks a log as complete.

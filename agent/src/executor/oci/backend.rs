@@ -347,9 +347,9 @@ impl Backend for OciBackend {
             };
         };
         if record.boot_id != boot_id {
-            return gone(
+            return Ok(SearchResult::Rebooted(
                 "the container ended when the machine restarted; its exit code is unknown",
-            );
+            ));
         }
         if let Some(handle) = monitor.open()
             && let Some(pid) = self.wait_until_created(monitor, CREATE_TIMEOUT)

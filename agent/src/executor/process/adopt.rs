@@ -35,7 +35,9 @@ pub(super) fn find_process(
     let recorded = record.is_some();
     let mut record = record.map_or_else(Record::starting, Ok)?;
     if record.boot_id != procfs::boot_id()? {
-        return gone("the process ended when the machine restarted; its exit code is unknown");
+        return Ok(SearchResult::Rebooted(
+            "the process ended when the machine restarted; its exit code is unknown",
+        ));
     }
     let handle = match record.process {
         Some(process) => process.open(),

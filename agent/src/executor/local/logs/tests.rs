@@ -160,6 +160,20 @@ async fn a_follower_ends_when_the_log_is_removed() {
 }
 
 #[tokio::test]
+async fn a_log_that_a_power_cut_has_ended_gets_one_mark() {
+    let dir = tempfile::tempdir().unwrap();
+    mark_cut(dir.path()).unwrap();
+    assert!(!exists(dir.path()));
+    log(&dir, Options::default(), 0, 1);
+    for _ in 0..2 {
+        mark_cut(dir.path()).unwrap();
+    }
+    let lines = read(dir.path().to_owned(), Default::default());
+    let is_mark = lines.map(|line| line.unwrap().data.starts_with(GAP.as_bytes()));
+    assert_eq!(is_mark.collect::<Vec<_>>().await, [false, true]);
+}
+
+#[tokio::test]
 async fn a_damaged_line_does_not_affect_others() {
     let dir = tempfile::tempdir().unwrap();
     log(&dir, Options::default(), 0, 2);
