@@ -51,7 +51,8 @@ pub(crate) async fn tidy(
             continue;
         }
         let swept = spawn_blocking(move || {
-            (is_due || used > limit || space::lacking(&root) > 0).then(|| sweep(&root, limit))
+            (is_due || retention::space(used, limit, space::lacking(&root)) < used)
+                .then(|| sweep(&root, limit))
         });
         let Ok(Some(swept)) = swept.await else {
             continue;
@@ -69,9 +70,7 @@ pub(super) fn sweep(root: &Path, limit: u64) -> io::Result<u64> {
         part,
     }));
     let mut used: u64 = parts.iter().map(|sized| sized.bytes).sum();
-    // With some room below the limit, the next sweep is not due at once.
-    let allowed = if used > limit { limit / 10 * 9 } else { used };
-    let space = allowed.min(used.saturating_sub(space::lacking(root)));
+    let space = retention::space(used, limit, space::lacking(root));
     for (Sized { part, bytes }, fate) in
         retention::plan(&parts, space, Timestamp::now().as_second())
     {

@@ -7,6 +7,16 @@ use std::{
 
 use crate::executor::local::logs::shelf::{Ending, Kept, Name};
 
+/// These bytes stay on a full disk. They would not help it, and may tell why it is full.
+const FLOOR: u64 = 4 << 20;
+
+/// Returns the bytes that may stay, if the disk lacks some.
+pub(super) fn space(used: u64, limit: u64, lacking: u64) -> u64 {
+    // With some room below the limit, the next sweep is not due at once.
+    let allowed = if used > limit { limit / 10 * 9 } else { used };
+    allowed.min(used.saturating_sub(lacking).max(FLOOR))
+}
+
 /// A part with the bytes that it takes.
 pub(super) struct Sized {
     pub part: Kept,

@@ -157,6 +157,23 @@ async fn a_crash_loop_keeps_its_first_failure_and_marks_the_gap() {
     assert_eq!(node.read("", "quiet", |_| ()).await, "0");
 }
 
+#[test]
+fn a_full_disk_takes_what_it_lacks_but_not_the_last_lines() {
+    for [used, limit, lacking, left] in [
+        [50, 100, 0, 50],
+        [101, 100, 0, 90],
+        [50, 100, 20, 30],
+        [50, 100, 999, 4],
+        [1, 100, 999, 1],
+        [1, 0, 999, 0],
+    ] {
+        assert_eq!(
+            retention::space(used << 20, limit << 20, lacking << 20),
+            left << 20
+        );
+    }
+}
+
 #[tokio::test]
 async fn a_service_can_decline() {
     let node = Node::new();
