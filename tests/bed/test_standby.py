@@ -148,10 +148,12 @@ def test_a_copy_without_freezing_is_not_sound(books: Books) -> None:
 def test_an_export_that_is_not_stored_is_no_backup(books: Books) -> None:
     books.ctl("cluster export --forget")
     assert "nothing counts as backed up" in books.ctl("cluster export -- sh -c 'cat >/dev/null; false'", check=False)
-    assert "BACKUP" not in books.ctl("volume ls")
+    assert not re.search(r"books_data .* ms.* ago", books.ctl("volume ls"))
+    assert lines_with(books.ctl("doctor", check=False), "backup of the volume books_data has failed", "exit status: 1")
     assert "ledger.db" in books.user.run("swarmctl volume export --frozen books_data | tar -t")
     books.ctl("cluster export --every 1s -- sh -c 'cat >/dev/null'")
     assert re.search(r"books_data .* ms.* ago", books.ctl("volume ls"))
+    assert "has failed" not in books.ctl("doctor", check=False)
     wait("a warning", lambda: lines_with(books.ctl("doctor", check=False), "is late", "books_data"))
     books.ctl("cluster export --forget")
     assert not lines_with(books.ctl("doctor", check=False), "is late")

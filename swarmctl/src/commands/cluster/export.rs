@@ -69,11 +69,43 @@ impl Export {
         }
         let (client, began) = (session.connect().await?, SystemTime::now());
         let mut failures = Vec::new();
-        let results = match (&self.file, &self.command[..]) {
+        let results = match Box::pin(self.store(session, &client, &mut failures)).await {
+            Ok(results) => results,
+            Err(Error::Interrupted) => return Err(Error::Interrupted),
+            Err(error) => {
+                // If the cluster does not answer either, the first error says more.
+                let _ = note_failure(&client, &error, began).await;
+                return Err(error);
+            }
+        };
+        let due = self.every.map(|every| began + every.min(MAX_EVERY) * 3 / 2);
+        resources::change(&client, BACKUPS, None, |record| {
+            note(record, &results, began, due)
+        })
+        .await?;
+        let failed = results.iter().filter(|(_, error)| !error.is_empty());
+        failures.extend(failed.map(|(name, error)| format!("the volume {name}: {error}")));
+        match failures.is_empty() {
+            true => Ok(()),
+            false => Err(Error::Run(format!(
+                "the archive is stored, but it lacks:\n  {}",
+                failures.join("\n  ")
+            ))),
+        }
+    }
+
+    /// Gives the archive to its file or program.
+    async fn store(
+        &self,
+        session: &mut Session<'_>,
+        client: &Client,
+        failures: &mut Vec<String>,
+    ) -> Result<Results, Error> {
+        Ok(match (&self.file, &self.command[..]) {
             (Some(path), _) => {
                 let mut file = WholeFile::create(path)?;
                 let results = tokio::select! {
-                    results = Box::pin(self.write(session, &client, &mut file, &mut failures)) => results?,
+                    results = Box::pin(self.write(session, client, &mut file, failures)) => results?,
                     _ = tokio::signal::ctrl_c() => return Err(Error::Interrupted),
                 };
                 file.finish().map(|()| results)?
@@ -94,8 +126,7 @@ impl Export {
                     .stdin
                     .take()
                     .ok_or_else(|| unusable("it has no input".to_owned()))?;
-                let results =
-                    Box::pin(self.write(session, &client, &mut input, &mut failures)).await;
+                let results = Box::pin(self.write(session, client, &mut input, failures)).await;
                 // A program that has closed its input knows the cause. Another one must not see an end.
                 let has_left = matches!(results, Err(Error::Output(_)));
                 if results.is_err() && !has_left {
@@ -113,21 +144,7 @@ impl Export {
                 }
             }
             (None, []) => Results::new(),
-        };
-        let due = self.every.map(|every| began + every.min(MAX_EVERY) * 3 / 2);
-        resources::change(&client, BACKUPS, None, |record| {
-            note(record, &results, began, due)
         })
-        .await?;
-        let failed = results.iter().filter(|(_, error)| !error.is_empty());
-        failures.extend(failed.map(|(name, error)| format!("the volume {name}: {error}")));
-        match failures.is_empty() {
-            true => Ok(()),
-            false => Err(Error::Run(format!(
-                "the archive is stored, but it lacks:\n  {}",
-                failures.join("\n  ")
-            ))),
-        }
     }
 
     /// Writes the archive. A part that cannot be read does not end it.
@@ -300,7 +317,23 @@ fn wanted(session: &mut Session<'_>, copies: &Copies) -> Result<BTreeSet<String>
     Ok(names)
 }
 
-/// Records an export that was stored. One by hand leaves the warning of a regular one as it is.
+/// Records for all volumes with data that the archive was not stored. Nobody may read the output of a nightly export.
+async fn note_failure(client: &Client, error: &Error, began: SystemTime) -> Result<(), Error> {
+    let copies = resources::list::<VolumeRecord>(client)
+        .await?
+        .into_iter()
+        .map(|(_, copy)| copy);
+    let copies =
+        copies.filter(|copy| !copy.outdated && !copy.unwritten && !is_directory(&copy.name));
+    let results = Results::from_iter(copies.map(|copy| (copy.name, error.to_string())));
+    resources::change(client, BACKUPS, None, |record| {
+        note(record, &results, began, None)
+    })
+    .await?;
+    Ok(())
+}
+
+/// Records an export. One by hand leaves the warning of a regular one as it is.
 fn note(record: &mut BackupRecord, results: &Results, began: SystemTime, due: Option<SystemTime>) {
     record.volumes.retain(|name, _| results.contains_key(name));
     for (name, error) in results {
