@@ -1,7 +1,9 @@
-//! The commands for nodes that several checks advise.
+//! The commands that several checks advise.
 
-use skep_model::{machine, node};
-use skep_proto::v1::{Node, NodeRole, node_spec::Availability, node_status::State};
+use skep_model::{labels::STACK, machine, node, reason::Notice};
+use skep_proto::v1::{
+    Node, NodeRole, Service, Task, TaskState, node_spec::Availability, node_status::State,
+};
 
 use super::facts::{Facts, is_engine};
 
@@ -14,6 +16,29 @@ pub(super) fn takeover(facts: &Facts) -> Option<String> {
         .filter(|it| it.role() == NodeRole::Manager);
     let advice = "finish the takeover from Docker (swarmctl takeover), or its way back";
     managers.any(is_engine).then(|| advice.to_owned())
+}
+
+/// Returns the advice for a failed task. One that could not start has no log, and a health check has its own output.
+pub(super) fn cause(service: &str, failed: Option<&Task>) -> String {
+    let logs = format!("swarmctl service logs --since 24h {service}");
+    match failed.map(|task| task.status()) {
+        Some(status) if status.state() == TaskState::Rejected => "remove that cause".to_owned(),
+        Some(status) if Notice::FailedChecks.rest(&status.err).is_some() => {
+            format!("correct the health check, or what it finds ({logs})")
+        }
+        _ => format!("find the cause ({logs}), remove it"),
+    }
+}
+
+/// Returns the command that undoes the last update. After a failed deploy, only that for the stack ends its finding.
+pub(super) fn rollback(facts: &Facts, service: &Service) -> String {
+    let annotations = service.spec().annotations();
+    let deploy = facts.deploy_of(service);
+    let has_failed = deploy.is_some_and(|deploy| deploy.has_failed() && deploy.revision.number > 1);
+    match annotations.labels.get(STACK).filter(|_| has_failed) {
+        Some(stack) => format!("swarmctl stack rollback {}", word(stack)),
+        None => format!("swarmctl service rollback {}", annotations.name),
+    }
 }
 
 /// Returns the command that starts a node, with the machine on which it must run.

@@ -15,7 +15,10 @@ use super::{
 };
 
 /// A run hangs if it has kept another one from starting, and has lasted this many seconds.
-const MAX_RUN_SECONDS: i64 = 3600;
+const MAX_RUN_SECONDS: i64 = 600;
+
+/// A failed task counts after this many seconds if no further attempt has succeeded.
+const RETRY_SECONDS: i64 = 30;
 
 /// The seconds in which a failed task gets its successor, if it gets one.
 const SUCCESSOR_SECONDS: i64 = 5;
@@ -68,6 +71,19 @@ fn of_tasks(facts: &Facts, job: &Service, tasks: &[&Task]) -> Option<String> {
     {
         let cause = &task.status().err;
         return Some(format!("tasks of the job {name} keep failing: {cause}"));
+    }
+    let retried = slots.iter().find_map(|slot| {
+        let (newest, earlier) = slot.split_last()?;
+        let first = earlier.iter().find(|task| has_failed(task))?;
+        let is_open = newest.desired_state() <= TaskState::Complete
+            && newest.status().state() < TaskState::Complete;
+        (is_open && facts.seconds_since(first.meta().updated_at) > RETRY_SECONDS).then_some(first)
+    });
+    if let Some(task) = retried {
+        return Some(format!(
+            "the job {name} has failed, and no further attempt has succeeded yet: {}",
+            task.status().err
+        ));
     }
     let waiting = tasks.iter().find(|task| {
         task.desired_state() == TaskState::Complete
@@ -142,12 +158,16 @@ mod tests {
 
     #[test]
     fn a_job_without_a_schedule_is_reported_when_its_last_task_has_failed() {
-        use TaskState::{Complete, Failed};
+        use TaskState::{Complete, Failed, Ready, Running};
         let facts = Facts::new(jiff::Timestamp::from_second(NOW).unwrap());
         for (states, age, expected) in [
             (&[Complete][..], 9, ""),
             (&[Failed, Complete], 9, ""),
             (&[Failed], 1, ""),
+            (&[Failed, Ready], 9, ""),
+            (&[Failed, Ready], 40, "succeeded yet: exit 3"),
+            (&[Failed, Running], 40, "succeeded yet: exit 3"),
+            (&[Failed, Complete], 40, ""),
             (&[Failed], 9, "has given up: exit 3"),
             (&[Failed; 3], 1, "keep failing: exit 3"),
         ] {

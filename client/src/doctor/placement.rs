@@ -73,6 +73,11 @@ fn missing_tasks(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Di
     let remedy = remedy.or_else(|| more_nodes(facts, service));
     let remedy = remedy.unwrap_or_else(|| match is_replicated && is_full {
         true => format!("add nodes, or run fewer tasks: swarmctl service scale {name}={running}"),
+        false if matches!(waiting, Some(Waiting::NoNode { .. })) => {
+            format!(
+                "add a node that suits it, or let it demand less; see swarmctl service ps {name}"
+            )
+        }
         false => format!("swarmctl service ps {name}"),
     });
     let reason = waiting.map_or_else(|| reason.to_owned(), |waiting| waiting.problem());
@@ -93,7 +98,11 @@ fn missing_tasks(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Di
             _ if running >= desired => format!("a new task of {name} waits: {reason}"),
             _ => format!("{running} of {desired} tasks of {name} run: {reason}"),
         },
-        consequence: "The other tasks wait, or fail when they start.".to_owned(),
+        consequence: match running {
+            0 => "The service does not run.",
+            _ => "The other tasks wait, or fail when they start.",
+        }
+        .to_owned(),
         remedy,
     })
 }

@@ -18,7 +18,7 @@ const FAILURES: usize = 3;
 /// Older failures do not count. With the longest default delay, a task is started every five minutes.
 const RECENT_SECONDS: i64 = 30 * 60;
 
-/// A task that has run for this long has recovered. Managers then also reset the delay of its restart.
+/// A task that has run for this long, and twice as long as the last one, has recovered.
 const STABLE_SECONDS: i64 = 60;
 
 pub(super) fn check(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Diagnosis> {
@@ -47,9 +47,8 @@ pub(super) fn check(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option
         ),
         (None, None) => return None,
     };
-    let mut remedy = format!(
-        "find the cause (swarmctl service logs --since 24h {name}), remove it, and start again (swarmctl service update --force {name})"
-    );
+    let cause = advice::cause(name, looping.first().copied().or(abandoned));
+    let mut remedy = format!("{cause}, and start again (swarmctl service update --force {name})");
     let previous = service.previous_spec.as_ref();
     // After a rollback, the previous spec is the one that has failed.
     let state = service.update_status.as_ref().map(|it| it.state());
@@ -58,8 +57,10 @@ pub(super) fn check(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option
         Some(UpdateState::Updating | UpdateState::Paused | UpdateState::Completed)
     );
     if is_update && previous.is_some_and(|it| it.task().runtime != spec.task().runtime) {
-        remedy =
-            format!("{remedy}. If the last update is the cause: swarmctl service rollback {name}");
+        remedy = format!(
+            "{remedy}. If the last update is the cause: {}",
+            advice::rollback(facts, service)
+        );
     }
     Some(Diagnosis {
         severity: match status.running_tasks == 0 || looping.len() == slots.len() {
@@ -100,11 +101,20 @@ pub(super) fn repeated<'a>(facts: &Facts, slot: &[&'a Task]) -> Option<&'a Task>
     let has_recovered = match newest.status().state() {
         TaskState::Running => {
             last.status().state() == TaskState::Rejected
-                || facts.seconds_since(newest.status().timestamp) > STABLE_SECONDS
+                || facts.seconds_since(newest.status().timestamp)
+                    > STABLE_SECONDS.max(2 * lifetime(facts, last, newest))
         }
         state => state == TaskState::Complete,
     };
     (newest.desired_state() <= TaskState::Complete && !has_recovered).then_some(last)
+}
+
+/// Returns the seconds for which a failed task has run at least. Its delay was no longer than that of its successor.
+fn lifetime(facts: &Facts, failed: &Task, successor: &Task) -> i64 {
+    let since_creation =
+        |task: &Task, time| facts.seconds_since(task.meta().created_at) - facts.seconds_since(time);
+    since_creation(failed, failed.meta().updated_at)
+        - since_creation(successor, successor.status().timestamp)
 }
 
 /// Whether the newest task of a slot has failed, and the managers have decided against a successor.

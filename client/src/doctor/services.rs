@@ -6,6 +6,7 @@ use skep_model::{labels::STACK, service::is_job};
 use skep_proto::v1::{Service, Task, update_status::UpdateState};
 
 use super::{
+    advice,
     facts::Facts,
     finding::{Diagnosis, Severity},
     jobs, placement, restarts,
@@ -54,18 +55,18 @@ fn update(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Diagnosis
     let failed = failed.filter(|task| !is_undone || task.spec() != service.spec().task());
     let failed = failed.max_by_key(|task| task.meta().version().index);
     let cause = failed.map_or(&status.message, |task| &task.status().err);
-    let logs = format!("find the cause (swarmctl service logs --since 24h {name})");
+    let repair = advice::cause(name, failed.copied());
     let mixed = "Some tasks have the old settings, and some have the new ones.";
     let (problem, consequence, remedy) = match status.state() {
         UpdateState::Paused => (
             format!("the update of {name} has stopped: {cause}"),
             mixed,
-            format!("swarmctl service rollback {name}"),
+            advice::rollback(facts, service),
         ),
         UpdateState::RollbackPaused => (
             format!("the rollback of {name} has stopped: {cause}"),
             mixed,
-            format!("{logs}, remove it, and start again (swarmctl service update --force {name})"),
+            format!("{repair}, and start again (swarmctl service update --force {name})"),
         ),
         // A rollback that a user has asked for keeps the spec that it replaces.
         UpdateState::RollbackCompleted
@@ -78,7 +79,7 @@ fn update(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Diagnosis
             (
                 format!("the update of {name} has failed, and was rolled back: {cause}"),
                 "It runs with its earlier settings.",
-                format!("{logs}, remove it, and repeat the update"),
+                format!("{repair}, and repeat the update"),
             )
         }
         _ => return None,

@@ -541,6 +541,23 @@ fn repeated_failures_are_found_until_a_task_lasts() {
 }
 
 #[test]
+fn a_slow_crash_loop_has_not_passed_after_a_minute() {
+    for (delay, expected) in [(5, 1), (90, 0)] {
+        let mut facts = healthy();
+        fail_thrice(&mut facts, 80);
+        // The last failure came 95 seconds after the creation of its task.
+        facts
+            .tasks
+            .iter_mut()
+            .for_each(|task| task.meta_mut().created_at = at(NOW - 500));
+        facts.tasks[2].meta_mut().created_at = at(NOW - 80 - delay - 95);
+        facts.tasks[2].meta_mut().updated_at = at(NOW - 80 - delay);
+        facts.tasks[3].meta_mut().created_at = at(NOW - 80 - delay);
+        assert_eq!(findings(&facts).len(), expected, "{delay}");
+    }
+}
+
+#[test]
 fn an_unfinished_upgrade_is_found() {
     check(
         |facts| {
