@@ -113,9 +113,13 @@ impl Count {
         let state = last.status().state();
         let error = match state {
             TaskState::Running | TaskState::Complete => None,
-            // A task that waits for its restart has no error, so show the error of the last failed task.
+            // A task that waits for its restart has no error, so show the error of the task before it.
             _ => nonempty(&last.status().err).or_else(|| {
-                let before = tasks.iter().rev().find(|task| has_failed(task))?;
+                let before = tasks
+                    .iter()
+                    .rev()
+                    .find(|task| task.id != last.id)
+                    .filter(|task| has_failed(task))?;
                 nonempty(&before.status().err)
             }),
         };

@@ -246,6 +246,15 @@ fn tasks_that_were_scaled_away_have_to_stop_and_leave_no_trace() {
 }
 
 #[test]
+fn a_failure_before_the_last_task_is_no_reason_for_a_wait() {
+    let mut world = World::replicated(1);
+    world.fail("a", 1, "exit 1");
+    world.put("b", 1, TaskState::Shutdown, TaskState::Shutdown);
+    world.put("c", 1, TaskState::Starting, TaskState::Running);
+    assert_eq!(lines(&world.waits(0)), ["1/1: starting"]);
+}
+
+#[test]
 fn no_tasks_are_a_number_of_tasks_too() {
     let mut world = World::replicated(0);
     world.waits(0);
