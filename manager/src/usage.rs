@@ -1,6 +1,10 @@
 //! The services `Usage` and `UsageHistory`.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::{StreamExt as _, stream};
 use skep_model::{features::HISTORY, machine::swarmd_id, usage};
@@ -8,12 +12,12 @@ use skep_orchestrator::machines::engine_of;
 use skep_proto::{
     skep::{
         NodeUsage, ReadUsageHistoryRequest, ReadUsageHistoryResponse, ReadUsageRequest,
-        ReadUsageResponse, node_call::Call, usage_history_server::UsageHistory,
+        ReadUsageResponse, UsageSample, node_call::Call, usage_history_server::UsageHistory,
         usage_server::Usage,
     },
     v1::{Node, TaskState, node_status::State},
 };
-use skep_store::Task;
+use skep_store::{By, Task};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status, async_trait};
 
@@ -98,7 +102,7 @@ impl Usage for CommandBroker {
 
 #[async_trait]
 impl UsageHistory for CommandBroker {
-    /// Any node may have had tasks of a service. The share of one that does not answer is missing.
+    /// Any node may have had tasks of a service. A time whose sum would be too small has no sample.
     async fn read_usage_history(
         &self,
         request: Request<ReadUsageHistoryRequest>,
@@ -121,22 +125,78 @@ impl UsageHistory for CommandBroker {
         };
         let (term, wanted, deadline) = (&term, &wanted, Instant::now() + TIMEOUT);
         let answers = stream::iter(ids).map(|id| async move {
-            timeout_at(
-                deadline,
-                term.call(&id, Call::ReadUsageHistory(wanted.clone())),
-            )
-            .await
+            let call = term.call(&id, Call::ReadUsageHistory(wanted.clone()));
+            let answer = timeout_at(deadline, call).await.ok().and_then(Result::ok);
+            (id, answer.unwrap_or_default().samples)
         });
         let (mut answers, mut samples) = (answers.buffer_unordered(PARALLEL), Vec::new());
-        while let Some(answer) = answers.next().await {
-            if let Ok(Ok(answer)) = answer {
-                samples = usage::sum(
-                    samples
-                        .iter()
-                        .chain(answer.samples.iter().take(MAX_SAMPLES)),
-                );
-            }
+        let mut starts = BTreeMap::new();
+        while let Some((id, own)) = answers.next().await {
+            starts.insert(id, own.first().map_or(i64::MAX, |first| first.at));
+            samples = usage::sum(samples.iter().chain(own.iter().take(MAX_SAMPLES)));
         }
+        let snapshot = term.store.snapshot();
+        let tasks = wanted
+            .service_ids
+            .iter()
+            .flat_map(|id| snapshot.find::<Task>(By::service(id)));
+        let samples = whole(samples, tasks.map(|task| &**task), &starts);
         Ok(Response::new(ReadUsageHistoryResponse { samples }))
+    }
+}
+
+/// Returns the sums with some use that lack no task. `starts` has the first time that each node remembers.
+fn whole<'a>(
+    mut sums: Vec<UsageSample>,
+    tasks: impl Iterator<Item = &'a Task>,
+    starts: &BTreeMap<String, i64>,
+) -> Vec<UsageSample> {
+    sums.retain(|sum| sum.memory > 0 || sum.cpus > 0.0);
+    for task in tasks {
+        let [created, updated] = [task.meta().created_at, task.meta().updated_at]
+            .map(|time| time.unwrap_or_default().seconds);
+        let is_over = task.desired_state() > TaskState::Complete
+            || task.status().state() > TaskState::Running;
+        let end = if is_over { updated } else { i64::MAX };
+        if let Some(&start) = starts.get(&task.node_id) {
+            sums.retain(|sum| !(created..end.min(start)).contains(&sum.at));
+        }
+    }
+    sums
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn a_sum_is_left_out_if_a_node_has_forgotten_its_share() {
+        let at = |seconds| Some(Timestamp { seconds, nanos: 0 });
+        let sums = Vec::from_iter((0..6).map(|at| UsageSample {
+            at,
+            memory: at.unsigned_abs(),
+            ..Default::default()
+        }));
+        for (start, desired, expected) in [
+            (0, TaskState::Running, &[1, 2, 3, 4, 5][..]),
+            (5, TaskState::Running, &[1, 5]),
+            (i64::MAX, TaskState::Running, &[1]),
+            (i64::MAX, TaskState::Shutdown, &[1, 4, 5]),
+        ] {
+            let mut task = Task {
+                node_id: "n".into(),
+                desired_state: desired.into(),
+                ..Default::default()
+            };
+            (task.meta_mut().created_at, task.meta_mut().updated_at) = (at(2), at(4));
+            let left = whole(
+                sums.clone(),
+                [&task].into_iter(),
+                &[("n".into(), start)].into(),
+            );
+            assert_eq!(Vec::from_iter(left.iter().map(|sum| sum.at)), expected);
+        }
     }
 }

@@ -81,6 +81,7 @@ impl History {
         });
     }
 
+    /// Each time that this node remembers has a sample, so that the leader can tell an absent service from a lost history.
     pub(crate) fn read(&self, request: &ReadUsageHistoryRequest) -> Vec<UsageSample> {
         let all = self.0.lock();
         let machine = (!request.node_id.is_empty()).then_some("");
@@ -89,13 +90,16 @@ impl History {
             .iter()
             .map(String::as_str)
             .filter(|id| !id.is_empty());
-        usage::sum(
-            machine
-                .into_iter()
-                .chain(services)
-                .filter_map(|id| all.get(id))
-                .flatten(),
-        )
+        let times = all.get("").into_iter().flatten().map(|sample| UsageSample {
+            at: sample.at,
+            ..Default::default()
+        });
+        let times = Vec::from_iter(times);
+        let wanted = machine
+            .into_iter()
+            .chain(services)
+            .filter_map(|id| all.get(id));
+        usage::sum(wanted.flatten().chain(&times))
     }
 }
 
