@@ -5,6 +5,8 @@ import { byName, list, now } from "./words.js";
 
 /** After a failure, a new task counts only after these seconds. Otherwise a crash loop would be up half of the time. */
 const PROBATION = 10;
+/** The seconds for which a failure is shown. */
+const RECENT = 600;
 /** The seconds for which a new service is starting, and not down. */
 const FIRST_START = 120;
 
@@ -25,7 +27,8 @@ export function condition(service) {
   const as = (state, cause = "") => ({ service, state, running, wanted, cause });
   if (service.mode.endsWith("job")) return as("job", end?.failed && !running ? end.reason || "it has failed" : "");
   if (service.stopped) return as("stopped");
-  if (running > 0 && running >= wanted) return as("up");
+  const isRestarted = end?.failed && now() - end.at < RECENT && end.at >= (service.update?.started ?? 0) && service.update?.state !== "rolled back";
+  if (running > 0 && running >= wanted) return as("up", isRestarted ? end.reason : "");
   if (!tasks.length && end && !end.failed) return as("done");
   const isNew = now() - service.created < FIRST_START && !end && missing.every((task) => task.node || now() - task.since < 3);
   return as(running ? "reduced" : isNew ? "starting" : "down", cause(service, missing, end));
@@ -35,8 +38,10 @@ function cause(service, missing, end) {
   const lost = missing.find(isLost);
   const unplaced = missing.find((task) => !task.node && task.reason);
   if (lost) return `${nodeName(lost.node)} is down`;
+  const holder = unplaced && [...cluster.nodes.values()].find((node) => node.state === "down" && unplaced.reason.includes(` is on ${node.name},`));
+  if (holder) return `its data is on ${holder.name}, which is down. Start that server, or see the doctor`;
   if (unplaced) return unplaced.reason;
-  if (end?.failed && (!missing.length || now() - end.at < 600)) return end.reason;
+  if (end?.failed && (!missing.length || now() - end.at < RECENT)) return end.reason;
   const wait = cluster.waits[service.id]?.tasks[0];
   return wait ? `it waits for ${wait.reason}` : "";
 }
@@ -72,6 +77,7 @@ export function troubles({ parts }) {
     if (state === "job" && cause) return say("wait", "has failed", cause);
     if (/paused/.test(service.update?.state)) return say("wait", `runs ${running} of ${wanted} tasks, and its update is paused`, service.update.message);
     if (isUpdating(service)) return say("quiet", service.update.state === "updating" ? "is being updated" : "is being rolled back");
+    if (state === "up" && cause) return say("wait", "was restarted after a failure", cause);
     return state === "reduced" ? say("wait", `runs ${running} of ${wanted} tasks`, cause) : [];
   });
 }

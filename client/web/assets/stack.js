@@ -17,7 +17,7 @@ const TABS = { "": "Overview", logs: "Logs", history: "History" };
 /** Shows a tab of a stack. `only` is the only service whose logs are shown, if it is not empty. */
 export function stackPanel(name, tab, only, mayChange) {
   const services = servicesOf(name);
-  if (!services.length) return [back(), h("p", { key: "gone" }, "There is no such stack. It may have been removed.")];
+  if (!services.length) return [back(), h("p", { key: "gone" }, "There is no such stack. If it was removed, ", h("code", {}, "swarmctl stack logs"), " still has its logs for some days.")];
   const stack = application(services);
   const known = facts(stack);
   const isIdle = operation(name)?.ended !== null;
