@@ -45,6 +45,13 @@ pub(super) async fn read(
         kept,
         missing,
     } = wanted;
+    if let Some((since, until)) = options.since.zip(options.until)
+        && since.seconds > until.seconds
+    {
+        return Err(Error::Usage(
+            "--until is before --since, so no line could match; swap them".to_owned(),
+        ));
+    }
     let now = jiff::Timestamp::now();
     let mut reader = Reader {
         client,

@@ -26,7 +26,6 @@ pub(crate) struct Add {
     #[arg(long, value_enum)]
     kind: Option<Kind>,
     /// Letters, digits, `-` and `_`
-    #[arg(value_parser = name)]
     name: String,
     /// With `http` or `https`. It may have `USER:PASSWORD@` before the host
     url: Option<String>,
@@ -44,12 +43,15 @@ enum Kind {
     Heartbeat,
 }
 
-fn name(text: &str) -> Result<String, String> {
+/// The error does not repeat the text, which is the URL if the name was forgotten.
+fn check_name(text: &str) -> Result<(), Error> {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_".contains(letter);
     let is_valid = (1..=MAX_NAME).contains(&text.len()) && text.chars().all(is_plain);
-    is_valid.then(|| text.to_owned()).ok_or(format!(
-        "expected up to {MAX_NAME} letters, digits, `-` and `_`"
-    ))
+    is_valid.then_some(()).ok_or_else(|| {
+        Error::Usage(format!(
+            "a name comes before the URL, with up to {MAX_NAME} letters, digits, `-` and `_`"
+        ))
+    })
 }
 
 /// Checks a URL, and returns the kind of its receiver. No error repeats it.
@@ -79,6 +81,7 @@ fn kind_of(url: &str, chosen: Option<Kind>) -> Result<receiver::Kind, Error> {
 
 impl Add {
     pub(super) async fn run(self, session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
+        check_name(&self.name)?;
         let (name, url) = match self.url {
             Some(url) => (self.name, url),
             None => (self.name, session.io.read_secret("URL: ")?),
@@ -159,6 +162,8 @@ mod tests {
             kind_of("http://:tk@[::1]:80/a?b", Some(Kind::Ntfy)).unwrap(),
             receiver::Kind::Ntfy
         );
+        let forgotten = check_name("https://ntfy.sh/hunter2").unwrap_err();
+        assert!(!forgotten.to_string().contains("hunter2"));
         let long = format!("https://ntfy.sh/hunter2{}", "x".repeat(MAX_URL));
         for url in [
             "",

@@ -3,7 +3,10 @@
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use skep_client::{Client, doctor::Kind};
+use skep_client::{
+    Client,
+    doctor::{self, Kind},
+};
 use skep_proto::{Timestamp, skep::NotifySettings};
 
 use super::change;
@@ -71,6 +74,17 @@ impl Mute {
     pub(super) async fn run(self, session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
         if self.time > MAX_TIME {
             return Err(Error::Usage("a mute lasts at most ten years".to_owned()));
+        }
+        if let Some(id) = self
+            .finding
+            .as_ref()
+            .filter(|id| !self.end && id.contains('/'))
+        {
+            let found = Box::pin(doctor::examine(client, &[])).await?.diagnoses;
+            if found.iter().all(|finding| finding.topic.id != *id) {
+                session
+                    .print_warnings(&[format!("`swarmctl doctor` shows no finding {id} now")])?;
+            }
         }
         let edit = |settings: &mut NotifySettings| {
             let mutes = &mut settings.mutes;
