@@ -343,14 +343,14 @@ impl Stream {
 
     fn add(&mut self, bytes: &[u8], lines: &mut Vec<u8>) {
         self.pieces.add(bytes, Timestamp::now(), lines);
-        match self.pieces.has_incomplete_line() {
-            true => self.since = self.since.or_else(|| Some(Instant::now())),
-            false => self.since = None,
-        }
+        let earlier = self.since.filter(|_| !bytes.contains(&b'\n'));
+        let is_open = self.pieces.has_incomplete_line();
+        self.since = is_open.then(|| earlier.unwrap_or_else(Instant::now));
     }
 
-    /// Appends an incomplete line if it is due.
+    /// Appends an incomplete line if it is due. After a slow write, its end may wait in the pipe.
     fn flush_if_due(&mut self, lines: &mut Vec<u8>) {
+        self.try_read(lines);
         if self.due().is_some_and(|due| due <= Instant::now()) {
             self.flush(lines);
         }
@@ -359,5 +359,30 @@ impl Stream {
     fn flush(&mut self, lines: &mut Vec<u8>) {
         self.pieces.flush(Timestamp::now(), lines);
         self.since = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn output_in_blocks_keeps_its_lines_whole_but_a_prompt_does_not_wait() {
+        let dir = tempfile::tempdir().unwrap();
+        let (pipes, _ends) = Pipes::create(dir.path(), None).unwrap();
+        let (mut stream, mut lines) = (
+            Stream::new(pipes.stdout, LogStream::Stdout).unwrap(),
+            Vec::new(),
+        );
+        for block in ["one\ntw", "o\nthr", "ee\nyes", "?"] {
+            stream.add(block.as_bytes(), &mut lines);
+            tokio::time::advance(LINE_TIMEOUT * 2 / 3).await;
+            stream.flush_if_due(&mut lines);
+        }
+        let lines = lines.split(|byte| *byte == b'\n').filter_map(line::decode);
+        assert_eq!(
+            Vec::from_iter(lines.map(|line| line.data)),
+            ["one\n", "two\n", "three\n", "yes?"]
+        );
     }
 }
