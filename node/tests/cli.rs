@@ -20,6 +20,8 @@ mod examples;
 mod founding;
 #[path = "cli/inside.rs"]
 mod inside;
+#[path = "cli/kept_logs.rs"]
+mod kept_logs;
 #[path = "cli/leave.rs"]
 mod leave;
 #[path = "cli/metrics.rs"]

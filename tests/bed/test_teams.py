@@ -70,20 +70,6 @@ def test_a_team_sees_only_its_stack_and_a_reader_only_the_use(cluster: Cluster) 
         assert "only for exec" in user.run(f"{client} cluster join-token manager", check=False)
 
 
-def test_a_team_reads_only_the_kept_logs_of_its_stack(cluster: Cluster) -> None:
-    user = cluster.manager
-    for name, labels in ("shop_old", "shop"), ("bank_old", "bank"), ("shop_lookalike", None):
-        label = f"--label com.docker.stack.namespace={labels}" if labels else ""
-        user.run(f"swarmctl service create -d --name {name} {label} --image {PROBE_IMAGE} -- echo words of {name}")
-        wait("its line", lambda: user.run(f"swarmctl service logs {name}"))  # noqa: B023 (it is called at once)
-        user.run(f"swarmctl service rm {name}")
-        wait("its kept line", lambda: "words" in user.run(f"{READER} service logs {name}"))  # noqa: B023
-    assert set(user.run(f"{TEAM} stack logs --raw --grep words shop").splitlines()) == {"words of shop_old"}
-    for command in "stack logs bank", "service logs bank_old", "service logs --since 1h shop_lookalike":
-        answer = user.run(f"! {TEAM} {command} 2>&1")
-        assert answer and "words" not in answer
-
-
 def test_a_deploy_adopts_nothing_that_a_team_has_prepared(cluster: Cluster) -> None:
     user, team = cluster.manager, "docker --host unix:///run/shop.sock"
     user.path("/run/blog.yaml").write_text(

@@ -73,7 +73,7 @@ async fn the_cluster_and_the_tasks_of_each_release_open() {
         .await;
         eventually("the logs of the old and the new tasks", async || {
             let logs = swarmctl(&state, "service logs web").await.ok()?;
-            (logs.matches("started").count() == 4).then_some(())
+            (logs.matches("| started").count() == 4).then_some(())
         })
         .await;
         manager.stop().await;
