@@ -105,6 +105,16 @@ def test_jobs_that_fail(cluster: Cluster, doctor: Doctor) -> None:
 
 
 @pytest.mark.slow
+def test_a_job_that_waits_for_its_next_attempt(cluster: Cluster, doctor: Doctor) -> None:
+    cluster.manager.run("mkdir /run/repository")
+    there = "--constraint node.role==manager --mount type=bind,src=/run/repository,dst=/repository"
+    doctor.create("patient", f"--mode replicated-job {there} --restart-delay 5m", "test -e /repository/config")
+    finding = doctor.find("the job patient has failed, and no further attempt has succeeded yet: .*exit")
+    cluster.manager.run("touch /run/repository/config")
+    doctor.cure(finding, "swarmctl service update")
+
+
+@pytest.mark.slow
 def test_jobs_that_never_begin_or_end(cluster: Cluster, doctor: Doctor) -> None:
     doctor.create("picky", f"{JOB} --constraint node.labels.disk==ssd", "true")
     doctor.create("slow", f"{JOB} --label 'skep.schedule=@every 3s' --label skep.schedule.concurrency=replace")

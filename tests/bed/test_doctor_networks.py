@@ -199,7 +199,7 @@ def test_closed_ports_of_the_gossip(bed: Bed) -> None:
     cluster.tasks("mix_echo")
     doctor.wait_silent()
     drop(bed, "meta l4proto { tcp, udp } th dport { 7946, 7947 }")
-    closed = doctor.find(":7946 on node2 accepts no connections from here")
+    closed = doctor.find(":7946 on node2 accepts no connections from node1")
     silent = doctor.find("gossip between port 7947 and the engine at .* gets no answer")
     assert "open port 7946 (TCP and UDP)" in closed.remedy and "port 7947 of the managers" in silent.remedy
     bed.switch.run("nft delete table bridge fault")

@@ -49,6 +49,7 @@ def test_the_releases_of_a_removed_stack_come_in_order(cluster: Cluster, user: D
     assert user.ctl("stack logs --raw --tail 2 site").splitlines() == expected[2:]
     assert user.ctl("service logs --no-task-ids --grep 'release 1' site_web") == "site_web.1@node2    | Release 1"
     assert user.ctl("stack logs --grep absent site") == ""
+    assert "swap them" in cluster.manager.run("! swarmctl stack logs --since 1h --until 2h site 2>&1")
     assert "there is no stack" in cluster.manager.run("swarmctl stack logs sight 2>&1", check=False)
 
 
@@ -75,7 +76,23 @@ def test_noise_pushes_out_neither_others_nor_the_first_failure(cluster: Cluster,
     wait("the loop", lambda: user.ctl("service logs --raw --since 1h loop").startswith("the cause\nlocked\nlocked"))
     assert "the cause" not in user.ctl("service logs loop")
     assert user.ctl("service logs --raw quiet") == "a word"
+    assert int(node.run(f"du -sm {KEPT}").split()[0]) > 4
     node.run("fallocate -l $(($(df -B1 --output=avail /var/lib/swarmd | tail -1) - 40000000)) /var/lib/swarmd/filler")
-    wait("the room", lambda: not node.run(f"find {KEPT} -type f"))
+    wait("the room", lambda: int(node.run(f"du -sm {KEPT}").split()[0]) <= 4)
     node.run("rm /var/lib/swarmd/filler")
-    assert "were deleted to make room" in user.ctl("service logs quiet")
+    assert user.ctl("service logs --raw quiet") == "a word"
+
+
+def test_lines_that_a_full_disk_has_not_taken_leave_a_mark(cluster: Cluster, user: Doctor) -> None:
+    node = cluster.nodes[2]
+    user.create("steady", "--constraint node.hostname==node3", "while printf %0999d 0; do echo; sleep 0.1; done")
+    wait("a line", lambda: user.ctl("service logs --tail 1 steady"))
+
+    def has_lost_lines() -> bool:
+        # The node makes room where it can.
+        node.run("! cat /dev/zero >>/var/lib/swarmd/filler")
+        return "lines are lost" in (node.directory / "swarmd.log").read_text()
+
+    wait("the loss", has_lost_lines, pause=1)
+    node.run("rm /var/lib/swarmd/filler")
+    wait("the mark", lambda: "the disk did not take them" in user.ctl("service logs --since 1h steady"))
