@@ -107,7 +107,7 @@ fn failovers(facts: &Facts) -> impl Iterator<Item = Diagnosis> {
             format!("the data of {} has failed over from {node}, without its writes after {time}", names.join(", ")),
             format!("Only the old copy on {node} has those writes."),
             format!(
-                "when {node} runs, save what you need (swarmctl volume export --node {node} {first} FILE), then remove the old copy (swarmctl volume rm --node {node} {})",
+                "when {node} runs, save what you need of each volume (swarmctl volume export --node {node} VOLUME FILE), then remove the old copy (swarmctl volume rm --node {node} {})",
                 names.join(" ")
             ),
         )
