@@ -52,7 +52,7 @@ pub(crate) async fn fetch(executor: &dyn Executor, context: &TaskContext) {
     }
 }
 
-/// After a crash, this begins anew.
+/// Copies the lines of an engine into the directory of their task. After a crash, the copy begins anew.
 async fn copy(
     lines: impl Stream<Item = Result<LogLine, Failure>> + Unpin,
     dir: &Path,

@@ -14,11 +14,11 @@ const HEARTBEAT: Duration = Duration::from_secs(60);
 /// The pause after a failed delivery.
 const RETRY: Duration = Duration::from_secs(30);
 
-/// What this manager knows now.
+/// The findings and mutes from which this manager chooses a letter.
 pub(crate) struct View<'a> {
-    /// `None` unless it leads.
+    /// The findings of this manager as the leader. `None` while it does not lead.
     pub leading: Option<&'a Sightings>,
-    /// What it has found without a leader.
+    /// The findings of this manager while the cluster has no leader.
     pub outage: &'a Sightings,
     pub mutes: &'a Mutes,
     pub now: Instant,

@@ -189,7 +189,7 @@ impl Notifier {
                 delivery: JoinSet::new(),
             });
             match delivery.try_join_next() {
-                // The snapshot may be older than its record.
+                // The next letter waits for a snapshot that has the record of this delivery.
                 Some(ended) => line.finish(ended.ok().flatten(), view.now),
                 None if delivery.is_empty() => {
                     let record =
