@@ -5,6 +5,7 @@ import socket
 from functools import partial
 from typing import Any
 
+import pytest
 from cluster import PROBE_IMAGE, Cluster, Node, lines_with, request
 from servers import Bed
 from stacks import create_probe
@@ -83,6 +84,7 @@ def change_role(cluster: Cluster, through: Node, change: str, node: Node) -> Non
     wait(f"the role of {node}", is_changed)
 
 
+@pytest.mark.slow
 def test_specs_survive_a_takeover_and_the_way_back(bed: Bed) -> None:
     cluster = Cluster(bed, "stock+oci").start(managers=2)
     engine, skep = cluster.nodes
@@ -107,6 +109,7 @@ def test_specs_survive_a_takeover_and_the_way_back(bed: Bed) -> None:
     write_back(engine, "1.50")
 
 
+@pytest.mark.slow
 def test_a_service_on_an_engine_stays_with_its_data_after_a_takeover(bed: Bed) -> None:
     cluster = Cluster(bed, "stock+oci").start(managers=2)
     engine, skep = cluster.nodes

@@ -151,11 +151,7 @@ FAULTS = {
     "clock-behind": Fault(wrong_clock("-1y"), silences=False, ends_tasks=False, findings=("clock", "node-down")),
     "clock-ahead": Fault(wrong_clock("+1y"), silences=False, ends_tasks=False, findings=("clock", "node-down")),
 }
-QUICK = [("cut-cable", "follower"), ("power-cut", "all")]
-CELLS = [
-    pytest.param(*cell, marks=[] if cell in QUICK else [pytest.mark.slow])
-    for cell in itertools.product(FAULTS, get_args(Role))
-]
+CELLS = list(itertools.product(FAULTS, get_args(Role)))
 
 
 def findings(manager: Rented) -> set[str]:
@@ -210,6 +206,7 @@ def orders(rented: RentedCluster) -> Orders:
     return Orders(rented)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "role"), CELLS)
 def test_a_fault_stays_where_it_is(rented: RentedCluster, orders: Orders, name: str, role: Role) -> None:
     fault = FAULTS[name]

@@ -60,6 +60,7 @@ def leader(user: User) -> str:
     )
 
 
+@pytest.mark.slow
 def test_bare_servers_become_a_cluster_that_grows_and_is_upgraded(user: User, newer: Path) -> None:
     servers = user.servers(4)
     servers[0].allow_sudo()
