@@ -21,7 +21,7 @@ const FILES: [&str; 12] = [
 ];
 
 /// The files of our own package, with messages that SwarmKit does not have.
-const OWN_FILES: [&str; 21] = [
+const OWN_FILES: [&str; 22] = [
     "access",
     "backup",
     "checkpoint",
@@ -42,6 +42,7 @@ const OWN_FILES: [&str; 21] = [
     "standby",
     "takeover",
     "usage",
+    "user",
     "volume",
 ];
 

@@ -35,12 +35,13 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
+use rustls::ServerConfig;
 use tokio::{
     net::{TcpListener, TcpStream, UnixListener},
     task::JoinSet,
     time::{Sleep, sleep, timeout},
 };
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_stream::{
     Stream,
     wrappers::{TcpListenerStream, UnixListenerStream},
@@ -49,7 +50,7 @@ use tokio_stream::{
 pub use control::ControlStream;
 pub use peer::{Peer, PeerStream};
 pub use slots::{Activity, Source};
-use slots::{Limits, Slots};
+use slots::{Limits, Slot, Slots};
 
 use crate::Tls;
 
@@ -113,7 +114,12 @@ impl Stages {
         }
     }
 
-    async fn accept(self, stream: TcpStream, tls: Tls) -> io::Result<PeerStream> {
+    /// Passes the first two stages. The connection still has its slot.
+    async fn handshake(
+        &self,
+        stream: TcpStream,
+        config: impl FnOnce() -> Arc<ServerConfig>,
+    ) -> io::Result<(TlsStream<TcpStream>, Slot, Source)> {
         let source = Source::from(stream.peer_addr()?.ip());
         stream.set_nodelay(true)?;
         {
@@ -121,8 +127,12 @@ impl Stages {
             slot.run(stream.peek(&mut [0])).await?;
         }
         let mut slot = self.handshakes.take(source).await;
-        let acceptor = TlsAcceptor::from(tls.server_config());
-        let stream = slot.run(acceptor.accept(stream)).await?;
+        let stream = slot.run(TlsAcceptor::from(config()).accept(stream)).await?;
+        Ok((stream, slot, source))
+    }
+
+    async fn accept(self, stream: TcpStream, tls: Tls) -> io::Result<PeerStream> {
+        let (stream, mut slot, source) = self.handshake(stream, || tls.server_config()).await?;
         if stream.get_ref().1.peer_certificates().is_some() {
             return Ok(PeerStream::new(stream, None));
         }
@@ -155,6 +165,40 @@ fn tls_incoming_of(
         TcpListenerStream::new(listener),
         (pending, RESERVED),
         move |stream| Box::pin(stages.clone().accept(stream, tls.clone())),
+    )
+}
+
+/// A connection to the port for users.
+pub type UserStream = TlsStream<TcpStream>;
+
+/// Returns what `admit` makes of the connections to the port for users. Until it has returned, a connection counts as
+/// anonymous. Otherwise this is like [`tls_incoming`].
+pub fn user_incoming<T: Send + 'static>(
+    listener: TcpListener,
+    config: Arc<ServerConfig>,
+    admit: impl Fn(UserStream) -> BoxFuture<'static, io::Result<T>>
+    + Clone
+    + Send
+    + Sync
+    + Unpin
+    + 'static,
+) -> impl Stream<Item = io::Result<T>> + Send + Unpin + 'static {
+    let pending = MAX_PENDING.min(descriptors::limit() / PENDING_SHARE);
+    let stages = Stages::new(pending);
+    Incoming::new(
+        TcpListenerStream::new(listener),
+        (pending, RESERVED),
+        move |stream| {
+            let (stages, config, admit) = (stages.clone(), config.clone(), admit.clone());
+            Box::pin(async move {
+                let (stream, mut slot, source) = stages.handshake(stream, || config).await?;
+                slot = slot
+                    .run(async { Ok(stages.anonymous.take(source).await) })
+                    .await?;
+                let _answering = slot.activity().begin();
+                slot.run(admit(stream)).await
+            })
+        },
     )
 }
 

@@ -65,7 +65,10 @@ pub use error::Error;
 pub use external_ca::{ExternalCa, ExternalCaError};
 pub use https::{Protocol, https_server};
 pub use identity::Identity;
-pub use incoming::{Activity, ControlStream, PeerStream, Source, control_incoming, tls_incoming};
+pub use incoming::{
+    Activity, ControlStream, PeerStream, Source, UserStream, control_incoming, tls_incoming,
+    user_incoming,
+};
 pub use key_file::{DataKeys, Kek};
 pub use node_key::{KekChange, NodeKey};
 pub use plugin::{PLUGIN_DIRS, Plugin};

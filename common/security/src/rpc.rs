@@ -16,7 +16,7 @@ pub struct Rpc {
     /// The type of the call.
     pub call: CallType,
     effect: Effect,
-    /// The rights of a caller with limits, such as a team or a read-only socket.
+    /// The rights of a caller with limits, such as a deployer or a read-only socket.
     pub limited: Limited,
     /// Whether the call transfers logs, checkpoints or volumes. A reader may pause for hours, so they
     /// need a connection of their own.
@@ -197,13 +197,13 @@ static RPCS: &[(&str, &[Rpc])] = {
         rpc("CreateConfig",          Managers, LeaderForSocket, Unary,        Change, Checked),
         rpc("RemoveConfig",          Managers, LeaderForSocket, Unary,        Change, Checked),
         rpc("GetExtension",          Managers, LeaderForSocket, Read,         Other,  Refused),
-        rpc("CreateExtension",       Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("CreateExtension",       Managers, LeaderForSocket, Unary,        Change, Checked),
         rpc("RemoveExtension",       Managers, LeaderForSocket, Unary,        Change, Refused),
         rpc("GetResource",           Managers, LeaderForSocket, Read,         Other,  Checked),
-        rpc("UpdateResource",        Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("UpdateResource",        Managers, LeaderForSocket, Unary,        Change, Checked),
         rpc("ListResources",         Managers, LeaderForSocket, Read,         Other,  Checked),
-        rpc("CreateResource",        Managers, LeaderForSocket, Unary,        Change, Refused),
-        rpc("RemoveResource",        Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("CreateResource",        Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("RemoveResource",        Managers, LeaderForSocket, Unary,        Change, Checked),
         rpc("CreateVolume",          Managers, LeaderForSocket, Unary,        Change, Refused),
         rpc("GetVolume",             Managers, LeaderForSocket, Read,         Other,  Checked),
         rpc("UpdateVolume",          Managers, LeaderForSocket, Unary,        Change, Refused),
@@ -260,15 +260,15 @@ static RPCS: &[(&str, &[Rpc])] = {
         rpc("GetRaftStatus",         Managers, Receiver,        Unary,        Other,  Checked),
     ]),
     ("skep.v1.Forecast", &[
-        rpc("ForecastService",       Managers, LeaderForSocket, Read,         Other,  Unfiltered),
+        rpc("ForecastService",       Managers, LeaderForSocket, Read,         Other,  Checked),
         rpc("ForecastNode",          Managers, LeaderForSocket, Read,         Other,  Unfiltered),
     ]),
     ("skep.v1.Explain", &[
-        rpc("ExplainService",        Managers, LeaderForSocket, Read,         Other,  Unfiltered),
+        rpc("ExplainService",        Managers, LeaderForSocket, Read,         Other,  Checked),
         rpc("ExplainNode",           Managers, LeaderForSocket, Read,         Other,  Unfiltered),
     ]),
     ("skep.v1.Jobs", &[
-        rpc("RunJob",                Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("RunJob",                Managers, LeaderForSocket, Unary,        Change, Checked),
     ]),
     ("skep.v1.Takeover", &[
         rpc("CheckTakeover",         Managers, Receiver,        Unary,        Other,  Refused),
@@ -301,7 +301,7 @@ static RPCS: &[(&str, &[Rpc])] = {
         rpc("ReadUsage",             Managers, LeaderForSocket, Unary,        Other,  Relayed),
     ]),
     ("skep.v1.UsageHistory", &[
-        rpc("ReadUsageHistory",      Managers, LeaderForSocket, Unary,        Other,  Unfiltered),
+        rpc("ReadUsageHistory",      Managers, LeaderForSocket, Unary,        Other,  Checked),
     ]),
     ("skep.v1.KeptLogs", &[
         rpc("ReadKeptLogs",          Managers, LeaderForSocket, ServerStream, Other,  Checked).with_data(),
@@ -310,39 +310,39 @@ static RPCS: &[(&str, &[Rpc])] = {
         rpc("DescribeSurroundings",  Managers, Receiver,        Unary,        Other,  Refused),
     ]),
     ("skep.v1.LocalVolumes", &[
-        rpc("ListLocalVolumes",      Managers, LeaderForSocket, Unary,        Other,  Refused),
-        rpc("CreateLocalVolume",     Managers, LeaderForSocket, Unary,        Change, Refused),
-        rpc("RemoveLocalVolume",     Managers, LeaderForSocket, Unary,        Change, Refused),
-        rpc("UseLocalVolume",        Managers, LeaderForSocket, Unary,        Change, Refused),
-        rpc("BindLocalVolumes",      Managers, LeaderForSocket, Unary,        Change, Refused),
-        rpc("MoveLocalVolume",       Managers, LeaderForSocket, ServerStream, Change, Refused),
-        rpc("ExportLocalVolume",     Managers, LeaderForSocket, ServerStream, Change, Refused).with_data(),
-        rpc("ImportLocalVolume",     Managers, LeaderForSocket, ClientStream, Change, Refused).with_data(),
+        rpc("ListLocalVolumes",      Managers, LeaderForSocket, Unary,        Other,  Checked),
+        rpc("CreateLocalVolume",     Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("RemoveLocalVolume",     Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("UseLocalVolume",        Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("BindLocalVolumes",      Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("MoveLocalVolume",       Managers, LeaderForSocket, ServerStream, Change, Checked),
+        rpc("ExportLocalVolume",     Managers, LeaderForSocket, ServerStream, Change, Checked).with_data(),
+        rpc("ImportLocalVolume",     Managers, LeaderForSocket, ClientStream, Change, Checked).with_data(),
     ]),
     ("skep.v1.Standbys", &[
-        rpc("ListStandbys",          Managers, LeaderForSocket, Unary,        Other,  Unfiltered),
-        rpc("TakePoint",             Managers, LeaderForSocket, Unary,        Change, Refused),
-        rpc("FailOver",              Managers, LeaderForSocket, Unary,        Change, Refused),
-        rpc("ReturnToPoint",         Managers, LeaderForSocket, Unary,        Change, Refused),
-        rpc("RemoveStandby",         Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("ListStandbys",          Managers, LeaderForSocket, Unary,        Other,  Checked),
+        rpc("TakePoint",             Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("FailOver",              Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("ReturnToPoint",         Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("RemoveStandby",         Managers, LeaderForSocket, Unary,        Change, Checked),
     ]),
     ("skep.v1.Leases", &[
         rpc("RenewLeases",           Nodes,    Leader,          Read,         Other,  Refused),
     ]),
     ("skep.v1.Exports", &[
-        rpc("ExportFrozenVolumes",   Managers, LeaderForSocket, ServerStream, Change, Refused).with_data(),
+        rpc("ExportFrozenVolumes",   Managers, LeaderForSocket, ServerStream, Change, Checked).with_data(),
         rpc("ExportBlob",            Managers, LeaderForSocket, ServerStream, Change, Refused).with_data(),
     ]),
     ("skep.v1.Images", &[
-        rpc("PlanImage",             Managers, LeaderForSocket, Unary,        Other,  Refused),
-        rpc("ImportBlob",            Managers, LeaderForSocket, ClientStream, Change, Refused).with_data(),
-        rpc("CreateImage",           Managers, LeaderForSocket, Unary,        Change, Refused),
-        rpc("RemoveImage",           Managers, LeaderForSocket, Unary,        Change, Refused),
+        rpc("PlanImage",             Managers, LeaderForSocket, Unary,        Other,  Checked),
+        rpc("ImportBlob",            Managers, LeaderForSocket, ClientStream, Change, Checked).with_data(),
+        rpc("CreateImage",           Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("RemoveImage",           Managers, LeaderForSocket, Unary,        Change, Checked),
         rpc("FetchImage",            Nodes,    Leader,          ServerStream, Other,  Refused),
     ]),
     ("skep.v1.Deploys", &[
-        rpc("DescribeImage",         Managers, LeaderForSocket, Unary,        Other,  Refused),
-        rpc("CompareUpload",         Managers, LeaderForSocket, Unary,        Other,  Refused),
+        rpc("DescribeImage",         Managers, LeaderForSocket, Unary,        Other,  Checked),
+        rpc("CompareUpload",         Managers, LeaderForSocket, Unary,        Other,  Checked),
     ]),
     ("skep.v1.Backups", &[
         rpc("CreateBackup",          Managers, LeaderForSocket, ServerStream, Change, Refused).with_data(),
@@ -353,6 +353,12 @@ static RPCS: &[(&str, &[Rpc])] = {
         rpc("WatchTable",            Nodes,    Receiver,        ServerStream, Other,  Refused),
         rpc("ReportNetwork",         Nodes,    Leader,          Unary,        Other,  Refused),
         rpc("ListNetworkReports",    Managers, Leader,          Unary,        Other,  Refused),
+    ]),
+    ("skep.v1.Rights", &[
+        rpc("CheckDeploy",           Managers, Receiver,        Unary,        Other,  Checked),
+    ]),
+    ("skep.v1.Audit", &[
+        rpc("ReadAudit",             Managers, Receiver,        Unary,        Other,  Checked),
     ]),
     ("skep.v1.Node", &[
         rpc("Unlock",                LocalUsers, Receiver,        Unary,        Other,  Refused),
@@ -464,18 +470,15 @@ mod tests {
         }
     }
 
-    /// One word in the table opens an RPC. The guard does not filter the first group, and the relay passes on the second
-    /// one with any registry logins that it does not know.
+    /// One word in the table opens an RPC. The guard does not filter the first group, and the sockets of teams have the
+    /// second one.
     #[test]
     fn only_reviewed_rpcs_are_unfiltered_or_relayed() {
         let methods = |limited| {
             let rpcs = table().into_values().filter(|rpc| rpc.limited == limited);
             Vec::from_iter(rpcs.map(Rpc::method)).join(" ")
         };
-        assert_eq!(
-            methods(Limited::Unfiltered),
-            "ExplainNode ExplainService ForecastNode ForecastService ListStandbys ReadUsageHistory"
-        );
+        assert_eq!(methods(Limited::Unfiltered), "ExplainNode ForecastNode");
         assert_eq!(
             methods(Limited::Relayed),
             "GetNode GetService GetTask ListNodes ListServices ListTasks EnterTask ReadUsage"
