@@ -2,8 +2,11 @@
 //!
 //! A client of the control socket may do everything. If it serves other users, as the Docker API does, it names their
 //! limits in the header `user-agent`. It sets that header once for a connection, so no call can lack it.
+//! The port for users names the key of each connection in the same way.
 
-use std::fmt;
+use std::{fmt, net::IpAddr};
+
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 
 /// The start of a user agent that names a caller.
 const PREFIX: &str = "skep-caller(";
@@ -88,9 +91,54 @@ impl fmt::Display for Caller {
     }
 }
 
+/// A user who has proved to have a key. The manager looks up the rights for each call.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Visitor {
+    /// The name of the user.
+    pub name: String,
+    /// The public key.
+    pub key: [u8; 32],
+    /// Where the connection comes from.
+    pub address: IpAddr,
+}
+
+impl Visitor {
+    /// Returns the user agent that names this visitor. A manager that knows no users refuses it, as an unreadable caller.
+    pub fn user_agent(&self) -> String {
+        let (Self { name, address, .. }, key) = (self, BASE64.encode(self.key));
+        format!("{PREFIX}user;{name};{key};{address})")
+    }
+
+    /// Reads a user agent. `None` if it names no visitor.
+    pub fn parse(user_agent: &[u8]) -> Option<Self> {
+        let rest = str::from_utf8(user_agent.strip_prefix(PREFIX.as_bytes())?).ok()?;
+        let ["user", name, key, address] = Vec::from_iter(rest.split_once(')')?.0.split(';'))[..]
+        else {
+            return None;
+        };
+        Some(Self {
+            name: name.to_owned(),
+            key: BASE64.decode(key).ok()?.try_into().ok()?,
+            address: address.parse().ok()?,
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_visitor_is_never_taken_for_an_ordinary_client() {
+        let visitor = Visitor {
+            name: "alice".to_owned(),
+            key: [7; 32],
+            address: "2001:db8::1".parse().unwrap(),
+        };
+        let sent = format!("{} tonic/0.14", visitor.user_agent());
+        assert_eq!(Visitor::parse(sent.as_bytes()), Some(visitor));
+        assert!(Caller::parse(sent.as_bytes()).is_err());
+    }
 
     #[test]
     fn the_limits_of_a_caller_arrive_whole_or_it_is_refused() {

@@ -3,6 +3,8 @@
 //! A spec names such an image as `skep.internal/NAME:TAG@ID`. So the spec alone tells that its tasks need a node that
 //! can get the image, and a later push of the same name does not change them.
 
+use std::collections::BTreeSet;
+
 use skep_proto::{
     skep::{Blob, ClusterImage},
     v1::{Platform, TaskSpec, task_spec::Runtime},
@@ -17,6 +19,10 @@ use crate::{
 
 /// The registry in references to images of the cluster. No node connects to it.
 pub const DOMAIN: &str = "skep.internal";
+
+/// The start of the names that belong to a stack: `skep-stack/shop/app:1`. A field for that would keep older leaders from
+/// rewriting the record.
+const OF_STACK: &str = "skep-stack/";
 
 /// The largest number of layers of an image. Docker has the same limit.
 const MAX_LAYERS: usize = 128;
@@ -48,6 +54,43 @@ pub fn name(reference: &str) -> Option<String> {
     };
     Reference::parse(&format!("{DOMAIN}/{name}"))?;
     Some(name)
+}
+
+/// Returns the whole name of a stack's own image.
+pub fn in_stack(stack: &str, name: &str) -> String {
+    format!("{OF_STACK}{stack}/{name}")
+}
+
+/// Reverses [`in_stack`]: returns the stack and the short name. `None` for a name that all stacks have.
+pub fn owner(name: &str) -> Option<(&str, &str)> {
+    name.strip_prefix(OF_STACK)?.split_once('/')
+}
+
+/// Returns images with the names that they have for a stack. Its own ones also have their short names, which no other
+/// image keeps.
+pub fn seen_by(stack: &str, mut images: Vec<ClusterImage>) -> Vec<ClusterImage> {
+    let short = |name: &String| {
+        Some(
+            owner(name)
+                .filter(|(owner, _)| *owner == stack)?
+                .1
+                .to_owned(),
+        )
+    };
+    let own = BTreeSet::from_iter(
+        images
+            .iter()
+            .flat_map(|image| &image.names)
+            .filter_map(short),
+    );
+    for image in &mut images {
+        let added = Vec::from_iter(image.names.iter().filter_map(short));
+        image.names.retain(|name| {
+            !own.contains(name) && owner(name).is_none_or(|(owner, _)| owner == stack)
+        });
+        image.names.extend(added);
+    }
+    images
 }
 
 /// Returns a reference if it names an image of the cluster.

@@ -59,6 +59,9 @@ pub const FINDINGS: Feature = Feature("findings");
 /// The node keeps the logs of tasks that are gone, and the last hour of its use.
 pub const HISTORY: Feature = Feature("history");
 
+/// As a manager, the node serves [users](crate::user), and records the changes that it receives.
+pub const USERS: Feature = Feature("users");
+
 /// The features of this version.
 pub const ALL: &[Feature] = &[
     MODES,
@@ -74,6 +77,7 @@ pub const ALL: &[Feature] = &[
     STANDBYS,
     FINDINGS,
     HISTORY,
+    USERS,
 ];
 
 /// Returns the value of [`FEATURES`] for this version.

@@ -66,11 +66,14 @@ impl HostAccess {
     }
 }
 
-/// Returns the first label of Skep that a container has, with any value, besides those that only mark its rules.
+/// Returns the first label of Skep that a container has, with any value, besides those that only mark its rules or size
+/// its `/dev/shm`.
 pub fn first_label(spec: &ContainerSpec) -> Option<&'static str> {
     let settings = SETTINGS.iter();
-    let mut settings =
-        settings.filter(|it| it.owners.contains(&Owner::Container) && it.name != COMPOSE.name);
+    let mut settings = settings.filter(|setting| {
+        setting.owners.contains(&Owner::Container)
+            && ![COMPOSE.name, SHM_SIZE.name].contains(&setting.name)
+    });
     let found = settings.find(|it| spec.labels.contains_key(it.name));
     found.map(|it| it.name)
 }

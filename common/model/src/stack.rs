@@ -14,6 +14,9 @@ impl Kind for StackLock {
     const VERSION: u32 = 1;
 }
 
+/// The author of a revision for changes that a deploy has found, and not made.
+pub const BY_HAND: &str = "outside of deploys";
+
 /// Docker's label of a service with the image as the stack file names it.
 pub const IMAGE: &str = "com.docker.stack.image";
 

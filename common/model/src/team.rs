@@ -1,7 +1,10 @@
-//! Checks the specs sent by clients that are limited to one stack.
+//! Checks the specs sent by clients that are limited to stacks.
 //!
 //! All functions destructure every field of a message. So a new field causes a compile error until it is allowed or
 //! refused here.
+
+pub mod proxies;
+pub mod quota;
 
 use skep_proto::v1::{
     ConfigSpec, ContainerSpec, Driver, EndpointSpec, IpamOptions, Mount, NetworkAttachmentConfig,
@@ -21,10 +24,10 @@ use crate::{
 };
 
 /// The ports below 1024 that a stack may publish. All others can belong to services of the hosts, such as SSH.
-const LOW_PORTS: [u32; 2] = [80, 443];
+pub const LOW_PORTS: [u32; 2] = [80, 443];
 
-/// The ports of the cluster itself: those of managers, of the gossip, and of the traffic between nodes.
-const CLUSTER_PORTS: [u32; 6] = [2375, 2376, 2377, 4242, 4789, 7946];
+/// The usual ports of clusters: those of managers, of users, of the gossip, and of the traffic between nodes.
+const CLUSTER_PORTS: [u32; 8] = [2375, 2376, 2377, 4242, 4244, 4789, 7946, 7947];
 
 /// The log drivers that only write files on the node.
 const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
@@ -60,10 +63,21 @@ pub struct References<'a> {
     pub volumes: Vec<&'a str>,
 }
 
+/// Returns the refusal of something that no team may have.
+pub fn needs_admin(what: &str) -> String {
+    format!("only an admin of the whole cluster may use {what}")
+}
+
+/// Whether a service has the name that `swarmctl run` gives to its job.
+pub fn is_one_off(name: &str) -> bool {
+    name.rsplit_once("-run-")
+        .is_some_and(|(_, suffix)| suffix.len() == 6)
+}
+
 /// Returns an error that names the feature `what` if the spec uses it.
 fn refuse(what: &str, is_there: bool) -> Result<(), String> {
     match is_there {
-        true => Err(format!("this socket does not allow {what}")),
+        true => Err(needs_admin(what)),
         false => Ok(()),
     }
 }
@@ -140,7 +154,7 @@ pub fn check_service<'a>(spec: &'a ServiceSpec, stack: &str) -> Result<Reference
             Ok(references)
         }
         // The other runtimes install plugins, or attach a standalone container to a network.
-        _ => Err("this socket only allows services of containers".to_owned()),
+        _ => Err(needs_admin("services other than those of containers")),
     }
 }
 
@@ -303,9 +317,9 @@ fn check_mount<'a>(
             let source = source.strip_suffix(anonymous::SLOT).unwrap_or(source);
             refuse("templates in the names of volumes", source.contains("{{"))?;
             if !is_volume_of(source, stack) {
-                return Err(format!(
-                    "this socket only allows volumes whose names begin with {stack}_, and not {source:?}"
-                ));
+                return Err(needs_admin(&format!(
+                    "the volume {source:?}: those of the stack have names that begin with {stack}_"
+                )));
             }
             references.volumes.push(source);
             Ok(())
@@ -316,9 +330,7 @@ fn check_mount<'a>(
             references.cluster_volumes.push(source);
             Ok(())
         }
-        Ok(Type::Bind | Type::Npipe) | Err(_) => {
-            Err("this socket does not allow mounts of the host".to_owned())
-        }
+        Ok(Type::Bind | Type::Npipe) | Err(_) => Err(needs_admin("mounts of the host")),
     }
 }
 

@@ -11,14 +11,14 @@ use std::{
 
 use skep_model::{
     ability::Ability,
-    cluster_image::{DOMAIN, id, needed},
+    cluster_image::{DOMAIN, id, needed, owner},
     labels::STACK,
     resource::{self, Record},
     service::container,
 };
 use skep_proto::{
     skep::{ClusterImage, StackRevision},
-    v1::{Node, NodeRole, Resource, Service, node_status::State},
+    v1::{Node, NodeRole, Resource, Service, ServiceSpec, node_status::State},
 };
 use skep_store::{By, Snapshot, Task};
 
@@ -131,10 +131,16 @@ pub fn kept<'a>(
 
 /// Returns the name of a service whose current spec has an image of this name.
 fn service_with<'a>(snapshot: &'a Snapshot, name: &str) -> Option<&'a str> {
-    let prefix = format!("{DOMAIN}/{name}@");
+    let has = |spec: &ServiceSpec, name: &str| {
+        container(spec.task())
+            .is_some_and(|container| container.image.starts_with(&format!("{DOMAIN}/{name}@")))
+    };
     let mut specs = snapshot.all::<Service>().map(|it| it.spec());
-    let found =
-        specs.find(|it| container(it.task()).is_some_and(|it| it.image.starts_with(&prefix)))?;
+    let found = specs.find(|spec| {
+        let stack = spec.annotations().labels.get(STACK).map(String::as_str);
+        has(spec, name)
+            || owner(name).is_some_and(|(owner, short)| stack == Some(owner) && has(spec, short))
+    })?;
     Some(&found.annotations().name)
 }
 

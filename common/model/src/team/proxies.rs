@@ -1,0 +1,279 @@
+//! What a service asks of a reverse proxy that reads its labels: Traefik, caddy-docker-proxy or nginx-proxy.
+//!
+//! A proxy obeys all stacks alike. So a stack must name its domains, and gets only those that no other one has.
+
+use std::collections::BTreeSet;
+
+use skep_proto::v1::ServiceSpec;
+
+use crate::service::container;
+
+/// The length of the longest rule that is read.
+const MAX_RULE: usize = 2000;
+
+/// The functions of Traefik's rules that take domains.
+const MATCHERS: [&str; 3] = ["host(", "hostsni(", "hostheader("];
+
+/// Something that only one stack can have.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Claim {
+    /// A domain.
+    Domain(String),
+    /// The name of one of Traefik's objects, such as `routers.web`.
+    Name(String),
+}
+
+/// A label or a variable for a proxy. Proxies ignore the case of both parts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Setting {
+    /// Its name, in lower case.
+    pub key: String,
+    value: String,
+}
+
+/// Returns the settings of a service and of its containers.
+pub fn settings(spec: &ServiceSpec) -> BTreeSet<Setting> {
+    let container = container(spec.task());
+    let labels = container
+        .into_iter()
+        .flat_map(|container| &container.labels);
+    let labels = labels
+        .chain(&spec.annotations().labels)
+        .map(|(key, value)| (&**key, &**value));
+    let variables = container.into_iter().flat_map(|container| &container.env);
+    let variables = variables.filter_map(|variable| variable.split_once('='));
+    let all = labels.chain(variables.filter(|(name, _)| name.starts_with("VIRTUAL_HOST")));
+    let all = all.map(|(key, value)| Setting {
+        key: key.to_lowercase(),
+        value: value.to_lowercase(),
+    });
+    all.filter(|setting| setting.key.starts_with("traefik.") || setting.has_sites())
+        .collect()
+}
+
+/// Returns all that a service claims.
+pub fn claims(spec: &ServiceSpec) -> BTreeSet<Claim> {
+    let settings = settings(spec);
+    let mut claims = BTreeSet::from_iter(settings.iter().flat_map(Setting::claims));
+    if !settings.is_empty() {
+        // Traefik gives this name to what the labels leave out.
+        let name = spec.annotations().name.to_lowercase();
+        let name = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+        claims.extend(["routers", "services"].map(|kind| Claim::Name(format!("{kind}.{name}"))));
+    }
+    claims
+}
+
+impl Setting {
+    /// Whether its value is a list of addresses.
+    fn has_sites(&self) -> bool {
+        let number = self.key.strip_prefix("caddy_");
+        number.is_some_and(|number| number.parse::<u64>().is_ok())
+            || self.key == "caddy"
+            || self.key.starts_with("virtual_host")
+    }
+
+    fn domains(&self) -> Vec<&str> {
+        if self.has_sites() {
+            let sites = self.value.split([',', ' ']).filter(|site| !site.is_empty());
+            let sites = sites.map(|site| site.split_once("://").map_or(site, |(_, rest)| rest));
+            return sites
+                .filter_map(|site| site.split([':', '/']).next())
+                .collect();
+        }
+        let calls = MATCHERS.iter().filter(|_| self.key.ends_with(".rule"));
+        let calls = calls.flat_map(|matcher| self.value.split(matcher).skip(1));
+        let arguments = calls.filter_map(|call| call.split(')').next());
+        arguments
+            .flat_map(|list| list.split(['`', '"']).skip(1).step_by(2))
+            .collect()
+    }
+
+    fn claims(&self) -> Vec<Claim> {
+        let domains = self
+            .domains()
+            .into_iter()
+            .map(|domain| domain.trim_end_matches('.'));
+        let mut claims = Vec::from_iter(domains.map(|domain| Claim::Domain(domain.to_owned())));
+        if let ["traefik", "http" | "tcp", kind, name, ..] = Vec::from_iter(self.key.split('.'))[..]
+        {
+            claims.push(Claim::Name(format!("{kind}.{name}")));
+        }
+        claims
+    }
+
+    /// Whether it affects only the domains that it names. `own` has the claims of its service.
+    pub fn is_contained(&self, own: &BTreeSet<Claim>) -> bool {
+        if self.has_sites() {
+            let domains = self.domains();
+            return !domains.is_empty() && domains.into_iter().all(is_domain);
+        }
+        match Vec::from_iter(self.key.split('.'))[1..] {
+            ["http" | "tcp", .., "rule"] => is_bound(&self.value),
+            ["http" | "tcp", .., "service"] => {
+                self.value == "noop@internal"
+                    || own.contains(&Claim::Name(format!("services.{}", self.value)))
+            }
+            // These would lead the proxy to others.
+            [
+                "http" | "tcp",
+                "services",
+                _,
+                "loadbalancer",
+                ..,
+                "url" | "address",
+            ] => false,
+            ["http" | "tcp", "services", _, "loadbalancer", ..] => true,
+            ["http" | "tcp", "routers" | "middlewares", ..] => true,
+            ["enable" | "constraint-label" | "docker" | "swarm", ..] => true,
+            _ => false,
+        }
+    }
+}
+
+fn is_domain(text: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    !text.is_empty() && text.bytes().all(is_plain)
+}
+
+/// Whether a rule matches only requests for the domains that it names.
+fn is_bound(rule: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b" (),!&|".contains(&byte);
+    // Other quotes and comments would be read differently by Traefik.
+    let mut code = rule.split('`').step_by(2);
+    rule.len() <= MAX_RULE && code.all(|part| part.bytes().all(is_plain)) && has_domains(rule)
+}
+
+fn has_domains(expression: &str) -> bool {
+    let is_domain_list = |list: &str| {
+        let mut arguments = list.split(',').map(str::trim);
+        arguments.all(|argument| {
+            argument
+                .strip_prefix('`')
+                .and_then(|rest| rest.strip_suffix('`'))
+                .is_some_and(is_domain)
+        })
+    };
+    let binds = |term: &str| {
+        let Some(term) = term.trim().strip_suffix(')') else {
+            return false;
+        };
+        let mut lists = MATCHERS
+            .iter()
+            .filter_map(|matcher| term.strip_prefix(matcher));
+        lists.any(is_domain_list) || term.strip_prefix('(').is_some_and(has_domains)
+    };
+    operands(expression, "||")
+        .into_iter()
+        .all(|choice| operands(choice, "&&").into_iter().any(binds))
+}
+
+/// Splits an expression at an operator outside of quotes and parentheses.
+fn operands<'a>(expression: &'a str, operator: &str) -> Vec<&'a str> {
+    let (mut parts, mut start, mut depth, mut is_quoted) = (Vec::new(), 0, 0, false);
+    for (at, letter) in expression.char_indices() {
+        match letter {
+            '`' => is_quoted = !is_quoted,
+            _ if is_quoted => {}
+            '(' => depth += 1,
+            ')' => depth -= 1,
+            _ if depth <= 0 && at >= start && expression[at..].starts_with(operator) => {
+                parts.push(&expression[start..at]);
+                start = at + operator.len();
+            }
+            _ => {}
+        }
+    }
+    parts.push(&expression[start..]);
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn spec(key: &str, value: &str) -> ServiceSpec {
+        let mut spec = ServiceSpec::default();
+        spec.annotations_mut().name = "shop_web".to_owned();
+        spec.annotations_mut()
+            .labels
+            .insert(key.to_owned(), value.to_owned());
+        spec
+    }
+
+    #[test]
+    fn a_setting_must_stay_with_its_domains() {
+        let rule = "traefik.http.routers.a.rule";
+        for (key, value, is_contained) in [
+            (rule, "Host(`a.example`)", true),
+            (
+                rule,
+                "Host(`a.example`, `b.example`) && !PathPrefix(`/x||y`)",
+                true,
+            ),
+            (
+                rule,
+                "(Host(`a`) || Host(`b`)) && (Path(`/`) || Method(`GET`))",
+                true,
+            ),
+            (rule, "Host(`a`) || PathPrefix(`/`)", false),
+            (rule, "Host(`a`) && Path(`/`) || Path(`/x`)", false),
+            (rule, "(Host(`a`) || Path(`/`)) && Method(`GET`)", false),
+            (rule, "Host(`a`)) || (Path(`/`)", false),
+            (rule, "!Host(`a`)", false),
+            (rule, "Path(\"`\") /* ` && Host(`a`) */", false),
+            (rule, "HostRegexp(`.+`)", false),
+            (rule, "|||", false),
+            ("TRAEFIK.tcp.routers.a.RULE", "HostSNI(`*`)", false),
+            ("traefik.http.routers.a.service", "shop-web", true),
+            ("traefik.http.routers.a.service", "api@internal", false),
+            ("traefik.http.routers.a.service", "bank-web", false),
+            (
+                "traefik.http.services.a.loadbalancer.server.port",
+                "80",
+                true,
+            ),
+            (
+                "traefik.http.services.a.loadbalancer.server.url",
+                "http://bank_web",
+                false,
+            ),
+            (
+                "traefik.tls.stores.default.defaultgeneratedcert.resolver",
+                "a",
+                false,
+            ),
+            ("caddy_1", "https://a.example:443, b.example", true),
+            ("caddy", ":80", false),
+            ("caddy", "*.example", false),
+            ("caddy", "", false),
+        ] {
+            let spec = spec(key, value);
+            let setting = settings(&spec).pop_first().unwrap();
+            assert_eq!(
+                setting.is_contained(&claims(&spec)),
+                is_contained,
+                "{key}={value}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_domain_is_the_same_in_each_spelling() {
+        for (key, value) in [
+            (
+                "traefik.http.routers.a.rule",
+                "Path(`/`) && Host(`b`, `A.example.`)",
+            ),
+            ("traefik.tcp.routers.a.rule", "HostSNI(\"a.example\")"),
+            ("caddy", "b, http://a.example/x"),
+        ] {
+            let claimed = claims(&spec(key, value));
+            assert!(
+                claimed.contains(&Claim::Domain("a.example".to_owned())),
+                "{claimed:?}"
+            );
+        }
+        assert_eq!(claims(&spec("other", "Host(`a`)")), BTreeSet::new());
+    }
+}
