@@ -126,7 +126,7 @@ impl Changes {
             let since = *broken.get_or_insert_with(Instant::now);
             // A permanent error on the first attempt is probably the user's mistake, so report it at once.
             let is_over = is_first && !error.is_transient() || since.elapsed() > MAX_OUTAGE;
-            if is_over || self.version.is_none() || is_gap(&error) {
+            if is_over || self.version.is_none() || is_final(&error) {
                 return Err(error);
             }
             self.is_replay = true;
@@ -165,7 +165,7 @@ impl Changes {
     }
 }
 
-/// Whether the error means that the manager does not have the next changes.
-fn is_gap(error: &Error) -> bool {
-    matches!(error, Error::Refused(status) if status.code() == Code::OutOfRange)
+/// Whether the manager does not have the next changes, or the user has lost the key.
+fn is_final(error: &Error) -> bool {
+    matches!(error, Error::Refused(status) if matches!(status.code(), Code::OutOfRange | Code::Unauthenticated))
 }

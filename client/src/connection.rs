@@ -9,7 +9,7 @@ use std::{
 };
 
 use hyper_util::rt::TokioIo;
-use skep_model::caller::Caller;
+use skep_model::caller::{Caller, Visitor};
 use skep_proto::{
     skep::{
         GetRaftStatusRequest, GetRaftStatusResponse, ListNetworkReportsRequest, NetworkReport,
@@ -37,7 +37,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The idle time after which the client pings a remote manager, and also the timeout for the reply. Without pings, a
 /// client that follows changes would not notice that the manager has disappeared.
-const KEEPALIVE: Duration = Duration::from_secs(15);
+pub(crate) const KEEPALIVE: Duration = Duration::from_secs(15);
 
 /// A connection to a manager, usually through its control socket.
 ///
@@ -91,8 +91,20 @@ impl Client {
     /// # Errors
     /// [`Error::Unreachable`]
     pub async fn connect_as(socket: &Path, caller: &Caller) -> Result<Self, Error> {
+        Self::open_as(socket, caller.user_agent()).await
+    }
+
+    /// As [`Self::connect_as`], for a user who has shown a key to this program.
+    ///
+    /// # Errors
+    /// [`Error::Unreachable`]
+    pub async fn connect_for(socket: &Path, visitor: &Visitor) -> Result<Self, Error> {
+        Self::open_as(socket, visitor.user_agent()).await
+    }
+
+    async fn open_as(socket: &Path, user_agent: String) -> Result<Self, Error> {
         let sockets = [socket.to_owned()];
-        let endpoint = Endpoint::from_static("http://localhost").user_agent(caller.user_agent());
+        let endpoint = Endpoint::from_static("http://localhost").user_agent(user_agent);
         Self::open(
             endpoint.map_err(|error| Error::unreachable(&sockets, &error))?,
             &sockets,

@@ -57,7 +57,10 @@ pub enum Error {
 impl From<Status> for Error {
     fn from(status: Status) -> Self {
         // A status that a manager has sent has no source. A connection can break before an answer, or within a stream.
-        if status.source().is_some() {
+        if let Some(Self::Refused(refusal)) = innermost(&status).downcast_ref() {
+            // A manager has refused the key of a new connection.
+            Self::Refused(refusal.clone())
+        } else if status.source().is_some() {
             Self::Disconnected(innermost(&status).to_string())
         } else {
             Self::Refused(Box::new(status))

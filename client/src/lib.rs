@@ -2,6 +2,7 @@
 //!
 //! - [`Client`] connects to the control socket of a manager and returns the gRPC stubs. With [`Certificates`], it
 //!   connects to the port of a manager on another machine.
+//! - [`keys`] connects with the key of a user, and makes one from an invitation.
 //! - [`lookup`] finds an object by its ID, its name, or the beginning of its ID.
 //! - [`Conflicts`] repeats an update when somebody else has changed the object meanwhile.
 //! - [`Convergence`] follows a service until its tasks match its spec.
@@ -39,6 +40,7 @@ pub mod doctor;
 mod error;
 pub mod events;
 mod joining;
+pub mod keys;
 mod logs;
 pub mod lookup;
 pub mod machines;

@@ -22,6 +22,7 @@
 //! Decisions are in `skep_orchestrator`, replication is in `skep_raft`, and running tasks is in
 //! `skep_agent`.
 
+pub mod audit;
 pub mod backup;
 mod batch;
 pub mod broker;
@@ -54,6 +55,7 @@ mod task_access;
 mod task_group;
 pub mod time;
 mod usage;
+pub mod users;
 mod volumes;
 pub mod watch;
 

@@ -33,9 +33,10 @@ use crate::{
     observer::Observer,
     overlays::Overlays,
     secret_drivers::SecretDrivers,
-    server::{RaftStatusService, WebLogin},
+    server::{BoxedApi, RaftStatusService, WebLogin},
     task_group::TaskGroup,
     time,
+    users::{DockerApi, admission::Admission, port::Port},
 };
 
 /// The time limit for open calls to end when a manager stops. Streams that are forwarded to the leader do
@@ -86,6 +87,8 @@ pub struct Config {
     pub gossip_relay: Option<fn() -> Vec<IpAddr>>,
     /// Creates links to the web page of this node, if it serves one.
     pub web_login: Option<WebLogin>,
+    /// Serves the Docker API to users with a key.
+    pub docker_api: Option<DockerApi>,
     /// How the manager becomes a member of its cluster.
     pub startup: Startup,
 }
@@ -96,11 +99,7 @@ pub struct Manager {
     raft: Raft,
     raft_dir: PathBuf,
     key: NodeKey,
-    store: Store,
-    dispatcher: Dispatcher,
-    command_broker: CommandBroker,
-    /// The log index that a follower must reach before it is ready.
-    target: watch::Receiver<Option<u64>>,
+    observer: Observer,
     tasks: TaskGroup,
 }
 
@@ -161,7 +160,7 @@ impl Manager {
             parts.cancel.clone(),
         );
         let routes = overlays.reports.clone().routes();
-        let apis = Apis::new(&parts, overlays, &config.raft_dir);
+        let apis = Apis::new(&parts, overlays, &config.raft_dir)?;
         let (target_sender, target) = watch::channel(None);
 
         let mut tasks = TaskGroup::new(parts.cancel.clone());
@@ -180,14 +179,32 @@ impl Manager {
         tasks.spawn("trusted roots", parts.follow_roots());
         tasks.spawn_graceful("leader", parts.lead(founding, routes));
         tasks.spawn("rights of open streams", apis.enforce_rights());
+        let (layers, unguarded) = apis.control_layers(config.web_login);
+        let observer = Observer {
+            store: parts.store.clone(),
+            status: parts.raft.status(),
+            dispatcher: parts.dispatcher.clone(),
+            command_broker: parts.command_broker.clone(),
+            target,
+        };
+        let admission = Admission {
+            manager: observer.clone(),
+            trail: apis.trail.clone(),
+            api: unguarded,
+            names: Default::default(),
+        };
+        let port = Port {
+            admission: Arc::new(admission),
+            api: BoxedApi::new(layers.clone()),
+            docker_api: config.docker_api,
+            nodes_ip: config.listener.local_addr()?.ip(),
+        };
+        tasks.spawn("port for users", port.run());
         tasks.spawn_graceful(
             "remote API",
             apis.serve_remote(config.listener, &parts.raft),
         );
-        tasks.spawn_graceful(
-            "control socket",
-            apis.serve_control(config.control, config.web_login),
-        );
+        tasks.spawn_graceful("control socket", apis.serve_control(config.control, layers));
         tasks.spawn("address announcement", parts.announce());
         tasks.spawn("position of the leader", parts.follow_leader(target_sender));
         if has_joined {
@@ -197,10 +214,7 @@ impl Manager {
             raft: parts.raft,
             raft_dir: config.raft_dir,
             key: config.key,
-            store: parts.store,
-            dispatcher: parts.dispatcher,
-            command_broker: parts.command_broker,
-            target,
+            observer,
             tasks,
         })
     }
@@ -212,18 +226,12 @@ impl Manager {
 
     /// Returns a view of this manager for metrics and health checks.
     pub fn observer(&self) -> Observer {
-        Observer {
-            store: self.store.clone(),
-            status: self.raft.status(),
-            dispatcher: self.dispatcher.clone(),
-            command_broker: self.command_broker.clone(),
-            target: self.target.clone(),
-        }
+        self.observer.clone()
     }
 
     /// Returns the store of this manager, for reading.
     pub fn store(&self) -> &Store {
-        &self.store
+        &self.observer.store
     }
 
     /// Returns the Raft member, for example to transfer leadership.

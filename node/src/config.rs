@@ -3,7 +3,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use skep_agent::{OnStop, executor::Executor};
-use skep_manager::server::WebLogin;
+use skep_manager::{server::WebLogin, users::DockerApi};
 use skep_proto::v1::{GenericResource, node_spec::Availability};
 use skep_raft::LogKind;
 use skep_security::{Dial, UnlockKey};
@@ -32,6 +32,8 @@ pub struct Config {
     pub listen_control_api: PathBuf,
     /// Creates links to the web page of this node, if it serves one.
     pub web_login: Option<WebLogin>,
+    /// Serves the Docker API to users with a key.
+    pub docker_api: Option<DockerApi>,
     /// The name that lists of nodes show.
     pub hostname: String,
     /// The executor that runs the tasks of the node.

@@ -16,7 +16,8 @@ use std::{
 use anyhow::{Context as _, bail};
 use http::HeaderValue;
 use skep_agent::task_sockets;
-use skep_gateway::{Access, Config, Gateway, Listener, serve};
+use skep_gateway::{Access, Config, Gateway, Listener, serve, serve_user};
+use skep_manager::users;
 use tokio::{task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -69,6 +70,17 @@ fn config(args: &Run, node: &Arc<LocalNode>) -> Config {
         access: Access::default(),
         allowed_origin: None,
     }
+}
+
+/// Returns the server for the connections of users with a key.
+pub(crate) fn for_users(args: &Run, node: &Arc<LocalNode>) -> users::DockerApi {
+    let config = config(args, node);
+    users::DockerApi::new(move |stream, visitor| {
+        Box::pin(serve_user(
+            Gateway::for_user(config.clone(), visitor),
+            stream,
+        ))
+    })
 }
 
 impl DockerApi {

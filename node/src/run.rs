@@ -14,7 +14,7 @@ use crate::{
     args::{self, Run},
     control_port::ControlPort,
     daemon::{Daemon, Status, Stop},
-    docker_api::{DockerApi, LocalNode},
+    docker_api::{self, DockerApi, LocalNode},
     executor, generic_resource,
     join_once::JoinOnce,
     late,
@@ -123,8 +123,10 @@ pub async fn run(mut args: Run) -> anyhow::Result<()> {
         has_invited: Arc::default(),
     };
     let local_engine = LocalEngine::new(&args, pairing.has_invited.clone());
+    let for_users = docker_api::for_users(&args, &local_node);
     let mut config = config(args, chosen.executor)?;
     config.web_login = web_page.as_ref().map(WebPage::login);
+    config.docker_api = Some(for_users);
     if let Some(join) = &mut config.join {
         join.addr = address::to_join(&join.addr).await;
     }
@@ -206,6 +208,7 @@ fn config(args: Run, executor: Arc<dyn Executor>) -> anyhow::Result<Config> {
         gossip_relay: args.gossip_relay == args::GossipRelay::Auto,
         listen_control_api: args.listen_control_api,
         web_login: None,
+        docker_api: None,
         hostname,
         executor,
         vxlan_port: args.vxlan_port,

@@ -27,7 +27,7 @@ pub(crate) const OUTAGES: &str = "outages";
 
 /// The files and directories that belong to the membership of a node, in the order in which they are deleted. The Raft
 /// log goes before the certificate that it needs. If that is interrupted, the next start reports the problem.
-const MEMBERSHIP: [&str; 19] = [
+const MEMBERSHIP: [&str; 20] = [
     RESTORING,
     ASIDE,
     "reconnect",
@@ -47,6 +47,7 @@ const MEMBERSHIP: [&str; 19] = [
     "network",
     "local.sock",
     OUTAGES,
+    skep_manager::audit::DIRECTORY,
 ];
 
 /// A state directory. It is locked until this value is dropped.

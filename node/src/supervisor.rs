@@ -10,6 +10,7 @@ use skep_manager::{
     observer::Observer,
     secret_drivers::SecretDrivers,
     server::WebLogin,
+    users::DockerApi,
 };
 use skep_raft::LogKind;
 use skep_security::{NodeKey, Role, Tls};
@@ -46,6 +47,7 @@ pub(crate) struct Supervisor {
     secret_drivers: SecretDrivers,
     gossip_relay: bool,
     web_login: Option<WebLogin>,
+    docker_api: Option<DockerApi>,
     manager: Option<Manager>,
     /// A view of the manager for metrics and health checks. `None` while this node is not a manager.
     observer: watch::Sender<Option<Observer>>,
@@ -73,6 +75,7 @@ impl Supervisor {
             secret_drivers: SecretDrivers::new(config.plugin_dirs.clone()),
             gossip_relay: config.gossip_relay,
             web_login: config.web_login.clone(),
+            docker_api: config.docker_api.clone(),
             manager: None,
             observer: watch::Sender::new(None),
             advertise_addr: None,
@@ -211,6 +214,7 @@ impl Supervisor {
             control: listeners.control_socket,
             gossip_relay: self.gossip_relay.then_some(address::own_ips),
             web_login: self.web_login.clone(),
+            docker_api: self.docker_api.clone(),
             startup,
         });
         let started = Box::pin(started).await?;

@@ -205,6 +205,7 @@ impl Cluster {
             gossip_relay: true,
             listen_control_api: host.socket(),
             web_login: None,
+            docker_api: None,
             hostname: host.name.clone(),
             executor: self.executor.clone(),
             generic_resources: Vec::new(),

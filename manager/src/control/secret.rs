@@ -1,9 +1,18 @@
 //! Calls for secrets. No response contains the data of a secret.
 
 use bytes::Bytes;
-use skep_model::validate;
-use skep_proto::{id, v1::*};
-use skep_store::{By, Error};
+use skep_model::{
+    notify::SETTINGS,
+    resource::{self, Kind},
+    user::PORT_RECORD,
+    validate,
+};
+use skep_proto::{
+    id,
+    skep::{NotifySettings, UserPort},
+    v1::*,
+};
+use skep_store::{By, Error, Tx};
 
 use super::{ApiError, Control, filter, require, stored, usage};
 
@@ -133,11 +142,37 @@ pub(super) async fn remove(
                     secret.spec().annotations().name
                 )));
             }
+            if let Some(purpose) = purpose(tx, &id) {
+                let name = &secret.spec().annotations().name;
+                return Err(ApiError::invalid(format!(
+                    "secret '{name}' is in use as {purpose}"
+                )));
+            }
             tx.remove::<Secret>(&id)?;
             Ok(())
         })
         .await?;
     Ok(RemoveSecretResponse {})
+}
+
+/// Says for what the cluster itself needs a secret.
+fn purpose(tx: &Tx, id: &str) -> Option<&'static str> {
+    fn read<K: Kind>(tx: &Tx, name: &str) -> Option<K> {
+        resource::read(
+            tx.find::<Resource>(By::name(&resource::name::<K>(name)))
+                .next()?,
+        )
+        .ok()
+    }
+    if read::<UserPort>(tx, PORT_RECORD).is_some_and(|port| port.secret_id == id) {
+        return Some("the key by which all users know the cluster");
+    }
+    let mut receivers = read::<NotifySettings>(tx, SETTINGS)?
+        .receivers
+        .into_values();
+    receivers
+        .any(|receiver| receiver.secret_id == id)
+        .then_some("the URL of a receiver; `swarmctl notify rm` removes both")
 }
 
 /// Returns a copy of the secret without its data.

@@ -5,14 +5,15 @@ use std::path::Path;
 
 use skep_proto::{
     skep::{
-        backups_server::BackupsServer, checkpoints_server::CheckpointsServer,
-        deploys_server::DeploysServer, explain_server::ExplainServer,
-        exports_server::ExportsServer, forecast_server::ForecastServer,
-        images_server::ImagesServer, jobs_server::JobsServer, kept_logs_server::KeptLogsServer,
-        leadership_server::LeadershipServer, leases_server::LeasesServer,
-        local_volumes_server::LocalVolumesServer, node_calls_server::NodeCallsServer,
-        node_commands_server::NodeCommandsServer, node_server::NodeServer,
-        overlays_server::OverlaysServer, raft_status_server::RaftStatusServer,
+        audit_server::AuditServer, backups_server::BackupsServer,
+        checkpoints_server::CheckpointsServer, deploys_server::DeploysServer,
+        explain_server::ExplainServer, exports_server::ExportsServer,
+        forecast_server::ForecastServer, images_server::ImagesServer, jobs_server::JobsServer,
+        kept_logs_server::KeptLogsServer, leadership_server::LeadershipServer,
+        leases_server::LeasesServer, local_volumes_server::LocalVolumesServer,
+        node_calls_server::NodeCallsServer, node_commands_server::NodeCommandsServer,
+        node_server::NodeServer, overlays_server::OverlaysServer,
+        raft_status_server::RaftStatusServer, rights_server::RightsServer,
         standbys_server::StandbysServer, surroundings_server::SurroundingsServer,
         takeover_server::TakeoverServer, task_access_server::TaskAccessServer,
         usage_history_server::UsageHistoryServer, usage_server::UsageServer,
@@ -37,6 +38,7 @@ use tower::ServiceExt as _;
 
 use super::Parts;
 use crate::{
+    audit::{self, AuditService, Trail},
     ca::{Ca, MAX_REQUEST_BYTES},
     control::Control,
     leadership::LeadershipService,
@@ -44,9 +46,12 @@ use crate::{
     overlays::{MAX_REPORT_BYTES, Overlays},
     resource_allocator::ResourceAllocator,
     server::{
-        Health, RaftStatusService, Unlocked, WebLogin,
+        Api, BoxedApi, Health, RaftStatusService, Unlocked, WebLogin,
         admission::Admission,
-        anonymous, assignments, audit, barrier, guard,
+        anonymous, assignments,
+        audit::Auditor,
+        barrier, callers,
+        guard::{self, AllRights},
         proxy::{LeaderProxy, Listener},
         resource_exhausted,
         rights::Rights,
@@ -65,6 +70,7 @@ pub(super) struct Apis {
     status: watch::Receiver<RaftStatus>,
     reader: skep_raft::Reader,
     rights: Rights,
+    pub trail: Trail,
     control: ControlServer<Control>,
     /// The other services that both listeners have.
     routes: Routes,
@@ -72,7 +78,7 @@ pub(super) struct Apis {
 }
 
 impl Apis {
-    pub(super) fn new(parts: &Parts, overlays: Overlays, raft_dir: &Path) -> Self {
+    pub(super) fn new(parts: &Parts, overlays: Overlays, raft_dir: &Path) -> std::io::Result<Self> {
         let Parts {
             raft,
             store,
@@ -84,6 +90,8 @@ impl Apis {
             ..
         } = parts;
         let status = raft.status();
+        let state_dir = raft_dir.parent().unwrap_or(raft_dir);
+        let trail = Trail::open(state_dir.join(audit::DIRECTORY))?;
         let ca = Ca::new(store.clone(), tls.clone());
         let seen = status.clone();
         let control = Control::new(store.clone(), move || seen.borrow().clone())
@@ -132,12 +140,20 @@ impl Apis {
                 store: store.clone(),
                 status: status.clone(),
                 tls: tls.clone(),
-                state_dir: raft_dir.parent().unwrap_or(raft_dir).to_owned(),
+                state_dir: state_dir.to_owned(),
+            }))
+            .add_service(RightsServer::new(AllRights))
+            .add_service(AuditServer::new(AuditService {
+                trail: trail.clone(),
+                store: store.clone(),
+                status: status.clone(),
+                tls: tls.clone(),
             }))
             .add_service(OverlaysServer::new(overlays).max_decoding_message_size(MAX_REPORT_BYTES))
             .add_service(CaServer::new(ca.clone()))
             .add_service(NodeCaServer::new(ca).max_decoding_message_size(MAX_REQUEST_BYTES));
-        Self {
+        Ok(Self {
+            trail,
             tls: tls.clone(),
             store: store.clone(),
             status,
@@ -146,7 +162,7 @@ impl Apis {
             control: ControlServer::new(control),
             routes: assignments::route(routes, dispatcher.clone()),
             cancel: cancel.clone(),
-        }
+        })
     }
 
     /// Ends streams of the remote API when their callers lose the right to them. Call this before
@@ -184,19 +200,18 @@ impl Apis {
         let services = barrier::layer(self.reader.clone(), services);
         let services = anonymous::layer(self.proxy(Listener::Remote).layer(services));
         let service = admission
-            .layer(audit::layer(services))
+            .layer(self.auditor().layer(services))
             .map_response(resource_exhausted);
         let incoming = tls_incoming(listener, self.tls.clone());
         let anonymous = PeerStream::anonymous;
         serve(incoming, anonymous, service, self.cancel.clone())
     }
 
-    /// Serves the control socket until the manager stops.
-    pub(super) fn serve_control(
+    /// Returns the layers of the control socket, and those behind its guard.
+    pub(super) fn control_layers(
         &self,
-        socket: UnixListener,
         web_login: Option<WebLogin>,
-    ) -> impl Future<Output = ()> + Send + use<> {
+    ) -> (impl Api + use<>, BoxedApi) {
         let health = Health::new(&[Health::CONTROL_API]);
         health.set(Health::CONTROL_API, true);
         let routes = self
@@ -206,13 +221,33 @@ impl Apis {
             .add_service(NodeServer::new(Unlocked { web_login }));
         let admission = Admission::Socket(self.tls.current().identity().clone());
         let services = Services::new(self.control.clone(), routes);
-        let services = barrier::layer(self.reader.clone(), services);
-        let services = guard::layer(self.proxy(Listener::Socket).layer(services));
-        let service = admission
-            .layer(audit::layer(services))
-            .map_response(resource_exhausted);
+        let services = self
+            .proxy(Listener::Socket)
+            .layer(barrier::layer(self.reader.clone(), services));
+        let unguarded = BoxedApi::new(admission.clone().layer(services.clone()));
+        let services = guard::layer(self.store.clone(), self.status.clone(), services);
+        let services = callers::layer(self.store.clone(), self.auditor().layer(services));
+        (
+            admission.layer(services).map_response(resource_exhausted),
+            unguarded,
+        )
+    }
+
+    /// Serves the control socket until the manager stops.
+    pub(super) fn serve_control<S: Api>(
+        &self,
+        socket: UnixListener,
+        layers: S,
+    ) -> impl Future<Output = ()> + Send + use<S> {
         let incoming = control_incoming(socket, self.tls.clone());
-        serve(incoming, |_| None, service, self.cancel.clone())
+        serve(incoming, |_| None, layers, self.cancel.clone())
+    }
+
+    fn auditor(&self) -> Auditor {
+        Auditor {
+            store: self.store.clone(),
+            trail: self.trail.clone(),
+        }
     }
 
     fn proxy(&self, listener: Listener) -> LeaderProxy {

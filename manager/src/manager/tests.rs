@@ -28,6 +28,7 @@ async fn manager(dir: &TempDir) -> Manager {
         control: UnixListener::bind(dir.path().join("socket")).unwrap(),
         gossip_relay: None,
         web_login: None,
+        docker_api: None,
         startup: Startup::Found(Founding {
             ca,
             availability: Availability::Active,

@@ -1,172 +1,193 @@
-//! The layer that logs each change with its caller.
+//! The layer that logs each change with its caller, and adds it to the audit trail. So it does with refused reads.
 //!
 //! The manager that receives a call names the user in a header, so that the leader logs the same name. Only managers can
 //! make these calls on the TCP listener, so nobody else can name a user.
 
-use std::convert::Infallible;
+use std::{convert::Infallible, sync::Arc};
 
-use futures_util::{StreamExt as _, future::Either, stream};
-use http::{HeaderName, HeaderValue, Request, Response, header::USER_AGENT};
-use http_body::Frame;
-use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody};
-use prost::Message;
-use skep_proto::{
-    skep::{AccessFrame, access_request::Purpose},
-    v1::{Annotations, RemoveNetworkRequest},
-};
-use skep_security::{CallType, Caller, Rpc};
+use futures_util::future::Either;
+use http::{HeaderName, HeaderValue, Request, Response, request::Parts};
+use skep_keys::PublicKey;
+use skep_model::{features::USERS, rights::Level};
+use skep_proto::{skep::AuditEntry, v1::Node};
+use skep_security::{Caller, Rpc};
+use skep_store::Store;
 use tonic::{Code, Status, body::Body, transport::server::UdsConnectInfo};
 use tower::{ServiceExt as _, service_fn};
 use tracing::info;
 
 use super::{
     Api,
-    proxy::{MAX_REQUEST_BYTES, request::read},
+    callers::{Origin, Who},
+    first_message,
 };
+use crate::audit::{Trail, subject::Subject};
 
 /// The header with the user for whom a manager makes a call.
 pub(super) const USER: HeaderName = HeaderName::from_static("skep-user");
 
-/// The largest number of characters of a name in the log.
-const MAX_NAME: usize = 256;
+/// The largest number of characters of a text in an entry.
+const MAX_TEXT: usize = 256;
 
-/// Returns `inner` with a log of its changes.
-pub(crate) fn layer(mut inner: impl Api) -> impl Api {
-    service_fn(move |request: Request<Body>| {
-        match Rpc::find(request.uri().path()).filter(|rpc| rpc.is_change()) {
-            Some(rpc) => Either::Left(Box::pin(change(rpc, request, inner.clone()))),
-            None => Either::Right(inner.call(request)),
+/// The layer.
+#[derive(Clone)]
+pub(crate) struct Auditor {
+    pub store: Store,
+    pub trail: Trail,
+}
+
+impl Auditor {
+    /// Returns `inner` with a log of its changes.
+    pub(crate) fn layer<S: Api>(self, mut inner: S) -> impl Api + use<S> {
+        // Shared, because the service is cloned for every call.
+        let auditor = Arc::new(self);
+        service_fn(move |request: Request<Body>| {
+            let has_limits = request
+                .extensions()
+                .get::<Arc<Who>>()
+                .is_some_and(|who| !who.rights.is_full());
+            match Rpc::find(request.uri().path()).filter(|rpc| rpc.is_change() || has_limits) {
+                Some(rpc) => {
+                    Either::Left(Box::pin(auditor.clone().watch(rpc, request, inner.clone())))
+                }
+                None => Either::Right(inner.call(request)),
+            }
+        })
+    }
+
+    async fn watch(
+        self: Arc<Self>,
+        rpc: &'static Rpc,
+        request: Request<Body>,
+        inner: impl Api,
+    ) -> Result<Response<Body>, Infallible> {
+        let (mut parts, mut body) = request.into_parts();
+        let mut line = self.line(rpc, &mut parts);
+        if rpc.is_change() {
+            let first;
+            (first, body) = match first_message::split(rpc, body).await {
+                Ok(split) => split,
+                Err(status) => return Ok(line.end(status.into_http())),
+            };
+            let subject =
+                first.and_then(|first| Subject::of(&self.store.snapshot(), rpc.method(), first));
+            line.subject = subject.unwrap_or_default();
         }
-    })
-}
+        Ok(line.end(inner.oneshot(Request::from_parts(parts, body)).await?))
+    }
 
-async fn change(
-    rpc: &Rpc,
-    request: Request<Body>,
-    inner: impl Api,
-) -> Result<Response<Body>, Infallible> {
-    let (mut parts, body) = request.into_parts();
-    let node = parts
-        .extensions
-        .get::<Caller>()
-        .and_then(|it| it.identity.as_ref());
-    let node_id = node.map(|it| it.node_id.clone()).unwrap_or_default();
-    if let Some(socket) = parts.extensions.get::<UdsConnectInfo>() {
-        let user = user(socket, parts.headers.get(USER_AGENT));
-        parts.headers.insert(USER, user);
+    /// Begins the line of a call, and names its caller in the request.
+    fn line(&self, rpc: &'static Rpc, parts: &mut Parts) -> Line {
+        let node = parts
+            .extensions
+            .get::<Caller>()
+            .and_then(|caller| caller.identity.as_ref());
+        let node_id = node.map(|node| node.node_id.clone()).unwrap_or_default();
+        let who = parts.extensions.get::<Arc<Who>>();
+        let peer = parts
+            .extensions
+            .get::<UdsConnectInfo>()
+            .map(|socket| socket.peer_cred);
+        let uid =
+            peer.map(|peer| peer.map_or_else(String::new, |peer| format!("uid {}", peer.uid())));
+        let mut entry = AuditEntry::default();
+        let own = match (who.map(|who| &who.origin), uid) {
+            (Some(Origin::Port(visitor)), _) => {
+                (entry.key, entry.address) = (
+                    PublicKey(visitor.key).to_string(),
+                    visitor.address.to_string(),
+                );
+                Some(visitor.name.clone())
+            }
+            (Some(Origin::Socket(caller)), uid) => {
+                Some(format!("{} ({caller})", uid.unwrap_or_default()))
+            }
+            (None, uid) => uid,
+        };
+        // The manager that has received the call has the entry, if it can.
+        let has_entry = own.is_none()
+            && self
+                .store
+                .snapshot()
+                .get::<Node>(&node_id)
+                .is_some_and(|node| USERS.is_on(node));
+        let stack = who.and_then(|who| who.rights.only_stack(Level::Viewer));
+        entry.stack = stack.unwrap_or_default().to_owned();
+        if let Some(own) = own {
+            parts.headers.insert(
+                USER,
+                own.try_into()
+                    .unwrap_or(HeaderValue::from_static("unknown")),
+            );
+        }
+        let user = parts.headers.get(USER).and_then(|user| user.to_str().ok());
+        entry.user = shortened(user.unwrap_or("unknown"));
+        Line {
+            rpc,
+            entry,
+            subject: Subject::default(),
+            node_id,
+            result: Code::Cancelled,
+            trail: (!has_entry).then(|| self.trail.clone()),
+        }
     }
-    let (start, body) = match start(rpc, body).await {
-        Ok(read) => read,
-        Err(status) => return Ok(status.into_http()),
-    };
-    let user = parts.headers.get(USER).and_then(|it| it.to_str().ok());
-    let mut entry = Entry {
-        call: rpc.method(),
-        object: shortened(&object(rpc.method(), &start).unwrap_or_default()),
-        caller: shortened(user.unwrap_or("unknown")),
-        node_id,
-        result: Code::Cancelled,
-    };
-    let response = inner.oneshot(Request::from_parts(parts, body)).await?;
-    // Only an error comes in the headers.
-    entry.result = Status::from_header_map(response.headers()).map_or(Code::Ok, |it| it.code());
-    Ok(response)
-}
-
-/// Returns the first message of a request, and the whole request again.
-async fn start(rpc: &Rpc, mut body: Body) -> Result<(bytes::Bytes, Body), Status> {
-    if rpc.call != CallType::ClientStream {
-        let whole = read(body, MAX_REQUEST_BYTES).await?;
-        return Ok((whole.clone(), Body::new(Full::new(whole))));
-    }
-    let size = |read: &[u8]| Some(u32::from_be_bytes(*read.get(1..)?.first_chunk()?) as usize + 5);
-    let mut read = Vec::new();
-    while size(&read).is_none_or(|size| read.len() < size.min(MAX_REQUEST_BYTES))
-        && let Some(frame) = body.frame().await
-    {
-        read.extend_from_slice(&frame?.into_data().unwrap_or_default());
-    }
-    let read = bytes::Bytes::from(read);
-    let first = read.slice(..size(&read).unwrap_or(0).min(read.len()));
-    let frames = stream::iter([Ok(Frame::data(read))]).chain(BodyStream::new(body));
-    Ok((first, Body::new(StreamBody::new(frames))))
 }
 
 /// A line of the log. It is written when this is dropped, because a change can be committed after its caller has left.
-struct Entry {
-    call: &'static str,
-    object: String,
-    caller: String,
+struct Line {
+    rpc: &'static Rpc,
+    entry: AuditEntry,
+    subject: Subject,
     /// The manager on which the caller is.
     node_id: String,
     result: Code,
+    trail: Option<Trail>,
 }
 
-impl Drop for Entry {
+impl Line {
+    fn end(mut self, response: Response<Body>) -> Response<Body> {
+        // Only an error comes in the headers.
+        let status = Status::from_header_map(response.headers());
+        self.result = status.as_ref().map_or(Code::Ok, Status::code);
+        // Other errors can repeat values of the request.
+        if let Some(refusal) = status.filter(|status| status.code() == Code::PermissionDenied) {
+            refusal.message().clone_into(&mut self.subject.detail);
+        }
+        response
+    }
+}
+
+impl Drop for Line {
     fn drop(&mut self) {
+        let (call, mut entry) = (self.rpc.method(), std::mem::take(&mut self.entry));
         let Self {
-            call,
-            object,
-            caller,
+            rpc,
+            subject,
             node_id,
             result,
+            ..
         } = &*self;
-        info!(call, object, caller, node_id, ?result, "change requested");
-    }
-}
-
-/// Returns the user on the control socket, and for whom that user says it calls.
-fn user(socket: &UdsConnectInfo, agent: Option<&HeaderValue>) -> HeaderValue {
-    let mut text = socket
-        .peer_cred
-        .map_or_else(String::new, |it| format!("uid {}", it.uid()));
-    if let Some(Ok(Some(caller))) = agent.map(|it| skep_model::caller::Caller::parse(it.as_bytes()))
-    {
-        text = format!("{text} ({caller})");
-    }
-    text.try_into()
-        .unwrap_or(HeaderValue::from_static("unknown"))
-}
-
-/// A message of which only the first field is read.
-#[derive(Clone, PartialEq, Message)]
-struct First {
-    #[prost(bytes = "bytes", tag = "1")]
-    field: bytes::Bytes,
-}
-
-/// Returns the name of the object that a request creates, or the ID of the one that it changes.
-fn object(method: &str, body: &bytes::Bytes) -> Option<String> {
-    let first = |message| Some(First::decode(message).ok()?.field);
-    // gRPC puts five bytes before the message.
-    let request = body.slice_ref(body.get(5..)?);
-    let annotations = match method {
-        "EnterTask" => return Some(entering(AccessFrame::decode(request).ok()?)),
-        "RemoveNetwork" => return Some(RemoveNetworkRequest::decode(request).ok()?.network_id),
-        "CreateExtension" | "CreateResource" => first(request)?,
-        _ if method.starts_with("Create")
-            && !matches!(method, "CreateCheckpoint" | "CreateLocalVolume") =>
-        {
-            first(first(request)?)?
+        if rpc.is_change() {
+            let (object, caller) = (shortened(&subject.given), &entry.user);
+            info!(call, object, caller, node_id, ?result, "change requested");
         }
-        _ => return String::from_utf8(first(request)?.into()).ok(),
-    };
-    Some(Annotations::decode(annotations).ok()?.name)
-}
-
-/// Returns a task with what is done in it. The arguments of a command are left out, because they can be passwords.
-fn entering(frame: AccessFrame) -> String {
-    let purpose = match frame.request.and_then(|it| it.purpose) {
-        Some(Purpose::Exec(exec)) => format!("exec {}", exec.command.first().map_or("", |it| it)),
-        Some(Purpose::Download(path)) => format!("copy from {path}"),
-        Some(Purpose::Upload(upload)) => format!("copy to {}", upload.path),
-        Some(Purpose::Connect(0)) => "check of access".to_owned(),
-        Some(Purpose::Connect(port)) => format!("port {port}"),
-        _ => "unknown".to_owned(),
-    };
-    format!("{}: {purpose}", frame.id)
+        let is_notable =
+            *result == Code::PermissionDenied || rpc.is_change() && !subject.is_routine;
+        if let Some(trail) = self.trail.as_ref().filter(|_| is_notable) {
+            if !subject.stack.is_empty() {
+                entry.stack = shortened(&subject.stack);
+            }
+            trail.record(AuditEntry {
+                call: call.to_owned(),
+                object: shortened(&subject.name),
+                result: format!("{result:?}"),
+                detail: shortened(&subject.detail),
+                ..entry
+            });
+        }
+    }
 }
 
 fn shortened(text: &str) -> String {
-    text.chars().take(MAX_NAME).collect()
+    text.chars().take(MAX_TEXT).collect()
 }

@@ -68,6 +68,15 @@ fn for_anonymous() -> http2::Builder<TokioExecutor> {
     http
 }
 
+/// Returns the HTTP/2 settings for users with a key. One `port-forward` carries 64 connections.
+pub(crate) fn for_users() -> http2::Builder<TokioExecutor> {
+    let mut http = for_nodes();
+    http.initial_connection_window_size(8 * STREAM_WINDOW)
+        .max_concurrent_streams(128)
+        .max_header_list_size(ANONYMOUS_HEADERS);
+    http
+}
+
 /// Serves connections until `cancel` is cancelled, and then waits until all open calls have ended.
 /// Dropping the future closes all connections. If `anonymous` returns `Some` for a connection, it
 /// gets the settings for anonymous peers, and each of its requests has the [`Activity`] in its

@@ -15,6 +15,7 @@ use http::{
     },
     uri::PathAndQuery,
 };
+use skep_model::caller::Visitor;
 use tokio::time::Instant;
 use tower::ServiceExt as _;
 use tracing::debug;
@@ -43,19 +44,28 @@ pub struct Gateway {
 impl Gateway {
     /// Creates a gateway. It connects to the manager when the first request comes.
     pub fn new(config: Config) -> Self {
-        Self::create(config, false)
+        Self::create(Shared::new(config.clone(), false), config)
     }
 
     /// Creates a gateway that changes nothing. Unlike other limited ones, it also shows the containers of its node.
     pub fn for_monitoring(mut config: Config) -> Self {
         config.access.is_read_only = true;
-        Self::create(config, true)
+        Self::create(Shared::new(config.clone(), true), config)
     }
 
-    fn create(config: Config, shows_containers: bool) -> Self {
+    /// Creates a gateway for a user with a key. The manager knows the rights. Even an admin gets neither the engine nor the
+    /// node, because any manager may answer, and none would record it.
+    pub fn for_user(mut config: Config, visitor: Visitor) -> Self {
+        (config.access.is_read_only, config.allowed_origin) = (true, None);
+        let mut shared = Shared::new(config.clone(), false);
+        shared.visitor = Some(visitor);
+        Self::create(shared, config)
+    }
+
+    fn create(shared: Shared, config: Config) -> Self {
         let server = format!("Skep/{} ({})", config.version, std::env::consts::OS);
-        let allowed_origin = config.allowed_origin.clone();
-        let shared = Arc::new(Shared::new(config, shows_containers));
+        let allowed_origin = config.allowed_origin;
+        let shared = Arc::new(shared);
         Self {
             server: HeaderValue::from_str(&server)
                 .unwrap_or_else(|_| HeaderValue::from_static("Skep")),

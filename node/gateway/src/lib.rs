@@ -51,6 +51,6 @@ pub use gateway::Gateway;
 pub use local::{
     Change, Found, Join, LocalNode, Member, NodeContainers, NodeVolumes, Reach, State,
 };
-pub use server::{Listener, TlsConfig, serve};
+pub use server::{Listener, TlsConfig, serve, serve_user};
 pub use shared::Config;
 pub use skep_client::Access;

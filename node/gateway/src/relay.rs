@@ -11,18 +11,13 @@ use http_body_util::BodyExt as _;
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use skep_client::Client;
-use skep_proto::v1::{
-    GetServiceRequest, GetTaskRequest, ListServicesRequest, ListTasksRequest, Service, Task,
-    TaskSpec, task_spec::Runtime,
-};
 use skep_security::{Limited, Rpc};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::Semaphore,
     time::timeout,
 };
-use tonic::{Status, body::Body, server::Grpc};
-use tonic_prost::ProstCodec;
+use tonic::{Status, body::Body};
 use tower::ServiceExt as _;
 
 use crate::shared::Shared;
@@ -41,7 +36,7 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size of the largest request in bytes. It names objects, and contains none.
 const MAX_REQUEST_BYTES: usize = 64 << 10;
 
-const OTHER_CALL: &str = "this socket serves swarmctl only for exec, cp, port-forward and stats; use the docker command line for the rest";
+const OTHER_CALL: &str = "this socket serves swarmctl only for exec, cp, port-forward and stats; use the docker command line for the rest, or a key from `swarmctl user add`";
 
 /// The state that all clients of a socket share.
 #[derive(Clone)]
@@ -91,47 +86,12 @@ impl Relay {
             let _ = &permit;
             frame
         };
-        let answer = look_up(client, rpc, call).await?;
+        let answer = forward(
+            client,
+            call.map(|body| Body::new(http_body_util::Limited::new(body, MAX_REQUEST_BYTES))),
+        )
+        .await?;
         Ok(answer.map(|body| Body::new(body.map_frame(keep))))
-    }
-}
-
-async fn look_up(
-    client: &Client,
-    rpc: &Rpc,
-    call: Request<Body>,
-) -> Result<Response<Body>, Status> {
-    // Specs contain the logins for registries, which the Docker API does not show either.
-    macro_rules! without_logins {
-        ($method:ident($request:ident).$objects:ident, $hide:ident) => {{
-            let method = tower::service_fn(|request: tonic::Request<$request>| async move {
-                let mut found = client
-                    .control()
-                    .$method(request.into_inner())
-                    .await?
-                    .into_inner();
-                found.$objects.iter_mut().for_each($hide);
-                Ok(tonic::Response::new(found))
-            });
-            let mut server =
-                Grpc::new(ProstCodec::default()).max_decoding_message_size(MAX_REQUEST_BYTES);
-            Ok(Box::pin(server.unary(method, call)).await)
-        }};
-    }
-    match rpc.method() {
-        "GetService" => {
-            without_logins!(get_service(GetServiceRequest).service, hide_in_service)
-        }
-        "ListServices" => {
-            without_logins!(list_services(ListServicesRequest).services, hide_in_service)
-        }
-        "GetTask" => {
-            without_logins!(get_task(GetTaskRequest).task, hide_in_task)
-        }
-        "ListTasks" => {
-            without_logins!(list_tasks(ListTasksRequest).tasks, hide_in_task)
-        }
-        _ => forward(client, call).await,
     }
 }
 
@@ -146,19 +106,4 @@ async fn forward(client: &Client, call: Request<Body>) -> Result<Response<Body>,
         .map_err(|error| Status::internal(error.to_string()))?;
     let answer = client.channel().oneshot(request).await;
     answer.map_err(|error| Status::unavailable(format!("the manager does not answer: {error}")))
-}
-
-fn hide_in_service(service: &mut Service) {
-    let specs = service.spec.iter_mut().chain(&mut service.previous_spec);
-    specs.flat_map(|it| &mut it.task).for_each(hide_login);
-}
-
-fn hide_in_task(task: &mut Task) {
-    hide_login(task.spec_mut());
-}
-
-fn hide_login(spec: &mut TaskSpec) {
-    if let Some(Runtime::Container(container)) = &mut spec.runtime {
-        container.pull_options = None;
-    }
 }

@@ -11,6 +11,7 @@ use axum::{body::Body, extract::Request};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use skep_listener::serve_until;
+use skep_security::UserStream;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader},
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
@@ -74,6 +75,21 @@ pub async fn serve(gateway: Gateway, listeners: Vec<Listener>, stop: Cancellatio
         }
     }
     stop.cancelled().await;
+}
+
+/// Serves one connection of a user, until its client closes it.
+pub async fn serve_user(gateway: Gateway, stream: UserStream) {
+    let (slots, stop) = (Arc::new(Semaphore::new(1)), CancellationToken::new());
+    if let Ok(slot) = slots.clone().try_acquire_owned() {
+        let departure = Departure::of(stream.get_ref().0);
+        Server {
+            gateway,
+            slots,
+            stop,
+        }
+        .connection(stream, departure, Peer(None), slot)
+        .await;
+    }
 }
 
 /// The state that all connections of a listener share.

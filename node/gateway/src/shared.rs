@@ -4,6 +4,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use http::{HeaderValue, StatusCode};
 use skep_client::{Access, Caller, Client};
+use skep_model::caller::Visitor;
 use tokio::{
     sync::OnceCell,
     time::{Instant, sleep},
@@ -31,6 +32,7 @@ const WORKER: &str = "This node is not a swarm manager. Worker nodes can't be us
                       state. Please run this command on a manager node or promote the current node to a manager.";
 
 /// The configuration of a gateway.
+#[derive(Clone)]
 pub struct Config {
     /// The control socket of the manager on this node.
     pub control_socket: PathBuf,
@@ -56,6 +58,8 @@ pub struct Shared {
     node: Arc<dyn LocalNode>,
     /// The rights of the gateway's clients.
     access: Access,
+    /// The user, if the only client has a key.
+    pub visitor: Option<Visitor>,
     /// The engine for requests that do not concern the cluster.
     pub engine: Engine,
     /// The commands in containers, if there is no engine.
@@ -80,6 +84,7 @@ impl Shared {
             client: OnceCell::new(),
             node: config.node,
             access: config.access,
+            visitor: None,
             engine,
             execs: Execs::default(),
             services: ServiceCache::default(),
@@ -183,6 +188,9 @@ impl Shared {
     }
 
     async fn connect(&self) -> Result<Client, Error> {
+        if let Some(visitor) = &self.visitor {
+            return Ok(Client::connect_for(&self.control_socket, visitor).await?);
+        }
         let caller = Caller {
             name: "docker API".to_owned(),
             access: self.access.clone(),

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, bail};
 use skep_gateway::Access;
+use skep_model::rights::is_stack;
 
 use super::listeners::group_id;
 
@@ -71,12 +72,6 @@ impl Limited {
         }
         Ok(socket)
     }
-}
-
-/// Whether `docker stack deploy` accepts this name.
-fn is_stack(name: &str) -> bool {
-    let is_part = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
-    name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.bytes().all(is_part)
 }
 
 #[cfg(test)]

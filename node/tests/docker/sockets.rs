@@ -285,7 +285,8 @@ async fn swarmctl_on_a_team_socket_cannot_widen_its_rights_and_sees_no_login() {
         skep_model::service::container(spec)
             .unwrap()
             .pull_options
-            .is_some()
+            .as_ref()
+            .is_some_and(|options| options.registry_auth == "hunter2")
     };
     assert!(login(all.tasks[0].spec()));
     for spec in [

@@ -86,6 +86,7 @@ pub async fn run(args: Child) -> anyhow::Result<ExitCode> {
         gossip_relay: false,
         listen_control_api: args.socket,
         web_login: None,
+        docker_api: None,
         hostname,
         executor: Arc::new(NullExecutor),
         generic_resources: Vec::new(),

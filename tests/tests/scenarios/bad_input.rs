@@ -24,6 +24,7 @@ fn config(dir: &std::path::Path, join: Option<(&str, &str)>) -> Config {
         gossip_relay: false,
         listen_control_api: dir.join("s.sock"),
         web_login: None,
+        docker_api: None,
         hostname: "stranger".to_owned(),
         executor: Arc::new(NullExecutor),
         vxlan_port: None,

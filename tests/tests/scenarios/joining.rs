@@ -76,6 +76,7 @@ async fn a_second_manager_recovers_from_a_crash_during_its_join() {
         gossip_relay: false,
         listen_control_api: dir.path().join("s.sock"),
         web_login: None,
+        docker_api: None,
         hostname: "manager-2".to_owned(),
         executor: Arc::new(NullExecutor),
         vxlan_port: None,

@@ -1,16 +1,17 @@
-//! The look into tasks: their use, and streams into them.
+//! The look into tasks: their use, what they wait for, and streams into them.
 
 use futures_util::{StreamExt as _, future::ready, stream};
+use skep_model::{rights::Level, team};
 use skep_proto::{
     skep::{
-        AccessFrame, ReadUsageRequest, ReadUsageResponse, task_access_client::TaskAccessClient,
-        usage_client::UsageClient,
+        AccessFrame, ExplainServiceRequest, ReadUsageHistoryRequest, ReadUsageRequest,
+        ReadUsageResponse, task_access_client::TaskAccessClient, usage_client::UsageClient,
     },
     v1::{GetTaskRequest, ListServicesRequest, ServiceSpec},
 };
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Guard, denied};
+use super::{Guard, denied, objects::not_found, sight::Owned as _};
 use crate::task_access::first_frame;
 
 impl Guard {
@@ -20,7 +21,7 @@ impl Guard {
         mut request: ReadUsageRequest,
     ) -> Result<ReadUsageResponse, Status> {
         let mut client = UsageClient::new(self.inner.clone()).max_decoding_message_size(usize::MAX);
-        if self.access.stack.is_none() {
+        if self.sees_all() {
             return Ok(client.read_usage(request).await?.into_inner());
         }
         let own = Guard::list_services(self, ListServicesRequest::default()).await?;
@@ -40,12 +41,33 @@ impl Guard {
         Ok(response)
     }
 
+    pub(super) async fn check_usage_history(
+        &self,
+        request: ReadUsageHistoryRequest,
+    ) -> Result<(), Status> {
+        if self.sees_all() || !request.node_id.is_empty() || request.service_ids.is_empty() {
+            return self.require(Level::Viewer, None);
+        }
+        let own = Guard::list_services(self, ListServicesRequest::default())
+            .await?
+            .services;
+        let other = request
+            .service_ids
+            .iter()
+            .find(|id| own.iter().all(|service| service.id != **id));
+        other.map_or(Ok(()), |id| Err(not_found("service", id)))
+    }
+
+    pub(super) async fn check_explain(&self, request: ExplainServiceRequest) -> Result<(), Status> {
+        self.service(request.service_id).await.map(drop)
+    }
+
     /// A team enters only tasks that it could have created itself.
     pub(super) async fn enter_task(
         &self,
         request: Request<Streaming<AccessFrame>>,
     ) -> Result<Response<Streaming<AccessFrame>>, Status> {
-        self.writable_stack()?;
+        self.require_any(Level::Deployer)?;
         let mut frames = request.into_inner();
         let first = first_frame(&mut frames).await?;
         let task_id = first.id.clone();
@@ -55,12 +77,16 @@ impl Guard {
             task: Some(task.spec().clone()),
             ..Default::default()
         };
-        self.check_spec(&spec).await.map_err(|status| {
-            denied(format!(
-                "only an operator can enter this task, because it has more rights than this socket: {}",
-                status.message()
-            ))
-        })?;
+        // `swarmctl run` enters the job that it has created.
+        let level = if team::is_one_off(&task.service_annotations().name) {
+            Level::Deployer
+        } else {
+            Level::Admin
+        };
+        let facts = self.facts(self.require_for(level, task.labels())?).await?;
+        facts
+            .check_stored(&spec, "enter this task")
+            .map_err(denied)?;
         let rest = frames.scan((), |(), frame| ready(frame.ok()));
         let mut client = TaskAccessClient::new(self.inner.clone());
         let answer = client.enter_task(stream::iter([first]).chain(rest)).await?;

@@ -66,9 +66,11 @@ async fn cluster(client: &Client) -> Result<Cluster, Error> {
 
 /// Answers `GET /swarm`.
 pub async fn inspect(State(shared): State<Arc<Shared>>) -> Result<Response, Error> {
-    // The answer contains the join tokens.
-    shared.check_full()?;
     let cluster = cluster(shared.client().await?).await?;
+    // The manager gives the join tokens only to an admin of the cluster. Without them, a client would print an empty one.
+    if cluster.root_ca().join_tokens.is_none() {
+        shared.check_full()?;
+    }
     Ok(json(StatusCode::OK, &convert::swarm::to_json(&cluster)))
 }
 

@@ -1,0 +1,173 @@
+//! Finds out what a change is about: the name of its object, and the stack.
+
+use bytes::Bytes;
+use prost::Message;
+use skep_model::{cluster_image, labels::STACK, node, resource::Kind, rights, volume};
+use skep_proto::{
+    Any,
+    skep::{
+        AccessFrame, CreateImageRequest, StackLock, StackRevision, User, access_request::Purpose,
+    },
+    v1::{
+        Annotations, Config, CreateResourceRequest, Network, Node, RemoveNetworkRequest, Resource,
+        Secret, Service, UpdateResourceRequest, UpdateSecretRequest,
+    },
+};
+use skep_store::{By, Snapshot, Task};
+
+/// What a change is about.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Subject {
+    /// The name or the ID, as the request has it.
+    pub given: String,
+    pub name: String,
+    pub stack: String,
+    pub detail: String,
+    /// Whether only a refusal is worth an entry, as for the renewal of a lock.
+    pub is_routine: bool,
+}
+
+/// A message of which only the first field is read.
+#[derive(Clone, PartialEq, Message)]
+struct First {
+    #[prost(bytes = "bytes", tag = "1")]
+    field: Bytes,
+}
+
+fn first(message: Bytes) -> Option<Bytes> {
+    Some(First::decode(message).ok()?.field)
+}
+
+impl Subject {
+    /// Reads the first message of a request.
+    pub(crate) fn of(snapshot: &Snapshot, method: &str, request: Bytes) -> Option<Self> {
+        let mut subject = match method {
+            "EnterTask" => {
+                let frame = AccessFrame::decode(request).ok()?;
+                let (subject, purpose) = (Self::stored(snapshot, frame.id.clone()), purpose(frame));
+                Self {
+                    given: format!("{}: {purpose}", subject.given),
+                    name: format!("{}: {purpose}", subject.name),
+                    ..subject
+                }
+            }
+            "RemoveNetwork" => Self::stored(
+                snapshot,
+                RemoveNetworkRequest::decode(request).ok()?.network_id,
+            ),
+            "CreateImage" => Self::stored(
+                snapshot,
+                CreateImageRequest::decode(request)
+                    .ok()?
+                    .image?
+                    .names
+                    .join(", "),
+            ),
+            "CreateResource" => {
+                let request = CreateResourceRequest::decode(request).ok()?;
+                Self::new(&request.annotations?).with(request.payload)
+            }
+            "UpdateResource" => {
+                let request = UpdateResourceRequest::decode(request).ok()?;
+                let subject = Self::stored(snapshot, request.resource_id).with(request.payload);
+                let is_routine = subject.name.starts_with(StackLock::NAME);
+                Self {
+                    is_routine,
+                    ..subject
+                }
+            }
+            "UpdateSecret" => {
+                let request = UpdateSecretRequest::decode(request).ok()?;
+                // A deploy compares secrets in this way.
+                let is_routine = request
+                    .secret_version
+                    .is_some_and(|version| version.index == u64::MAX);
+                Self {
+                    is_routine,
+                    ..Self::stored(snapshot, request.secret_id)
+                }
+            }
+            "CreateExtension" => Self::new(&Annotations::decode(first(request)?).ok()?),
+            "CreateService" | "CreateNetwork" | "CreateSecret" | "CreateConfig"
+            | "CreateVolume" => Self::new(&Annotations::decode(first(first(request)?)?).ok()?),
+            _ => Self::stored(snapshot, String::from_utf8(first(request)?.into()).ok()?),
+        };
+        subject.is_routine |= matches!(method, "CreateExtension" | "ImportBlob");
+        Some(subject)
+    }
+
+    fn new(object: &Annotations) -> Self {
+        Self {
+            given: object.name.clone(),
+            name: object.name.clone(),
+            stack: object.labels.get(STACK).cloned().unwrap_or_default(),
+            ..Self::default()
+        }
+    }
+
+    /// Looks up an ID, or the name of a volume or an image.
+    fn stored(snapshot: &Snapshot, given: String) -> Self {
+        let id = &*given;
+        let object = (snapshot
+            .get::<Service>(id)
+            .map(|service| service.spec().annotations()))
+        .or_else(|| Some(snapshot.get::<Resource>(id)?.annotations()))
+        .or_else(|| Some(snapshot.get::<Secret>(id)?.spec().annotations()))
+        .or_else(|| Some(snapshot.get::<Config>(id)?.spec().annotations()))
+        .or_else(|| Some(snapshot.get::<Network>(id)?.spec().annotations()))
+        .or_else(|| Some(snapshot.get::<Task>(id)?.service_annotations()));
+        if let Some(object) = object {
+            return Self {
+                given,
+                ..Self::new(object)
+            };
+        }
+        let mut copies = snapshot.find::<Resource>(By::name_prefix(&volume::record_name(id, "")));
+        let stack = copies.find_map(|copy| Some(&**copy.annotations().labels.get(STACK)?));
+        let stack = stack.or_else(|| Some(cluster_image::owner(id)?.0));
+        Self {
+            name: snapshot
+                .get::<Node>(id)
+                .map_or(id, |found| node::name(found))
+                .to_owned(),
+            stack: stack.unwrap_or_default().to_owned(),
+            given,
+            ..Self::default()
+        }
+    }
+
+    /// Adds what a new payload says.
+    fn with(self, payload: Option<Any>) -> Self {
+        let Any { type_url, value } = payload.unwrap_or_default();
+        let detail = match type_url.split_once('/') {
+            Some((User::NAME, _)) => User::decode(&*value)
+                .ok()
+                .map(|user| rights::describe(&user.grants)),
+            Some((StackRevision::NAME, _)) => StackRevision::decode(&*value).ok().map(|revision| {
+                let outcome = revision.outcome().as_str_name().to_lowercase();
+                match &*revision.commit {
+                    "" => outcome,
+                    commit => format!("{outcome}, commit {commit}"),
+                }
+            }),
+            _ => None,
+        };
+        let detail = detail.unwrap_or_default();
+        Self { detail, ..self }
+    }
+}
+
+/// Returns what is done in a task. The arguments of a command are left out, because they can be passwords.
+fn purpose(frame: AccessFrame) -> String {
+    match frame.request.and_then(|request| request.purpose) {
+        Some(Purpose::Exec(exec)) => format!(
+            "exec {}",
+            exec.command.first().map_or("", |program| program)
+        ),
+        Some(Purpose::Download(path)) => format!("copy from {path}"),
+        Some(Purpose::Upload(upload)) => format!("copy to {}", upload.path),
+        Some(Purpose::Connect(0)) => "check of access".to_owned(),
+        Some(Purpose::Connect(port)) => format!("port {port}"),
+        _ => "unknown".to_owned(),
+    }
+}

@@ -1,0 +1,246 @@
+//! Decides whether a service takes what belongs to other stacks or to the cluster. This module does no I/O.
+
+use std::collections::BTreeSet;
+
+use skep_model::{
+    service::service_networks,
+    team::{
+        self,
+        proxies::{self, Claim},
+        quota,
+    },
+    user::PORT_RECORD,
+};
+use skep_orchestrator::networks::{conflicts::Hosts, native};
+use skep_proto::{
+    skep::UserPort,
+    v1::{
+        Cluster, NetworkAttachmentConfig, Node, PortConfig, Service, ServiceSpec,
+        port_config::Protocol,
+    },
+};
+
+use super::{
+    facts::Facts,
+    owners::check_name,
+    sight::{self, Owned as _},
+    stack_of,
+};
+use crate::users::record;
+
+/// Returns the ports that a spec publishes, and `stored` does not.
+pub(super) fn new_ports<'a>(
+    spec: &'a ServiceSpec,
+    stored: Option<&'a ServiceSpec>,
+) -> impl Iterator<Item = &'a PortConfig> {
+    let ports = |spec: &'a ServiceSpec| spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+    let number = |port: &PortConfig| (port.protocol, port.published_port);
+    ports(spec).filter(move |port| {
+        port.published_port != 0
+            && stored
+                .into_iter()
+                .flat_map(ports)
+                .all(|old| number(old) != number(port))
+    })
+}
+
+fn attachments(spec: &ServiceSpec) -> impl Iterator<Item = &NetworkAttachmentConfig> {
+    service_networks(spec).iter().chain(&spec.task().networks)
+}
+
+impl Facts {
+    fn other_services(&self) -> impl Iterator<Item = &Service> {
+        self.services
+            .iter()
+            .filter(|service| !self.owns(service.spec().annotations()))
+    }
+
+    /// Refuses the ports that the cluster or a program of a node listens on.
+    pub(super) fn check_ports(
+        &self,
+        spec: &ServiceSpec,
+        stored: Option<&ServiceSpec>,
+        hosts: &Hosts,
+    ) -> Result<(), String> {
+        let of_cluster = self
+            .snapshot
+            .all::<Cluster>()
+            .next()
+            .map_or(0, |cluster| cluster.vxlanudp_port);
+        let of_users = record::<UserPort>(&self.snapshot, PORT_RECORD).map(|record| record.port);
+        for port in new_ports(spec, stored) {
+            let (number, mut reports) = (port.published_port, hosts.reports.iter());
+            let is_taken = match port.protocol() {
+                // An admin decides by starting the proxy first.
+                _ if team::LOW_PORTS.contains(&number) => false,
+                Protocol::Udp => reports.any(|report| report.udp_ports.contains(&number)),
+                _ => reports.any(|report| report.tcp_ports.contains(&number)),
+            };
+            // Encrypted traffic has the port after that of VXLAN.
+            let mut overlays = self
+                .snapshot
+                .all::<Node>()
+                .map(|node| native::port(node, of_cluster));
+            if is_taken
+                || of_users == Some(number)
+                || hosts.manager_ports.contains(&number)
+                || overlays.any(|vxlan| [vxlan, vxlan + 1].contains(&number))
+            {
+                return Err(team::needs_admin(&format!(
+                    "the published port {number}, which the cluster or a server needs"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses the ports of other stacks. The leader would name their services, and lets two share a port in host mode.
+    pub(super) fn check_published(
+        &self,
+        spec: &ServiceSpec,
+        stored: Option<&ServiceSpec>,
+    ) -> Result<(), String> {
+        let taken = self.other_services().flat_map(|other| {
+            let wished = other
+                .spec()
+                .endpoint
+                .iter()
+                .flat_map(|endpoint| &endpoint.ports);
+            wished.chain(other.endpoint.iter().flat_map(|endpoint| &endpoint.ports))
+        });
+        let taken = BTreeSet::from_iter(taken.map(|port| (port.protocol, port.published_port)));
+        match new_ports(spec, stored)
+            .find(|port| taken.contains(&(port.protocol, port.published_port)))
+        {
+            Some(port) => Err(format!(
+                "another stack publishes the port {}; choose another",
+                port.published_port
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses the names and addresses with which a guest of a network would get the traffic of others.
+    pub(super) fn check_shared_networks(
+        &self,
+        spec: &ServiceSpec,
+        stored: Option<&ServiceSpec>,
+    ) -> Result<(), String> {
+        for attachment in attachments(spec).filter(|new| {
+            stored
+                .into_iter()
+                .flat_map(attachments)
+                .all(|old| old != *new)
+        }) {
+            let network = self
+                .networks
+                .iter()
+                .find(|network| network.id == attachment.target);
+            let Some(network) = network.filter(|network| !self.owns(&network.annotations)) else {
+                continue;
+            };
+            let (guests, place) = (
+                sight::guests(&self.snapshot, &network.id),
+                &network.annotations.name,
+            );
+            if attachment
+                .addresses
+                .iter()
+                .any(|address| !address.is_empty())
+            {
+                return Err(team::needs_admin(&format!(
+                    "fixed addresses in the shared network {place}"
+                )));
+            }
+            let mut taken = BTreeSet::new();
+            for other in self.other_services() {
+                taken.insert(other.spec().annotations().name.to_lowercase());
+                // Compose gives each guest its short name, such as `web`, so guests cannot rely on those.
+                if !stack_of(other.labels())
+                    .is_some_and(|stack| guests.iter().any(|stacks| stacks.contains(stack)))
+                {
+                    let there =
+                        attachments(other.spec()).filter(|other| other.target == network.id);
+                    taken.extend(
+                        there
+                            .flat_map(|other| &other.aliases)
+                            .map(|alias| alias.to_lowercase()),
+                    );
+                }
+            }
+            for name in attachment.aliases.iter().chain([&spec.annotations().name]) {
+                check_name(self.services.iter(), &self.stack, name)?;
+                if name.contains('.') || taken.contains(&name.to_lowercase()) {
+                    return Err(format!(
+                        "the name {name} has a dot or belongs to another service in the shared network {place}; choose another"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses the settings with which a reverse proxy would give a service the requests of others.
+    pub(super) fn check_proxies(
+        &self,
+        spec: &ServiceSpec,
+        stored: Option<&ServiceSpec>,
+    ) -> Result<(), String> {
+        let (claims, old) = (
+            proxies::claims(spec),
+            stored.map(proxies::settings).unwrap_or_default(),
+        );
+        if let Some(setting) = proxies::settings(spec)
+            .difference(&old)
+            .find(|setting| !setting.is_contained(&claims))
+        {
+            return Err(team::needs_admin(&format!(
+                "this value of {}, because it can affect other stacks; a rule must name its domains",
+                setting.key
+            )));
+        }
+        let new = &claims - &stored.map(proxies::claims).unwrap_or_default();
+        let others = self.other_services().filter(|_| !new.is_empty());
+        match others
+            .flat_map(|other| proxies::claims(other.spec()))
+            .find(|claim| new.contains(claim))
+        {
+            Some(Claim::Domain(domain)) => Err(format!(
+                "another stack has the domain {domain}; choose another"
+            )),
+            Some(Claim::Name(name)) => Err(format!(
+                "another stack has {name} in its labels for the proxy; choose another name"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the limits of the stack, if it gets the specs `new` and loses the services `removed`.
+    pub(super) fn check_limits(
+        &self,
+        new: &[&ServiceSpec],
+        removed: &[String],
+    ) -> Result<(), String> {
+        let is_gone = |name: &String| {
+            removed.contains(name) || new.iter().any(|spec| spec.annotations().name == *name)
+        };
+        for (stacks, limits) in
+            sight::limits(&self.snapshot).filter(|(stacks, _)| stacks.contains(&self.stack))
+        {
+            let counted = self.services.iter().filter(|service| {
+                stack_of(service.labels()).is_some_and(|stack| stacks.contains(stack))
+            });
+            let before = Vec::from_iter(counted.map(Service::spec));
+            let kept = before.iter().filter(|spec| {
+                !(self.owns(spec.annotations()) && is_gone(&spec.annotations().name))
+            });
+            let change = quota::Change {
+                after: kept.chain(new).copied().collect(),
+                before,
+                nodes: self.snapshot.count::<Node>() as u64,
+            };
+            change.check(&stacks, limits.value().map_err(|error| error.to_string())?)?;
+        }
+        Ok(())
+    }
+}

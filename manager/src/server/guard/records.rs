@@ -1,0 +1,276 @@
+//! Changes of resources. A caller with limits writes only the locks and revisions of its stacks, and their users.
+
+use skep_model::{
+    resource::{self, Kind},
+    rights::Level,
+    stack::BY_HAND,
+    team,
+    user::{self, MAX_USERS},
+};
+use skep_proto::{
+    Any,
+    skep::{StackLock, StackRevision, StackService, User},
+    v1::{
+        Annotations, CreateExtensionRequest, CreateResourceRequest, CreateResourceResponse,
+        GetResourceRequest, RemoveResourceRequest, Resource, UpdateResourceRequest,
+        UpdateResourceResponse,
+    },
+};
+use tonic::Status;
+
+use super::{Guard, denied, facts::Facts, sight::Owned as _};
+use crate::users::records;
+
+/// Reads a payload that is then rewritten.
+fn read<K: Kind>(payload: &Any) -> Result<K, Status> {
+    let value = K::decode(&*payload.value)
+        .ok()
+        .filter(|value| resource::payload(value) == *payload);
+    value.ok_or_else(|| {
+        Status::failed_precondition("this manager cannot check the record; upgrade swarmd")
+    })
+}
+
+impl Guard {
+    pub(super) fn check_extension(&self, request: &CreateExtensionRequest) -> Result<(), Status> {
+        let plain = |name: &str| Annotations {
+            name: name.to_owned(),
+            ..Default::default()
+        };
+        match [StackLock::NAME, StackRevision::NAME]
+            .iter()
+            .any(|name| request.annotations == Some(plain(name)))
+        {
+            true => self.require_any(Level::Deployer),
+            false if request.annotations == Some(plain(User::NAME)) => {
+                self.require_any(Level::Admin)
+            }
+            false => self.require(Level::Admin, None),
+        }
+    }
+
+    pub(super) async fn create_resource(
+        &self,
+        request: CreateResourceRequest,
+    ) -> Result<CreateResourceResponse, Status> {
+        let CreateResourceRequest {
+            annotations,
+            kind,
+            payload,
+        } = request;
+        let new = Resource {
+            annotations,
+            kind,
+            payload,
+            ..Default::default()
+        };
+        let Resource {
+            annotations,
+            kind,
+            payload,
+            ..
+        } = self.admit_record(new).await?;
+        let request = CreateResourceRequest {
+            annotations,
+            kind,
+            payload,
+        };
+        Ok(self.control().create_resource(request).await?.into_inner())
+    }
+
+    pub(super) async fn update_resource(
+        &self,
+        mut request: UpdateResourceRequest,
+    ) -> Result<UpdateResourceResponse, Status> {
+        let stored = self.writable_record(&request.resource_id).await?;
+        let new = Resource {
+            annotations: request.annotations.clone().or(stored.annotations),
+            payload: request.payload.take().or(stored.payload),
+            ..stored
+        };
+        request.payload = self.admit_record(new).await?.payload;
+        Ok(self.control().update_resource(request).await?.into_inner())
+    }
+
+    pub(super) async fn check_resource_removal(
+        &self,
+        request: RemoveResourceRequest,
+    ) -> Result<(), Status> {
+        self.writable_record(&request.resource_id).await.map(drop)
+    }
+
+    /// Returns a stored record that the caller may change.
+    async fn writable_record(&self, id: &str) -> Result<Resource, Status> {
+        self.require_any(Level::Deployer)?;
+        let request = GetResourceRequest {
+            resource_id: id.to_owned(),
+        };
+        let stored = self
+            .control()
+            .get_resource(request)
+            .await?
+            .into_inner()
+            .resource
+            .unwrap_or_default();
+        if !self.rights().is_full() && !stored.clone().show(&self.sight()) {
+            return Err(super::objects::not_found("resource", id));
+        }
+        self.check_record(&stored)?;
+        Ok(stored)
+    }
+
+    /// Checks the kind, the name and the labels of a record, and the rights of a user.
+    fn check_record(&self, record: &Resource) -> Result<(), Status> {
+        let annotations = record.annotations();
+        let name = annotations
+            .name
+            .strip_prefix(&format!("{}/", record.kind))
+            .unwrap_or_default();
+        let is_in_place = match &*record.kind {
+            _ if self.rights().is_full() => return Ok(()),
+            StackLock::NAME => name == self.require_for(Level::Deployer, record.labels())?,
+            StackRevision::NAME => {
+                let stack = self.require_for(Level::Deployer, record.labels())?;
+                resource::read(record).is_ok_and(|revision: StackRevision| {
+                    name == format!("{stack}/{}", revision.number)
+                })
+            }
+            User::NAME => {
+                let user = resource::read(record).map_err(|error| denied(error.to_string()))?;
+                self.rights().check_user(&user).map_err(denied)?;
+                user::check_name(name).is_ok() && annotations.labels.is_empty()
+            }
+            _ => false,
+        };
+        match is_in_place && annotations.indices.is_empty() {
+            true => Ok(()),
+            false => self.require(Level::Admin, None),
+        }
+    }
+
+    /// Checks a record that is to be written, and names its author in it.
+    async fn admit_record(&self, mut record: Resource) -> Result<Resource, Status> {
+        self.check_record(&record)?;
+        let (author, has_limits) = (
+            self.rights().user().map(str::to_owned),
+            !self.rights().is_full(),
+        );
+        let payload = record.payload.clone().unwrap_or_default();
+        record.payload = Some(match &*record.kind {
+            StackLock::NAME => {
+                let lock: StackLock = read(&payload)?;
+                resource::payload(&StackLock {
+                    user: author.unwrap_or(lock.user),
+                    ..lock
+                })
+            }
+            StackRevision::NAME => {
+                let mut revision: StackRevision = read(&payload)?;
+                revision.user = match author {
+                    Some(author) if revision.user.starts_with(BY_HAND) => {
+                        format!("{BY_HAND}, found by {author}")
+                    }
+                    author => author.unwrap_or(revision.user),
+                };
+                if has_limits {
+                    Box::pin(self.tame(
+                        self.require_for(Level::Deployer, record.labels())?,
+                        &mut revision,
+                    ))
+                    .await?;
+                }
+                resource::payload(&revision)
+            }
+            User::NAME => {
+                let user: User = read(&payload)?;
+                self.rights().check_new_user(&user).map_err(denied)?;
+                self.check_keys(&record.annotations().name, &user)?;
+                resource::payload(&User {
+                    added_by: author.unwrap_or_default(),
+                    ..user
+                })
+            }
+            _ => return Ok(record),
+        });
+        Ok(record)
+    }
+
+    /// A key that two records have would give one user the name of the other.
+    fn check_keys(&self, name: &str, user: &User) -> Result<(), Status> {
+        let snapshot = self.shared.store.snapshot();
+        let others = Vec::from_iter(
+            records::<User>(&snapshot).filter(|(other, _)| resource::name::<User>(other) != name),
+        );
+        let is_taken = |key| {
+            others
+                .iter()
+                .any(|(_, other)| [&other.key, &other.invitation].contains(&key))
+        };
+        match [&user.key, &user.invitation]
+            .into_iter()
+            .any(|key| !key.is_empty() && is_taken(key))
+        {
+            true => Err(denied("another user has this key")),
+            false if others.len() >= MAX_USERS => {
+                Err(denied(format!("a cluster has at most {MAX_USERS} users")))
+            }
+            false => Ok(()),
+        }
+    }
+
+    /// The rollback of an admin applies a revision. So it keeps only the specs that the caller could have deployed, and
+    /// those that the history has already. It leaves the other services alone.
+    async fn tame(&self, stack: &str, revision: &mut StackRevision) -> Result<(), Status> {
+        let start = format!("{stack}/");
+        let (facts, history) =
+            tokio::try_join!(self.facts(stack), self.stored::<StackRevision>(&start))?;
+        let history = Vec::from_iter(
+            history
+                .iter()
+                .filter_map(|found| resource::read::<StackRevision>(found).ok()),
+        );
+        let is_known = |service: &StackService| {
+            history
+                .iter()
+                .any(|earlier| earlier.spec().services.contains(service))
+        };
+        let Some(wanted) = &mut revision.spec else {
+            return Ok(());
+        };
+        wanted.networks.retain(|network| {
+            facts.owns(network.annotations()) && team::check_network(network).is_ok()
+                || history
+                    .iter()
+                    .any(|earlier| earlier.spec().networks.contains(network))
+        });
+        let mut left = Vec::new();
+        for service in std::mem::take(&mut wanted.services) {
+            match is_known(&service) || self.is_allowed(&facts, &service).await {
+                true => wanted.services.push(service),
+                false => left.push(service.spec().annotations().name.clone()),
+            }
+        }
+        for service in &mut wanted.services {
+            service
+                .dependencies
+                .retain(|needed| !left.contains(&needed.service));
+        }
+        wanted.inactive.append(&mut left);
+        Ok(())
+    }
+
+    async fn is_allowed(&self, facts: &Facts, service: &StackService) -> bool {
+        for spec in [service.spec()].into_iter().chain(&service.docker_spec) {
+            let (stored, mut spec) = (
+                facts.service(&spec.annotations().name),
+                facts.with_ids(spec.clone()),
+            );
+            if !facts.owns(spec.annotations())
+                || self.admit(facts, &mut spec, stored).await.is_err()
+            {
+                return false;
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,311 @@
+//! What a caller sees of an object. This module does no I/O.
+
+use std::{collections::BTreeSet, sync::OnceLock};
+
+use skep_model::{
+    cluster_image,
+    labels::Labels,
+    resource::{self, Kind as _},
+    rights::{Level, Rights, Stacks},
+    service::{container, service_networks},
+    volume,
+};
+use skep_proto::{
+    skep::{ClusterImage, SharedNetwork, StackLimits, StackRevision, User},
+    v1::{
+        Config, Driver, Network, Resource, Secret, Service, ServiceSpec, Task, TaskSpec, Volume,
+        task_spec::Runtime,
+    },
+};
+use skep_store::Snapshot;
+
+use super::{owners, stack_of};
+use crate::users::{record, records};
+
+/// Stands for a value that the caller must not see.
+pub(super) const HIDDEN: &str = "(hidden)";
+
+/// The view of one caller.
+pub(super) struct Sight<'a> {
+    rights: &'a Rights,
+    snapshot: Snapshot,
+    /// The result of [`used`] for the stacks of the caller.
+    used: OnceLock<BTreeSet<String>>,
+}
+
+/// An object that can belong to a stack.
+pub(super) trait Owned {
+    /// The labels that name the stack.
+    fn labels(&self) -> &Labels;
+
+    /// Returns whether the caller sees the object, and removes from it what the caller does not.
+    fn show(&mut self, sight: &Sight<'_>) -> bool;
+}
+
+/// Returns the IDs of the networks, secrets, configs and images that some stacks have in their services and revisions.
+pub(super) fn used(snapshot: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> BTreeSet<String> {
+    let (mut ids, is_wanted) = (BTreeSet::new(), |labels| {
+        stack_of(labels).is_some_and(&is_wanted)
+    });
+    let services = snapshot
+        .all::<Service>()
+        .filter(|service| is_wanted(service.labels()));
+    for spec in services.flat_map(|service| service.spec.iter().chain(&service.previous_spec)) {
+        ids.extend(cluster_image::needed(spec.task()));
+        ids.extend(
+            service_networks(spec)
+                .iter()
+                .chain(&spec.task().networks)
+                .map(|network| network.target.clone()),
+        );
+        if let Some(container) = container(spec.task()) {
+            ids.extend(
+                container
+                    .secrets
+                    .iter()
+                    .map(|secret| secret.secret_id.clone()),
+            );
+            ids.extend(
+                container
+                    .configs
+                    .iter()
+                    .map(|config| config.config_id.clone()),
+            );
+        }
+    }
+    let revisions = snapshot.find::<Resource>(skep_store::By::name_prefix(&resource::name::<
+        StackRevision,
+    >("")));
+    let revisions = revisions.filter(|found| is_wanted(found.labels()));
+    for revision in revisions.filter_map(|found| resource::read::<StackRevision>(found).ok()) {
+        let services = revision.spec().services.iter();
+        ids.extend(
+            services.filter_map(|service| {
+                Some(cluster_image::of_task(service.spec().task())?.to_owned())
+            }),
+        );
+    }
+    ids
+}
+
+/// Returns the stacks with which a network is shared.
+pub(super) fn guests(snapshot: &Snapshot, network_id: &str) -> Vec<Stacks> {
+    let shared = record::<SharedNetwork>(snapshot, network_id);
+    shared.map_or_else(Vec::new, |shared| Stacks::read(&shared.stacks).collect())
+}
+
+/// Returns the limits of the cluster.
+pub(super) fn limits(
+    snapshot: &Snapshot,
+) -> impl Iterator<Item = (Stacks, resource::Record<StackLimits>)> {
+    records(snapshot).filter_map(|(name, limits)| Some((name.parse().ok()?, limits)))
+}
+
+impl<'a> Sight<'a> {
+    pub(super) fn new(rights: &'a Rights, snapshot: Snapshot) -> Self {
+        let used = OnceLock::new();
+        Self {
+            rights,
+            snapshot,
+            used,
+        }
+    }
+
+    pub(super) fn may(&self, level: Level, labels: &Labels) -> bool {
+        self.rights.may(level, stack_of(labels))
+    }
+
+    /// Whether a stack of the user has an object of others. A deploy needs its name to leave that service alone.
+    fn uses(&self, id: &str) -> bool {
+        let find = || {
+            used(&self.snapshot, |stack| {
+                self.rights.may(Level::Viewer, Some(stack))
+            })
+        };
+        self.rights.user().is_some() && self.used.get_or_init(find).contains(id)
+    }
+
+    /// Whether one of these stacks is the caller's.
+    fn meets(&self, others: &Stacks) -> bool {
+        self.rights
+            .stacks(Level::Viewer)
+            .any(|own| own.covers(others) || others.covers(own))
+    }
+
+    fn hide(&self, task: &mut TaskSpec, labels: &Labels) {
+        let has_values = self.may(Level::Reader, labels);
+        let options = task.log_driver.iter_mut().filter(|_| !has_values);
+        options
+            .flat_map(|driver| driver.options.values_mut())
+            .for_each(hide);
+        let Some(Runtime::Container(container)) = &mut task.runtime else {
+            return;
+        };
+        // An admin's login for a registry is worth more than one stack.
+        let logins = container
+            .pull_options
+            .iter_mut()
+            .map(|options| &mut options.registry_auth);
+        logins.filter(|login| !login.is_empty()).for_each(hide);
+        if has_values {
+            return;
+        }
+        for variable in &mut container.env {
+            if let Some((name, _)) = variable.split_once('=') {
+                *variable = format!("{name}={HIDDEN}");
+            }
+        }
+        let drivers = container
+            .mounts
+            .iter_mut()
+            .filter_map(|mount| mount.volume_options.as_mut()?.driver_config.as_mut());
+        drivers
+            .flat_map(|driver| driver.options.values_mut())
+            .for_each(hide);
+    }
+
+    /// Hides the options of a log driver that can be the default of the cluster.
+    pub(super) fn hide_of_cluster(&self, driver: &mut Option<Driver>) {
+        let hidden = driver
+            .iter_mut()
+            .filter(|_| !self.rights.may(Level::Reader, None));
+        hidden
+            .flat_map(|driver| driver.options.values_mut())
+            .for_each(hide);
+    }
+
+    fn hide_all<'b>(&self, specs: impl Iterator<Item = &'b mut ServiceSpec>, labels: &Labels) {
+        specs
+            .flat_map(|spec| &mut spec.task)
+            .for_each(|task| self.hide(task, labels));
+    }
+
+    /// Leaves an image the names that the caller sees.
+    pub(super) fn show_image(&self, image: &mut ClusterImage) -> bool {
+        let is_seen = |name: &String| {
+            cluster_image::owner(name)
+                .is_none_or(|(stack, _)| self.rights.may(Level::Viewer, Some(stack)))
+        };
+        image.names.retain(is_seen);
+        !image.names.is_empty() || self.uses(cluster_image::id(image))
+    }
+}
+
+fn hide(value: &mut String) {
+    HIDDEN.clone_into(value);
+}
+
+macro_rules! owned {
+    ($($object:ident: |$this:ident, $sight:ident| $show:expr;)*) => {
+        $(impl Owned for $object {
+            fn labels(&self) -> &Labels {
+                &self.spec().annotations().labels
+            }
+
+            fn show(&mut self, $sight: &Sight<'_>) -> bool {
+                let $this = self;
+                $show
+            }
+        })*
+    };
+}
+
+owned! {
+    Volume: |volume, sight| sight.may(Level::Viewer, volume.labels());
+    Service: |service, sight| {
+        let labels = service.labels().clone();
+        sight.hide_all(service.spec.iter_mut().chain(&mut service.previous_spec), &labels);
+        sight.may(Level::Viewer, &labels)
+    };
+    Network: |network, sight| {
+        sight.may(Level::Viewer, network.labels())
+            || guests(&sight.snapshot, &network.id).iter().any(|stacks| sight.meets(stacks))
+            || sight.uses(&network.id)
+    };
+    Secret: |secret, sight| {
+        secret.spec_mut().data.clear();
+        sight.may(Level::Viewer, secret.labels()) || sight.uses(&secret.id)
+    };
+    Config: |config, sight| {
+        if !sight.may(Level::Reader, config.labels()) {
+            config.spec_mut().data.clear();
+        }
+        sight.may(Level::Viewer, config.labels()) || sight.uses(&config.id)
+    };
+}
+
+impl Owned for Task {
+    fn labels(&self) -> &Labels {
+        // Managers copy the labels of the service when they create the task.
+        &self.service_annotations().labels
+    }
+
+    fn show(&mut self, sight: &Sight<'_>) -> bool {
+        let labels = self.labels().clone();
+        let is_seen = sight.may(Level::Viewer, &labels);
+        if is_seen {
+            sight.hide(self.spec_mut(), &labels);
+            sight.hide_of_cluster(&mut self.log_driver);
+        }
+        is_seen
+    }
+}
+
+impl Owned for Resource {
+    fn labels(&self) -> &Labels {
+        &self.annotations().labels
+    }
+
+    fn show(&mut self, sight: &Sight<'_>) -> bool {
+        let Sight {
+            rights, snapshot, ..
+        } = sight;
+        let (labels, name) = (self.labels().clone(), &self.annotations().name);
+        let is_own = sight.may(Level::Viewer, &labels);
+        match &*self.kind {
+            User::NAME => resource::read(self).is_ok_and(|user| {
+                rights.check_user(&user).is_ok()
+                    || rights
+                        .user()
+                        .is_some_and(|own| *name == resource::name::<User>(own))
+            }),
+            StackRevision::NAME if is_own && !sight.may(Level::Reader, &labels) => {
+                rewrite(self, |revision: &mut StackRevision| {
+                    let services = revision
+                        .spec
+                        .iter_mut()
+                        .flat_map(|stack| &mut stack.services);
+                    sight.hide_all(
+                        services.flat_map(|service| {
+                            service.spec.iter_mut().chain(&mut service.docker_spec)
+                        }),
+                        &labels,
+                    );
+                    true
+                })
+            }
+            _ if is_own => true,
+            ClusterImage::NAME => rewrite(self, |image| sight.show_image(image)),
+            SharedNetwork::NAME => rewrite(self, |shared: &mut SharedNetwork| {
+                shared
+                    .stacks
+                    .retain(|stacks| stacks.parse().is_ok_and(|stacks| sight.meets(&stacks)));
+                !shared.stacks.is_empty()
+            }),
+            StackLimits::NAME => name
+                .split_once('/')
+                .is_some_and(|(_, stacks)| stacks.parse().is_ok_and(|stacks| sight.meets(&stacks))),
+            _ => volume::split_record_name(name)
+                .is_some_and(|(name, _)| owners::owner(snapshot, rights, &name).is_some()),
+        }
+    }
+}
+
+/// Changes the payload of a resource. Returns the result of `edit`, or false if the payload cannot be read.
+fn rewrite<K: resource::Kind>(found: &mut Resource, edit: impl FnOnce(&mut K) -> bool) -> bool {
+    resource::read(found).is_ok_and(|mut value| {
+        let is_seen = edit(&mut value);
+        found.payload = Some(resource::payload(&value));
+        is_seen
+    })
+}
