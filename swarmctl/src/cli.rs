@@ -14,9 +14,11 @@ use clap::{
 
 use crate::{
     commands::{
+        audit::Audit,
         cluster::ClusterCommand,
         config::ConfigCommand,
         context::ContextCommand,
+        docker::Docker,
         doctor::Doctor,
         documents::{Completion, Man},
         events::Events,
@@ -32,6 +34,7 @@ use crate::{
         takeover::Takeover,
         task::TaskCommand,
         top::Top,
+        user::{UserCommand, login::Login},
         volume::VolumeCommand,
         web::Web,
     },
@@ -174,6 +177,12 @@ pub(crate) enum Command {
     /// Manage receivers: they get a message when the doctor finds a problem
     #[command(subcommand, arg_required_else_help = true)]
     Notify(NotifyCommand),
+    /// Manage users: people and pipelines with a key, and rights for some stacks
+    #[command(subcommand, arg_required_else_help = true)]
+    User(UserCommand),
+    Login(Login),
+    Audit(Audit),
+    Docker(Docker),
     /// Show services, nodes and waiting tasks while they change
     Top(Top),
     /// Show the changes of the cluster while they happen

@@ -1,9 +1,11 @@
 //! The commands: one folder per kind of object, one file per subcommand.
 
+pub(crate) mod audit;
 pub(crate) mod cluster;
 pub(crate) mod config;
 pub(crate) mod context;
 mod dial_stdio;
+pub(crate) mod docker;
 pub(crate) mod doctor;
 pub(crate) mod documents;
 pub(crate) mod events;
@@ -28,6 +30,7 @@ pub(crate) mod stats;
 pub(crate) mod takeover;
 pub(crate) mod task;
 pub(crate) mod top;
+pub(crate) mod user;
 pub(crate) mod volume;
 pub(crate) mod waits;
 pub(crate) mod web;
@@ -60,6 +63,10 @@ pub(crate) async fn run(cli: Cli, io: &mut Io) -> Result<(), Error> {
         Command::Man(command) => command.run(crate::cli::command()),
         Command::Doctor(command) => Box::pin(command.run(&mut session)).await,
         Command::Notify(command) => Box::pin(command.run(&mut session)).await,
+        Command::User(command) => Box::pin(command.run(&mut session)).await,
+        Command::Login(command) => Box::pin(command.run(&mut session)).await,
+        Command::Audit(command) => Box::pin(command.run(&mut session)).await,
+        Command::Docker(command) => Box::pin(command.run(&mut session)).await,
         Command::Events(command) => Box::pin(command.run(&mut session)).await,
         Command::Volume(command) => command.run(&mut session).await,
         Command::Task(command) => command.run(&mut session).await,

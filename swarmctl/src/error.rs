@@ -19,6 +19,9 @@ pub enum Error {
     /// The file with the contexts of the user cannot be used.
     #[error("cannot use the contexts: {0}")]
     Contexts(String),
+    /// A key, an invitation or a user cannot be used.
+    #[error("{0}")]
+    Key(String),
     /// Servers have failed the checks of a setup or an upgrade, or one of its steps.
     #[error("{0}")]
     Servers(String),
@@ -149,6 +152,7 @@ impl Error {
             // The reader stopped reading, as in `swarmctl ... | head`.
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Ok,
             Self::Contexts(_)
+            | Self::Key(_)
             | Self::Stack(_)
             | Self::Image(_)
             | Self::Servers(_)

@@ -1,9 +1,11 @@
-//! The address of a manager: a local control socket, a remote control socket over ssh, or a TCP port with TLS.
+//! The address of a manager: a local control socket, a remote control socket over ssh, a TCP port with TLS, or the
+//! addresses in the key of a user.
 
 mod certificates;
 mod contexts;
 mod failover;
 mod flags;
+pub(crate) mod key;
 
 use std::{ffi::OsString, path::PathBuf, str::FromStr, time::Duration};
 
@@ -15,10 +17,11 @@ pub(crate) use contexts::{Context, Contexts, DEFAULT_CONTEXT, check_name};
 
 pub(crate) use failover::{Failover, Readiness};
 pub(crate) use flags::ManagerFlags;
+pub(crate) use key::{KEY_VARIABLE, KeySource};
 
 /// The error text for an invalid manager URL.
 const EXPECTED: &str =
-    "expected ssh://[USER@]HOST[:PORT][/SOCKET], tcp://HOST:PORT or unix:///SOCKET";
+    "expected ssh://[USER@]HOST[:PORT][/SOCKET], tcp://HOST:PORT, unix:///SOCKET or key:///FILE";
 
 /// The end of an ssh URL whose user needs sudo.
 const SUDO: &str = "?sudo";
@@ -40,6 +43,8 @@ pub(crate) enum Host {
     Ssh(Ssh),
     /// `HOST:PORT` of another machine, where a manager demands certificates.
     Tcp(String),
+    /// Any manager that the key of a user names.
+    Key(KeySource),
 }
 
 /// A machine that is reached over ssh.
@@ -72,6 +77,9 @@ impl FromStr for Host {
     fn from_str(text: &str) -> Result<Self, String> {
         match text.split_once("://") {
             Some(("unix", path)) if path.starts_with('/') => Ok(Self::Sockets(vec![path.into()])),
+            Some(("key", path)) if path.starts_with('/') => {
+                Ok(Self::Key(KeySource::File(path.into())))
+            }
             Some(("tcp", addr)) => {
                 let addr = addr.trim_end_matches('/');
                 let (host, port) = addr.rsplit_once(':').ok_or(EXPECTED)?;
@@ -117,6 +125,7 @@ impl Manager {
                 Client::connect_through(&ssh.url, command).await
             }
             Host::Tcp(addr) => Client::connect_tls(addr, &self.files.read()?).await,
+            Host::Key(key) => Ok(key.connect().await?.0),
         }?)
     }
 }

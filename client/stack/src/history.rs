@@ -6,7 +6,7 @@ use std::{
 };
 
 use skep_client::{Client, resources};
-use skep_model::service::container;
+use skep_model::{service::container, stack::BY_HAND};
 use skep_proto::{
     skep::{StackRevision, stack_revision::Outcome},
     v1::ServiceSpec,
@@ -50,7 +50,7 @@ pub(crate) fn by_hand(state: &State) -> Option<StackRevision> {
     let mut revision = StackRevision {
         number: last.number.saturating_add(1),
         time: Some(SystemTime::now().into()),
-        user: "outside of deploys".to_owned(),
+        user: BY_HAND.to_owned(),
         outcome: Outcome::Done.into(),
         spec: last.spec.clone(),
         ..Default::default()

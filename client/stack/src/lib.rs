@@ -23,6 +23,7 @@ mod plan;
 pub mod points;
 mod power;
 mod remove;
+pub mod rights;
 mod rollout;
 pub mod rules;
 mod selection;

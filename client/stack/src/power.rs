@@ -8,7 +8,7 @@ use skep_proto::v1::{Service, ServiceSpec, service_spec::Mode};
 
 use crate::{
     Action, Error, Event, Lock, Options, Plan, State, Step, compare, plan::runs_in_deploy, remove,
-    rollout, step::ignore_kept,
+    rights, rollout, step::ignore_kept,
 };
 
 /// A constraint that no node meets. It stops a service that has no number of replicas.
@@ -110,6 +110,7 @@ pub async fn switch(
     };
     let mut steps = Vec::from_iter(state.own_services().filter_map(step));
     ignore_kept(&mut steps);
+    rights::ask(client, rights::of_steps(&state.stack, &steps)).await?;
     if switch != Switch::Stop {
         let plan = Plan {
             steps,

@@ -5,9 +5,12 @@ use std::collections::BTreeSet;
 use futures_util::TryFutureExt as _;
 use skep_client::{Client, resources};
 use skep_compose::PayloadKind;
-use skep_model::{ability::Ability, labels::STACK, node};
+use skep_model::{ability::Ability, cluster_image, labels::STACK, node, rights::Stacks};
 use skep_proto::{
-    skep::{ClusterImage, StackLock, StackRevision, VolumeRecord, stack_revision::Outcome},
+    skep::{
+        ClusterImage, SharedNetwork, StackLock, StackRevision, VolumeRecord,
+        stack_revision::Outcome,
+    },
     v1::{
         Annotations, Config, ListConfigsRequest, ListNetworksRequest, ListNodesRequest,
         ListSecretsRequest, ListServicesRequest, ListTasksRequest, Network, Node, Secret, Service,
@@ -31,7 +34,9 @@ pub struct State {
     pub secrets: Vec<Secret>,
     /// All configs.
     pub configs: Vec<Config>,
-    /// The images that the cluster stores.
+    /// The IDs of the networks that are shared with the stack.
+    pub shared: BTreeSet<String>,
+    /// The images that the cluster stores, with the names that they have for the stack.
     pub images: Vec<ClusterImage>,
     /// All nodes.
     pub nodes: Vec<Node>,
@@ -81,6 +86,7 @@ impl State {
             history,
             locks,
             images,
+            shared,
         ) = tokio::try_join!(
             resources::list_of_stack::<VolumeRecord>(client, stack).err_into(),
             of_nodes.list_nodes(ListNodesRequest::default()).err_into(),
@@ -98,14 +104,23 @@ impl State {
             history(client, stack),
             resources::list_of_stack::<StackLock>(client, stack).err_into(),
             resources::list::<ClusterImage>(client).err_into(),
+            resources::list::<SharedNetwork>(client).err_into(),
         )?;
+        let is_guest = |shared: &SharedNetwork| {
+            Stacks::read(&shared.stacks).any(|stacks| stacks.contains(stack))
+        };
         let mut state = Self {
             stack: stack.to_owned(),
             services,
             networks: networks.into_inner().networks,
             secrets: secrets.into_inner().secrets,
             configs: configs.into_inner().configs,
-            images: images.into_iter().map(|it| it.1).collect(),
+            images: cluster_image::seen_by(stack, images.into_iter().map(|it| it.1).collect()),
+            shared: shared
+                .into_iter()
+                .filter(|(_, shared)| is_guest(shared))
+                .map(|(id, _)| id)
+                .collect(),
             nodes: nodes.into_inner().nodes,
             volumes: volumes.into_iter().map(|(_, record)| record).collect(),
             labelled: labelled
@@ -210,6 +225,12 @@ impl State {
     pub(crate) fn is_down(&self, id: &str) -> bool {
         self.node(id)
             .is_none_or(|node| node.status().state() == NodeState::Down)
+    }
+
+    /// Whether the stack has an image of its own with this short name.
+    pub fn has_own_image(&self, name: &str) -> bool {
+        let whole = cluster_image::in_stack(&self.stack, name);
+        self.images.iter().any(|image| image.names.contains(&whole))
     }
 
     /// Whether the last deploy has failed.

@@ -6,7 +6,9 @@ use std::{cmp::Reverse, collections::BTreeSet};
 use futures_util::future::try_join_all;
 use skep_client::Client;
 use skep_compose::{Payload, PayloadKind, Stack};
-use skep_model::{cluster_image, reason::Conflict, rotation, service::container, stack::DEPLOYED};
+use skep_model::{
+    cluster_image, reason::Conflict, rotation, service::container, stack::DEPLOYED, team,
+};
 use skep_proto::{
     skep::ClusterImage,
     v1::{Secret, SecretSpec, ServiceSpec, UpdateSecretRequest, Version, task_spec::Runtime},
@@ -40,12 +42,41 @@ pub async fn prepare(
     for spec in stack.specs_mut() {
         let is_built =
             container(spec.task()).is_some_and(|container| built.contains(&container.image));
+        if let Some(error) = image_of_team(state, spec).filter(|_| !is_built) {
+            return Err(Error::mistakes(vec![error]));
+        }
         match cluster_image::pin(spec.task_mut(), images) {
             Err(missing) if !is_built => return Err(Error::mistakes(vec![missing])),
             _ => {}
         }
     }
     Ok(())
+}
+
+/// Returns an error if a service with more rights than its stack would get an image that the stack's deployers have
+/// pushed. They could otherwise wait for the deploy of an admin.
+fn image_of_team(state: &State, spec: &ServiceSpec) -> Option<String> {
+    let name = cluster_image::name(&container(spec.task())?.image)
+        .filter(|name| state.has_own_image(name))?;
+    let mut networks = spec
+        .task()
+        .networks
+        .iter()
+        .filter_map(|network| state.network(&network.target));
+    let mut payloads = references(spec).filter_map(|(kind, name)| state.payload(kind, name));
+    let has_more = team::check_service(spec, &state.stack).is_err()
+        || networks.any(|network| {
+            !state.owns(network.spec().annotations()) && !state.shared.contains(&network.id)
+        })
+        || payloads.any(|stored| !state.owns(stored.annotations));
+    let (service, whole) = (
+        &spec.annotations().name,
+        cluster_image::in_stack(&state.stack, &name),
+    );
+    has_more.then(|| format!(
+        "{service} has more rights than the deployers of its stack, who have pushed an image {name}; an admin of the cluster can \
+         run it as `image: {whole}`, or remove it with `swarmctl image rm {whole}`"
+    ))
 }
 
 /// Returns the name of the stored version with this content.

@@ -1,17 +1,19 @@
 //! `swarmctl context`: named connections to managers.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 use serde_json::{Value, json};
 
 use super::{Session, many::Many};
 use crate::{
     DEFAULT_SOCKET, Error,
-    host::{CertificateFiles, Context, Contexts, DEFAULT_CONTEXT, Host, check_name},
+    host::{CertificateFiles, Context, Contexts, DEFAULT_CONTEXT, Host, KEY_VARIABLE, check_name},
     output::{Format, Table},
 };
 
 /// The environment variables that override the current context.
-const VARIABLES: [&str; 3] = ["SWARM_HOST", "SWARM_SOCKET", "SWARM_CONTEXT"];
+const VARIABLES: [&str; 4] = [KEY_VARIABLE, "SWARM_HOST", "SWARM_SOCKET", "SWARM_CONTEXT"];
 
 /// The subcommands of `swarmctl context`.
 #[derive(Debug, Subcommand)]
@@ -23,7 +25,7 @@ pub(crate) enum ContextCommand {
     /// List contexts. A star marks the current one
     #[command(visible_alias = "list")]
     Ls(Ls),
-    /// Remove contexts
+    /// Remove contexts, and the keys that `login` has made for them
     #[command(visible_alias = "remove")]
     Rm(Rm),
     /// Print the name of the context that commands use
@@ -84,7 +86,7 @@ pub(crate) struct Rm {
 
 /// Chooses the context that commands use.
 ///
-/// A command takes the first of these: --host, --socket or --context; SWARM_HOST; SWARM_SOCKET; SWARM_CONTEXT; the
+/// A command takes the first of these: --host, --socket or --context; SWARM_KEY; SWARM_HOST; SWARM_SOCKET; SWARM_CONTEXT; the
 /// context that this command has chosen; the manager on this machine.
 #[derive(Debug, Args)]
 pub(crate) struct Use {
@@ -207,7 +209,13 @@ impl Rm {
                     format!("context {name} is in use; choose another one first, or add --force");
                 many.failed(Error::Usage(text));
             } else {
-                contexts.contexts.remove(name);
+                let removed = contexts.contexts.remove(name).unwrap_or_default();
+                if let Some(key) = removed.host.strip_prefix("key://").map(PathBuf::from)
+                    && key == Contexts::key_file(name)?
+                {
+                    // It may be gone already.
+                    let _ = std::fs::remove_file(key);
+                }
                 contexts.current.take_if(|_| is_current);
                 contexts.write()?;
                 many.done(session, name)?;

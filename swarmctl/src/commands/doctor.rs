@@ -32,7 +32,7 @@ impl Doctor {
         let client = session.connect().await?;
         let sockets = match session.manager.manager()?.host {
             Host::Sockets(sockets) => sockets,
-            Host::Ssh(_) | Host::Tcp(_) => Vec::new(),
+            Host::Ssh(_) | Host::Tcp(_) | Host::Key(_) => Vec::new(),
         };
         let report = match doctor::examine(&client, &sockets).await {
             // The usual code of a refusal, such as that of a locked manager, would mean "warnings" here.

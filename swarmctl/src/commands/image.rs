@@ -29,6 +29,9 @@ pub(crate) struct Rm {
     /// Names, as `image ls` shows them
     #[arg(value_name = "NAME", required = true)]
     names: Vec<String>,
+    /// Remove the images of this stack [default for a deployer: its only stack]
+    #[arg(long, value_name = "STACK")]
+    stack: Option<String>,
 }
 
 impl ImageCommand {
@@ -47,6 +50,10 @@ impl Rm {
         for name in self.names {
             // A name that had a registry with a port is listed in another spelling.
             let name = cluster_image::name(&name).ok_or_else(|| not_a_name(&name))?;
+            let name = self
+                .stack
+                .as_ref()
+                .map_or(name.clone(), |stack| cluster_image::in_stack(stack, &name));
             let request = RemoveImageRequest { name: name.clone() };
             let removed = client
                 .images()

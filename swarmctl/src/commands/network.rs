@@ -4,6 +4,7 @@ mod create;
 mod inspect;
 mod ls;
 mod rm;
+mod share;
 
 use clap::Subcommand;
 use skep_proto::v1::{IpamConfig, Network};
@@ -24,6 +25,7 @@ pub(crate) enum NetworkCommand {
     /// Remove networks that no service uses
     #[command(visible_alias = "remove")]
     Rm(rm::Rm),
+    Share(share::Share),
 }
 
 impl NetworkCommand {
@@ -33,6 +35,7 @@ impl NetworkCommand {
             Self::Inspect(command) => command.run(session).await,
             Self::Ls(command) => command.run(session).await,
             Self::Rm(command) => command.run(session).await,
+            Self::Share(command) => command.run(session).await,
         }
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use skep_client::{Client, Error as ClientError, notify, resources};
 use skep_model::notify::SETTINGS;
+use skep_model::rights::Level;
 use skep_proto::{skep::NotifySettings, v1::RemoveSecretRequest};
 use tokio::time::{Instant, sleep};
 use tonic::Code;
@@ -43,6 +44,7 @@ pub(crate) struct Named {
 impl NotifyCommand {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
+        session.require(Level::Admin, None)?;
         match self {
             Self::Add(command) => command.run(session, &client).await,
             Self::Ls(command) => command.run(session, &client).await,

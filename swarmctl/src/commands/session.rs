@@ -1,11 +1,15 @@
 //! The session of a command: its manager, the output format and the standard streams.
 
+use std::sync::OnceLock;
+
 use skep_client::Client;
+use skep_model::rights::{Level, Rights};
+use skep_proto::skep::{Greeting, User};
 
 use super::project::this_stack;
 use crate::{
     Error, Io,
-    host::ManagerFlags,
+    host::{Host, KeySource, ManagerFlags},
     output::{
         Described, Fields, Format, Rows, Table, harmless, to_value, write_line, write_pretty,
     },
@@ -17,6 +21,8 @@ pub(crate) struct Session<'a> {
     pub manager: ManagerFlags,
     pub format: Format,
     pub io: &'a mut Io,
+    /// What the manager has said about the key of the user, if there is one.
+    greeting: OnceLock<Greeting>,
 }
 
 impl<'a> Session<'a> {
@@ -25,17 +31,52 @@ impl<'a> Session<'a> {
             manager,
             format,
             io,
+            greeting: OnceLock::new(),
         }
     }
 
     /// Connects to a manager. Commands that need no manager do not call this.
     pub(crate) async fn connect(&self) -> Result<Client, Error> {
-        Ok(self
-            .manager
-            .manager()?
-            .connect()
-            .await?
-            .in_stack(this_stack()))
+        let Some(key) = self.key()? else {
+            return Ok(self
+                .manager
+                .manager()?
+                .connect()
+                .await?
+                .in_stack(this_stack()));
+        };
+        let (client, greeting) = key.connect().await?;
+        self.greeting.get_or_init(|| greeting);
+        Ok(client.in_stack(this_stack()))
+    }
+
+    /// Returns the key with which this command connects, if it has one.
+    pub(crate) fn key(&self) -> Result<Option<KeySource>, Error> {
+        Ok(match self.manager.manager()?.host {
+            Host::Key(key) => Some(key),
+            _ => None,
+        })
+    }
+
+    /// Returns the name and the rights of a user who has connected with a key.
+    pub(crate) fn greeting(&self) -> Option<&Greeting> {
+        self.greeting.get()
+    }
+
+    /// Fails for a user with a key who lacks a right. The manager decides, but only about single calls. This gives the
+    /// refusal before a question, or where the manager would only show less.
+    pub(crate) fn require(&self, level: Level, stack: Option<&str>) -> Result<(), Error> {
+        let Some(Greeting { name, grants, .. }) = self.greeting().cloned() else {
+            return Ok(());
+        };
+        let rights = Rights::of_user(
+            &name,
+            User {
+                grants,
+                ..Default::default()
+            },
+        );
+        rights.require(level, stack).map_err(Error::Key)
     }
 
     /// Prints a list of objects as JSON, one per line.

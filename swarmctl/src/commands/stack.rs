@@ -3,6 +3,7 @@
 mod builds;
 mod deploy;
 mod history;
+mod limit;
 mod lock;
 mod ls;
 mod planner;
@@ -31,6 +32,7 @@ pub(crate) enum StackCommand {
     Deploy(Deploy),
     /// List the deploys of a stack
     History(history::History),
+    Limit(limit::Limit),
     /// Show the logs of all services of a stack
     #[command(mut_arg("name", |name| name.value_name("STACK").required(false).help("Name of the stack [default: that of this directory]")))]
     Logs(Logs),
@@ -70,6 +72,7 @@ impl StackCommand {
             }
             Self::Deploy(command) => Box::pin(command.run(session)).await,
             Self::History(command) => command.run(session).await,
+            Self::Limit(command) => command.run(session).await,
             Self::Logs(command) => command.of_stack(session).await,
             Self::Ls(command) => command.run(session).await,
             Self::Ps(Ps { list, stack }) => {

@@ -4,16 +4,18 @@ use std::{
     io::{self, BufRead, BufReader, Read as _},
     net::{Ipv4Addr, SocketAddr},
     pin::pin,
+    time::Duration,
 };
 
 use clap::Args;
 use rustix::{process::getpgrp, termios::tcgetpgrp};
 use skep_client::Client;
-use skep_proto::skep::{CreateWebLoginRequest, CreateWebLoginResponse};
+use skep_proto::skep::{CreateWebLoginRequest, CreateWebLoginResponse, grant::Role};
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
     sync::mpsc,
+    time::sleep,
 };
 use tonic::{Code, Status};
 
@@ -22,6 +24,9 @@ use crate::{
     commands::{Session, stack},
     host::Host,
 };
+
+/// The time between two checks that a key is still valid.
+const KEY_CHECK: Duration = Duration::from_millis(500);
 
 /// Serves the web page of the cluster on this machine until Ctrl-C, and prints a link that opens it.
 ///
@@ -81,8 +86,11 @@ impl Web {
             ))
         })?;
         let web = skep_web::Web::carried(listener.local_addr()?, client, &stack::user());
+        let grants = session.greeting().map(|greeting| &greeting.grants);
+        let is_viewer =
+            grants.is_some_and(|grants| grants.iter().all(|grant| grant.role() == Role::Viewer));
         let print_link = |session: &mut Session<'_>| {
-            let url = web.login_url(self.read_only);
+            let url = web.login_url(self.read_only || is_viewer);
             session.print_result(&CreateWebLoginResponse { url: url.clone() }, &url)?;
             Ok::<_, Error>(session.io.out.flush()?)
         };
@@ -93,8 +101,11 @@ impl Web {
         )?;
         let mut enters = enters(session.io);
         let mut serving = pin!(skep_web::serve(web.clone(), listener));
+        let has_key = session.greeting().is_some();
+        let mut refusal = pin!(key_refusal(client));
         loop {
             tokio::select! {
+                error = &mut refusal, if has_key => return Err(error.into()),
                 () = &mut serving => break,
                 _ = interrupt.recv() => break,
                 Some(()) = enters.recv() => print_link(session)?,
@@ -106,6 +117,19 @@ impl Web {
             ))?;
         }
         Ok(())
+    }
+}
+
+/// Waits until the managers refuse the key. The page has a copy of the cluster, which must not outlast it.
+async fn key_refusal(client: &Client) -> skep_client::Error {
+    loop {
+        sleep(KEY_CHECK).await;
+        match client.raft_status().await {
+            Err(skep_client::Error::Refused(status)) if status.code() == Code::Unauthenticated => {
+                return (*status).into();
+            }
+            _ => {}
+        }
     }
 }
 

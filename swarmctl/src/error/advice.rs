@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use skep_client::{Error, convergence::NotConverged};
+use skep_client::{Error, convergence::NotConverged, keys::SCHEME};
 use skep_model::reason::Notice;
 use tonic::Status;
 
@@ -54,6 +54,15 @@ pub(super) fn with_advice(error: &Error) -> String {
             "run this command as root (sudo) or as the user that runs swarmd, or name another socket with \
              --socket or SWARM_SOCKET",
         ),
+        Error::Unreachable { sockets, .. }
+            if sockets
+                .iter()
+                .any(|socket| socket.to_string_lossy().starts_with(SCHEME)) =>
+        {
+            Some(
+                "an admin can check with `swarmctl user open` that the port is open, and that no firewall blocks it",
+            )
+        }
         Error::Unreachable { sockets, .. } if is_remote(sockets) => Some(
             "check the address, --tlscacert, --tlscert and --tlskey, and that a manager runs there with \
              --listen-control-tls",

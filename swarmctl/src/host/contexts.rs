@@ -78,11 +78,7 @@ impl Contexts {
 
     /// Replaces the file. Only the user can read it.
     pub(crate) fn write(&self) -> Result<(), Error> {
-        let path = path().ok_or_else(|| {
-            Error::Contexts(
-                "there is no directory for them; set HOME or XDG_CONFIG_HOME".to_owned(),
-            )
-        })?;
+        let path = path_or_error()?;
         let written = self.write_to(&path);
         written.map_err(|error| Error::Contexts(format!("{}: {error}", path.display())))
     }
@@ -94,6 +90,15 @@ impl Contexts {
         content["format"] = FORMAT.into();
         writeln!(file, "{content:#}")?;
         file.commit()
+    }
+
+    /// Returns the file for the key of a context, and creates its directory. An older swarmctl would drop a key from the
+    /// file of the contexts.
+    pub(crate) fn key_file(name: &str) -> Result<PathBuf, Error> {
+        let directory = path_or_error()?.with_file_name("keys");
+        skep_files::create_dir(&directory)
+            .map_err(|error| Error::Contexts(format!("{}: {error}", directory.display())))?;
+        Ok(directory.join(format!("{name}.key")))
     }
 
     /// Returns the names of all contexts, including `default`.
@@ -127,6 +132,12 @@ pub(crate) fn check_name(name: &str) -> Result<String, String> {
         (true, name) => Ok(name.to_owned()),
         (false, _) => Err("use letters, digits, and after the first one also _ . + -".to_owned()),
     }
+}
+
+fn path_or_error() -> Result<PathBuf, Error> {
+    path().ok_or_else(|| {
+        Error::Contexts("there is no directory for them; set HOME or XDG_CONFIG_HOME".to_owned())
+    })
 }
 
 /// Returns the path of the file, by the rules of the XDG base directories.

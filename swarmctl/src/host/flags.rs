@@ -1,10 +1,12 @@
 //! The flags that select a manager, and their precedence.
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use clap::{ArgMatches, Args, builder::NonEmptyStringValueParser, parser::ValueSource};
 
-use super::{CertificateFiles, Contexts, DEFAULT_CONTEXT, Host, Manager};
+use super::{
+    CertificateFiles, Contexts, DEFAULT_CONTEXT, Host, KEY_VARIABLE, KeySource, Manager, Ssh,
+};
 use crate::{DEFAULT_SOCKET, Error};
 
 /// The flags that choose a manager.
@@ -24,8 +26,8 @@ pub(crate) struct ManagerFlags {
         value_name = "PATH"
     )]
     pub sockets: Vec<PathBuf>,
-    /// Manager on another machine: ssh://[USER@]HOST[:PORT][/SOCKET], which needs swarmctl there, or tcp://HOST:PORT
-    /// with certificates
+    /// Manager on another machine: ssh://[USER@]HOST[:PORT][/SOCKET], which needs swarmctl there, tcp://HOST:PORT
+    /// with certificates, or key:///FILE with the key of a user, which can also be in $SWARM_KEY
     #[arg(
         short = 'H',
         long,
@@ -57,6 +59,8 @@ enum Decisive {
     /// No flag is set, so the current context applies.
     #[default]
     Nothing,
+    /// The variable with a key.
+    Key,
     Host,
     Socket,
     Context,
@@ -86,7 +90,12 @@ impl ManagerFlags {
                 "--context names a manager already; leave out --host and --socket".to_owned(),
             );
         }
-        let mut found = typed.into_iter().chain(from(ValueSource::EnvVariable));
+        // An empty one counts too. A pipeline without its secret must not reach another cluster.
+        let key = std::env::var_os(KEY_VARIABLE).map(|_| Decisive::Key);
+        let mut found = typed
+            .into_iter()
+            .chain(key)
+            .chain(from(ValueSource::EnvVariable));
         self.decisive = found.next().unwrap_or_default();
         Ok(())
     }
@@ -94,7 +103,7 @@ impl ManagerFlags {
     /// Returns the name of the selected context, or `None` if a flag names a manager.
     pub(crate) fn context(&self, contexts: &Contexts) -> Option<String> {
         let name = match self.decisive {
-            Decisive::Host | Decisive::Socket => return None,
+            Decisive::Key | Decisive::Host | Decisive::Socket => return None,
             Decisive::Context => self.context.clone(),
             Decisive::Nothing => contexts.current.clone(),
         };
@@ -111,7 +120,7 @@ impl ManagerFlags {
             Decisive::Nothing | Decisive::Context if !has_files => Ok(self.context.as_deref()),
             _ => Err(Error::Usage(
                 "this command finds its manager itself; leave out --host, --socket and certificates, \
-                 and unset SWARM_HOST and SWARM_SOCKET"
+                 and unset SWARM_KEY, SWARM_HOST and SWARM_SOCKET"
                     .to_owned(),
             )),
         }
@@ -129,10 +138,23 @@ impl ManagerFlags {
         Ok(manager)
     }
 
+    /// Returns the servers that the selected context knows, by the IDs of their nodes.
+    pub(crate) fn servers(&self) -> Result<BTreeMap<String, Ssh>, Error> {
+        let contexts = Contexts::read()?;
+        let context = self
+            .context(&contexts)
+            .and_then(|name| contexts.contexts.get(&name));
+        let urls = context.into_iter().flat_map(|context| &context.servers);
+        Ok(urls
+            .filter_map(|(id, url)| Some((id.clone(), Ssh::server(url).ok()?)))
+            .collect())
+    }
+
     fn named(&self) -> Result<Manager, Error> {
         // A flag that names a manager must work even if the contexts cannot be read.
         match (self.decisive, &self.host) {
             (Decisive::Host, Some(host)) => return Ok(host.clone().into()),
+            (Decisive::Key, _) => return Ok(Host::Key(KeySource::Variable).into()),
             (Decisive::Socket, _) => return Ok(Host::Sockets(self.sockets.clone()).into()),
             _ => {}
         }

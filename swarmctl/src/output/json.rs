@@ -42,6 +42,10 @@ impl Described for CheckTakeoverResponse {
     const NAME: &'static str = "skep.v1.CheckTakeoverResponse";
 }
 
+impl Described for skep_proto::skep::AuditEntry {
+    const NAME: &'static str = "skep.v1.AuditEntry";
+}
+
 impl Described for skep_proto::skep::JobRun {
     const NAME: &'static str = "skep.v1.JobRun";
 }

@@ -15,6 +15,7 @@ use skep_proto::{
     v1::ListNodesRequest,
 };
 
+use crate::commands::user::ls::name_revived;
 use crate::{
     Error,
     commands::Session,
@@ -129,6 +130,7 @@ impl Resume {
             (true, true) => writeln!(session.io.out, "The nodes are as the backup expects them.")?,
             (true, false) => session.print_table(&table)?,
         }
+        name_revived(session, &client).await?;
         if self.dry_run {
             return Ok(());
         }

@@ -2,6 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use skep_client::{Client, JoinCommands, lookup};
+use skep_model::rights::Level;
 use skep_proto::v1::{KeyRotation, ListNodesRequest, NodeRole};
 
 use super::change;
@@ -33,6 +34,7 @@ enum JoinAs {
 impl JoinToken {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
+        session.require(Level::Admin, None)?;
         let mut cluster = lookup::cluster(&client, "default").await?;
         if self.rotate {
             let rotation = KeyRotation {

@@ -40,6 +40,9 @@ pub(crate) struct Push {
     /// Name in the cluster [default: the names that the image has]
     #[arg(long = "as", value_name = "NAME")]
     name: Option<String>,
+    /// Only this stack gets the image [default for a deployer: its only stack]
+    #[arg(long, value_name = "STACK")]
+    stack: Option<String>,
     #[command(flatten)]
     builder: BuilderFlag,
 }
@@ -77,7 +80,8 @@ impl Push {
                 self.name.as_ref().or(Some(&self.source)),
             )
         };
-        for image in pusher.prepare(archive, &self.source, name.map(String::as_str))? {
+        for mut image in pusher.prepare(archive, &self.source, name.map(String::as_str))? {
+            self.stack.iter().for_each(|stack| image.give_to(stack));
             push(session, &client, &image).await?;
         }
         Ok(())
@@ -96,6 +100,18 @@ pub(crate) struct Prepared {
     /// Its name for people.
     pub label: String,
     pub read: Arc<ReadBlob>,
+}
+
+impl Prepared {
+    /// Makes the image one that only this stack has.
+    pub(crate) fn give_to(&mut self, stack: &str) {
+        let names = self
+            .image
+            .names
+            .iter_mut()
+            .filter(|name| cluster_image::owner(name).is_none());
+        names.for_each(|name| *name = cluster_image::in_stack(stack, name));
+    }
 }
 
 /// Reads images for the nodes of a cluster.

@@ -141,14 +141,22 @@ pub(super) struct Built {
 }
 
 impl Built {
-    /// Pushes the new images. That moves their names, so it needs the lock of the stack.
+    /// Pushes the new images. That moves their names, so it needs the lock of the stack. They belong to the stack if the
+    /// caller `is_limited`, or if they replace such images.
     pub(super) async fn push(
         mut self,
         session: &mut Session<'_>,
         client: &Client,
+        state: &State,
+        is_limited: bool,
     ) -> Result<Vec<ClusterImage>, Error> {
-        for image in self.new {
-            self.stored.push(push(session, client, &image).await?);
+        for mut prepared in self.new {
+            let names = prepared.image.names.clone();
+            if is_limited || names.iter().any(|name| state.has_own_image(name)) {
+                prepared.give_to(&state.stack);
+            }
+            let pushed = push(session, client, &prepared).await?;
+            self.stored.push(ClusterImage { names, ..pushed });
         }
         Ok(self.stored)
     }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use skep_client::Client;
-use skep_stack::{Action, Event, Lock, Options, forecast, history, points};
+use skep_model::rights::Level;
+use skep_stack::{Action, Event, Lock, Options, forecast, history, points, rights};
 
 use super::{
     builds::Built,
@@ -101,6 +102,7 @@ async fn deploy(
     is_check: bool,
 ) -> Result<(), Error> {
     let client = session.connect().await?;
+    session.require(Level::Deployer, Some(stack))?;
     let mut planner = Planner {
         client: &client,
         stack,
@@ -113,6 +115,9 @@ async fn deploy(
     // A mistake in the files must not wait for the builds.
     let mut planned = planner.plan(&[], false).await?;
     source::warn(session, &planned.problems)?;
+    let is_limited = rights::check(&client, stack, &planned.plan)
+        .await?
+        .is_limited;
     if let Goal::Revision(_) = goal {
         planned.name_points(session, &client).await?;
     }
@@ -154,9 +159,12 @@ async fn deploy(
         return planned.run(session, &client, None, flags).await;
     }
     let work = async |session: &mut Session<'_>, lock: &_| {
-        let images = built.push(session, &client).await?;
+        let images = built
+            .push(session, &client, &planned.state, is_limited)
+            .await?;
         // Another deploy may have ended meanwhile.
         let now = planner.plan(&images, true).await?;
+        rights::check(&client, stack, &now.plan).await?;
         now.show(session, &planner)?;
         for position in planner.uploads.missing(&now.state, &now.plan) {
             planner

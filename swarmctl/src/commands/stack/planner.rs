@@ -252,6 +252,15 @@ fn commit(project: &Project) -> Option<String> {
         "--exclude=*",
     ])
     .current_dir(&project.directory);
-    let output = git.stdin(Stdio::null()).output().ok()?;
-    Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
+    let output = git.stdin(Stdio::null()).output().ok();
+    let described = output.and_then(|output| String::from_utf8(output.stdout).ok());
+    // The container of a pipeline can lack Git, or the right to read the repository.
+    let of_pipeline = ["GITHUB_SHA", "CI_COMMIT_SHA"]
+        .into_iter()
+        .filter_map(|name| Some(format!("{:.12}", std::env::var(name).ok()?)));
+    described
+        .into_iter()
+        .chain(of_pipeline)
+        .map(|text| text.trim().to_owned())
+        .find(|text| !text.is_empty())
 }

@@ -1,8 +1,9 @@
 //! `swarmctl stack rm`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_client::Client;
-use skep_proto::skep::{RemoveLocalVolumeRequest, VolumeRecord};
+use skep_client::{Client, resources};
+use skep_model::{cluster_image, rights::Level};
+use skep_proto::skep::{ClusterImage, RemoveImageRequest, RemoveLocalVolumeRequest, VolumeRecord};
 use skep_stack::{Lock, Removal, State, state};
 
 use super::lock::with_lock;
@@ -14,7 +15,7 @@ use crate::{
 /// Removes stacks with their history, and waits until their tasks have stopped.
 #[derive(Debug, Args)]
 pub(crate) struct Rm {
-    /// Also delete the volumes of the stack with their data. External ones and directories of nodes stay
+    /// Also delete the volumes of the stack with their data, and its own images. External volumes and directories of nodes stay
     #[arg(short, long)]
     volumes: bool,
     /// Do not ask before data is deleted
@@ -32,9 +33,14 @@ impl Rm {
         }
         let (client, mut many) = (session.connect().await?, Many::default());
         for stack in &self.stacks {
+            session.require(Level::Admin, Some(stack))?;
             let doomed = self.doomed(session, &client, stack).await?;
             let work = async |session: &mut Session<'_>, lock: &_| {
-                remove(session, &client, stack, &doomed, lock).await
+                remove(session, &client, stack, &doomed, lock).await?;
+                match self.volumes {
+                    true => remove_images(&client, stack).await,
+                    false => Ok(()),
+                }
             };
             match with_lock(session, &client, stack, work).await {
                 Ok(()) => writeln!(session.io.out, "{stack}")?,
@@ -68,6 +74,23 @@ impl Rm {
         }
         Ok(copies)
     }
+}
+
+/// Removes the images that only this stack can run.
+async fn remove_images(client: &Client, stack: &str) -> Result<(), Error> {
+    let names = resources::list::<ClusterImage>(client)
+        .await?
+        .into_iter()
+        .flat_map(|(_, image)| image.names);
+    for name in
+        names.filter(|name| cluster_image::owner(name).is_some_and(|(owner, _)| owner == stack))
+    {
+        client
+            .images()
+            .remove_image(RemoveImageRequest { name })
+            .await?;
+    }
+    Ok(())
 }
 
 async fn remove(

@@ -22,6 +22,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::successors::{REPLACES, missing, succeed};
+use crate::commands::user::ls::name_revived;
 use crate::{
     Error,
     commands::Session,
@@ -112,6 +113,7 @@ impl Restore {
             BackupsClient::new(client.channel())
                 .resume_cluster(ResumeClusterRequest { force: true })
                 .await?;
+            name_revived(session, client).await?;
         }
         let nodes = View::read(client).await?.nodes;
         while let Item::Volume(name) = item {

@@ -1,0 +1,82 @@
+//! `swarmctl user` and `swarmctl login`.
+
+mod add;
+pub(crate) mod login;
+pub(crate) mod ls;
+mod port;
+
+use clap::{Args, Subcommand};
+use skep_client::{Client, resources};
+use skep_proto::skep::User;
+
+use super::{Session, many::Many};
+use crate::Error;
+
+/// The subcommands of `swarmctl user`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum UserCommand {
+    Open(port::Open),
+    /// Close the port for users on all managers. Their keys work again after `user open`
+    Close,
+    Add(add::Add),
+    Update(add::Update),
+    /// List users with their rights and their last use
+    #[command(visible_alias = "list")]
+    Ls,
+    #[command(visible_alias = "remove")]
+    Rm(Rm),
+}
+
+/// Remove users, and end their connections
+#[derive(Debug, Args)]
+pub(crate) struct Rm {
+    /// Names
+    #[arg(value_name = "NAME", required = true)]
+    names: Vec<String>,
+}
+
+impl UserCommand {
+    pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
+        let client = session.connect().await?;
+        match self {
+            Self::Open(command) => command.run(session, &client).await,
+            Self::Close => port::close(&client).await,
+            Self::Add(command) => command.run(session, &client).await,
+            Self::Update(command) => command.run(session, &client).await,
+            Self::Ls => ls::run(session, &client).await,
+            Self::Rm(command) => command.run(session, &client).await,
+        }
+    }
+}
+
+fn unknown(name: &str) -> Error {
+    Error::Key(format!(
+        "there is no user {name:?} that you may change; `swarmctl user ls` lists them"
+    ))
+}
+
+impl Rm {
+    async fn run(self, session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
+        let (users, mut many) = (resources::list::<User>(client).await?, Many::default());
+        for name in &self.names {
+            if users.iter().all(|(known, _)| known != name) {
+                many.failed(unknown(name));
+                continue;
+            }
+            match resources::remove::<User>(client, name).await {
+                Ok(()) => many.done(session, name)?,
+                Err(error) => many.failed(error.into()),
+            }
+        }
+        let added = users.iter().filter(|(name, user)| {
+            self.names.contains(&user.added_by) && !self.names.contains(name)
+        });
+        let added = Vec::from_iter(added.map(|(name, _)| &**name)).join(", ");
+        if !added.is_empty() {
+            session.print_line(&format!(
+                "These users were added by a removed one, and stay: {added}"
+            ))?;
+        }
+        many.finish(session)
+    }
+}

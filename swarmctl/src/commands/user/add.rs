@@ -1,0 +1,242 @@
+//! `swarmctl user add` and `update`.
+
+use std::time::{Duration, SystemTime};
+
+use clap::{Args, ValueEnum};
+use serde_json::json;
+use skep_client::{
+    Client,
+    keys::{Credential, Key, Kind},
+    resources,
+};
+use skep_model::{
+    rights::{self, Stacks},
+    user,
+};
+use skep_proto::{
+    Timestamp,
+    skep::{Grant, User, grant},
+};
+
+use super::{port, unknown};
+use crate::{Error, commands::Session, output::moment};
+
+/// The time for which an invitation is valid.
+const INVITATION: Duration = Duration::from_secs(24 * 3600);
+
+/// The usual and the longest time for which rights are valid, unless they never end.
+const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+const MAX_YEARS: u32 = 100;
+
+/// Add a user, and print an invitation that works once, within a day
+#[derive(Debug, Args)]
+#[command(mut_arg("role", |role| role.required(true)))]
+pub(crate) struct Add {
+    #[command(flatten)]
+    flags: Flags,
+}
+
+/// Change the rights of a user, or replace the key
+#[derive(Debug, Args)]
+pub(crate) struct Update {
+    #[command(flatten)]
+    flags: Flags,
+    /// Withdraw the key, and print a new invitation
+    #[arg(long, conflicts_with = "pipeline")]
+    invite: bool,
+}
+
+#[derive(Debug, Args)]
+struct Flags {
+    /// Small letters, digits, `.`, `_` and `-`
+    #[arg(value_parser = |text: &str| user::check_name(text).map(|()| text.to_owned()))]
+    name: String,
+    /// What the user may do
+    #[arg(long, value_enum)]
+    role: Option<Role>,
+    /// A stack, or a pattern such as 'shop-pr-*', with another role if you like [default: the whole cluster]
+    #[arg(long = "stack", value_name = "STACK[=ROLE]", value_parser = scope, requires = "role")]
+    stacks: Vec<Scope>,
+    /// The time until the rights end, such as 90d, or `never` [default for a new user: a year]
+    #[arg(long, value_name = "TIME", value_parser = expiry)]
+    expires: Option<Expiry>,
+    /// Print a new key for the variable SWARM_KEY instead of an invitation
+    #[arg(long)]
+    pipeline: bool,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Role {
+    /// Lists, logs and use, without the values of variables and configs
+    Viewer,
+    /// Also deploys, pushes, scales, rolls back and runs jobs
+    Deployer,
+    /// Also exec, volumes, removals and users. Without a stack: everything
+    Admin,
+}
+
+#[derive(Clone, Debug)]
+struct Scope {
+    stacks: Stacks,
+    role: Option<Role>,
+}
+
+/// `None` is never.
+#[derive(Clone, Copy, Debug)]
+struct Expiry(Option<Duration>);
+
+fn scope(text: &str) -> Result<Scope, String> {
+    let (stacks, role) = text
+        .split_once('=')
+        .map_or((text, None), |(stacks, role)| (stacks, Some(role)));
+    let role = role.map(|role| {
+        Role::from_str(role, false).map_err(|_| "the roles are viewer, deployer and admin")
+    });
+    Ok(Scope {
+        stacks: stacks.parse()?,
+        role: role.transpose()?,
+    })
+}
+
+fn expiry(text: &str) -> Result<Expiry, &'static str> {
+    match humantime::parse_duration(text) {
+        Ok(time) if !time.is_zero() && time <= YEAR * MAX_YEARS => Ok(Expiry(Some(time))),
+        _ if text == "never" => Ok(Expiry(None)),
+        _ => Err("expected a time such as 12h or 90d, or never"),
+    }
+}
+
+fn after(time: Duration) -> Timestamp {
+    Timestamp {
+        nanos: 0,
+        ..(SystemTime::now() + time).into()
+    }
+}
+
+impl Flags {
+    fn grants(&self) -> Result<Option<Vec<Grant>>, Error> {
+        let Some(usual) = self.role else {
+            return Ok(None);
+        };
+        let grant = |role: Role, stacks: String| {
+            let role = match role {
+                Role::Viewer => grant::Role::Viewer,
+                Role::Deployer => grant::Role::Deployer,
+                Role::Admin => grant::Role::Admin,
+            };
+            Grant {
+                role: role.into(),
+                stacks,
+            }
+        };
+        let mut grants = Vec::from_iter(
+            self.stacks
+                .iter()
+                .map(|scope| grant(scope.role.unwrap_or(usual), scope.stacks.to_string())),
+        );
+        grants.extend(grants.is_empty().then(|| grant(usual, String::new())));
+        rights::check_grants(&grants).map_err(Error::Usage)?;
+        Ok(Some(grants))
+    }
+
+    /// Writes the record, and prints a new credential of this kind.
+    async fn apply(
+        &self,
+        session: &mut Session<'_>,
+        client: &Client,
+        is_new: bool,
+        kind: Option<Kind>,
+    ) -> Result<(), Error> {
+        let (name, grants) = (&self.name, self.grants()?);
+        let credential = match kind {
+            Some(kind) => Some(Credential {
+                kind,
+                key: Key::generate(),
+                ..port::entrance(session, client).await?
+            }),
+            None => None,
+        };
+        // Nobody gives rights for longer than they have them.
+        let own_end = session.greeting().and_then(|own| own.expires);
+        let usual_end = own_end
+            .into_iter()
+            .chain([after(YEAR)])
+            .min_by_key(|end| end.seconds);
+        let mut exists = false;
+        let change = |user: &mut User| {
+            exists = !user.grants.is_empty();
+            user.grants = grants.unwrap_or_else(|| user.grants.clone());
+            user.expires = match self.expires {
+                Some(Expiry(time)) => time.map(after),
+                None if is_new => usual_end,
+                None => user.expires,
+            };
+            user.added_by.clear();
+            if let Some(Credential { kind, key, .. }) = &credential {
+                let (public, none) = (key.public().0.to_vec().into(), Default::default());
+                (user.key, user.invitation) = if *kind == Kind::Key {
+                    (public, none)
+                } else {
+                    (none, public)
+                };
+                (user.invitation_expires, user.last_use) = (Some(after(INVITATION)), None);
+            }
+            exists != is_new
+        };
+        let user = resources::change_if(client, name, None, change).await?;
+        match (is_new, exists) {
+            (true, true) => {
+                return Err(Error::Key(format!(
+                    "the user {name} exists; `swarmctl user update {name}` changes it"
+                )));
+            }
+            (false, false) => return Err(unknown(name)),
+            _ => {}
+        }
+        let end = user.expires.as_ref().and_then(moment);
+        let text = credential.as_ref().map(Credential::text);
+        let values = json!({ "name": name, "expires": end, "credential": text });
+        session.print_values(&values, || format!("{}\n", text.as_ref().unwrap_or(name)))?;
+        let end = end.map_or_else(|| "without an end".to_owned(), |end| format!("until {end}"));
+        let next = match kind {
+            Some(Kind::Invitation) => {
+                " Send this invitation privately. `swarmctl login INVITATION` works once, within a day."
+            }
+            Some(Kind::Key) => {
+                " Store this key as the secret variable SWARM_KEY. It is not shown again."
+            }
+            None => "",
+        };
+        session.print_line(&format!(
+            "{name} is {} {end}.{next}",
+            rights::describe(&user.grants)
+        ))
+    }
+}
+
+impl Add {
+    pub(super) async fn run(self, session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
+        let kind = if self.flags.pipeline {
+            Kind::Key
+        } else {
+            Kind::Invitation
+        };
+        self.flags.apply(session, client, true, Some(kind)).await
+    }
+}
+
+impl Update {
+    pub(super) async fn run(self, session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
+        let Self { flags, invite } = self;
+        let kind = flags
+            .pipeline
+            .then_some(Kind::Key)
+            .or(invite.then_some(Kind::Invitation));
+        if kind.is_none() && flags.role.is_none() && flags.expires.is_none() {
+            return Err(Error::Usage(
+                "say what changes: --role, --expires, --invite or --pipeline".to_owned(),
+            ));
+        }
+        flags.apply(session, client, false, kind).await
+    }
+}
