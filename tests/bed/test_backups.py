@@ -19,6 +19,8 @@ def test_workers_return_to_a_restored_manager_with_their_tasks_and_data(bed: Bed
     [db], [steady] = cluster.tasks("db"), cluster.tasks("steady")
     assert db.node is second
     old.run("echo beeswax | docker secret create password -")
+    ctl("user open")
+    user_key = old.run("swarmctl user add ci --role viewer --pipeline")
     ctl("cluster backup --key-file /run/key /run/backup")
     backup, key = old.path("/run/backup").read_bytes(), old.path("/run/key").read_text()
     assert b"beeswax" not in backup
@@ -51,12 +53,15 @@ def test_workers_return_to_a_restored_manager_with_their_tasks_and_data(bed: Bed
     wait("both nodes", lambda: len(lines_with(ctl("cluster resume --dry-run"), "does not answer")) == 1)
     report = ctl("cluster resume </dev/null", check=False)
     assert lines_with(report, "node3", "late.1", "stopped") and lines_with(report, "node3", "volume data"), report
-    assert "steady" not in report
+    assert "steady" not in report and lines_with(report, "ci: viewer"), report
+    as_user = f"SWARM_KEY={user_key.replace(old.address, new.address)} swarmctl service ls 2>&1"
+    assert "cluster resume" in cluster.client.run(as_user, check=False)
     assert "resume" in ctl("volume rm --yes --node node3 data", check=False)
     assert "node1 does not answer" in ctl("cluster resume --yes", check=False)
     assert all(task.proc.exists() for task in (db, late, steady))
 
     ctl("cluster resume --yes --force")
+    assert "steady" in cluster.client.run(as_user)
     wait("the end of the newer tasks", lambda: not late.proc.exists() and not db.proc.exists())
     wait("the database", lambda: cluster.tasks("db")[0].node is worker)
     assert cluster.tasks("db")[0].path("/data/order").read_text() == "honey"

@@ -15,8 +15,8 @@ from waiting import wait
 class Page:
     """A session at a `swarmctl web` that runs as the daemon `name`."""
 
-    def __init__(self, machine: Server, name: str, options: str = "") -> None:
-        machine.start(name, f"swarmctl web {options}")
+    def __init__(self, machine: Server, name: str, options: str = "", variables: str = "") -> None:
+        machine.start(name, f"env {variables} swarmctl web {options}")
         log = machine.directory / f"{name}.log"
         link = urlsplit(wait("the link", lambda: next((it for it in log.read_text().split() if "#login=" in it), "")))
         assert link.hostname == "127.0.0.1" and link.port

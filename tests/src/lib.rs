@@ -17,6 +17,7 @@ pub mod plugin;
 pub mod service_load;
 pub mod strangers;
 pub mod usage;
+pub mod users;
 
 /// Creates a temporary directory on a disk, for measurements. `/tmp` is in memory on many systems.
 pub fn dir_on_disk() -> std::io::Result<tempfile::TempDir> {

@@ -21,6 +21,7 @@ use http::Request;
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
 use rustls::pki_types::ServerName;
+use skep_keys::{Credential, Purpose};
 use skep_proto::v1::IssueNodeCertificateRequest;
 use skep_security::CertificateRequest;
 use tokio::{
@@ -74,6 +75,8 @@ pub struct Stranger {
     addr: String,
     source: Ipv4Addr,
     tls: TlsConnector,
+    /// The key for the port for users.
+    credential: Option<Credential>,
     /// The number of this attacker's actions.
     pub tally: Arc<Tally>,
 }
@@ -85,8 +88,16 @@ impl Stranger {
             addr: addr.to_owned(),
             source: Ipv4Addr::LOCALHOST,
             tls: TlsConnector::from(Arc::new(unverified()?)),
+            credential: None,
             tally: Arc::default(),
         })
+    }
+
+    /// Creates an attacker of the port for users, who has a key that no user has.
+    pub fn with_key(credential: Credential) -> anyhow::Result<Self> {
+        let mut stranger = Self::new(credential.addresses.first().context("no address")?)?;
+        stranger.credential = Some(credential);
+        Ok(stranger)
     }
 
     /// Lets the attacker connect from another address of this machine.
@@ -302,6 +313,9 @@ impl Stranger {
 
     /// Connects and does the TLS handshake.
     pub async fn connect(&self) -> io::Result<TlsStream<TcpStream>> {
+        if let Some(credential) = &self.credential {
+            return skep_keys::connect(self.dial().await?, credential, Purpose::Control).await;
+        }
         let stream = self.dial().await?;
         let name = ServerName::try_from("swarm-manager").map_err(io::Error::other)?;
         self.tls.connect(name, stream).await

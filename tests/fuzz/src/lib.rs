@@ -38,6 +38,7 @@ mod requests;
 mod seeds;
 mod socket;
 mod targets;
+mod users;
 mod volumes;
 
 use std::{

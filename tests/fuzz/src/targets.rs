@@ -15,7 +15,7 @@ use skep_store::{Entry, Store};
 
 use crate::{
     Target, access, compose, control, dispatcher, dns, engine, gateway, gossip, images, logs,
-    replica, requests, seeds, socket, volumes,
+    replica, requests, seeds, socket, users, volumes,
 };
 
 /// All targets.
@@ -34,6 +34,8 @@ pub const TARGETS: &[Target] = &[
     target("private_key", private_key, seeds::keys),
     target("certificate_request", certificate_request, seeds::csrs),
     target("control_socket", socket::run, socket::seeds),
+    target("user_handshake", users::handshake, users::hellos),
+    target("user_text", users::text, users::texts),
     target("control_call", control::run, control::seeds),
     target("log_publisher", logs::run, logs::seeds),
     target("dispatcher_calls", dispatcher::run, dispatcher::seeds),

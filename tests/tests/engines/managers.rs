@@ -4,13 +4,19 @@ use std::time::{Duration, Instant};
 
 use skep_client::{
     Access, Caller, Client,
+    keys::{self, Key, Kind as KeyKind},
     resources::{self, Kind},
 };
-use skep_proto::v1::{ListServicesRequest, node_status::State};
+use skep_proto::{
+    skep::grant::Role,
+    v1::{CreateServiceRequest, ListServicesRequest, node_status::State, task_spec::Runtime},
+};
 use skep_tests::{
     cluster::eventually,
     engines::{Engine, engine_versions},
+    users::{Port, connect, user},
 };
+use tonic::Code;
 
 use crate::fixture::Fixture;
 
@@ -254,6 +260,32 @@ async fn an_engine_leads_and_a_manager_of_ours_follows_and_leads_again() {
         .list_services(ListServicesRequest::default())
         .await;
     assert_eq!(services.unwrap().into_inner().services, []);
+
+    let port = Port::open(&fixture.cluster, &ours).await;
+    let invitation = port
+        .add("alice", user(Role::Deployer, "shop"), KeyKind::Invitation)
+        .await;
+    let key = Key::generate();
+    let (key, _) = eventually("a login", async || {
+        keys::log_in(&invitation, key.clone()).await.ok()
+    })
+    .await;
+    let mut control = connect(&key).await.control();
+    let mut create = async |image: &str| {
+        let mut spec = skep_tests::cluster::spec("shop_web", 0, &[]);
+        if let Some(Runtime::Container(container)) = &mut spec.task_mut().runtime {
+            image.clone_into(&mut container.image);
+        }
+        control
+            .create_service(CreateServiceRequest { spec: Some(spec) })
+            .await
+            .map(drop)
+            .map_err(|status| status.code())
+    };
+    assert_eq!(create("process").await, Err(Code::PermissionDenied));
+    assert_eq!(create(fixture.lab.image()).await, Ok(()));
+    let services = control.list_services(ListServicesRequest::default()).await;
+    assert_eq!(services.unwrap().into_inner().services.len(), 1);
 
     // The remaining managers elect a new leader. This is usually ours, because it starts elections more often.
     for _ in 0..5 {

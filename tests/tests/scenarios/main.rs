@@ -31,5 +31,6 @@ mod sessions;
 mod snapshots;
 mod strangers;
 mod unavailable;
+mod users;
 mod watching;
 mod workers;

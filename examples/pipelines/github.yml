@@ -1,0 +1,42 @@
+# Save this as .github/workflows/deploy.yml. README.md names the variables that it needs.
+name: deploy
+on:
+  push:
+    branches: [main]
+  pull_request:
+    types: [opened, reopened, synchronize, closed]
+permissions:
+  contents: read
+# A second run waits, because the first one has the lock of the stack.
+concurrency: deploy-${{ github.event.number || 'main' }}
+
+jobs:
+  deploy:
+    # The pull requests of forks get no secrets.
+    if: ${{ !github.event.pull_request.head.repo.fork }}
+    runs-on: ubuntu-latest
+    # Only this environment has the key of the shop. Allow it for the branch main alone.
+    environment: ${{ github.event_name == 'push' && 'production' || 'preview' }}
+    env:
+      PREVIEW: shop-pr-${{ github.event.number }}
+    steps:
+      - uses: actions/checkout@v4
+      - name: Install swarmctl
+        run: curl -fsSL "$SWARMCTL_URL" -o /usr/local/bin/swarmctl && chmod +x /usr/local/bin/swarmctl
+        env:
+          SWARMCTL_URL: ${{ vars.SWARMCTL_URL }}
+      - name: Deploy
+        if: github.event_name == 'push'
+        run: swarmctl deploy --name shop --prune
+        env:
+          SWARM_KEY: ${{ secrets.SWARM_KEY }}
+      - name: Deploy the preview
+        if: github.event_name == 'pull_request' && github.event.action != 'closed'
+        run: swarmctl deploy --name "$PREVIEW" --prune -f compose.yaml -f compose.override.yaml -f compose.preview.yaml
+        env:
+          SWARM_KEY: ${{ secrets.SWARM_KEY }}
+      - name: Remove the preview
+        if: github.event.action == 'closed'
+        run: swarmctl stack rm --volumes --yes "$PREVIEW"
+        env:
+          SWARM_KEY: ${{ secrets.SWARM_KEY }}

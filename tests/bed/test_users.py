@@ -1,0 +1,215 @@
+"""A team and its pipelines work with keys alone, on servers that `cluster setup` has joined."""
+
+import json
+import re
+import shlex
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import yaml
+from bare import User
+from cluster import PROBE_IMAGE, Cluster, lines_with, request
+from registry import HERE
+from servers import REGISTRY, Bed, Server
+from stacks import Shop
+from test_upgrades import THIRD, install
+from test_web import Page
+from waiting import wait
+
+PIPELINES = HERE.parent.parent / "examples/pipelines"
+PROJECT = "/run/shop"
+
+
+class Member:
+    """A user on a machine without a key for ssh."""
+
+    def __init__(self, machine: Server, name: str) -> None:
+        self.machine, self.name = machine, name
+        self.variables = f"XDG_CONFIG_HOME=/run/{name} REGISTRY={REGISTRY}/"
+
+    def run(self, script: str) -> str:
+        return self.machine.run(f"cd {PROJECT}; export {self.variables}; {script} 2>&1")
+
+    def ctl(self, arguments: str) -> str:
+        return self.run(f"swarmctl {arguments}")
+
+    def refused(self, arguments: str) -> str:
+        with pytest.raises(ChildProcessError) as failure:
+            self.ctl(arguments)
+        return str(failure.value)
+
+
+class Team:
+    def __init__(self, bed: Bed) -> None:
+        self.root = User(bed)
+        self.servers = self.root.servers(3)
+        self.root.swarmctl(f"cluster setup --env SWARM_INSECURE_REGISTRY={REGISTRY} node1 node2 node3")
+        self.laptop = Server(bed, "laptop", 101).boot()
+        self.laptop.use_buildah()
+        self.laptop.run(f"cp -r {Shop.file.parent} {PROJECT}; cp {PIPELINES}/compose.preview.yaml {PROJECT}")
+        self.laptop.run(f"cd {PROJECT}; git init -q; git add .; git -c user.name=a -c user.email=a@b commit -qm a")
+
+    def invite(self, name: str, rights: str) -> Member:
+        member = Member(self.laptop, name)
+        member.ctl(f"login {self.root.swarmctl(f'user add {name} {rights}')}")
+        return member
+
+    def pipeline(self, name: str, rights: str) -> Member:
+        member = Member(self.laptop, name)
+        self.laptop.path(f"/run/{name}.key").write_text(self.root.swarmctl(f"user add {name} {rights} --pipeline"))
+        member.variables += f' SWARM_KEY="$(cat /run/{name}.key)"'
+        return member
+
+
+@pytest.fixture(scope="module")
+def team(programs: Path) -> Iterator[Team]:
+    with Bed(programs) as bed:
+        team = Team(bed)
+        assert not team.laptop.reaches(team.servers[0].address, 4244)
+        assert "user open" in team.root.refused("user add alice --role viewer")
+        assert len(lines_with(team.root.swarmctl("user open"), ":4244")) == 6
+        bank = {"name": "bank", "services": {"vault": {"image": PROBE_IMAGE, "volumes": ["gold:/gold"], "init": True}}}
+        team.root.machine.path("/run/bank.yaml").write_text(json.dumps(bank | {"volumes": {"gold": {}}}))
+        team.root.swarmctl("deploy -f /run/bank.yaml")
+        yield team
+
+
+@pytest.fixture(scope="module")
+def alice(team: Team) -> Member:
+    alice = team.invite("alice", "--role deployer --stack shop --expires 90d")
+    assert lines_with(alice.ctl("deploy"), "shop-app:latest", "stored on two nodes")
+    return alice
+
+
+def test_a_deployer_builds_deploys_and_rolls_back_and_the_audit_names_it(team: Team, alice: Member) -> None:
+    request(team.laptop.connect(team.servers[0].address, 8080), "/orders", "honey")
+    assert "shop is up to date" in alice.ctl("deploy")
+    assert "shop is up to date" in alice.ctl("deploy --no-build")
+    alice.run("echo '# changed' >>app.py; swarmctl deploy; git checkout -q app.py; swarmctl stack rollback")
+    assert "honey" in str(request(team.laptop.connect(team.servers[2].address, 8080), "/orders"))
+    assert "Redis server" in alice.ctl("run --no-tty cache -- redis-server --version")
+    assert "ready to accept" in alice.ctl("stack logs --tail 200")
+    assert lines_with(alice.ctl("docker stack services shop"), "shop_app", "2/2")
+    commit = alice.run("git rev-parse --short=12 HEAD")
+    assert lines_with(team.root.swarmctl("stack history shop"), "alice", commit)
+    assert lines_with(team.root.swarmctl("audit --stack shop"), "alice", team.laptop.address, "Deploy", commit)
+    assert lines_with(team.root.swarmctl("audit --user alice"), "Login", "Ok")
+    assert lines_with(team.root.swarmctl("user ls"), "alice", "deployer of shop", "ago")
+
+
+def test_a_deployer_sees_no_other_stack_and_a_refusal_comes_before_any_change(team: Team, alice: Member) -> None:
+    for command in "stack ls", "service ls", "task ls", "volume ls", "network ls", "docker service ls":
+        assert "shop" in (text := alice.ctl(command)) and "bank" not in text, command
+    assert "not found" in alice.refused("service logs bank_vault")
+    before = team.root.swarmctl("stack history shop"), team.root.swarmctl("secret ls -q")
+    risky = "{services: {cache: {volumes: ['/:/host']}, db: {secrets: [a]}}, secrets: {a: {file: app.py}}}"
+    team.laptop.path("/run/risky.yaml").write_text(risky)
+    for command, reason in {
+        "deploy -f compose.yaml -f compose.override.yaml -f /run/risky.yaml": "mounts of the host",
+        "deploy --name bank": "role deployer for the stack bank",
+        "exec web -- true": "role admin for the stack shop",
+        "stack rm": "role admin for the stack shop",
+        "docker service rm shop_db": "role admin for the stack shop",
+        "volume export bank_gold /run/gold.tar": "",
+        "cluster join-token manager": "role admin for the whole cluster",
+        "user add eve --role admin --stack shop": "role admin",
+    }.items():
+        assert reason in alice.refused(command), command
+    assert (team.root.swarmctl("stack history shop"), team.root.swarmctl("secret ls -q")) == before
+    assert lines_with(team.root.swarmctl("audit"), "alice", "RemoveService", "shop_db", "PermissionDenied")
+
+
+def test_a_removal_ends_logs_a_shell_and_the_page(team: Team, alice: Member) -> None:
+    bob, machine = team.invite("bob", "--role admin --stack shop"), team.laptop
+    page = Page(machine, "page", variables=bob.variables)
+    wait("the page", lambda: len(page.nodes()) == 3)
+    bob.run("swarmctl volume export --live shop_orders /run/orders.tar; tar -tf /run/orders.tar | grep -q PG_VERSION")
+    commands = [
+        "service logs -f shop_db",
+        "docker service logs -f shop_db",
+        "exec -n shop_db -- sh -c 'echo begun; sleep 600'",
+    ]
+    scripts = [[*machine.enter(), "sh", "-c", f"{bob.variables} exec swarmctl {command}"] for command in commands]
+    clients = [subprocess.Popen(script, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) for script in scripts]
+    try:
+        assert all(client.stdout and client.stdout.readline() for client in clients)
+        team.root.swarmctl("user rm bob")
+        start = time.monotonic()
+        outputs = [client.communicate(timeout=60)[0].decode() for client in clients]
+        wait("the end of the page", lambda: not machine.reaches("127.0.0.1", page.port))
+        print(f"all ended after {time.monotonic() - start:.1f} s")
+    finally:
+        for client in clients:
+            client.kill()
+    assert "withdrawn" in outputs[0] and "withdrawn" in bob.refused("stack ls")
+    assert "shop" in alice.ctl("stack ls")
+
+
+@pytest.mark.slow
+def test_the_workflows_deploy_a_preview_and_remove_it_with_its_volumes(team: Team, alice: Member) -> None:
+    steps = yaml.safe_load((PIPELINES / "github.yml").read_text())["jobs"]["deploy"]["steps"]
+    deploy, preview, remove = commands = [step["run"] for step in steps[2:]]
+    jobs = yaml.safe_load((PIPELINES / "gitlab-ci.yml").read_text())
+    assert [jobs[name]["script"] for name in ("deploy", "preview", "remove-preview")] == commands
+    pipeline = team.pipeline("shop-ci", "--role deployer --stack shop")
+    previews = team.pipeline("previews", "--role admin --stack 'shop-pr-*'")
+    previews.variables += " PREVIEW=shop-pr-7"
+    pipeline.run(deploy)
+    team.root.swarmctl("network create proxy; swarmctl network share proxy 'shop-pr-*'")
+    team.root.swarmctl("stack limit 'shop-pr-*' --tasks 3")
+    assert "may use 3 tasks, and this needs 4" in previews.refused(preview.removeprefix("swarmctl "))
+    team.root.swarmctl("stack limit 'shop-pr-*' --tasks 4")
+
+    def traces() -> list[str]:
+        lists = [team.root.swarmctl(f"{kind} ls") for kind in ("service", "volume", "image", "network", "secret")]
+        return [text for text in lists if "shop-pr-7" in text]
+
+    assert not traces()
+    previews.run(preview)
+    assert len(traces()) == 5
+    assert "role deployer for the stack shop" in previews.refused(deploy.removeprefix("swarmctl "))
+    previews.run(remove)
+    assert not traces()
+    assert "honey" in str(request(team.laptop.connect(team.servers[1].address, 8080), "/orders"))
+
+
+@pytest.mark.slow
+def test_a_key_outlasts_a_new_ca_and_its_first_manager_and_stands_in_no_log(team: Team, alice: Member) -> None:
+    team.root.swarmctl("cluster ca --rotate")
+    key = team.laptop.path("/run/alice/swarmctl/keys/alice.key").read_text().strip()
+    first = next(server for server in team.servers if re.search(f"skep-key:({server.address}|{server.name}):", key))
+    shown = [server.run("journalctl -u swarmd; cat /var/lib/swarmd/audit/* || true") for server in team.servers]
+    assert "alice" in "".join(shown) and key[-40:] not in "".join(shown) + alice.ctl("context inspect")
+    first.cut_power()
+    wait("another manager", lambda: alice.ctl("service scale --detach shop_web=3"))
+    audit = wait("the audit", lambda: team.root.swarmctl("audit --user alice 2>&1"))
+    assert lines_with(audit, first.name, "missing") and lines_with(audit, "UpdateService", "shop_web")
+
+
+@pytest.mark.releases
+def test_the_limits_hold_while_the_third_release_leads(bed: Bed) -> None:
+    cluster = Cluster(bed, "oci", size=2)
+    old, new = cluster.nodes
+    install(old, THIRD)
+    cluster.start(managers=2)
+    assert lines_with(new.run("swarmctl user open 2>&1"), "node1", "older swarmd")
+    machine, file = cluster.client, {"services": {"app": {"build": ".", "init": True}}}
+    machine.use_buildah()
+    machine.run(f"mkdir {PROJECT}; echo FROM {PROBE_IMAGE} >{PROJECT}/Dockerfile")
+    machine.path(f"{PROJECT}/compose.yaml").write_text(json.dumps(file))
+    members = [Member(machine, stack) for stack in ("shop", "bank")]
+    for member in members:
+        invitation = new.run(f"swarmctl user add {member.name} --role deployer --stack {member.name}")
+        member.run(f"echo {shlex.quote(invitation)} | swarmctl login")
+    shop, bank = members
+    new.run("swarmctl stack limit shop --tasks 2")
+    shop.ctl("deploy")
+    assert "may use 2 tasks" in shop.refused("service scale shop_app=3")
+    assert "mounts of the host" in shop.refused(f"service create --name a --mount type=bind,src=/,dst=/a {PROBE_IMAGE}")
+    assert "does not belong" in bank.refused("service create --name a skep-stack/shop/shop-app")
+    assert "not found" in bank.refused("service ps shop_app")
+    assert lines_with(new.run("swarmctl audit 2>&1"), "shop", "Deploy")
+    assert lines_with(new.run("swarmctl node ls"), "node1", "Leader")
