@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import yaml
 from bare import User
 from cluster import PROBE_IMAGE, Cluster, lines_with, request
 from registry import HERE
@@ -150,14 +149,18 @@ def test_a_removal_ends_logs_a_shell_and_the_page(team: Team, alice: Member) -> 
 
 @pytest.mark.slow
 def test_the_workflows_deploy_a_preview_and_remove_it_with_its_volumes(team: Team, alice: Member) -> None:
-    steps = yaml.safe_load((PIPELINES / "github.yml").read_text())["jobs"]["deploy"]["steps"]
-    deploy, preview, remove = commands = [step["run"] for step in steps[2:]]
-    jobs = yaml.safe_load((PIPELINES / "gitlab-ci.yml").read_text())
-    assert [jobs[name]["script"] for name in ("deploy", "preview", "remove-preview")] == commands
+    github, gitlab = (
+        re.findall(r"(?:run|script): (swarmctl .*)", (PIPELINES / name).read_text())
+        for name in ("github.yml", "gitlab-ci.yml")
+    )
+    deploy, preview, remove = github
+    assert gitlab == github
     pipeline = team.pipeline("shop-ci", "--role deployer --stack shop")
     previews = team.pipeline("previews", "--role admin --stack 'shop-pr-*'")
     previews.variables += " PREVIEW=shop-pr-7"
     pipeline.run(deploy)
+    for value, reason in {"": "is empty", "$(head -c -9 /run/shop-ci.key)": "is cut", "x": "must begin with"}.items():
+        assert reason in team.laptop.run(f'SWARM_KEY="{value}" swarmctl stack ls 2>&1', check=False)
     team.root.swarmctl("network create proxy; swarmctl network share proxy 'shop-pr-*'")
     team.root.swarmctl("stack limit 'shop-pr-*' --tasks 3")
     assert "may use 3 tasks, and this needs 4" in previews.refused(preview.removeprefix("swarmctl "))

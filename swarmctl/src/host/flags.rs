@@ -1,6 +1,9 @@
 //! The flags that select a manager, and their precedence.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use clap::{ArgMatches, Args, builder::NonEmptyStringValueParser, parser::ValueSource};
 
@@ -90,8 +93,9 @@ impl ManagerFlags {
                 "--context names a manager already; leave out --host and --socket".to_owned(),
             );
         }
-        // An empty one counts too. A pipeline without its secret must not reach another cluster.
-        let key = std::env::var_os(KEY_VARIABLE).map(|_| Decisive::Key);
+        // A script may have used the name for another purpose.
+        let is_ours = std::env::var(KEY_VARIABLE).is_ok_and(|text| text.contains("skep-"));
+        let key = is_ours.then_some(Decisive::Key);
         let mut found = typed
             .into_iter()
             .chain(key)
@@ -161,6 +165,12 @@ impl ManagerFlags {
         let contexts = Contexts::read()?;
         match self.context(&contexts) {
             Some(name) if name != DEFAULT_CONTEXT => contexts.get(&name)?.manager(&name),
+            // A pipeline has no other manager, and must learn what is wrong with its variable.
+            _ if std::env::var_os(KEY_VARIABLE).is_some()
+                && !Path::new(DEFAULT_SOCKET).exists() =>
+            {
+                Ok(Host::Key(KeySource::Variable).into())
+            }
             _ => Ok(Host::Sockets(vec![DEFAULT_SOCKET.into()]).into()),
         }
     }

@@ -57,7 +57,7 @@ impl Guard {
             .map(|name| self.own_name(name))
             .collect::<Result<_, _>>()?;
         cluster_image::check(image).map_err(Status::invalid_argument)?;
-        let Some(mut stored) = self.stored_image(id(image)).await? else {
+        let Some(stored) = self.stored_image(id(image)).await? else {
             return Ok(());
         };
         let is_same = (&stored.blobs, &stored.architecture) == (&image.blobs, &image.architecture);
@@ -68,7 +68,7 @@ impl Guard {
         {
             return Ok(());
         }
-        if !self.sight().show_image(&mut stored) {
+        if !self.sight().can_run(&stored) {
             return Err(denied(team::needs_admin(
                 "the ID of another stack's image for other layers; add a LABEL to the image",
             )));
@@ -133,7 +133,7 @@ impl Guard {
             let stored = self
                 .stored_image(parsed.and_then(|parsed| parsed.digest).unwrap_or("none"))
                 .await?;
-            if !stored.is_some_and(|mut image| self.sight().show_image(&mut image)) {
+            if !stored.is_some_and(|image| self.sight().can_run(&image)) {
                 return Err(not_found("image", &request.reference));
             }
         }

@@ -8,7 +8,7 @@ use skep_model::{
     resource::{self, Kind as _},
     rights::{Level, Rights, Stacks},
     service::{container, service_networks},
-    volume,
+    upload, volume,
 };
 use skep_proto::{
     skep::{ClusterImage, SharedNetwork, StackLimits, StackRevision, User},
@@ -51,7 +51,8 @@ pub(super) fn used(snapshot: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> BTr
         .all::<Service>()
         .filter(|service| is_wanted(service.labels()));
     for spec in services.flat_map(|service| service.spec.iter().chain(&service.previous_spec)) {
-        ids.extend(cluster_image::needed(spec.task()));
+        ids.extend(cluster_image::of_task(spec.task()).map(str::to_owned));
+        ids.extend(upload::of_task(spec.task()).map(|(_, upload)| as_upload(&upload.id)));
         ids.extend(
             service_networks(spec)
                 .iter()
@@ -86,6 +87,11 @@ pub(super) fn used(snapshot: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> BTr
         );
     }
     ids
+}
+
+/// Anybody can write an ID into the labels of a mount. That must not count as the use of an image.
+fn as_upload(id: &str) -> String {
+    format!("upload {id}")
 }
 
 /// Returns the stacks with which a network is shared.
@@ -180,14 +186,37 @@ impl<'a> Sight<'a> {
             .for_each(|task| self.hide(task, labels));
     }
 
+    /// Whether one of the stacks that the caller may deploy can run an image.
+    pub(super) fn can_run(&self, image: &ClusterImage) -> bool {
+        let is_deployed = |stack: &str| self.rights.may(Level::Deployer, Some(stack));
+        image
+            .names
+            .iter()
+            .any(|name| cluster_image::owner(name).is_none_or(|(stack, _)| is_deployed(stack)))
+            || used(&self.snapshot, is_deployed).contains(cluster_image::id(image))
+    }
+
     /// Leaves an image the names that the caller sees.
-    pub(super) fn show_image(&self, image: &mut ClusterImage) -> bool {
+    fn show_image(&self, image: &mut ClusterImage) -> bool {
         let is_seen = |name: &String| {
             cluster_image::owner(name)
                 .is_none_or(|(stack, _)| self.rights.may(Level::Viewer, Some(stack)))
         };
         image.names.retain(is_seen);
-        !image.names.is_empty() || self.uses(cluster_image::id(image))
+        // With the digest of a layer, a deployer of any stack could put it into an image of its own.
+        image
+            .blobs
+            .iter_mut()
+            .skip(1)
+            .for_each(|layer| hide(&mut layer.digest));
+        let id = cluster_image::id(image);
+        !image.names.is_empty()
+            || self.rights.may(Level::Viewer, None)
+            || self.uses(&if upload::is_upload(image) {
+                as_upload(id)
+            } else {
+                id.to_owned()
+            })
     }
 }
 
@@ -284,8 +313,8 @@ impl Owned for Resource {
                     true
                 })
             }
-            _ if is_own => true,
             ClusterImage::NAME => rewrite(self, |image| sight.show_image(image)),
+            _ if is_own => true,
             SharedNetwork::NAME => rewrite(self, |shared: &mut SharedNetwork| {
                 shared
                     .stacks

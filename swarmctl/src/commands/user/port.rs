@@ -34,11 +34,19 @@ const RETRY: Duration = Duration::from_millis(200);
 #[derive(Debug, Args)]
 pub(crate) struct Open {
     /// TCP port [default: 4244, or the one that is open]
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_parser = port)]
     port: Option<u16>,
     /// A name or an address by which users reach a manager [default: those of this context and of the cluster]
     #[arg(long = "address", value_name = "HOST", value_parser = host)]
     hosts: Vec<String>,
+}
+
+fn port(text: &str) -> Result<u16, &'static str> {
+    let number = text
+        .parse()
+        .ok()
+        .filter(|number| !matches!(number, 0 | 30_000..=32_767));
+    number.ok_or("expected a port outside of 30000 to 32767, from which the cluster chooses those of services")
 }
 
 fn host(text: &str) -> Result<String, &'static str> {

@@ -1,7 +1,11 @@
 //! What keeps a deployer from the ports, names, images and room of others, and from the rights of an admin.
 
 use skep_client::{Client, resources};
-use skep_model::resource;
+use skep_model::{
+    labels::COMPOSE,
+    resource,
+    upload::{Mode, Upload},
+};
 use skep_proto::{
     skep::{
         Blob, CheckDeployRequest, ClusterImage, CreateImageRequest, SharedNetwork, StackLimits,
@@ -281,6 +285,25 @@ async fn the_image_of_a_stack_reaches_no_other_and_hides_none_from_others() {
             .unwrap();
         assert_eq!(container(created.spec_mut()).image, expected);
     }
+    let mount = |spec: &mut ServiceSpec| {
+        let mut mount = Mount {
+            r#type: mount::Type::Volume.into(),
+            target: "/a".to_owned(),
+            ..Default::default()
+        };
+        Upload {
+            id: blob(3).digest,
+            mode: Mode::Copy,
+        }
+        .set(&mut mount);
+        container(spec).mounts.push(mount);
+        container(spec)
+            .labels
+            .insert(COMPOSE.name.to_owned(), "true".to_owned());
+    };
+    create(&bank, spec("bank", "pretends", mount))
+        .await
+        .unwrap();
     for (reference, reason) in [
         ("skep-stack/shop/app:1".to_owned(), "does not belong"),
         (
