@@ -155,8 +155,12 @@ pub async fn log_in(invitation: &Credential, key: Key) -> Result<(Credential, Gr
 
 /// Gives a credential the addresses that the managers have now. The one that has answered comes first.
 fn learn(credential: &mut Credential, address: &str, greeting: &Greeting) {
-    let others = greeting
-        .addresses
+    let known = if greeting.addresses.is_empty() {
+        &credential.addresses
+    } else {
+        &greeting.addresses
+    };
+    let others = known
         .iter()
         .filter(|other| *other != address && skep_keys::is_address(other));
     let all = [address.to_owned()].into_iter().chain(others.cloned());
@@ -193,5 +197,32 @@ impl Client {
             .await
             .map_err(|error| Error::unreachable(&[format!("{SCHEME}{address}").into()], &error))?;
         Ok((Self::new(channel), greeting))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_manager_that_names_no_addresses_makes_a_key_forget_none() {
+        let mut credential = Credential {
+            kind: Kind::Key,
+            addresses: vec!["a:1".to_owned(), "b:1".to_owned()],
+            server: PublicKey([0; 32]),
+            key: Key([0; 32]),
+        };
+        learn(&mut credential, "b:1", &Greeting::default());
+        assert_eq!(credential.addresses, ["b:1", "a:1"]);
+        let addresses = vec!["c:1".to_owned(), "b:1".to_owned(), "a/:1".to_owned()];
+        learn(
+            &mut credential,
+            "b:1",
+            &Greeting {
+                addresses,
+                ..Default::default()
+            },
+        );
+        assert_eq!(credential.addresses, ["b:1", "c:1"]);
     }
 }

@@ -121,6 +121,30 @@ def test_a_deployer_sees_no_other_stack_and_a_refusal_comes_before_any_change(te
     assert lines_with(team.root.swarmctl("audit"), "alice", "RemoveService", "shop_db", "PermissionDenied")
 
 
+def test_a_pushed_image_gets_the_files_of_the_project_and_no_rights_of_an_admin(team: Team, alice: Member) -> None:
+    def write(source: str) -> str:
+        service = {"image": "tool:1", "init": True, "volumes": [f"{source}:/files:ro"]}
+        team.laptop.path(f"{PROJECT}/tool.json").write_text(json.dumps({"services": {"tool": service}}))
+        return "deploy --name shop-tool -f tool.json"
+
+    carol = team.invite("carol", "--role viewer --stack shop-tool")
+    team.root.swarmctl("user update carol --role deployer")
+    assert lines_with(team.root.swarmctl("user ls"), "carol", "deployer of shop-tool")
+    carol.run(f"buildah pull -q {PROBE_IMAGE}; buildah tag {PROBE_IMAGE} tool:1; swarmctl image push tool:1")
+    carol.ctl(write("./nginx.conf"))
+    assert "tool" not in alice.ctl("image ls") and "no leader" not in carol.ctl("top --once")
+    built = {"services": {"built": {"build": "built", "init": True, "cap_add": ["NET_ADMIN"]}}}
+    team.laptop.path(f"{PROJECT}/built.json").write_text(json.dumps(built))
+    carol.run(f"mkdir built; echo FROM {PROBE_IMAGE} >built/Dockerfile")
+    chief, deploy = team.invite("chief", "--role admin"), "deploy --name shop-tool -f built.json"
+    chief.ctl(deploy)
+    images = chief.ctl("image ls --format json")
+    carol.run("echo ENV A=1 >>built/Dockerfile")
+    assert "additional capabilities" in carol.refused(deploy)
+    assert chief.ctl("image ls --format json") == images
+    assert "have pushed an image tool:1" in chief.refused(write("/etc"))
+
+
 def test_a_removal_ends_logs_a_shell_and_the_page(team: Team, alice: Member) -> None:
     bob, machine = team.invite("bob", "--role admin --stack shop"), team.laptop
     page = Page(machine, "page", variables=bob.variables)

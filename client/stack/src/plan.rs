@@ -353,7 +353,7 @@ impl Plan {
                     .iter()
                     .any(|it| it.annotations().name == *network)
             {
-                errors.push(format!("the external network {network} does not exist; create it with `swarmctl network create {network}`"));
+                errors.push(format!("the external network {network} does not exist; create it with `swarmctl network create {network}`, or have it shared with `swarmctl network share`"));
             }
         }
         for (kind, name) in versions::references(&step.spec) {

@@ -2,12 +2,13 @@
 
 use skep_client::Client;
 use skep_compose::PayloadKind;
+use skep_model::{cluster_image, image::without_digest, service::container};
 use skep_proto::skep::{CheckDeployRequest, CheckDeployResponse, rights_client::RightsClient};
 use tonic::Code;
 
 use crate::{Action, Error, Plan, Step};
 
-/// Checks the changes of a plan.
+/// Checks the changes of a plan. `rebuilt` has the names of images that are about to be pushed, and change their services.
 ///
 /// # Errors
 /// Names the missing right.
@@ -15,6 +16,7 @@ pub async fn check(
     client: &Client,
     stack: &str,
     plan: &Plan,
+    rebuilt: &[String],
 ) -> Result<CheckDeployResponse, Error> {
     let mut request = CheckDeployRequest {
         networks: plan.networks.clone(),
@@ -25,6 +27,17 @@ pub async fn check(
             .collect(),
         ..of_steps(stack, &plan.steps)
     };
+    let is_rebuilt = |step: &&Step| {
+        let name = container(step.spec.task())
+            .and_then(|container| cluster_image::name(without_digest(&container.image)));
+        step.action == Action::Keep && name.is_some_and(|name| rebuilt.contains(&name))
+    };
+    request.services.extend(
+        plan.steps
+            .iter()
+            .filter(is_rebuilt)
+            .map(|step| step.spec.clone()),
+    );
     for mut payload in plan.payloads.iter().cloned() {
         payload.spec.data.clear();
         match payload.kind {

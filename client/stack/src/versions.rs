@@ -39,12 +39,16 @@ pub async fn prepare(
     .await?;
     rename(state, stack, found);
     let built = BTreeSet::from_iter(stack.builds.iter().map(|build| build.image.clone()));
+    let specs = stack.spec.services.iter().map(|service| service.spec());
+    let mut pushed = specs.filter(|spec| {
+        container(spec.task()).is_some_and(|container| !built.contains(&container.image))
+    });
+    if let Some(error) = pushed.find_map(|spec| image_of_team(state, spec)) {
+        return Err(Error::mistakes(vec![error]));
+    }
     for spec in stack.specs_mut() {
         let is_built =
             container(spec.task()).is_some_and(|container| built.contains(&container.image));
-        if let Some(error) = image_of_team(state, spec).filter(|_| !is_built) {
-            return Err(Error::mistakes(vec![error]));
-        }
         match cluster_image::pin(spec.task_mut(), images) {
             Err(missing) if !is_built => return Err(Error::mistakes(vec![missing])),
             _ => {}

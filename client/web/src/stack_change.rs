@@ -135,7 +135,7 @@ impl Request {
         };
         let revision = history::earlier(&state, to)?;
         let plan = Plan::rollback(&state, revision, revision.spec().clone(), false)?;
-        skep_stack::rights::check(client, &self.stack, &plan).await?;
+        skep_stack::rights::check(client, &self.stack, &plan, &[]).await?;
         if plan.is_done(&state) {
             return Ok(skep_stack::confirm(client, &state, &plan, OPTIONS, report).await?);
         }

@@ -31,10 +31,12 @@ pub enum Purpose {
     Docker,
     /// The client of an invitation sends its public key, and gets a second greeting.
     Login,
+    /// Nothing. The manager greets any key, so that an admin can try the way to it.
+    Probe,
 }
 
 impl Purpose {
-    const ALL: [Self; 3] = [Self::Control, Self::Docker, Self::Login];
+    const ALL: [Self; 4] = [Self::Control, Self::Docker, Self::Login, Self::Probe];
 
     /// Returns its name in ALPN.
     fn protocol(self) -> Vec<u8> {
@@ -42,6 +44,7 @@ impl Purpose {
             Self::Control => "skep-control/1".into(),
             Self::Docker => "skep-docker/1".into(),
             Self::Login => "skep-login/1".into(),
+            Self::Probe => "skep-probe/1".into(),
         }
     }
 }

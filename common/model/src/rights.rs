@@ -242,10 +242,11 @@ impl Rights {
     /// # Errors
     /// Names the missing right.
     pub fn require_any(&self, level: Level) -> Result<(), String> {
-        let has_any = self.at(level).count() > 0;
-        has_any
-            .then_some(())
-            .ok_or_else(|| self.lacks(level, "the stack"))
+        match (self.at(level).count(), self.only_stack(Level::Viewer)) {
+            (1.., _) => Ok(()),
+            (_, Some(stack)) => self.require(level, Some(stack)),
+            (_, None) => Err(self.lacks(level, "a stack")),
+        }
     }
 
     fn lacks(&self, level: Level, scope: &str) -> String {
@@ -303,7 +304,7 @@ impl Rights {
                     .is_none_or(|other| other.seconds > end.seconds) =>
             {
                 Err(format!(
-                    "your rights end at {end}; longer ones need the role admin for the whole cluster"
+                    "the rights of this user would outlast yours, which end at {end}; shorten them with --expires"
                 ))
             }
             _ => Ok(()),

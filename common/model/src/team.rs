@@ -239,7 +239,10 @@ fn check_container<'a>(
         label.is_some_and(|label| label != stack),
     )?;
     if let Some(label) = host_access::first_label(container) {
-        refuse(&format!("the label {label}"), true)?;
+        refuse(
+            &format!("the label {label}, or the key of a Compose file that sets it"),
+            true,
+        )?;
     }
     refuse("additional capabilities", !capability_add.is_empty())?;
     refuse("isolation", *isolation != i32::from(Isolation::Default))?;

@@ -2,11 +2,14 @@
 
 use bytes::Bytes;
 use prost::Message;
-use skep_model::{cluster_image, labels::STACK, node, resource::Kind, rights, volume};
+use skep_model::{
+    cluster_image, labels::STACK, node, resource::Kind, rights, team::quota::Measure, volume,
+};
 use skep_proto::{
     Any,
     skep::{
-        AccessFrame, CreateImageRequest, StackLock, StackRevision, User, access_request::Purpose,
+        AccessFrame, CreateImageRequest, SharedNetwork, StackLimits, StackLock, StackRevision,
+        User, access_request::Purpose,
     },
     v1::{
         Annotations, Config, CreateResourceRequest, Network, Node, RemoveNetworkRequest, Resource,
@@ -65,15 +68,22 @@ impl Subject {
             ),
             "CreateResource" => {
                 let request = CreateResourceRequest::decode(request).ok()?;
-                Self::new(&request.annotations?).with(request.payload)
+                Self::new(&request.annotations?).with(snapshot, request.payload)
             }
             "UpdateResource" => {
                 let request = UpdateResourceRequest::decode(request).ok()?;
-                let subject = Self::stored(snapshot, request.resource_id).with(request.payload);
-                let is_routine = subject.name.starts_with(StackLock::NAME);
+                let token = |payload: &Option<Any>| {
+                    let lock = payload
+                        .as_ref()
+                        .filter(|payload| payload.type_url.starts_with(StackLock::NAME))?;
+                    Some(StackLock::decode(&*lock.value).ok()?.token)
+                };
+                let held = snapshot
+                    .get::<Resource>(&request.resource_id)
+                    .and_then(|stored| token(&stored.payload));
                 Self {
-                    is_routine,
-                    ..subject
+                    is_routine: held.is_some() && held == token(&request.payload),
+                    ..Self::stored(snapshot, request.resource_id).with(snapshot, request.payload)
                 }
             }
             "UpdateSecret" => {
@@ -87,6 +97,10 @@ impl Subject {
                     ..Self::stored(snapshot, request.secret_id)
                 }
             }
+            "CheckDeploy" => Self {
+                stack: String::from_utf8(first(request)?.into()).ok()?,
+                ..Self::default()
+            },
             "CreateExtension" => Self::new(&Annotations::decode(first(request)?).ok()?),
             "CreateService" | "CreateNetwork" | "CreateSecret" | "CreateConfig"
             | "CreateVolume" => Self::new(&Annotations::decode(first(first(request)?)?).ok()?),
@@ -137,24 +151,50 @@ impl Subject {
     }
 
     /// Adds what a new payload says.
-    fn with(self, payload: Option<Any>) -> Self {
+    fn with(mut self, snapshot: &Snapshot, payload: Option<Any>) -> Self {
         let Any { type_url, value } = payload.unwrap_or_default();
-        let detail = match type_url.split_once('/') {
-            Some((User::NAME, _)) => User::decode(&*value)
-                .ok()
-                .map(|user| rights::describe(&user.grants)),
-            Some((StackRevision::NAME, _)) => StackRevision::decode(&*value).ok().map(|revision| {
-                let outcome = revision.outcome().as_str_name().to_lowercase();
-                match &*revision.commit {
-                    "" => outcome,
-                    commit => format!("{outcome}, commit {commit}"),
-                }
-            }),
-            _ => None,
-        };
-        let detail = detail.unwrap_or_default();
-        Self { detail, ..self }
+        let kind = type_url.split_once('/').map_or("", |(kind, _)| kind);
+        self.detail = detail(kind, &value).unwrap_or_default();
+        if let Some((SharedNetwork::NAME, id)) = self.name.split_once('/')
+            && let Some(network) = snapshot.get::<Network>(id)
+        {
+            self.name = format!(
+                "{}/{}",
+                SharedNetwork::NAME,
+                network.spec().annotations().name
+            );
+        }
+        self
     }
+}
+
+fn detail(kind: &str, value: &[u8]) -> Option<String> {
+    Some(match kind {
+        User::NAME => {
+            let user = User::decode(value).ok()?;
+            let end = user.expires.map(|end| format!(" until {end}"));
+            rights::describe(&user.grants) + &end.unwrap_or_default()
+        }
+        StackRevision::NAME => {
+            let revision = StackRevision::decode(value).ok()?;
+            let outcome = revision.outcome().as_str_name().to_lowercase();
+            match (revision.rollback_to, &*revision.commit) {
+                (0, "") => outcome,
+                (0, commit) => format!("{outcome}, commit {commit}"),
+                (number, _) => format!("{outcome}, rollback to {number}"),
+            }
+        }
+        SharedNetwork::NAME => format!(
+            "shared with [{}]",
+            SharedNetwork::decode(value).ok()?.stacks.join(", ")
+        ),
+        StackLimits::NAME => {
+            let limits = StackLimits::decode(value).ok()?;
+            let amounts = Measure::ALL.map(|measure| Some(measure.show(measure.limit(&limits)?)));
+            Vec::from_iter(amounts.into_iter().flatten()).join(", ")
+        }
+        _ => return None,
+    })
 }
 
 /// Returns what is done in a task. The arguments of a command are left out, because they can be passwords.

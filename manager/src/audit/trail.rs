@@ -101,7 +101,7 @@ impl Trail {
 
 struct Writer {
     series: [Series; 2],
-    recent: HashMap<[String; 5], Instant>,
+    recent: HashMap<[String; 6], Instant>,
     lost: Arc<AtomicU64>,
 }
 
@@ -145,6 +145,7 @@ impl Writer {
                 &entry.call,
                 &entry.object,
                 &entry.result,
+                &entry.detail,
             ]
             .map(String::clone);
             if self

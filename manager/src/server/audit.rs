@@ -63,7 +63,7 @@ impl Auditor {
     ) -> Result<Response<Body>, Infallible> {
         let (mut parts, mut body) = request.into_parts();
         let mut line = self.line(rpc, &mut parts);
-        if rpc.is_change() {
+        if rpc.is_change() || rpc.method() == "CheckDeploy" {
             let first;
             (first, body) = match first_message::split(rpc, body).await {
                 Ok(split) => split,

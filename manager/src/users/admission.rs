@@ -91,6 +91,11 @@ impl Admission {
         let (tcp, session) = stream.get_ref();
         let address = tcp.peer_addr()?.ip().to_canonical();
         let (key, purpose) = skep_keys::peer(session).ok_or(io::ErrorKind::InvalidData)?;
+        if purpose == Purpose::Probe {
+            return greeting::write(&mut stream, &Greeting::default())
+                .await
+                .map(|()| None);
+        }
         let mut entry = entry(key, address, purpose);
         let mut found = self.identify(key, purpose, &mut entry.user).await;
         if let (Ok(user), Purpose::Login) = (&found, purpose) {
@@ -202,7 +207,10 @@ impl Admission {
                 return Err(Status::unauthenticated("another user has this key"));
             }
             let written = self
-                .write(&user, |user| user.key = new.0.to_vec().into())
+                .write(&user, |user| {
+                    (user.key, user.last_use) =
+                        (new.0.to_vec().into(), Some(SystemTime::now().into()))
+                })
                 .await;
             // The write fails if another login was faster. The store then shows that one.
             let is_unused = || current().is_some_and(|user| user.key.is_empty());
@@ -257,7 +265,9 @@ impl Admission {
     }
 
     fn greeting(&self, name: &str, user: &User) -> Greeting {
-        let port = record::<UserPort>(&self.manager.snapshot(), PORT_RECORD);
+        // A port that is being closed has no number.
+        let port = record::<UserPort>(&self.manager.snapshot(), PORT_RECORD)
+            .filter(|record| record.port != 0);
         let members = self.manager.status.borrow().members.clone();
         let mut addresses = port.map_or_else(Vec::new, |port| {
             user::addresses(&port, members.iter().map(|member| &*member.addr))

@@ -14,6 +14,12 @@ use crate::{
     output::{Format, Table, moment},
 };
 
+/// The action of a command that has held the lock of a stack, and has made no revision.
+const LOCKED: &str = "ChangeStack";
+
+/// The number of characters of the objects in a joined line.
+const MAX_OBJECTS: usize = 60;
+
 /// Show who has changed what, who was refused, and who has logged in
 ///
 /// The calls of one deploy are one line. Managers that do not answer are named, because their entries are missing.
@@ -110,13 +116,15 @@ fn grouped(entries: Vec<AuditEntry>) -> Vec<AuditEntry> {
             .find(|at| is_same(&lines[*at]) && entry.result == "Ok");
         match (group, &*kind, &*entry.call) {
             (Some(at), StackLock::NAME, "RemoveResource") => open.retain(|other| *other != at),
-            (_, StackLock::NAME, "CreateResource") if entry.result == "Ok" => {
+            (_, StackLock::NAME, "CreateResource" | "UpdateResource") if entry.result == "Ok" => {
                 open.retain(|other| Some(*other) != group);
                 open.push(lines.len());
-                (entry.call, entry.object) = ("ChangeStack".to_owned(), String::new());
+                (entry.call, entry.object) = (LOCKED.to_owned(), String::new());
                 lines.push(entry);
             }
             (Some(_), StackRevision::NAME, "RemoveResource") => {}
+            // An upload has no name.
+            (Some(_), _, "CreateImage") if entry.object.is_empty() => {}
             (Some(at), StackRevision::NAME, _) => {
                 let number = name.rsplit('/').next().unwrap_or_default();
                 (lines[at].call, lines[at].detail) = (
@@ -143,6 +151,14 @@ fn grouped(entries: Vec<AuditEntry>) -> Vec<AuditEntry> {
             }
         }
     }
+    // A command that has only held the lock has changed nothing.
+    lines.retain(|line| line.call != LOCKED || !line.object.is_empty());
+    for line in lines
+        .iter_mut()
+        .filter(|line| line.object.chars().count() > MAX_OBJECTS)
+    {
+        line.object = format!("{:.MAX_OBJECTS$}…", line.object);
+    }
     lines
 }
 
@@ -162,6 +178,8 @@ mod tests {
             "ci UpdateService shop_web Ok",
             "ci RemoveResource skep.stack-lock/shop Ok",
             "ci CreateResource skep.user/bob Ok",
+            "eve UpdateResource skep.stack-lock/shop Ok",
+            "eve RemoveResource skep.stack-lock/shop Ok",
         ];
         let entries = calls.map(|text| {
             let [user, call, object, result] = Vec::from_iter(text.split(' ').map(str::to_owned))

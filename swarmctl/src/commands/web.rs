@@ -46,6 +46,7 @@ impl Web {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
         if self.listen.is_none()
+            && session.greeting().is_none()
             && let Some(login) = self.login_at_manager(&client).await?
         {
             session.print_result(&login, &login.url)?;

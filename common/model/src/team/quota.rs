@@ -32,7 +32,7 @@ impl Measure {
     }
 
     /// Returns what one task of a service can take. `None` if nothing limits that.
-    fn of_task(self, spec: &ServiceSpec) -> Option<u64> {
+    pub fn of_task(self, spec: &ServiceSpec) -> Option<u64> {
         let amount = |resources: &Resources| match self {
             Self::Cpus => resources.nano_cpus,
             _ => resources.memory_bytes,
@@ -62,6 +62,8 @@ impl Measure {
     /// Returns an amount for people.
     pub fn show(self, amount: u64) -> String {
         match self {
+            Self::Cpus if amount == 1_000_000_000 => "1 processor".to_owned(),
+            Self::Tasks if amount == 1 => "1 task".to_owned(),
             Self::Cpus => format!("{} processors", amount as f64 / 1e9),
             Self::Memory => format!("{} MiB", amount.div_ceil(1 << 20)),
             Self::Tasks => format!("{amount} tasks"),

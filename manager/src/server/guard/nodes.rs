@@ -3,8 +3,8 @@
 use skep_model::{machine, node::label, rights::Level};
 use skep_proto::v1::{
     Annotations, EngineDescription, GetNodeRequest, GetNodeResponse, ListClustersRequest,
-    ListClustersResponse, ListNodesRequest, ListNodesResponse, Node, NodeDescription, NodeSpec,
-    NodeStatus, list_nodes_request,
+    ListClustersResponse, ListNodesRequest, ListNodesResponse, ManagerStatus, Node,
+    NodeDescription, NodeSpec, NodeStatus, list_nodes_request,
 };
 use tonic::Status;
 
@@ -51,6 +51,14 @@ impl Guard {
         if self.sees_all() {
             return node;
         }
+        let manager_status = node
+            .manager_status
+            .as_ref()
+            .filter(|_| self.rights().user().is_some());
+        let manager_status = manager_status.map(|status| ManagerStatus {
+            addr: String::new(),
+            ..status.clone()
+        });
         if self.sees_descriptions() {
             // The attachments would name the networks of all stacks.
             return Node {
@@ -60,6 +68,7 @@ impl Guard {
                 }),
                 spec: node.spec,
                 description: node.description,
+                manager_status,
                 role: node.role,
                 meta: node.meta,
                 id: node.id,
@@ -92,6 +101,7 @@ impl Guard {
                 state: status.state,
                 ..Default::default()
             }),
+            manager_status,
             role: node.role,
             meta: node.meta,
             id: node.id,

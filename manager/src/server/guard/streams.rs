@@ -147,15 +147,22 @@ impl Guard {
         Ok(client.read_audit(request).await?.into_inner())
     }
 
-    /// A team gets only the versions that a watch can replay.
+    /// The socket of a team gets only the versions that a watch can replay, and a user also the state of the managers.
     pub(super) async fn get_raft_status(
         &self,
         request: GetRaftStatusRequest,
     ) -> Result<GetRaftStatusResponse, Status> {
         let mut client = RaftStatusClient::new(self.inner.clone());
-        let status = client.get_raft_status(request).await?.into_inner();
+        let mut status = client.get_raft_status(request).await?.into_inner();
         Ok(match self.sees_all() {
             true => status,
+            false if self.rights().user().is_some() => {
+                status
+                    .members
+                    .iter_mut()
+                    .for_each(|member| member.addr.clear());
+                status
+            }
             false => GetRaftStatusResponse {
                 first_index: status.first_index,
                 applied_index: status.applied_index,

@@ -115,7 +115,7 @@ async fn deploy(
     // A mistake in the files must not wait for the builds.
     let mut planned = planner.plan(&[], false).await?;
     source::warn(session, &planned.problems)?;
-    let is_limited = rights::check(&client, stack, &planned.plan)
+    let is_limited = rights::check(&client, stack, &planned.plan, &[])
         .await?
         .is_limited;
     if let Goal::Revision(_) = goal {
@@ -138,6 +138,9 @@ async fn deploy(
             .await?;
         if built.new.is_empty() {
             planned = planner.plan(&built.stored, false).await?;
+        } else if is_limited {
+            let names = Vec::from_iter(built.new.iter().flat_map(|new| new.image.names.clone()));
+            rights::check(&client, stack, &planned.plan, &names).await?;
         }
     }
     let has_content = !built.new.is_empty()
@@ -164,7 +167,7 @@ async fn deploy(
             .await?;
         // Another deploy may have ended meanwhile.
         let now = planner.plan(&images, true).await?;
-        rights::check(&client, stack, &now.plan).await?;
+        rights::check(&client, stack, &now.plan, &[]).await?;
         now.show(session, &planner)?;
         for position in planner.uploads.missing(&now.state, &now.plan) {
             planner

@@ -4,7 +4,10 @@ use clap::Args;
 use serde_json::json;
 use skep_client::resources;
 use skep_model::{labels::STACK, rights::Stacks, team::quota::Measure};
-use skep_proto::{skep::StackLimits, v1::ListNodesRequest};
+use skep_proto::{
+    skep::StackLimits,
+    v1::{ListNodesRequest, ServiceSpec},
+};
 use skep_stack::state::all_services;
 
 use crate::{
@@ -89,6 +92,16 @@ impl Limit {
                     .get(STACK)
                     .is_some_and(|stack| stacks.contains(stack))
             });
+            let is_unbounded = |spec: &&ServiceSpec| {
+                Measure::ALL.iter().any(|measure| {
+                    measure.limit(&limits).is_some() && measure.of_task(spec).is_none()
+                })
+            };
+            let unbounded = specs.clone().filter(is_unbounded).map(|spec| {
+                let name = &spec.annotations().name;
+                format!("{name} has no limit of its own, so it does not count, and a deployer cannot give it more tasks or start it again")
+            });
+            session.print_warnings(&Vec::from_iter(unbounded))?;
             let taken = |measure: Measure| measure.total(specs.clone(), nodes);
             if session.format == Format::Json {
                 let [cpus, memory, tasks] = Measure::ALL.map(

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::{Client, lookup};
-use skep_model::service::container;
+use skep_model::{labels::STACK, rights::Level, service::container};
 use skep_proto::{
     id,
     skep::{DescribeImageRequest, deploys_client::DeploysClient},
@@ -79,6 +79,10 @@ impl Run {
         service: &ServiceSpec,
         jobs: &mut Vec<Service>,
     ) -> Result<(), Error> {
+        session.require(
+            Level::Deployer,
+            service.annotations().labels.get(STACK).map(String::as_str),
+        )?;
         let own = container(service.task())
             .ok_or_else(|| Error::Usage(format!("{} has no containers", self.service)))?;
         let words = self.words(client, own).await?;

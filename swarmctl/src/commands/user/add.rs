@@ -17,6 +17,7 @@ use skep_proto::{
     Timestamp,
     skep::{Grant, User, grant},
 };
+use tonic::Code;
 
 use super::{port, unknown};
 use crate::{Error, commands::Session, output::moment};
@@ -41,6 +42,9 @@ pub(crate) struct Add {
 pub(crate) struct Update {
     #[command(flatten)]
     flags: Flags,
+    /// Give the role for the whole cluster, instead of the stacks that the user has
+    #[arg(long, requires = "role", conflicts_with = "stacks")]
+    whole_cluster: bool,
     /// Withdraw the key, and print a new invitation
     #[arg(long, conflicts_with = "pipeline")]
     invite: bool,
@@ -54,7 +58,8 @@ struct Flags {
     /// What the user may do
     #[arg(long, value_enum)]
     role: Option<Role>,
-    /// A stack, or a pattern such as 'shop-pr-*', with another role if you like [default: the whole cluster]
+    /// A stack, or a pattern such as 'shop-pr-*', with another role if you like [default: the whole cluster
+    /// for a new user, and otherwise the stacks that it has]
     #[arg(long = "stack", value_name = "STACK[=ROLE]", value_parser = scope, requires = "role")]
     stacks: Vec<Scope>,
     /// The time until the rights end, such as 90d, or `never` [default for a new user: a year]
@@ -79,6 +84,14 @@ enum Role {
 struct Scope {
     stacks: Stacks,
     role: Option<Role>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Add,
+    Change,
+    /// Changes a user, and forgets its stacks.
+    Widen,
 }
 
 /// `None` is never.
@@ -114,9 +127,10 @@ fn after(time: Duration) -> Timestamp {
 }
 
 impl Flags {
-    fn grants(&self) -> Result<Option<Vec<Grant>>, Error> {
+    /// Returns the grants of a user who has had `old`. Without any, a role is for the whole cluster.
+    fn grants(&self, old: &[Grant]) -> Vec<Grant> {
         let Some(usual) = self.role else {
-            return Ok(None);
+            return old.to_vec();
         };
         let grant = |role: Role, stacks: String| {
             let role = match role {
@@ -129,14 +143,18 @@ impl Flags {
                 stacks,
             }
         };
-        let mut grants = Vec::from_iter(
-            self.stacks
+        let named = self
+            .stacks
+            .iter()
+            .map(|scope| grant(scope.role.unwrap_or(usual), scope.stacks.to_string()));
+        match (&self.stacks[..], old) {
+            ([], []) => vec![grant(usual, String::new())],
+            ([], old) => old
                 .iter()
-                .map(|scope| grant(scope.role.unwrap_or(usual), scope.stacks.to_string())),
-        );
-        grants.extend(grants.is_empty().then(|| grant(usual, String::new())));
-        rights::check_grants(&grants).map_err(Error::Usage)?;
-        Ok(Some(grants))
+                .map(|old| grant(usual, old.stacks.clone()))
+                .collect(),
+            _ => named.collect(),
+        }
     }
 
     /// Writes the record, and prints a new credential of this kind.
@@ -144,10 +162,10 @@ impl Flags {
         &self,
         session: &mut Session<'_>,
         client: &Client,
-        is_new: bool,
+        action: Action,
         kind: Option<Kind>,
     ) -> Result<(), Error> {
-        let (name, grants) = (&self.name, self.grants()?);
+        let (name, is_new) = (&self.name, action == Action::Add);
         let credential = match kind {
             Some(kind) => Some(Credential {
                 kind,
@@ -165,7 +183,11 @@ impl Flags {
         let mut exists = false;
         let change = |user: &mut User| {
             exists = !user.grants.is_empty();
-            user.grants = grants.unwrap_or_else(|| user.grants.clone());
+            user.grants = self.grants(if action == Action::Widen {
+                &[]
+            } else {
+                &user.grants
+            });
             user.expires = match self.expires {
                 Some(Expiry(time)) => time.map(after),
                 None if is_new => usual_end,
@@ -181,17 +203,24 @@ impl Flags {
                 };
                 (user.invitation_expires, user.last_use) = (Some(after(INVITATION)), None);
             }
-            exists != is_new
+            exists != is_new && rights::check_grants(&user.grants).is_ok()
         };
-        let user = resources::change_if(client, name, None, change).await?;
-        match (is_new, exists) {
-            (true, true) => {
-                return Err(Error::Key(format!(
-                    "the user {name} exists; `swarmctl user update {name}` changes it"
-                )));
+        let taken = || {
+            Error::Key(format!(
+                "the user {name} exists; `swarmctl user update {name}` changes it"
+            ))
+        };
+        let user = match resources::change_if(client, name, None, change).await {
+            // An admin of stacks does not see the users of others.
+            Err(skep_client::Error::Refused(status)) if status.code() == Code::AlreadyExists => {
+                return Err(taken());
             }
+            changed => changed?,
+        };
+        match (is_new, exists) {
+            (true, true) => return Err(taken()),
             (false, false) => return Err(unknown(name)),
-            _ => {}
+            _ => rights::check_grants(&user.grants).map_err(Error::Usage)?,
         }
         let end = user.expires.as_ref().and_then(moment);
         let text = credential.as_ref().map(Credential::text);
@@ -221,13 +250,19 @@ impl Add {
         } else {
             Kind::Invitation
         };
-        self.flags.apply(session, client, true, Some(kind)).await
+        self.flags
+            .apply(session, client, Action::Add, Some(kind))
+            .await
     }
 }
 
 impl Update {
     pub(super) async fn run(self, session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
-        let Self { flags, invite } = self;
+        let Self {
+            flags,
+            whole_cluster,
+            invite,
+        } = self;
         let kind = flags
             .pipeline
             .then_some(Kind::Key)
@@ -237,6 +272,42 @@ impl Update {
                 "say what changes: --role, --expires, --invite or --pipeline".to_owned(),
             ));
         }
-        flags.apply(session, client, false, kind).await
+        let action = if whole_cluster {
+            Action::Widen
+        } else {
+            Action::Change
+        };
+        flags.apply(session, client, action, kind).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_role_alone_gives_no_further_stack() {
+        let flags = |role, stacks: &[&str]| Flags {
+            name: String::new(),
+            role: Some(role),
+            stacks: stacks.iter().map(|text| scope(text).unwrap()).collect(),
+            expires: None,
+            pipeline: false,
+        };
+        let old = flags(Role::Deployer, &["shop", "blog=viewer"]).grants(&[]);
+        assert_eq!(rights::describe(&old), "deployer of shop, viewer of blog");
+        let describe = |flags: Flags, old| rights::describe(&flags.grants(old));
+        assert_eq!(
+            describe(flags(Role::Admin, &[]), &old),
+            "admin of shop, admin of blog"
+        );
+        assert_eq!(
+            describe(flags(Role::Admin, &["wiki"]), &old),
+            "admin of wiki"
+        );
+        assert_eq!(
+            describe(flags(Role::Admin, &[]), &[]),
+            "admin of the cluster"
+        );
     }
 }

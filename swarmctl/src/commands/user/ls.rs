@@ -10,7 +10,7 @@ use skep_proto::skep::User;
 use crate::{
     Error,
     commands::Session,
-    output::{Format, Table, ago, left, moment},
+    output::{Format, Table, ago, moment},
 };
 
 pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
@@ -34,7 +34,7 @@ pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<()
         };
         let expires = match user.expires {
             end if has_passed(end, now) => Some("expired".to_owned()),
-            end => end.and_then(|end| left(&end, clock)),
+            end => end.as_ref().and_then(moment),
         };
         let last_use = user.last_use.and_then(|time| ago(&time, clock));
         let or = |text: Option<String>, none: &str| text.unwrap_or_else(|| none.to_owned());

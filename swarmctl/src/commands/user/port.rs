@@ -114,7 +114,7 @@ pub(super) async fn close(client: &Client) -> Result<(), Error> {
 async fn problem(address: &str, stranger: &Credential) -> Option<String> {
     let (deadline, mut last) = (Instant::now() + OPENING, "no answer".to_owned());
     while let Ok(answer) =
-        timeout_at(deadline, keys::dial_at(address, stranger, Purpose::Control)).await
+        timeout_at(deadline, keys::dial_at(address, stranger, Purpose::Probe)).await
     {
         let Err(skep_client::Error::Unreachable { reason, .. }) = answer else {
             return None;
