@@ -103,7 +103,7 @@ def test_a_deployer_sees_no_other_stack_and_a_refusal_comes_before_any_change(te
     for command in "stack ls", "service ls", "task ls", "volume ls", "network ls", "docker service ls":
         assert "shop" in (text := alice.ctl(command)) and "bank" not in text, command
     assert "not found" in alice.refused("service logs bank_vault")
-    before = team.root.swarmctl("stack history shop"), team.root.swarmctl("secret ls -q")
+    before = team.root.swarmctl("stack history --format json shop"), team.root.swarmctl("secret ls -q")
     risky = "{services: {cache: {volumes: ['/:/host']}, db: {secrets: [a]}}, secrets: {a: {file: app.py}}}"
     team.laptop.path("/run/risky.yaml").write_text(risky)
     for command, reason in {
@@ -117,7 +117,7 @@ def test_a_deployer_sees_no_other_stack_and_a_refusal_comes_before_any_change(te
         "user add eve --role admin --stack shop": "role admin",
     }.items():
         assert reason in alice.refused(command), command
-    assert (team.root.swarmctl("stack history shop"), team.root.swarmctl("secret ls -q")) == before
+    assert (team.root.swarmctl("stack history --format json shop"), team.root.swarmctl("secret ls -q")) == before
     assert lines_with(team.root.swarmctl("audit"), "alice", "RemoveService", "shop_db", "PermissionDenied")
 
 

@@ -1,6 +1,12 @@
 //! The findings of the doctor.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use serde::Serialize;
 use skep_client::doctor::{self, Diagnosis};
@@ -20,6 +26,8 @@ const MAX_FINDINGS: usize = 200;
 #[derive(Default)]
 pub struct Doctor {
     report: Recent<Arc<Report>>,
+    /// Each further attempt of a user without the right would be a line of the audit trail.
+    was_refused: AtomicBool,
 }
 
 /// The result of all checks.
@@ -59,8 +67,15 @@ impl Doctor {
                 unchecked: report.unchecked,
             }))
         });
-        let max_age = if is_new { MIN_AGE } else { MAX_AGE };
-        self.report.get(max_age, examine).await
+        let max_age = match (is_new, self.was_refused.load(Ordering::Relaxed)) {
+            (true, _) => MIN_AGE,
+            (false, true) => Duration::MAX,
+            (false, false) => MAX_AGE,
+        };
+        let report = self.report.get(max_age, examine).await;
+        let is_refused = report.as_ref().is_err_and(Error::is_refusal);
+        self.was_refused.store(is_refused, Ordering::Relaxed);
+        report
     }
 }
 
