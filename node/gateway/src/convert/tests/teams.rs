@@ -36,7 +36,7 @@ fn a_usual_service_is_allowed_and_its_references_are_found() {
         "TaskTemplate": {
             "ContainerSpec": {
                 "Image": "nginx:1",
-                "Labels": {skep_model::labels::STACK: "shop"},
+                "Labels": {skep_model::labels::STACK: "shop", "skep.shm-size": "256m"},
                 "CapabilityDrop": ["ALL"],
                 "Privileges": {"NoNewPrivileges": true},
                 "Sysctls": {"net.core.somaxconn": "1024"},
@@ -104,10 +104,6 @@ fn nothing_of_the_host_is_in_reach() {
         (
             with(json!({"Labels": {"skep.devices": "/dev/sda"}})),
             "skep.devices",
-        ),
-        (
-            with(json!({"Labels": {"skep.shm-size": "1t"}})),
-            "skep.shm-size",
         ),
         (
             with(json!({"Privileges": {"Seccomp": {"Mode": "unconfined"}}})),
