@@ -23,9 +23,10 @@ enum Outcome {
 use Outcome::{Mended, Named};
 
 /// The beginnings of the paths in a state directory.
-const FILES: [(&str, Outcome); 18] = [
+const FILES: [(&str, Outcome); 19] = [
     ("addresses.json", Named("delete it")),
     ("advertised", Mended),
+    ("audit/", Mended),
     ("certificates/swarm-node.crt", Named("restore")),
     ("certificates/swarm-node.key", Named("restore")),
     ("certificates/swarm-node.spare.crt", Mended),
