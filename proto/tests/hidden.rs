@@ -24,7 +24,7 @@ const WORDS: [&str; 7] = [
 ];
 
 /// The exceptions: fields with public data, although their name contains one of the words.
-const OPEN: [&str; 11] = [
+const OPEN: [&str; 14] = [
     "docker.swarmkit.v1.AcceptancePolicy.RoleAdmissionPolicy.Secret.alg",
     "docker.swarmkit.v1.ConfigSpec.data",
     "docker.swarmkit.v1.EncryptionKey.subsystem",
@@ -34,8 +34,11 @@ const OPEN: [&str; 11] = [
     "docker.swarmkit.v1.NodeTLSInfo.cert_issuer_public_key",
     "docker.swarmkit.v1.VolumeSecret.key",
     "docker.swarmkit.v1.VolumeSecret.secret",
+    "skep.v1.AuditEntry.key",
     "skep.v1.OverlayNode.public_key",
     "skep.v1.StackLock.token",
+    "skep.v1.User.key",
+    "skep.v1.UserPort.public_key",
 ];
 
 /// The name of a message that contains others with secrets, and a function that decodes it and returns its
