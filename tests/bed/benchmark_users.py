@@ -31,7 +31,7 @@ def deploys(user: User, rounds: int) -> dict[str, float]:
     user.machine.path("/run/shop.json").write_text(json.dumps(file))
     user.machine.run("ROUND=first swarmctl deploy -f /run/shop.json")
     times: dict[str, list[float]] = {}
-    for number in range(rounds):
+    for number in range(4 * rounds):
         for name, client in sorted(CLIENTS.items(), reverse=number % 2 == 1):
             for kind in "changed", "unchanged":
                 deploy = f"ROUND={name}{number} {client} deploy -f /run/shop.json"
@@ -55,7 +55,7 @@ def calls(user: User, rounds: int) -> dict[str, float]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path)
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     with Bed(options.programs.resolve()) as bed:
         user = User(bed)
@@ -63,8 +63,9 @@ def main() -> None:
         user.swarmctl(f"cluster setup --env SWARM_INSECURE_REGISTRY={REGISTRY} node1 node2 node3")
         user.swarmctl("user open")
         user.machine.path("/run/key").write_text(user.swarmctl("user add ci --role deployer --stack shop --pipeline"))
-        for name, value in (deploys(user, 2 * options.rounds) | calls(user, options.rounds)).items():
-            print(f"{name}: {value * 1000:.2f} ms", flush=True)
+        for measure in deploys, calls:
+            for name, value in measure(user, options.rounds).items():
+                print(f"{name}: {value * 1000:.2f} ms", flush=True)
 
 
 if __name__ == "__main__":
