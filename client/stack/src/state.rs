@@ -115,7 +115,10 @@ impl State {
             networks: networks.into_inner().networks,
             secrets: secrets.into_inner().secrets,
             configs: configs.into_inner().configs,
-            images: cluster_image::seen_by(stack, images.into_iter().map(|it| it.1).collect()),
+            images: cluster_image::seen_by(
+                stack,
+                images.into_iter().map(|(_, image)| image).collect(),
+            ),
             shared: shared
                 .into_iter()
                 .filter(|(_, shared)| is_guest(shared))

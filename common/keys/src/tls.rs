@@ -22,7 +22,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::{Credential, Key, PublicKey};
 
-/// What follows the greeting.
+/// The protocol that a client speaks on its connection, after the manager has greeted it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// The control API, in HTTP/2.

@@ -1,4 +1,4 @@
-//! What a caller may do with which stacks. Users and sockets with limits are both lists of grants.
+//! Decides what a caller may do with each stack. Users and sockets with limits are both lists of grants.
 
 use std::{fmt, str::FromStr};
 

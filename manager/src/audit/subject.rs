@@ -18,7 +18,7 @@ use skep_proto::{
 };
 use skep_store::{By, Snapshot, Task};
 
-/// What a change is about.
+/// The target of a change, as the audit trail names it.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Subject {
     /// The name or the ID, as the request has it.

@@ -21,7 +21,7 @@ pub(crate) struct Session<'a> {
     pub manager: ManagerFlags,
     pub format: Format,
     pub io: &'a mut Io,
-    /// What the manager has said about the key of the user, if there is one.
+    /// The manager's answer to the user's key. A session without a key has none.
     greeting: OnceLock<Greeting>,
 }
 

@@ -1,4 +1,4 @@
-//! What a service asks of a reverse proxy that reads its labels: Traefik, caddy-docker-proxy or nginx-proxy.
+//! Checks the labels with which a service asks a reverse proxy for routes: Traefik, caddy-docker-proxy or nginx-proxy.
 //!
 //! A proxy obeys all stacks alike. So a stack must name its domains, and gets only those that no other one has.
 

@@ -1,4 +1,4 @@
-//! What stacks may use of the cluster.
+//! Compares the processors, memory and tasks of stacks with the limits that an admin has set.
 
 use skep_proto::{
     skep::StackLimits,

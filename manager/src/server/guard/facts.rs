@@ -26,7 +26,8 @@ pub(super) struct Named {
     pub annotations: Annotations,
 }
 
-/// What the checks for one stack need. The lists come from the leader, because the caller may just have changed them.
+/// The guard checks a call for one stack against these lists. They come from the leader, because the caller may just
+/// have changed them.
 pub(super) struct Facts {
     pub stack: String,
     /// Those of all stacks.

@@ -1,4 +1,4 @@
-//! What a caller sees of an object. This module does no I/O.
+//! Decides which objects a caller sees, and which of their fields. This module does no I/O.
 
 use std::{collections::BTreeSet, sync::OnceLock};
 
