@@ -3,6 +3,10 @@
 //! The processes of a task can change its files during a copy. So only the path that the user has named is resolved,
 //! by the kernel and inside of a [`Root`]. Below it, each name is opened in its directory without following links.
 
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(not(target_os = "linux"))]
+mod portable;
 mod receive;
 mod send;
 #[cfg(test)]
@@ -11,24 +15,26 @@ mod tests;
 use std::{
     fmt::Display,
     io,
-    os::fd::{AsFd, AsRawFd as _, OwnedFd},
+    os::fd::{AsFd, OwnedFd},
     path::Path,
 };
 
 use rustix::{
-    fs::{self, Mode, OFlags, ResolveFlags},
+    fs::{self, Mode, OFlags},
     io::Errno,
 };
 use tonic::{Code, Status};
 
+#[cfg(target_os = "linux")]
+use self::linux as system;
+#[cfg(not(target_os = "linux"))]
+use self::portable as system;
 pub use self::{receive::receive, send::send};
 
 /// The greatest depth of a directory. Deeper trees would need too many open files.
 const MAX_DEPTH: usize = 128;
 /// The permissions that the copy of a file keeps. A copy from the other side must not run with the rights of its new owner.
 const PERMISSIONS: u32 = 0o777;
-/// The types of `/proc`, `/sys` and the control groups. The daemon has more rights to their files than a task.
-const KERNEL_FILE_SYSTEMS: [u64; 4] = [0x9fa0, 0x6265_6572, 0x0027_e0eb, 0x6367_7270];
 
 /// The place in which paths are resolved.
 #[derive(Debug)]
@@ -45,18 +51,12 @@ pub enum Root {
 }
 
 impl Root {
-    /// Returns a handle of a path, without opening the file itself.
+    /// Returns a handle of a path.
     fn find(&self, path: &Path) -> Result<OwnedFd, Errno> {
-        let flags = OFlags::PATH | OFlags::CLOEXEC;
-        let Self::Task { dir, .. } = self else {
-            return fs::open(path, flags, Mode::empty());
-        };
-        let inside = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        let open = |_| fs::openat2(dir, path, flags, Mode::empty(), inside);
-        // The kernel asks for another attempt if anything was renamed or mounted meanwhile.
-        let mut attempts = (0..100).map(open);
-        let found = attempts.find(|it| !matches!(it, Err(Errno::AGAIN)));
-        found.unwrap_or(Err(Errno::AGAIN))
+        match self {
+            Self::Here => fs::open(path, system::HANDLE, Mode::empty()),
+            Self::Task { dir, .. } => system::find_inside(dir, path),
+        }
     }
 }
 
@@ -68,27 +68,9 @@ pub fn name(source: &str) -> &str {
     }
 }
 
-/// Returns a handle of a name in a directory, or of the link that has the name.
+/// Returns a handle of a name in a directory. It follows no link.
 fn child(dir: impl AsFd, name: &[u8]) -> Result<OwnedFd, Errno> {
-    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    fs::openat(dir, name, flags, Mode::empty())
-}
-
-/// Opens the file of a handle for reading. Its type cannot have changed, so this never opens a device by mistake.
-fn reopen(handle: &OwnedFd) -> Result<OwnedFd, Errno> {
-    fs::open(
-        path_of(handle),
-        OFlags::RDONLY | OFlags::CLOEXEC,
-        Mode::empty(),
-    )
-}
-
-fn path_of(file: &OwnedFd) -> String {
-    format!("/proc/self/fd/{}", file.as_raw_fd())
-}
-
-fn is_of_kernel(handle: &OwnedFd) -> bool {
-    fs::fstatfs(handle).is_ok_and(|it| KERNEL_FILE_SYSTEMS.contains(&(it.f_type as u64)))
+    fs::openat(dir, name, system::HANDLE | OFlags::NOFOLLOW, Mode::empty())
 }
 
 fn refused(path: &Path, why: impl Display) -> Status {

@@ -9,16 +9,17 @@ use std::{
 };
 
 use rustix::{
-    fs::{
-        self, AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid,
-    },
+    fs::{self, AtFlags, FileType, Gid, Mode, OFlags, RawMode, Stat, Timespec, Timestamps, Uid},
     io::Errno,
 };
 use skep_proto::skep::{AccessContent, FileEntry};
 use tokio::runtime::Handle;
 use tonic::Status;
 
-use super::{MAX_DEPTH, PERMISSIONS, Root, at, child, is_of_kernel, path_of, refused, reopen};
+use super::{
+    MAX_DEPTH, PERMISSIONS, Root, at, child, refused,
+    system::{self, is_of_kernel, reopen},
+};
 use crate::Receiver;
 
 /// Receives a file or directory. If `path` is a directory, the copy gets `name` in it. Otherwise it gets `path`.
@@ -53,11 +54,11 @@ pub fn receive(root: &Root, path: &Path, name: &str, from: &mut Receiver) -> Res
 }
 
 fn kind(mode: u32) -> FileType {
-    FileType::from_raw_mode(mode)
+    FileType::from_raw_mode(mode as RawMode)
 }
 
 fn is_dir(stat: &Stat) -> bool {
-    kind(stat.st_mode) == FileType::Directory
+    FileType::from_raw_mode(stat.st_mode) == FileType::Directory
 }
 
 fn malformed() -> Status {
@@ -90,18 +91,17 @@ impl Copy<'_> {
             Err(Errno::NOENT) => None,
             found => Some(found.map_err(at(path))?),
         };
-        match (kind(entry.mode), old.map(|it| kind(it.st_mode))) {
+        match (
+            kind(entry.mode),
+            old.map(|old| FileType::from_raw_mode(old.st_mode)),
+        ) {
             (FileType::Directory, None | Some(FileType::Directory)) => {
                 self.directory(dir, name, entry, old.is_none(), path, depth)
             }
             (FileType::RegularFile | FileType::Symlink, None | Some(FileType::RegularFile))
             | (FileType::Symlink, Some(FileType::Symlink)) => {
                 // From outside of a task, the kernel would remove the mount instead of refusing.
-                let (flags, here) = (
-                    OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
-                    ResolveFlags::NO_XDEV,
-                );
-                if fs::openat2(dir, name, flags, Mode::empty(), here).err() == Some(Errno::XDEV) {
+                if system::is_mount(dir, name) {
                     return Err(refused(
                         path,
                         "it is a mount, such as a secret or a config, and cannot be replaced; change its source",
@@ -182,17 +182,15 @@ impl Copy<'_> {
             return self.next()?.is_end.then_some(()).ok_or_else(malformed);
         }
         // A file without a name leaves nothing behind, even after SIGKILL. Not every file system has them.
-        let create = |name, flags| {
-            fs::openat(
-                dir,
-                name,
-                flags | OFlags::WRONLY | OFlags::CLOEXEC,
-                Mode::RUSR | Mode::WUSR,
-            )
-        };
-        let unnamed = create(".", OFlags::TMPFILE);
-        let is_unnamed = unnamed.is_ok();
-        let file = unnamed.or_else(|_| create(draft, OFlags::CREATE | OFlags::EXCL));
+        let unnamed = system::create_unnamed(dir);
+        let (is_unnamed, flags) = (
+            unnamed.is_some(),
+            OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC,
+        );
+        let file = unnamed.map_or_else(
+            || fs::openat(dir, draft, flags, Mode::RUSR | Mode::WUSR),
+            Ok,
+        );
         let mut file = File::from(file.map_err(at(path))?);
         loop {
             let content = self.next()?;
@@ -203,8 +201,7 @@ impl Copy<'_> {
             if content.is_end {
                 let file = OwnedFd::from(file);
                 if is_unnamed {
-                    fs::linkat(fs::CWD, path_of(&file), dir, draft, AtFlags::SYMLINK_FOLLOW)
-                        .map_err(at(path))?;
+                    system::link(&file, dir, draft).map_err(at(path))?;
                 }
                 return self.describe(&file, entry, old).map_err(at(path));
             }
@@ -232,14 +229,12 @@ impl Copy<'_> {
             last_modification: time,
         };
         let (user, group) = self.owner(old);
-        let mode = Mode::from_raw_mode(
-            entry.mode
-                & if kind(entry.mode) == FileType::Directory {
-                    0o3777
-                } else {
-                    PERMISSIONS
-                },
-        );
+        let kept = if kind(entry.mode) == FileType::Directory {
+            0o3777
+        } else {
+            PERMISSIONS
+        };
+        let mode = Mode::from_raw_mode((entry.mode & kept) as RawMode);
         let results = [
             fs::futimens(file, &times),
             fs::fchmod(file, mode),

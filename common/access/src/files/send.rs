@@ -9,14 +9,17 @@ use std::{
 };
 
 use rustix::{
-    fs::{self, Dir, FileType},
+    fs::{self, AtFlags, Dir, FileType, Stat},
     io::Errno,
 };
 use skep_proto::skep::{AccessContent, FileEntry};
 use tokio::runtime::Handle;
 use tonic::Status;
 
-use super::{MAX_DEPTH, Root, at, child, is_of_kernel, refused, reopen};
+use super::{
+    MAX_DEPTH, Root, at, child, refused,
+    system::{is_of_kernel, reopen},
+};
 use crate::{CHUNK, Sender};
 
 /// Sends the file or directory at `path`. Devices, pipes, sockets and the files of the kernel in it are left out.
@@ -45,29 +48,14 @@ fn entry(
     let runtime = Handle::current();
     let stat = fs::fstat(handle).map_err(at(path))?;
     let kind = FileType::from_raw_mode(stat.st_mode);
-    let mut head = FileEntry {
-        name: name.to_vec().into(),
-        mode: stat.st_mode,
-        modified: stat.st_mtime,
-        ..Default::default()
-    };
-    let opened = match kind {
-        _ if is_of_kernel(handle) => return Ok(false),
-        FileType::Directory | FileType::RegularFile => Some(reopen(handle).map_err(at(path))?),
-        FileType::Symlink => {
-            let target = fs::readlinkat(handle, "", Vec::new()).map_err(at(path))?;
-            head.target = target.into_bytes().into();
-            None
-        }
-        _ => return Ok(false),
-    };
-    runtime.block_on(sender.send(AccessContent {
-        entry: Some(head),
-        ..Default::default()
-    }))?;
+    if is_of_kernel(handle) || !matches!(kind, FileType::Directory | FileType::RegularFile) {
+        return Ok(false);
+    }
+    let opened = reopen(handle).map_err(at(path))?;
+    begin(name, &stat, Vec::new(), sender)?;
     match opened {
-        Some(dir) if kind == FileType::Directory => directory(dir, path, depth, sender)?,
-        Some(file) => {
+        dir if kind == FileType::Directory => directory(dir, path, depth, sender)?,
+        file => {
             // A file that grows, such as a log, ends where it has ended when it was opened.
             let mut file = File::from(file).take(stat.st_size.unsigned_abs());
             while file.limit() > 0 {
@@ -84,10 +72,39 @@ fn entry(
                 runtime.block_on(sender.data(data.into(), false))?;
             }
         }
-        None => {}
     }
     runtime.block_on(sender.end())?;
     Ok(true)
+}
+
+/// Sends the description of an entry. `target` is that of a link.
+fn begin(name: &[u8], stat: &Stat, target: Vec<u8>, sender: &Sender) -> Result<(), Status> {
+    let head = FileEntry {
+        name: name.to_vec().into(),
+        mode: stat.st_mode as _,
+        modified: stat.st_mtime,
+        target: target.into(),
+    };
+    Handle::current().block_on(sender.send(AccessContent {
+        entry: Some(head),
+        ..Default::default()
+    }))
+}
+
+/// An entry of a directory.
+enum Found {
+    Link(Stat, Vec<u8>),
+    File(OwnedFd),
+    Other,
+}
+
+fn look(dir: &OwnedFd, name: &[u8]) -> Result<Found, Errno> {
+    let stat = fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
+    Ok(match FileType::from_raw_mode(stat.st_mode) {
+        FileType::Symlink => Found::Link(stat, fs::readlinkat(dir, name, Vec::new())?.into_bytes()),
+        FileType::Directory | FileType::RegularFile => Found::File(child(dir, name)?),
+        _ => Found::Other,
+    })
 }
 
 fn directory(dir: OwnedFd, path: &Path, depth: usize, sender: &Sender) -> Result<(), Status> {
@@ -102,10 +119,15 @@ fn directory(dir: OwnedFd, path: &Path, depth: usize, sender: &Sender) -> Result
             continue;
         }
         let path = path.join(OsStr::from_bytes(name));
-        match child(&dir, name) {
-            // The task has deleted it meanwhile.
-            Err(Errno::NOENT) => {}
-            handle => _ = entry(&handle.map_err(at(&path))?, name, &path, depth + 1, sender)?,
+        match look(&dir, name) {
+            // The task has deleted it meanwhile, or has replaced the link.
+            Err(Errno::NOENT | Errno::INVAL) | Ok(Found::Other) => {}
+            Err(error) => return Err(at(&path)(error)),
+            Ok(Found::File(handle)) => _ = entry(&handle, name, &path, depth + 1, sender)?,
+            Ok(Found::Link(stat, target)) => {
+                begin(name, &stat, target, sender)?;
+                Handle::current().block_on(sender.end())?;
+            }
         }
     }
     Ok(())
