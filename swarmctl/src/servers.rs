@@ -2,11 +2,13 @@
 
 mod checks;
 mod facts;
+mod method;
 mod programs;
+mod release;
 mod shell;
 mod view;
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
@@ -21,7 +23,8 @@ use crate::{
 };
 pub(crate) use checks::Findings;
 pub(crate) use facts::{Facts, Member, Trial};
-pub(crate) use programs::{Method, NEEDRESTART, Programs, UNIT};
+pub(crate) use method::Method;
+pub(crate) use programs::{NEEDRESTART, Supply, UNIT};
 pub(crate) use shell::SLOW;
 use shell::Shell;
 pub(crate) use view::{View, votes};
@@ -35,8 +38,8 @@ pub(crate) const AT_ONCE: usize = 8;
 /// The options that setup and upgrade have.
 #[derive(Debug, Args)]
 pub(crate) struct ServerFlags {
-    /// Debian package, or directory with swarmd and swarmctl [default: this swarmctl, and the swarmd beside it or on
-    /// the PATH]
+    /// Directory with the files of a release or with swarmd and swarmctl, or an archive, or a Debian package [default:
+    /// the release of this swarmctl, or else itself and the swarmd beside it or on the PATH]
     #[arg(long, value_name = "PATH")]
     pub from: Option<PathBuf>,
     /// Check the servers and show the plan, but change nothing
@@ -136,14 +139,26 @@ pub(crate) async fn close(servers: Vec<Server>) {
 pub(crate) async fn try_programs(
     session: &mut Session<'_>,
     servers: Vec<&mut Server>,
-    programs: &Programs,
+    supply: &mut Supply,
     findings: &mut Findings,
 ) -> Result<(), Error> {
-    for (_, path) in &programs.files {
-        session.print_line(&format!("copying {}", path.display()))?;
-    }
-    let mut trials = Vec::new();
+    let (mut trials, mut named) = (Vec::new(), BTreeSet::new());
     for server in servers {
+        let mut tell = |url: &str| _ = session.print_line(&format!("downloading {url}"));
+        let programs = match supply.programs(&server.facts, &mut tell) {
+            Ok(programs) => programs,
+            Err(error) => {
+                findings.error(&server.facts.host, error);
+                return Ok(());
+            }
+        };
+        for (_, path) in programs
+            .files
+            .iter()
+            .filter(|(_, path)| named.insert(path.clone()))
+        {
+            session.print_line(&format!("copying {}", path.display()))?;
+        }
         trials.push(async move {
             let tried = async {
                 for (name, path) in &programs.files {

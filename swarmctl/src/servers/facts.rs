@@ -14,6 +14,8 @@ pub(crate) struct Facts {
     pub machine: String,
     pub hostname: String,
     pub kernel: String,
+    /// As `uname -m` names it.
+    pub processor: String,
     /// Its addresses, without loopback and link-local ones.
     pub addresses: Vec<IpAddr>,
     /// The address at which ssh has arrived.
@@ -102,6 +104,7 @@ impl Facts {
             machine: report.text("machine"),
             hostname: report.text("hostname"),
             kernel: report.text("kernel"),
+            processor: report.text("processor"),
             addresses: report.list("addresses"),
             has_systemd: report.has("systemd"),
             has_apt: report.has("apt"),

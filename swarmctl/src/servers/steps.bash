@@ -78,6 +78,7 @@ step_facts() {
     echo "machine=$(cat /proc/sys/kernel/random/boot_id)"
     echo "hostname=$(uname -n)"
     echo "kernel=$(uname -r)"
+    echo "processor=$(uname -m)"
     echo "missing=$(missing | tr '\n' ' ')"
     echo "addresses=$({ ip -oneline address show scope global | sed -E 's/.* inet6? ([^ /]+).*/\1/' || hostname -I; } 2>/dev/null | tr '\n' ' ')"
     [ ! -d /run/systemd/system ] || echo systemd=1
@@ -120,6 +121,9 @@ step_try() {
         programs=$work/package/usr/bin
     elif forbids_programs /usr/local/bin; then
         fail "/usr/local/bin is mounted with noexec; allow programs there, or give --from a Debian package"
+    elif [ -e $work/skep.tar.gz ]; then
+        tar --extract --gzip --file $work/skep.tar.gz --directory $work --no-same-owner --strip-components 1 \
+            --wildcards --no-wildcards-match-slash '*/swarmd' '*/swarmctl' || fail "It needs tar, gzip, and a whole archive of Skep for servers."
     fi
     echo "processor=$(uname -m)"
     for name in swarmd swarmctl; do

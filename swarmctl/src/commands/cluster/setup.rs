@@ -23,7 +23,7 @@ use crate::{
     commands::Session,
     host::{Contexts, Host, Manager, Ssh},
     servers::{
-        self, AT_ONCE, Facts, Findings, Member, NEEDRESTART, Programs, SLOW, Server, ServerFlags,
+        self, AT_ONCE, Facts, Findings, Member, NEEDRESTART, SLOW, Server, ServerFlags, Supply,
         UNIT, View,
     },
 };
@@ -83,7 +83,7 @@ struct Plan {
 impl Setup {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         session.manager.new_context()?;
-        let programs = Programs::find(self.flags.from.as_deref())?;
+        let mut supply = Supply::find(self.flags.from.as_deref())?;
         let mut findings = Findings::default();
         let restore = match &self.restore {
             Some(path) => Some(Restore::open(session, path).await?),
@@ -92,7 +92,13 @@ impl Setup {
         let mut servers = servers::open(session, &self.servers, &mut findings).await?;
         let done = async {
             let plan = self
-                .check(session, &mut servers, &programs, restore.as_ref(), findings)
+                .check(
+                    session,
+                    &mut servers,
+                    &mut supply,
+                    restore.as_ref(),
+                    findings,
+                )
                 .await?;
             if self.flags.dry_run {
                 if plan.client.is_none() && restore.is_none() {
@@ -118,13 +124,13 @@ impl Setup {
         &self,
         session: &mut Session<'_>,
         servers: &mut [Server],
-        programs: &Programs,
+        supply: &mut Supply,
         restore: Option<&Restore>,
         mut findings: Findings,
     ) -> Result<Plan, Error> {
         let facts = Vec::from_iter(servers.iter().map(|it| &it.facts));
         for new in facts.iter().filter(|it| it.member.is_none()) {
-            findings.installable(new, programs.method);
+            findings.installable(new, supply.method(new));
         }
         // Without the first server, the cluster is unknown.
         let has_first = facts
@@ -181,7 +187,7 @@ impl Setup {
             let checked = ports::check(servers, &parts, &view, &mut findings).await;
             findings.errors.extend(checked.err());
             servers::settle(session, &mut findings)?;
-            servers::try_programs(session, new(servers), programs, &mut findings).await?;
+            servers::try_programs(session, new(servers), supply, &mut findings).await?;
             servers::settle(session, &mut findings)?;
             let known = &new(servers)[0].trial.settings;
             for Setting { name, .. } in &self.env {

@@ -11,7 +11,7 @@ use crate::{
     Error,
     commands::Session,
     host::{Contexts, Ssh},
-    servers::{self, Findings, NEEDRESTART, Programs, SLOW, Server, ServerFlags, UNIT, View},
+    servers::{self, Findings, NEEDRESTART, SLOW, Server, ServerFlags, Supply, UNIT, View},
 };
 
 /// Replaces swarmd on the servers of a cluster through ssh, one after the other. Tasks keep running.
@@ -29,7 +29,7 @@ pub(crate) struct Upgrade {
 
 impl Upgrade {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
-        let programs = Programs::find(self.flags.from.as_deref())?;
+        let mut supply = Supply::find(self.flags.from.as_deref())?;
         let client = session.connect().await?;
         let view = View::read(&client).await?;
         let hosts = match self.servers.is_empty() {
@@ -39,7 +39,7 @@ impl Upgrade {
         let mut findings = Findings::default();
         let mut servers = servers::open(session, &hosts, &mut findings).await?;
         let done = async {
-            check(session, &client, &mut servers, &programs, findings).await?;
+            check(session, &client, &mut servers, &mut supply, findings).await?;
             self.apply(session, &client, &mut servers).await
         };
         let done = Box::pin(done).await;
@@ -127,22 +127,16 @@ async fn check(
     session: &mut Session<'_>,
     client: &Client,
     servers: &mut [Server],
-    programs: &Programs,
+    supply: &mut Supply,
     mut findings: Findings,
 ) -> Result<(), Error> {
     let view = View::read(client).await?;
     for server in &*servers {
         order::check_member(&server.facts, &view, &mut findings);
-        findings.installable(&server.facts, programs.method);
+        findings.installable(&server.facts, supply.method(&server.facts));
     }
     servers::settle(session, &mut findings)?;
-    servers::try_programs(
-        session,
-        servers.iter_mut().collect(),
-        programs,
-        &mut findings,
-    )
-    .await?;
+    servers::try_programs(session, servers.iter_mut().collect(), supply, &mut findings).await?;
 
     let view = View::read(client).await?;
     let due = Vec::from_iter(servers.iter().filter(|it| !it.trial.is_current));
