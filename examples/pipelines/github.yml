@@ -22,9 +22,9 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - name: Install swarmctl
-        run: curl -fsSL "$SWARMCTL_URL" -o /usr/local/bin/swarmctl && chmod +x /usr/local/bin/swarmctl
+        run: curl -fsSL "$SKEP_RELEASE_URL/install.sh" -o /tmp/install.sh && sh /tmp/install.sh
         env:
-          SWARMCTL_URL: ${{ vars.SWARMCTL_URL }}
+          SKEP_RELEASE_URL: ${{ vars.SKEP_RELEASE_URL }}
       - name: Deploy
         if: github.event_name == 'push'
         run: swarmctl deploy --name shop --prune

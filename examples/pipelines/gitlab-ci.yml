@@ -3,7 +3,7 @@ default:
   image: debian:stable-slim
   before_script:
     - apt-get update -qq && apt-get install -y -qq --no-install-recommends buildah ca-certificates curl git
-    - curl -fsSL "$SWARMCTL_URL" -o /usr/local/bin/swarmctl && chmod +x /usr/local/bin/swarmctl
+    - curl -fsSL "$SKEP_RELEASE_URL/install.sh" -o /tmp/install.sh && sh /tmp/install.sh
 
 variables:
   BUILDAH_ISOLATION: chroot
