@@ -21,7 +21,7 @@ const FILES: [&str; 12] = [
 ];
 
 /// The files of our own package, with messages that SwarmKit does not have.
-const OWN_FILES: [&str; 22] = [
+const OWN_FILES: [&str; 23] = [
     "access",
     "backup",
     "checkpoint",
@@ -30,6 +30,7 @@ const OWN_FILES: [&str; 22] = [
     "explain",
     "export",
     "forecast",
+    "https",
     "image",
     "kept_logs",
     "network",

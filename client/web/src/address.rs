@@ -3,7 +3,11 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use serde::Serialize;
-use skep_model::{compose::port_addresses, service::container};
+use skep_model::{
+    compose::port_addresses,
+    https::{self, NOT_HTTP, TLS_PORTS},
+    service::container,
+};
 use skep_proto::v1::{
     PortConfig, ServiceSpec,
     port_config::{Protocol, PublishMode},
@@ -11,11 +15,6 @@ use skep_proto::v1::{
 
 /// The maximum number of sites of a service that are shown.
 const MAX_SITES: usize = 20;
-
-/// The ports of well-known servers that a browser cannot use: ssh, mail, names, databases and queues.
-const NOT_HTTP: [u32; 14] = [
-    22, 25, 53, 465, 587, 993, 1433, 1883, 3306, 5432, 5672, 6379, 11211, 27017,
-];
 
 /// A published port.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -32,7 +31,7 @@ pub struct Entrance {
 impl From<&PortConfig> for Entrance {
     fn from(port: &PortConfig) -> Self {
         let is_http = port.protocol() == Protocol::Tcp && !NOT_HTTP.contains(&port.target_port);
-        let has_tls = matches!(port.target_port, 443 | 8443) || port.published_port == 443;
+        let has_tls = TLS_PORTS.contains(&port.target_port) || port.published_port == 443;
         let addresses = port_addresses(port).unwrap_or_default().into_iter();
         Self {
             port: port.published_port,
@@ -45,10 +44,12 @@ impl From<&PortConfig> for Entrance {
     }
 }
 
-/// Returns the URLs of the hosts in the rules for Traefik. Each is `http://` or `https://` and a plain name.
+/// Returns the URLs of its domains, and of the hosts in the rules for Traefik. Each is `http://` or `https://` and a plain name.
 pub fn sites(spec: &ServiceSpec) -> Vec<String> {
     let of_container = container(spec.task()).map(|container| &container.labels);
-    let (mut secure, mut all) = (BTreeSet::new(), BTreeSet::new());
+    let domains = https::domains(spec);
+    let mut secure = BTreeSet::from_iter(domains.iter().map(https::Domain::as_str));
+    let mut all = secure.clone();
     for labels in of_container.into_iter().chain([&spec.annotations().labels]) {
         if labels
             .get("traefik.enable")

@@ -62,6 +62,12 @@ pub const HISTORY: Feature = Feature("history");
 /// As a manager, the node serves [users](crate::user), and records the changes that it receives.
 pub const USERS: Feature = Feature("users");
 
+/// The node keeps the services behind [the proxy](crate::https) apart. As a manager, it gives the proxy its routes.
+pub const HTTPS: Feature = Feature("https");
+
+/// As a leader, the node runs [images for several processors](crate::cluster_image::parts).
+pub const PROCESSORS: Feature = Feature("processors");
+
 /// The features of this version.
 pub const ALL: &[Feature] = &[
     MODES,
@@ -78,6 +84,8 @@ pub const ALL: &[Feature] = &[
     FINDINGS,
     HISTORY,
     USERS,
+    HTTPS,
+    PROCESSORS,
 ];
 
 /// Returns the value of [`FEATURES`] for this version.

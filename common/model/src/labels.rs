@@ -2,12 +2,15 @@
 //! file can set them. The tables of `docs/labels.md` come from here.
 
 mod devices;
+pub(crate) mod domain;
 pub(crate) mod schedule;
 pub(crate) mod socket;
 pub(crate) mod times;
 pub(crate) mod values;
 
-use std::{collections::BTreeMap, fmt, marker::PhantomData, net::IpAddr, time::Duration};
+use std::{
+    collections::BTreeMap, fmt, marker::PhantomData, net::IpAddr, num::NonZeroU16, time::Duration,
+};
 
 use skep_proto::v1::{Annotations, ServiceSpec};
 
@@ -16,6 +19,7 @@ pub use self::{
     values::Value,
 };
 use self::{
+    domain::Domain,
     schedule::{Concurrency, Missed},
     socket::Socket,
     times::{Times, Zone},
@@ -115,6 +119,10 @@ macro_rules! settings {
 }
 
 settings! {
+    DOMAIN: Vec<Domain> = "skep.domain", Service,
+        "The cluster's proxy serves the service by HTTPS under these names.";
+    DOMAIN_PORT: NonZeroU16 = "skep.domain.port", Service,
+        "The container speaks HTTP on this port. A deploy sets it if the file or the image tells.";
     REBALANCE: bool = "skep.rebalance", Service,
         "Tasks move, one at a time, to nodes that have joined or returned. This needs the strategy `spread` and no placement preferences.";
     LOST_NODE_GRACE: Duration = "skep.lost-node.grace", Service,

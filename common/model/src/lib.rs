@@ -15,6 +15,7 @@ pub mod features;
 pub mod forms;
 pub mod heartbeat;
 pub mod host_access;
+pub mod https;
 pub mod image;
 pub mod kept_logs;
 pub mod labels;

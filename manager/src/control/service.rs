@@ -1,5 +1,6 @@
 //! Calls for services.
 
+mod domains;
 pub(super) mod networks;
 mod ports;
 mod references;
@@ -134,6 +135,7 @@ pub(super) fn create_in(tx: &mut Tx, mut spec: ServiceSpec) -> Result<Arc<Servic
     admit(tx, &mut spec, None)?;
     as_engines_store(tx, &mut spec);
     networks::resolve(tx, &mut spec)?;
+    domains::admit(tx, &mut spec, None)?;
     ports::check(tx, &spec, None)?;
     references::check(tx, &spec)?;
     let job_status = is_job(&spec).then(|| JobStatus {
@@ -287,6 +289,15 @@ pub(super) fn update_in(tx: &mut Tx, update: Update) -> Result<Arc<Service>, Api
     pin_image(tx, &mut spec, Some(service.spec()))?;
     admit(tx, &mut spec, Some(service.spec()))?;
     networks::resolve(tx, &mut spec)?;
+    domains::admit(tx, &mut spec, Some(service.spec()))?;
+    // Another stack may have got a domain since the service has given it up.
+    if let Some(previous) = service
+        .previous_spec
+        .as_ref()
+        .filter(|_| update.is_rollback)
+    {
+        domains::admit(tx, &mut previous.clone(), Some(service.spec()))?;
+    }
     if spec.task != service.spec().task {
         as_engines_store(tx, &mut spec);
     }

@@ -6,7 +6,10 @@ use std::collections::BTreeSet;
 
 use skep_proto::v1::ServiceSpec;
 
-use crate::service::container;
+use crate::{
+    labels::{DOMAIN, domain::Domain},
+    service::container,
+};
 
 /// The length of the longest rule that is read.
 const MAX_RULE: usize = 2000;
@@ -61,10 +64,47 @@ pub fn claims(spec: &ServiceSpec) -> BTreeSet<Claim> {
         let name = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
         claims.extend(["routers", "services"].map(|kind| Claim::Name(format!("{kind}.{name}"))));
     }
+    claims.extend(labelled(spec));
     claims
 }
 
+/// Returns the claims of the label [`DOMAIN`].
+pub fn labelled(spec: &ServiceSpec) -> BTreeSet<Claim> {
+    let domains = DOMAIN.get(&spec.annotations().labels).unwrap_or_default();
+    domains
+        .iter()
+        .map(|domain| Claim::Domain(domain.to_string()))
+        .collect()
+}
+
+/// Returns the domains in the rules of Traefik's HTTP routers.
+pub fn hosts(spec: &ServiceSpec) -> Vec<Domain> {
+    let settings = settings(spec);
+    let routers = settings
+        .iter()
+        .filter(|setting| setting.key.starts_with("traefik.http.routers."));
+    routers
+        .flat_map(Setting::domains)
+        .filter_map(|name| name.parse().ok())
+        .collect()
+}
+
 impl Setting {
+    /// Returns the host that Traefik would ask before each request. Empty if its URL is not plain.
+    pub fn asked_host(&self) -> Option<&str> {
+        let rest = self
+            .key
+            .ends_with(".forwardauth.address")
+            .then(|| self.value.split_once("://"))?;
+        let authority = rest.and_then(|(_, rest)| rest.split('/').next());
+        let authority = authority.filter(|authority| is_domain(&authority.replacen(':', "", 1)));
+        Some(
+            authority
+                .and_then(|authority| authority.split(':').next())
+                .unwrap_or_default(),
+        )
+    }
+
     /// Whether its value is a list of addresses.
     fn has_sites(&self) -> bool {
         let number = self.key.strip_prefix("caddy_");
@@ -109,6 +149,8 @@ impl Setting {
             return !domains.is_empty() && domains.into_iter().all(is_domain);
         }
         match Vec::from_iter(self.key.split('.'))[1..] {
+            // The stack would then seem to own an object of another provider.
+            _ if self.key.contains('@') => false,
             ["http" | "tcp", .., "rule"] => is_bound(&self.value),
             ["http" | "tcp", .., "service"] => {
                 self.value == "noop@internal"
@@ -123,6 +165,9 @@ impl Setting {
                 ..,
                 "url" | "address",
             ] => false,
+            ["http", "services", _, "loadbalancer", "healthcheck", "path"] => {
+                self.value.starts_with('/') && !self.value.starts_with("//")
+            }
             ["http" | "tcp", "services", _, "loadbalancer", ..] => true,
             ["http" | "tcp", "routers" | "middlewares", ..] => true,
             ["enable" | "constraint-label" | "docker" | "swarm", ..] => true,
@@ -243,6 +288,21 @@ mod tests {
                 "a",
                 false,
             ),
+            (
+                "traefik.http.services.bank-web@swarm.loadbalancer.server.port",
+                "80",
+                false,
+            ),
+            (
+                "traefik.http.services.a.loadbalancer.healthcheck.path",
+                "/health",
+                true,
+            ),
+            (
+                "traefik.http.services.a.loadbalancer.healthcheck.path",
+                "//bank_web/",
+                false,
+            ),
             ("caddy_1", "https://a.example:443, b.example", true),
             ("caddy", ":80", false),
             ("caddy", "*.example", false),
@@ -254,6 +314,23 @@ mod tests {
                 setting.is_contained(&claims(&spec)),
                 is_contained,
                 "{key}={value}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_host_of_a_forwarded_request_is_read_only_from_a_plain_url() {
+        for (url, host) in [
+            ("http://shop_auth:9091/verify?a=b", "shop_auth"),
+            ("http://shop_auth:x@bank_web/", ""),
+            ("http://shop_auth@bank_web", ""),
+            ("shop_auth", ""),
+        ] {
+            let spec = spec("traefik.http.middlewares.a.forwardAuth.address", url);
+            assert_eq!(
+                settings(&spec).first().unwrap().asked_host(),
+                Some(host),
+                "{url}"
             );
         }
     }

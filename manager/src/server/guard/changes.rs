@@ -127,8 +127,10 @@ impl Guard {
         facts.restore_login(spec, stored);
         facts.pin_image(spec, old).map_err(denied)?;
         facts.check_shared_networks(spec, old).map_err(denied)?;
-        if self.rights().user().is_some() {
+        if self.rights().user().is_some() || facts.has_proxy() {
             facts.check_proxies(spec, old).map_err(denied)?;
+        }
+        if self.rights().user().is_some() {
             facts.check_published(spec, old).map_err(denied)?;
         }
         if neighbours::new_ports(spec, old).count() > 0 {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use skep_model::{
-    cluster_image,
+    cluster_image, https,
     image::{Reference, without_digest},
     service::container,
     team,
@@ -75,6 +75,12 @@ impl Facts {
             .filter(|service| self.owns(service.spec().annotations()))
     }
 
+    pub(super) fn has_proxy(&self) -> bool {
+        self.networks
+            .iter()
+            .any(|network| https::is_proxy(&network.annotations))
+    }
+
     /// Returns the service of the stack with this name.
     pub(super) fn service(&self, name: &str) -> Option<&Service> {
         self.own_services()
@@ -114,7 +120,12 @@ impl Facts {
                     .iter()
                     .any(|stacks| stacks.contains(stack))
             };
-            if !network.is_some_and(|network| self.owns(&network.annotations) || is_guest()) {
+            let is_open = |network: &Named| {
+                self.owns(&network.annotations)
+                    || https::is_proxy(&network.annotations)
+                    || is_guest()
+            };
+            if !network.is_some_and(is_open) {
                 let refusal = foreign(
                     "network",
                     network.map_or(id, |network| &network.annotations.name),

@@ -190,8 +190,20 @@ impl Facts {
             proxies::claims(spec),
             stored.map(proxies::settings).unwrap_or_default(),
         );
-        if let Some(setting) = proxies::settings(spec)
-            .difference(&old)
+        let settings = &proxies::settings(spec) - &old;
+        // The cluster's proxy reaches the services of all stacks.
+        let asked = settings.iter().filter(|_| self.has_proxy());
+        for host in asked.filter_map(proxies::Setting::asked_host) {
+            if host.contains('.') || !team::is_volume_of(host, &self.stack.to_lowercase()) {
+                return Err(team::needs_admin(&format!(
+                    "forwardAuth to another host than a service of the stack, such as http://{}_auth",
+                    self.stack
+                )));
+            }
+            check_name(self.services.iter(), &self.stack, host)?;
+        }
+        if let Some(setting) = settings
+            .iter()
             .find(|setting| !setting.is_contained(&claims))
         {
             return Err(team::needs_admin(&format!(

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::OnceLock};
 
 use skep_model::{
-    cluster_image,
+    cluster_image, https,
     labels::Labels,
     resource::{self, Kind as _},
     rights::{Level, Rights, Stacks},
@@ -248,6 +248,7 @@ owned! {
     };
     Network: |network, sight| {
         sight.may(Level::Viewer, network.labels())
+            || https::is_proxy(network.spec().annotations())
             || guests(&sight.snapshot, &network.id).iter().any(|stacks| sight.meets(stacks))
             || sight.uses(&network.id)
     };

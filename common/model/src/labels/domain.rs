@@ -1,0 +1,127 @@
+//! The names under which the proxy serves a service.
+
+use std::{fmt, num::NonZeroU16, str::FromStr};
+
+use super::Value;
+
+/// The largest number of domains in one label.
+const MAX_DOMAINS: usize = 20;
+/// The longest name, and its longest part. The name also becomes that of a resource.
+const MAX_NAME: usize = 200;
+const MAX_PART: usize = 63;
+
+/// A host name in lower case. It has only letters, digits, `-` and dots, so it is safe inside of a rule or a URL.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Domain(String);
+
+impl Domain {
+    /// Returns the name.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Whether a certificate with this name is valid for the domain. A wildcard stands for one part.
+    pub fn matches(&self, name: &str) -> bool {
+        let parent = self.0.split_once('.').map(|(_, parent)| parent);
+        name == self.0 || name.strip_prefix("*.") == parent
+    }
+}
+
+impl FromStr for Domain {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let is_part = |part: &str| {
+            let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+            (1..=MAX_PART).contains(&part.len())
+                && part.bytes().all(is_plain)
+                && part.trim_matches('-') == part
+        };
+        let ends_in_word = text
+            .rsplit_once('.')
+            .is_some_and(|(_, last)| last.starts_with(|first: char| first.is_ascii_alphabetic()));
+        if text.len() <= MAX_NAME && ends_in_word && text.split('.').all(is_part) {
+            return Ok(Self(text.to_ascii_lowercase()));
+        }
+        let remedy = if !text.is_ascii() {
+            "write its form with xn--"
+        } else if text.starts_with("*.") {
+            "name each domain, also with a wildcard certificate"
+        } else {
+            "write a name such as shop.example.com, without a scheme, a port or a path"
+        };
+        let start = String::from_iter(text.chars().take(MAX_PART));
+        Err(format!("{start:?} is not a domain; {remedy}"))
+    }
+}
+
+impl fmt::Display for Domain {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl Value for Vec<Domain> {
+    const FORM: &'static str = "up to 20 domains, separated by commas";
+
+    fn parse(text: &str) -> Result<Self, String> {
+        match text.split(',').count() {
+            ..=MAX_DOMAINS => text.split(',').map(|name| name.trim().parse()).collect(),
+            _ => Err(format!("a service has at most {MAX_DOMAINS} domains")),
+        }
+    }
+}
+
+impl Value for NonZeroU16 {
+    const FORM: &'static str = "a port";
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let port = text.parse().ok();
+        port.ok_or_else(|| format!("'{text}' is not a port from 1 to 65535"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_domain_with_odd_characters_is_refused() {
+        let long = format!("{}.example", "a".repeat(64));
+        for text in [
+            "",
+            "localhost",
+            "192.0.2.1",
+            "*.example.com",
+            "https://a.example",
+            "a.example:443",
+            "a.example/x",
+            "a.example.",
+            "a..example",
+            "-a.example",
+            "a_b.example",
+            "a b.example",
+            "bücher.example",
+            "a.example`) || PathPrefix(`/",
+            "{{env `X`}}.example",
+            "a.example\nb",
+            "a.example,",
+            &long,
+            &["a.example"; 21].join(","),
+        ] {
+            assert!(Vec::<Domain>::parse(text).is_err(), "{text}");
+        }
+        let names = Vec::<Domain>::parse("Shop.Example.com, xn--bcher-kva.example").unwrap();
+        assert_eq!(names[0].as_str(), "shop.example.com");
+    }
+
+    #[test]
+    fn a_wildcard_stands_for_one_part() {
+        let domain: Domain = "a.b.example".parse().unwrap();
+        let names = ["a.b.example", "*.b.example", "*.example", "b.example"];
+        assert_eq!(
+            names.map(|name| domain.matches(name)),
+            [true, true, false, false]
+        );
+    }
+}
