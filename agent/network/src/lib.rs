@@ -13,12 +13,14 @@
 //! - A port that the host uses is never captured.
 //! - The denials in the host's firewall come before the rules that accept the packets of containers.
 //! - The packets of an encrypted network have no other way out than WireGuard.
+//! - In the network of the proxy, tasks exchange packets only with the proxy, and know no names.
 //!
 //! # Boundaries
 //! This crate knows neither the store nor the executors, and does not connect to managers.
 
 pub mod bridge;
 mod driver;
+mod echo;
 mod files;
 mod firewalls;
 mod host;

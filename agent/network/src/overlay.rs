@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
+    convert::Infallible,
     fs::{self, File},
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -10,10 +11,11 @@ use std::{
 };
 
 use ipnet::IpNet;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     bridge::Protocol,
-    files,
+    echo, files,
     kernel::{
         self,
         namespace::{self, inside},
@@ -25,7 +27,7 @@ use crate::{
     },
     peers::Responder,
     plan::{Difference, Frontend, Item, Layout, Plan, ipv4, ipv6, mac},
-    rules::{self, RETURN_MAC, RETURN_MARK},
+    rules::{self, RETURN_MAC, RETURN_MARK, port},
     table::{Key, Network, Table},
 };
 
@@ -46,6 +48,7 @@ pub(crate) struct Overlay {
     /// `None` if the state of the kernel is unknown.
     applied: Option<Applied>,
     responder: Option<Responder>,
+    echo: Option<AbortOnDropHandle<Infallible>>,
     /// `None` if the state of the kernel is unknown.
     is_silent: Option<bool>,
     /// The addresses of the tasks whose open connections have yet to be reset.
@@ -69,6 +72,7 @@ impl Overlay {
             mtu: 0,
             applied: None,
             responder: None,
+            echo: None,
             is_silent: None,
             gone: BTreeSet::new(),
         })
@@ -95,6 +99,7 @@ impl Overlay {
                 node: (Ipv4Addr::UNSPECIFIED, 1).into(),
                 ingress: true,
                 encrypted: false,
+                star: false,
             };
             Netlink::open()?
                 .create_vxlan(VXLAN, layout.vni, layout.node, &namespace)
@@ -136,7 +141,7 @@ impl Overlay {
     /// Changes the layout and the MTU. The next [`Self::apply`] completes that.
     pub(crate) fn reshape(&mut self, layout: Layout, mtu: u32) -> io::Result<()> {
         if layout != self.layout {
-            (self.applied, self.responder) = (None, None);
+            (self.applied, self.responder, self.echo) = (None, None, None);
             self.remove_links(&[VXLAN, BRIDGE])?;
             files::save(&self.path.with_extension("json"), &layout)?;
             self.layout = layout;
@@ -212,6 +217,9 @@ impl Overlay {
             none => none.insert(Responder::start(&self.namespace, self.layout.balancer)?),
         };
         responder.update(&difference, is_fresh);
+        if self.layout.star && self.echo.is_none() {
+            self.echo = Some(echo::start(&self.namespace, self.layout.balancer)?);
+        }
         self.applied = Some(applied);
         Ok(())
     }
@@ -409,11 +417,6 @@ fn without_shortcut(node: SocketAddr) -> SocketAddr {
         IpAddr::V4(ip) if ip.is_loopback() => ([127, 255, 255, 255], node.port()).into(),
         _ => node,
     }
-}
-
-/// Returns the name of the bridge port that leads to a task.
-fn port(address: Ipv4Addr) -> String {
-    format!("task{:08x}", address.to_bits())
 }
 
 fn is_port(name: &str) -> bool {

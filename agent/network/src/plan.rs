@@ -30,6 +30,9 @@ pub(crate) struct Layout {
     pub(crate) node: SocketAddr,
     pub(crate) ingress: bool,
     pub(crate) encrypted: bool,
+    /// Whether it is the network of the proxy.
+    #[serde(default)]
+    pub(crate) star: bool,
 }
 
 impl Layout {
@@ -47,6 +50,7 @@ impl Layout {
             node: table.address(node_id)?,
             ingress: network.spec.ingress,
             encrypted: network.spec.encrypted,
+            star: network.is_star(),
         })
     }
 
@@ -84,6 +88,8 @@ pub(crate) enum Item {
     Engine(Ipv4Addr),
     /// A published port of a task on this node, and its target. Engines expect the task to translate it.
     Target(Ipv4Addr, Protocol, u16, u16),
+    /// A replica of the proxy in its network.
+    Proxy(Ipv4Addr),
     /// A task that gets new connections.
     Serving(Ipv4Addr),
     /// A task on another node that may keep its open connections. They are reset when this item goes.
@@ -158,6 +164,7 @@ fn of_endpoint(
     let mut items = BTreeSet::from_iter(
         (endpoint.serving || endpoint.starting).then_some(Item::Serving(address)),
     );
+    items.extend(network.is_centre(endpoint).then_some(Item::Proxy(address)));
     if endpoint.node_id == node_id {
         items.extend((!is_balancer).then_some(Item::Local(address)));
         items.extend(

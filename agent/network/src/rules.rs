@@ -3,7 +3,7 @@
 //! Services and tasks are only elements of maps, so no packet passes a longer list of rules in a larger network. A
 //! frontend with N tasks leads to the chain `pick_N`, which puts a random slot into the mark of the packet.
 
-use std::{collections::BTreeSet, fmt::Display};
+use std::{collections::BTreeSet, fmt::Display, net::Ipv4Addr};
 
 use crate::{
     kernel::{netlink::Mac, nft},
@@ -23,8 +23,26 @@ pub(crate) const BROKEN_MARK: u32 = 1;
 /// The lowest port that a caller has in a TCP connection that its node translates. Linux chooses ports from here.
 const CALLER_PORTS: u16 = 32768;
 
+/// The rules that keep the tasks behind the proxy apart. A task can forge packets, so its port decides who it is.
+const STAR: &str = "
+    set proxies { type ipv4_addr; }
+    set senders { type ifname . ether_addr . ipv4_addr; }
+    chain star {
+        type filter hook prerouting priority -310; policy drop;
+        iifname vx0 ip daddr @locals ip daddr != @proxies ip saddr != @proxies drop
+        iifname vx0 accept
+        iifname . ether saddr . arp saddr ip @senders accept
+        iifname . ether saddr . ip saddr @senders ip saddr @proxies accept
+        iifname . ether saddr . ip saddr @senders ip daddr @proxies accept
+    }";
+
 pub(crate) fn mac_text(mac: Mac) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
+}
+
+/// Returns the name of the bridge port that leads to a task.
+pub(crate) fn port(address: Ipv4Addr) -> String {
+    format!("task{:08x}", address.to_bits())
 }
 
 /// Returns an anonymous set. It must not be empty.
@@ -40,6 +58,7 @@ pub(crate) fn tables(layout: &Layout) -> String {
     } else {
         virtual_ips(layout)
     };
+    let bridge = bridge + if layout.star { STAR } else { "" };
     let inet = format!(
         "{inet}
         chain broken {{
@@ -177,11 +196,23 @@ fn elements(layout: &Layout, item: &Item) -> Vec<(&'static str, String, String)>
     match *item {
         Item::Local(address) if !layout.ingress => {
             let pair = format!("{address} . {address}");
-            vec![
+            let sender = format!(
+                "{:?} . {} . {address}",
+                port(address),
+                mac_text(mac(address))
+            );
+            let mut elements = vec![
                 ("inet skep own_calls", pair, String::new()),
                 ("bridge skep locals", address.to_string(), String::new()),
-            ]
+            ];
+            elements.extend(
+                layout
+                    .star
+                    .then(|| ("bridge skep senders", sender, String::new())),
+            );
+            elements
         }
+        Item::Proxy(address) => vec![("bridge skep proxies", address.to_string(), String::new())],
         Item::Entry(address) => {
             let (mac, mark) = (
                 mac_text(mac(address)),
@@ -253,7 +284,8 @@ mod tests {
     };
 
     /// Returns all commands of the node `here`: for a new network with three tasks, and after one has been withdrawn.
-    fn commands(ingress: bool) -> String {
+    fn commands(name: &str) -> String {
+        let ingress = name == "ingress";
         let ports = Vec::from_iter(ingress.then(|| PortConfig {
             published_port: 443,
             target_port: 8443,
@@ -274,6 +306,8 @@ mod tests {
         let mut first: TableChanges =
             sample((1..=3).map(|number| task(number, true)).chain(balancers));
         first.networks[0].ingress = ingress;
+        first.networks[0].name = name.into();
+        first.endpoints[2].names[0] = format!("{name}.there.t3");
         first.services[0].ports = ports.clone();
         let (mut table, mut plan, mut pickers) =
             (Table::default(), Plan::default(), BTreeSet::new());
@@ -299,11 +333,16 @@ mod tests {
 
     #[test]
     fn a_virtual_ip_leads_to_the_tasks_that_serve() {
-        expect_file!["snapshots/overlay.nft"].assert_eq(&commands(false));
+        expect_file!["snapshots/overlay.nft"].assert_eq(&commands("front"));
     }
 
     #[test]
     fn a_published_port_leads_to_them_and_replies_return_to_their_entry() {
-        expect_file!["snapshots/ingress.nft"].assert_eq(&commands(true));
+        expect_file!["snapshots/ingress.nft"].assert_eq(&commands("ingress"));
+    }
+
+    #[test]
+    fn behind_the_proxy_a_task_sends_only_as_itself_and_to_the_proxy() {
+        expect_file!["snapshots/star.nft"].assert_eq(&commands(skep_model::https::PROXY));
     }
 }

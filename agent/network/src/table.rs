@@ -5,6 +5,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
 };
 
+use skep_model::https::PROXY;
 use skep_proto::skep::{
     OverlayEndpoint, OverlayNetwork, OverlayNode, OverlayService, TableChanges,
 };
@@ -193,6 +194,20 @@ pub(crate) fn is_file_name(id: &str) -> bool {
 }
 
 impl Network {
+    /// Whether it is the network of the proxy. The name decides, so the tables of older managers need no flag.
+    pub(crate) fn is_star(&self) -> bool {
+        self.spec.name == PROXY
+    }
+
+    /// Whether an endpoint is a replica of the proxy in its network.
+    pub(crate) fn is_centre(&self, endpoint: &OverlayEndpoint) -> bool {
+        let task_name = endpoint
+            .names
+            .first()
+            .filter(|_| !endpoint.service_id.is_empty());
+        self.is_star() && task_name.and_then(|name| name.split('.').next()) == Some(PROXY)
+    }
+
     fn put_service(&mut self, service: OverlayService) {
         for name in self
             .services

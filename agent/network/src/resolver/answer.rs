@@ -78,7 +78,18 @@ pub fn answer<'a>(
     let question = &reply.queries[0];
     let is_ordinary =
         query.metadata.op_code == OpCode::Query && question.query_class == DNSClass::IN;
-    let networks = Vec::from_iter(network_ids.filter_map(|id| table.networks.get(id)));
+    let is_open = |network: &&Network| {
+        !network.is_star()
+            || network
+                .endpoints
+                .get(asker)
+                .is_some_and(|own| network.is_centre(own))
+    };
+    let networks = Vec::from_iter(
+        network_ids
+            .filter_map(|id| table.networks.get(id))
+            .filter(is_open),
+    );
     let Some((code, mut records)) = is_ordinary
         .then(|| look_up(&networks, asker, question))
         .flatten()
@@ -314,6 +325,18 @@ mod tests {
                 "{name}"
             );
         }
+    }
+
+    #[test]
+    fn only_the_proxy_knows_the_names_in_its_network() {
+        let mut table = sample([task(1, true), task(2, true)]);
+        table.networks[0].name = "skep-https".into();
+        table.endpoints[0].names[0] = "skep-https.there.t1".into();
+        // A task chooses its host name.
+        table.endpoints[1].names[1] = "skep-https".into();
+        let table = table.into();
+        let answers = ["t1", "t2"].map(|task| ask_as(task, &table, "n", &query("shop_web", A)));
+        assert_eq!(answers, ["10.1.255.1", "forward"]);
     }
 
     #[test]

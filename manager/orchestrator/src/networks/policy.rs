@@ -2,7 +2,13 @@
 
 use std::sync::Arc;
 
-use skep_model::{executor::Image, features::NETWORKS, labels, node::label, overlay};
+use skep_model::{
+    executor::Image,
+    features::{HTTPS, NETWORKS},
+    https, labels,
+    node::label,
+    overlay,
+};
 use skep_proto::v1::{
     ClusterSpec, EndpointSpec, Network, Node, NodeRole, TaskSpec, port_config::Protocol,
 };
@@ -108,6 +114,7 @@ pub(crate) struct Demands {
     not_native: Option<&'static str>,
     needs_key: bool,
     excludes_engines: bool,
+    is_behind_proxy: bool,
 }
 
 impl Demands {
@@ -145,6 +152,9 @@ impl Demands {
             needs_key: networks.iter().any(|it| policy.encrypts(it)),
             excludes_engines: policy.encrypts_all
                 && !networks.iter().all(|it| has_encrypted_option(it)),
+            is_behind_proxy: networks
+                .iter()
+                .any(|network| https::is_proxy(network.spec().annotations())),
         }
     }
 
@@ -152,6 +162,10 @@ impl Demands {
     pub fn obstacle(self, node: &Node) -> Option<&'static str> {
         if self == Self::default() {
             None
+        } else if self.is_behind_proxy && !HTTPS.is_on(node) {
+            Some(
+                "only a current swarmd keeps the services behind the proxy apart; upgrade the nodes",
+            )
         } else if native::is_native(node) {
             let lacks_key = self.needs_key && label(node, overlay::PUBLIC_KEY).is_none();
             self.not_native.or(lacks_key.then_some(

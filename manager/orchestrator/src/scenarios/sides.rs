@@ -261,6 +261,26 @@ fn a_cluster_that_encrypts_everything_uses_only_nodes_that_can() {
 }
 
 #[test]
+fn only_nodes_that_keep_stacks_apart_get_tasks_behind_the_proxy() {
+    use skep_model::{features, https::PROXY};
+    let world = &mut world(&["e1", "n1", "n2"]);
+    turn_on(world, labels::MIX.name);
+    world.create(network(PROXY, ""));
+    world.change::<Node>("n2", |node| {
+        let engine = node
+            .description
+            .get_or_insert_default()
+            .engine
+            .get_or_insert_default();
+        engine
+            .labels
+            .insert(features::FEATURES.to_owned(), features::of_this_version());
+    });
+    assert_eq!(deploy(world, on("a", 3, &["front", PROXY])), "n2");
+    assert_eq!(deploy(world, global(on("b", 0, &[PROXY]))), "n2");
+}
+
+#[test]
 fn an_engine_has_its_load_balancer_before_a_container_attaches() {
     let world = &mut world(&["e1"]);
     let mut task = Task {
