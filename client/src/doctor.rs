@@ -7,6 +7,7 @@ mod advice;
 mod clocks;
 mod copies;
 mod deploys;
+mod domains;
 mod encryption;
 mod facts;
 mod finding;
@@ -98,6 +99,7 @@ fn findings(facts: &Facts) -> Vec<Diagnosis> {
     encryption::check(facts, &mut findings);
     services::check(facts, &mut findings);
     deploys::check(facts, &mut findings);
+    domains::check(facts, &mut findings);
     sockets::check(facts, &mut findings);
     volumes::check(facts, &mut findings);
     copies::check(facts, &mut findings);

@@ -11,6 +11,7 @@
 //! - [`Mirror`] keeps a copy of nodes, services and tasks up to date.
 //! - [`resources`] reads and writes objects of Skep's own kinds.
 //! - [`doctor`] finds problems, with their remedies, and [`notify`] tells who gets them.
+//! - [`https`] tells which domains have certificates.
 //! - [`usage`] measures what nodes and tasks really use.
 //! - [`network_usage()`] tells how many addresses of a network are in use.
 //! - [`JoinCommands`] tells the user how to add a machine.
@@ -39,6 +40,7 @@ pub mod convergence;
 pub mod doctor;
 mod error;
 pub mod events;
+pub mod https;
 mod joining;
 pub mod keys;
 mod logs;

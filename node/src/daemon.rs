@@ -322,6 +322,7 @@ impl Daemon {
             node.observer(),
             self.stop.metrics.is_some(),
         ));
+        joining.spawn(crate::https::run(&self.config, node.observer()));
         joining.spawn(readmission::run(self.config.clone(), node.tls().clone()));
         if let Some(engine) = self.local_engine.clone() {
             joining.spawn(engine.join(node.identity().node_id));

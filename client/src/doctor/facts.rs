@@ -21,7 +21,7 @@ use skep_proto::{
 };
 
 use super::process::Process;
-use crate::{SubnetUsage, notify::ReceiverState};
+use crate::{SubnetUsage, https::Site, notify::ReceiverState};
 
 /// The state of the cluster that the checks examine.
 #[derive(Debug, Clone)]
@@ -50,6 +50,8 @@ pub(super) struct Facts {
     /// By the names of their stacks.
     pub deploys: BTreeMap<String, Deploy>,
     pub receivers: Vec<ReceiverState>,
+    /// The domains, if the cluster has the network of the proxy.
+    pub sites: Vec<Site>,
     /// The seconds by which clocks are ahead, by node ID. Nodes are only asked if a clock seems wrong.
     pub clocks: BTreeMap<String, i64>,
     /// Empty if the manager has an older version.
@@ -79,6 +81,7 @@ impl Facts {
             schedules: BTreeMap::new(),
             deploys: BTreeMap::new(),
             receivers: Vec::new(),
+            sites: Vec::new(),
             clocks: BTreeMap::new(),
             surroundings: ManagerSurroundings::default(),
             process: Err("it was not read".to_owned()),
@@ -149,6 +152,16 @@ impl Facts {
             count => format!("{count} {noun}s"),
         };
         let managers = self.raft.as_ref().map_or(0, |raft| raft.members.len());
+        let ends = self
+            .sites
+            .iter()
+            .filter_map(|site| Timestamp::from_second(site.record.expires?.seconds).ok());
+        let domains = ends.min().map(|end| {
+            format!(
+                ", {} (the first certificate expires at {end})",
+                count(self.sites.len(), "domain")
+            )
+        });
         [
             count(managers, "manager"),
             count(skep_model::machine::merge(self.nodes.clone()).len(), "node"),
@@ -156,6 +169,7 @@ impl Facts {
             count(self.networks.len(), "network"),
         ]
         .join(", ")
+            + &domains.unwrap_or_default()
     }
 }
 

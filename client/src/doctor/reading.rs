@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use jiff::Timestamp;
-use skep_model::reason::Notice;
+use skep_model::{https::is_proxy, reason::Notice};
 use skep_proto::{
     skep::{
         DescribeSurroundingsRequest, ExplainServiceRequest, ManagerSurroundings, ReadUsageRequest,
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::{clocks, deploys, facts::Facts, process};
-use crate::{Client, Error, Objects, network_usage, notify, resources, standbys};
+use crate::{Client, Error, Objects, https, network_usage, notify, resources, standbys};
 
 /// The time in which a manager must answer a question about itself, and the time for reading the whole cluster.
 const OWN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -124,6 +124,13 @@ async fn read_objects(client: &Client, facts: &mut Facts) -> Result<(), Error> {
     let revisions = or_none(resources::find::<StackRevision>(client, Default::default()).await)?;
     facts.deploys = deploys::last(facts, &locks, &revisions);
     facts.receivers = or_none(notify::receivers(client).await)?;
+    if facts
+        .networks
+        .iter()
+        .any(|(network, _)| is_proxy(network.spec().annotations()))
+    {
+        facts.sites = or_none(https::sites(client, &facts.services).await)?;
+    }
     facts.reports = client.network_reports().await?;
     if !clocks::of_tasks(facts).is_empty() {
         facts.clocks = read_clocks(client, facts).await.unwrap_or_default();

@@ -70,6 +70,8 @@ kinds! {
     Job = "job", "services", 0, "A job has failed, hangs, cannot start, or has missed its time.";
     Deploy = "deploy", "services", 0, "The last deploy of a stack has failed or was interrupted.";
     DockerSocket = "docker-socket", "services", 0, "A service does not see the cluster through Docker's socket.";
+    Proxy = "proxy", "https", 40, "Services have domains, and no manager runs the proxy.";
+    Domain = "domain", "https", 120, "A domain has no certificate, its renewal fails, or an added one expires within 14 days.";
     Image = "image", "images", 40, "No running node stores a pushed image.";
     OldManagers = "old-managers", "volumes", 3600, "Managers know nothing of volumes or standbys.";
     HiddenVolume = "hidden-volume", "volumes", 0, "A volume has data that tasks no longer see.";

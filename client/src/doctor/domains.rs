@@ -1,0 +1,41 @@
+//! Checks the proxy, and the certificates of its domains.
+
+use skep_model::https::is_proxy;
+
+use super::{
+    facts::Facts,
+    finding::{Diagnosis, Severity},
+    topic::Kind,
+};
+
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
+    let now = facts.now.as_second();
+    let proxy = facts
+        .services
+        .iter()
+        .find(|service| is_proxy(service.spec().annotations()));
+    let status = proxy.and_then(|proxy| facts.statuses.get(&proxy.id));
+    if !facts.sites.is_empty() && status.is_none_or(|status| status.running_tasks == 0) {
+        findings.push(Diagnosis {
+            topic: Kind::Proxy.of(""),
+            severity: Severity::Critical,
+            problem: "no manager runs the proxy for HTTPS".to_owned(),
+            consequence: "No domain answers.".to_owned(),
+            remedy: "activate a manager if all are drained, and run: swarmctl https enable"
+                .to_owned(),
+        });
+    }
+    for site in &facts.sites {
+        let (severity, consequence) = match site.is_valid(now) {
+            true => (Severity::Warning, "Browsers will refuse it from then on."),
+            false => (Severity::Critical, "Browsers refuse it."),
+        };
+        findings.extend(site.trouble(now).map(|trouble| Diagnosis {
+            topic: Kind::Domain.of(site.domain.as_str()),
+            severity,
+            problem: format!("{} of {}: {}", site.domain, site.service, trouble.problem),
+            consequence: consequence.to_owned(),
+            remedy: trouble.remedy,
+        }));
+    }
+}
