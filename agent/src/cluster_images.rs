@@ -65,6 +65,7 @@ pub(crate) fn facts(digest: String, config: ImageConfig) -> ImageFacts {
         has_health_check: test.is_some_and(|kind| kind != "NONE"),
         entrypoint: config.entrypoint,
         command: config.command,
+        exposed_ports: config.exposed_ports,
     }
 }
 

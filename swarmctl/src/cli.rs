@@ -22,6 +22,7 @@ use crate::{
         doctor::Doctor,
         documents::{Completion, Man},
         events::Events,
+        https::HttpsCommand,
         image::ImageCommand,
         inside::{cp::Cp, exec::Exec, port_forward::PortForward},
         network::NetworkCommand,
@@ -147,6 +148,9 @@ pub(crate) enum Command {
     /// Manage networks: they connect the tasks of services on all nodes
     #[command(subcommand, arg_required_else_help = true)]
     Network(NetworkCommand),
+    /// Manage the proxy that serves domains by HTTPS, and its certificates
+    #[command(subcommand, arg_required_else_help = true)]
+    Https(HttpsCommand),
     /// Manage secrets: confidential data for services
     #[command(subcommand, arg_required_else_help = true)]
     Secret(SecretCommand),

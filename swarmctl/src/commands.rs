@@ -9,6 +9,7 @@ pub(crate) mod docker;
 pub(crate) mod doctor;
 pub(crate) mod documents;
 pub(crate) mod events;
+pub(crate) mod https;
 pub(crate) mod image;
 pub(crate) mod inside;
 mod inspect;
@@ -63,6 +64,7 @@ pub(crate) async fn run(cli: Cli, io: &mut Io) -> Result<(), Error> {
         Command::Man(command) => command.run(crate::cli::command()),
         Command::Doctor(command) => Box::pin(command.run(&mut session)).await,
         Command::Notify(command) => Box::pin(command.run(&mut session)).await,
+        Command::Https(command) => Box::pin(command.run(&mut session)).await,
         Command::User(command) => Box::pin(command.run(&mut session)).await,
         Command::Login(command) => Box::pin(command.run(&mut session)).await,
         Command::Audit(command) => Box::pin(command.run(&mut session)).await,

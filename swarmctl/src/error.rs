@@ -61,6 +61,9 @@ pub enum Error {
     /// An image cannot be built, read or stored.
     #[error("{0}")]
     Image(String),
+    /// The cluster does not allow a change of its proxy or of its certificates.
+    #[error("{0}")]
+    Https(String),
     /// A service of a stack did not start. The text says why, and what has not been changed.
     #[error("{0}")]
     Rollout(String),
@@ -155,6 +158,7 @@ impl Error {
             | Self::Key(_)
             | Self::Stack(_)
             | Self::Image(_)
+            | Self::Https(_)
             | Self::Servers(_)
             | Self::Json(_)
             | Self::Output(_)

@@ -4,6 +4,7 @@
 //! and [`complete`] applies their [`Findings`]. Only `findings.rs` does I/O.
 
 mod answers;
+mod domains;
 mod findings;
 mod images;
 mod names;
@@ -20,14 +21,13 @@ use skep_compose::Stack;
 use skep_model::{ability::Ability, compose, features, node, service::is_global};
 use skep_proto::v1::{NodeRole, ServiceSpec};
 
-use self::wanted::allows;
 pub use self::{
     answers::{Findings, Questions},
-    wanted::{Copied, Extras, Home, Scanned, Wishes},
+    wanted::{Copied, Extras, Home, Scanned, Wishes, container_mut},
 };
 pub(crate) use self::{
     images::for_rollback,
-    wanted::{container_mut, first_task},
+    wanted::{allows, first_task},
 };
 use crate::{Error, State, compare};
 
@@ -105,6 +105,10 @@ pub fn obstacle(state: &State, stack: &Stack) -> Option<Obstacle> {
 
 /// Leaves each unchanged service with the rules of Swarm in that form, so that it keeps running. Returns warnings.
 pub fn settle(state: &State, stack: &mut Stack, wishes: &Wishes) -> Vec<String> {
+    for spec in stack.specs_mut() {
+        // The stored spec has this network too. `complete` reports the error.
+        let _ = domains::connect(state, spec);
+    }
     let mut kept = Vec::new();
     for service in &mut stack.spec.services {
         let name = service.spec().annotations().name.clone();
@@ -142,6 +146,7 @@ pub fn complete(
     findings: &Findings,
 ) -> Result<Extras, Error> {
     let mut extras = Extras::default();
+    domains::complete(state, stack, wishes, findings, &mut extras);
     images::complete(state, stack, wishes, findings, &mut extras);
     uploads::complete(state, stack, wishes, findings, &mut extras);
     storage::complete(state, stack, findings, &mut extras);

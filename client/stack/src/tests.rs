@@ -3,6 +3,7 @@
 mod adoption;
 mod compose;
 mod copies;
+mod domains;
 mod order;
 mod rollback;
 mod versions;

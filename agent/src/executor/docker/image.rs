@@ -102,5 +102,6 @@ pub(super) async fn inspect(
         has_health_check: test.is_some_and(|kind| kind != "NONE"),
         entrypoint: config.entrypoint.unwrap_or_default(),
         command: config.cmd.unwrap_or_default(),
+        exposed_ports: config.exposed_ports.unwrap_or_default(),
     }))
 }

@@ -2,7 +2,11 @@
 
 use skep_model::{
     executor::PROCESS_IMAGE,
-    labels::{AFFINITIES, COMPOSE, FAILOVER, NETWORK_OF, PAUSE, SHARED, STACK, STANDBY},
+    https,
+    labels::{
+        AFFINITIES, COMPOSE, DOMAIN, DOMAIN_PORT, FAILOVER, NETWORK_OF, PAUSE, SHARED, STACK,
+        STANDBY,
+    },
     service::is_job,
     template,
     volume::{anonymous, is_single},
@@ -57,13 +61,28 @@ impl<'a> Converter<'a> {
             spec.annotations().labels.get(STACK).cloned(),
         );
         // A file without `deploy:` has only these labels, and adding that key would change its restarts.
-        for label in [STANDBY.name, PAUSE.name, FAILOVER.name] {
+        for label in [
+            STANDBY.name,
+            PAUSE.name,
+            FAILOVER.name,
+            DOMAIN.name,
+            DOMAIN_PORT.name,
+        ] {
             if let Some(value) = container_of(spec).labels.remove(label) {
                 spec.annotations_mut()
                     .labels
                     .entry(label.to_owned())
                     .or_insert(value);
             }
+        }
+        if !https::domains(spec).is_empty()
+            && https::port(spec).is_none()
+            && let Some(port) = https::choose_exposed(&service.texts("expose"))
+        {
+            let labels = &mut spec.annotations_mut().labels;
+            labels
+                .entry(DOMAIN_PORT.name.to_owned())
+                .or_insert(port.to_string());
         }
         let container = container_of(spec);
         for (label, value) in [

@@ -8,7 +8,7 @@ use tonic::{Response, Status};
 
 use super::{
     answers::{Findings, Questions},
-    images, storage, uploads,
+    domains, images, storage, uploads,
     wanted::Wishes,
 };
 use crate::{Error, State};
@@ -20,7 +20,9 @@ impl Questions {
     /// Returns what [`complete`](super::complete) must know about a stack.
     pub fn of(state: &State, stack: &Stack, wishes: &Wishes) -> Self {
         Self {
-            images: images::questions(state, stack, wishes),
+            images: images::questions(state, stack, wishes, |spec| {
+                domains::needs_image(state, spec)
+            }),
             places: storage::questions(state, stack),
             uploads: uploads::questions(state, stack, wishes),
         }

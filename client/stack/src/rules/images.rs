@@ -49,7 +49,7 @@ fn stored<'a>(state: &'a State, spec: &ServiceSpec) -> Option<&'a ServiceSpec> {
 }
 
 /// Returns the reference that the service has after the deploy, unless its tag is followed.
-fn reference<'a>(state: &'a State, spec: &'a ServiceSpec, wishes: &Wishes) -> &'a str {
+pub(super) fn reference<'a>(state: &'a State, spec: &'a ServiceSpec, wishes: &Wishes) -> &'a str {
     match stored(state, spec) {
         Some(old)
             if !wishes.renews(&spec.annotations().name) && compare::keeps_image(spec, old) =>
@@ -67,16 +67,19 @@ fn known(state: &State, spec: &ServiceSpec, wishes: &Wishes) -> Option<Facts> {
         .then_some(facts)
 }
 
+/// `needs_answer` names the services whose images are looked up although their facts are known.
 pub(super) fn questions(
     state: &State,
     stack: &Stack,
     wishes: &Wishes,
+    needs_answer: impl Fn(&ServiceSpec) -> bool,
 ) -> BTreeMap<String, DescribeImageRequest> {
     let mut questions = BTreeMap::new();
     for spec in ruled(stack).filter(|spec| wishes.includes(&spec.annotations().name)) {
         let reference = reference(state, spec, wishes).to_owned();
         let is_unbuilt = stack.builds.iter().any(|build| build.image == reference);
-        if known(state, spec, wishes).is_none() && !is_unbuilt {
+        let is_new = known(state, spec, wishes).is_none();
+        if (is_new || needs_answer(spec)) && !is_unbuilt {
             let specs = [spec].into_iter().chain(stored(state, spec));
             let login = specs
                 .filter_map(|spec| container(spec.task())?.pull_options.clone())

@@ -100,7 +100,8 @@ pub(super) fn ruled_mut(
     specs.filter(|spec| compose::follows(spec.task()))
 }
 
-pub(crate) fn container_mut(spec: &mut ServiceSpec) -> Option<&mut ContainerSpec> {
+/// Returns the container of a service. `None` for other runtimes.
+pub fn container_mut(spec: &mut ServiceSpec) -> Option<&mut ContainerSpec> {
     match &mut spec.task_mut().runtime {
         Some(Runtime::Container(container)) => Some(container),
         _ => None,
@@ -123,7 +124,7 @@ pub(super) fn data(spec: &ServiceSpec) -> Vec<Mounted> {
 }
 
 /// Whether the constraints of a service allow a node.
-pub(super) fn allows(spec: &ServiceSpec, node: &Node) -> bool {
+pub(crate) fn allows(spec: &ServiceSpec, node: &Node) -> bool {
     let texts = spec
         .task()
         .placement

@@ -34,7 +34,7 @@ fn node(id: &str, abilities: &[Ability]) -> Node {
 
 /// The world outside of the cluster's store.
 #[derive(Default)]
-struct World {
+pub(super) struct World {
     wishes: Wishes,
     /// The digest of all tags.
     digest: String,
@@ -44,7 +44,7 @@ struct World {
 }
 
 impl Cluster {
-    fn with_nodes(mut self) -> Self {
+    pub(super) fn with_nodes(mut self) -> Self {
         let mut host = Network::default();
         host.spec_mut().annotations_mut().name = "host".to_owned();
         self.0.networks.push(host);
@@ -63,7 +63,7 @@ impl Cluster {
     }
 
     /// Plans a deploy. The image `db` has a volume at `/data`, and `web` a health check.
-    fn ruled(&self, file: &str, world: &World) -> Result<Plan, Error> {
+    pub(super) fn ruled(&self, file: &str, world: &World) -> Result<Plan, Error> {
         let (state, mut stack) = (&self.0, self.convert(file));
         rules::settle(state, &mut stack, &world.wishes);
         let (questions, mut findings) = (
@@ -75,6 +75,9 @@ impl Cluster {
                 digest: world.digest.clone(),
                 volumes: Vec::from_iter(image.starts_with("db").then(|| "/data".to_owned())),
                 has_health_check: image.starts_with("web"),
+                exposed_ports: Vec::from_iter(
+                    image.starts_with("web").then(|| "3000/tcp".to_owned()),
+                ),
                 ..Default::default()
             };
             findings.images.insert(image, Ok(facts));
@@ -105,7 +108,7 @@ impl Cluster {
         Ok(plan)
     }
 
-    fn deploy(&mut self, file: &str, world: &World) -> Plan {
+    pub(super) fn deploy(&mut self, file: &str, world: &World) -> Plan {
         let plan = self.ruled(file, world).unwrap();
         self.apply(&plan, Outcome::Done);
         plan

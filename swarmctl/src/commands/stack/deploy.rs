@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use skep_client::Client;
-use skep_model::rights::Level;
+use skep_model::{https::PROXY, rights::Level};
 use skep_stack::{Action, Event, Lock, Options, forecast, history, points, rights};
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     Error,
-    commands::{Session, project::or_this_stack},
+    commands::{Session, https::status::announce, project::or_this_stack},
     spec::{RegistryFlags, values},
 };
 
@@ -215,6 +215,26 @@ impl Planned {
         Ok(())
     }
 
+    /// Prints the addresses of the stack. The deploy has succeeded, even if the managers do not answer now.
+    async fn announce(
+        &self,
+        session: &mut Session<'_>,
+        client: &Client,
+        flags: &Flags,
+    ) -> Result<(), Error> {
+        let mut networks = self
+            .plan
+            .steps
+            .iter()
+            .flat_map(|step| &step.spec.task().networks);
+        if networks.any(|network| network.target == PROXY)
+            && let Err(error) = announce(session, client, &self.state.stack, !flags.detach).await
+        {
+            session.print_warnings(&[format!("cannot read the certificates: {error}")])?;
+        }
+        Ok(())
+    }
+
     /// Applies the plan. Without the lock, only waits until the services of the unchanged stack run.
     async fn run(
         &self,
@@ -235,6 +255,7 @@ impl Planned {
         };
         let Some(lock) = lock else {
             skep_stack::confirm(client, state, plan, options, report).await?;
+            self.announce(session, client, flags).await?;
             return session.print_line(&format!("{stack} is up to date."));
         };
         let number = Box::pin(skep_stack::apply(
@@ -242,6 +263,7 @@ impl Planned {
         ))
         .await?;
         self.name_single_copies(session)?;
+        self.announce(session, client, flags).await?;
         session.print_line(&match flags.detach {
             true => format!("{stack} has revision {number}; `swarmctl stack ps {stack}` shows whether its tasks run."),
             false => format!("{stack} runs revision {number}."),

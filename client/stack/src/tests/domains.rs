@@ -1,0 +1,100 @@
+//! Services with domains.
+
+use skep_model::https::{self, PROXY};
+
+use super::{compose::World, *};
+
+fn with_proxy() -> Cluster {
+    let (mut cluster, mut network) = (Cluster::new().with_nodes(), Network::default());
+    network.id = "proxy".to_owned();
+    network.spec_mut().annotations_mut().name = PROXY.to_owned();
+    cluster.0.networks.push(network);
+    cluster
+}
+
+fn file(settings: &str) -> String {
+    format!("services: {{a: {{labels: [skep.domain=a.example], {settings}}}}}")
+}
+
+#[test]
+fn a_deploy_finds_the_port_connects_the_service_and_then_changes_nothing() {
+    for (settings, port) in [
+        ("image: web", 3000),
+        ("image: web, expose: [4000]", 4000),
+        (
+            "image: web, expose: [4000], ports: ['8080:5000', '2222:22']",
+            5000,
+        ),
+        (
+            "image: web, ports: ['8080:5000'], deploy: {labels: [skep.domain.port=6000]}",
+            6000,
+        ),
+    ] {
+        let (mut cluster, world) = (with_proxy(), World::default());
+        let spec = cluster.deploy(&file(settings), &world).steps.remove(0).spec;
+        assert_eq!(https::port(&spec).map(u16::from), Some(port), "{settings}");
+        assert_eq!(spec.task().networks.last().unwrap().target, PROXY);
+        assert!(
+            cluster.deploy(&file(settings), &world).changes_nothing(),
+            "{settings}"
+        );
+    }
+}
+
+#[test]
+fn a_domain_that_would_not_work_is_refused_with_its_remedy() {
+    let twice = "services: {a: &a {image: web, labels: [skep.domain=a.example]}, b: *a}";
+    for (cluster, file, remedy) in [
+        (
+            Cluster::new().with_nodes(),
+            file("image: web"),
+            "swarmctl https enable",
+        ),
+        (with_proxy(), file("image: db"), "skep.domain.port"),
+        (
+            with_proxy(),
+            file("image: web, network_mode: host"),
+            "overlay network",
+        ),
+        (
+            with_proxy(),
+            file("image: web, deploy: {endpoint_mode: dnsrr}"),
+            "virtual IP",
+        ),
+        (
+            with_proxy(),
+            file("image: web, deploy: {mode: replicated-job}"),
+            "a job",
+        ),
+        (with_proxy(), twice.to_owned(), "give it to one service"),
+    ] {
+        let error = cluster
+            .ruled(&file, &World::default())
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains(remedy), "{file}: {error}");
+    }
+}
+
+#[test]
+fn labels_of_traefik_connect_a_service_only_to_a_proxy_that_they_allow() {
+    for (mut cluster, more, is_connected) in [
+        (with_proxy(), "", true),
+        (with_proxy(), "traefik.docker.network=other", false),
+        (Cluster::new().with_nodes(), "", false),
+    ] {
+        let file = format!(
+            "services: {{a: {{image: web, deploy: {{labels: [traefik.enable=true, {more}]}}}}}}"
+        );
+        let spec = cluster
+            .deploy(&file, &World::default())
+            .steps
+            .remove(0)
+            .spec;
+        assert_eq!(
+            spec.task().networks.len(),
+            1 + usize::from(is_connected),
+            "{file}"
+        );
+    }
+}

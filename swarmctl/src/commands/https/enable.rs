@@ -1,0 +1,343 @@
+//! `swarmctl https enable` and `disable`.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::Args;
+use ipnet::Ipv4Net;
+use skep_client::{Client, resources, update_service};
+use skep_model::{
+    features::HTTPS,
+    https::{self, PROXY, SETTINGS},
+    node,
+};
+use skep_proto::{
+    skep::HttpsSettings,
+    v1::{
+        CreateNetworkRequest, CreateServiceRequest, ListNodesRequest, Node, NodeRole,
+        RemoveNetworkRequest, RemoveServiceRequest, Service, UpdateServiceRequest,
+        node_spec::Availability, port_config::Protocol,
+    },
+    warnings,
+};
+use skep_stack::{rules::container_mut, state::all_services};
+use tokio::time::{Instant, sleep};
+use tonic::{Code, transport::Uri};
+
+use super::{certificates::read_pem, proxy};
+use crate::{
+    Error,
+    commands::{Session, service::WaitFlags},
+};
+
+const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+/// The time in which the tasks of a removed proxy must have left its network.
+const REMOVAL: Duration = Duration::from_secs(60);
+
+/// Run Traefik on each manager, for the services with the label skep.domain
+///
+/// It publishes the ports 80 and 443 on all nodes. The leader orders certificates, and for that accepts the terms of the
+/// authority in your name. A repeated command changes only the settings that it names.
+#[derive(Debug, Args)]
+pub(crate) struct Enable {
+    /// Your address for the certificate authority
+    #[arg(long, value_name = "ADDRESS", value_parser = email)]
+    email: Option<String>,
+    /// Directory of an ACME server [default: that of Let's Encrypt]
+    #[arg(long, value_name = "URL", value_parser = server)]
+    acme_server: Option<String>,
+    /// Root certificate of that server's own HTTPS, if the managers do not trust it
+    #[arg(long, value_name = "FILE")]
+    acme_root: Option<PathBuf>,
+    /// Order nothing, and use only the certificates of `https add-certificate`
+    #[arg(long, conflicts_with_all = ["email", "acme_server", "acme_root"])]
+    no_acme: bool,
+    /// Image of Traefik [default: traefik:3.7]
+    #[arg(long, value_name = "IMAGE")]
+    image: Option<String>,
+    /// Addresses for the nodes, and for the services and tasks behind the proxy [default: 253 from the cluster's pool]
+    #[arg(long, value_name = "SUBNET")]
+    subnet: Option<Ipv4Net>,
+    #[command(flatten)]
+    wait: WaitFlags,
+}
+
+fn email(text: &str) -> Result<String, String> {
+    let is_plain = |user: &str| {
+        (1..=64).contains(&user.len())
+            && user
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"._+-'".contains(&byte))
+    };
+    let is_valid = text
+        .split_once('@')
+        .is_some_and(|(user, host)| is_plain(user) && host.parse::<https::Domain>().is_ok());
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or_else(|| "expected an address such as you@example.com".to_owned())
+}
+
+fn server(text: &str) -> Result<String, String> {
+    let is_valid = text.len() <= 500
+        && text
+            .parse::<Uri>()
+            .is_ok_and(|url| url.scheme_str() == Some("https") && url.host().is_some());
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or_else(|| "expected a URL that begins with https://".to_owned())
+}
+
+fn is_proxy(service: &Service) -> bool {
+    https::is_proxy(service.spec().annotations())
+}
+
+/// Returns the number of managers that get a replica.
+///
+/// # Errors
+/// Fails if the proxy could not work in this cluster.
+fn check(nodes: &[Node], services: &[Service]) -> Result<usize, String> {
+    let managers = nodes.iter().filter(|node| node.role() == NodeRole::Manager);
+    if let Some(old) = managers.clone().find(|node| !HTTPS.is_on(node)) {
+        return Err(format!(
+            "the manager {} is a Docker engine or has an older swarmd; upgrade or demote it",
+            node::name(old)
+        ));
+    }
+    for spec in services
+        .iter()
+        .filter(|service| !is_proxy(service))
+        .map(Service::spec)
+    {
+        let mut ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+        if let Some(port) = ports.find(|port| {
+            [80, 443].contains(&port.published_port) && port.protocol() == Protocol::Tcp
+        }) {
+            let (name, number) = (&spec.annotations().name, port.published_port);
+            return Err(format!(
+                "{name} publishes the port {number}, which the proxy needs; remove that port, and give the service a domain afterwards"
+            ));
+        }
+    }
+    match managers
+        .filter(|node| node.spec().availability() == Availability::Active)
+        .count()
+    {
+        0 => Err(
+            "the proxy runs on managers, and none is active; use `swarmctl node activate`"
+                .to_owned(),
+        ),
+        count => Ok(count),
+    }
+}
+
+impl Enable {
+    pub(super) async fn run(self, session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
+        let roots = self.acme_root.as_deref().map(read_pem).transpose()?;
+        if roots
+            .as_ref()
+            .is_some_and(|text| !text.contains("BEGIN CERTIFICATE") || text.contains("PRIVATE KEY"))
+        {
+            return Err(Error::Usage(
+                "--acme-root needs a file with certificates in PEM, and without a key".to_owned(),
+            ));
+        }
+        let nodes = client
+            .control()
+            .list_nodes(ListNodesRequest::default())
+            .await?
+            .into_inner()
+            .nodes;
+        let services = all_services(client, None).await?;
+        let replicas = check(&nodes, &services).map_err(Error::Https)?;
+        let network_id = self.ensure_network(client).await?;
+        let is_first = resources::get::<HttpsSettings>(client, SETTINGS)
+            .await?
+            .is_none();
+        resources::change(client, SETTINGS, None, |settings| {
+            self.apply(settings, roots, is_first)
+        })
+        .await?;
+        let service = match services.into_iter().find(is_proxy) {
+            Some(stored) => Box::pin(self.update(client, stored)).await?,
+            None => {
+                let mut spec = proxy::service(&network_id);
+                container_mut(&mut spec)
+                    .into_iter()
+                    .zip(self.image.clone())
+                    .for_each(|(container, image)| container.image = image);
+                let reply = client
+                    .control()
+                    .create_service(CreateServiceRequest { spec: Some(spec) })
+                    .await?;
+                session.print_warnings(&warnings::read(reply.metadata()))?;
+                reply
+                    .into_inner()
+                    .service
+                    .ok_or_else(|| Error::answer("no service"))?
+            }
+        };
+        self.wait.wait(session, client, &service, false).await?;
+        if replicas == 1 && nodes.len() > 1 {
+            session.print_warnings(&["only one manager is active, so all domains depend on it; `swarmctl node promote` adds managers".to_owned()])?;
+        }
+        session.print_line("HTTPS is enabled. Let a name lead to your nodes, and give a service the label skep.domain=NAME.")
+    }
+
+    fn apply(&self, settings: &mut HttpsSettings, roots: Option<String>, is_first: bool) {
+        if self.no_acme {
+            settings.acme_server.clear();
+        } else if let Some(server) = &self.acme_server {
+            settings.acme_server.clone_from(server);
+        } else if settings.acme_server.is_empty() && (is_first || self.email.is_some()) {
+            LETS_ENCRYPT.clone_into(&mut settings.acme_server);
+        }
+        self.email
+            .iter()
+            .for_each(|email| settings.email.clone_from(email));
+        roots
+            .into_iter()
+            .for_each(|roots| settings.acme_roots = roots);
+        settings.round += 1;
+    }
+
+    async fn ensure_network(&self, client: &Client) -> Result<String, Error> {
+        let spec = proxy::network(self.subnet);
+        match super::network(client).await? {
+            Some(stored) if self.subnet.is_some() && stored.spec().ipam != spec.ipam => {
+                Err(Error::Usage(format!(
+                    "the network {PROXY} has another subnet; `swarmctl https disable` removes it"
+                )))
+            }
+            Some(stored) => Ok(stored.id),
+            None => {
+                let reply = client
+                    .control()
+                    .create_network(CreateNetworkRequest { spec: Some(spec) })
+                    .await?;
+                Ok(reply
+                    .into_inner()
+                    .network
+                    .ok_or_else(|| Error::answer("no network"))?
+                    .id)
+            }
+        }
+    }
+
+    /// Keeps all that an admin has changed with `service update`.
+    async fn update(&self, client: &Client, stored: Service) -> Result<Service, Error> {
+        let Some(image) = &self.image else {
+            return Ok(stored);
+        };
+        let request = async |service: Service| {
+            let mut spec = service.spec().clone();
+            container_mut(&mut spec)
+                .into_iter()
+                .for_each(|container| container.image.clone_from(image));
+            Ok::<_, Error>(UpdateServiceRequest {
+                service_version: service.meta().version,
+                service_id: service.id,
+                spec: Some(spec),
+                ..Default::default()
+            })
+        };
+        Ok(Box::pin(update_service(client, stored, request))
+            .await?
+            .service)
+    }
+}
+
+pub(super) async fn disable(session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
+    let network_id = super::require_proxy(client).await?.id;
+    let (proxy, others): (Vec<_>, Vec<_>) = all_services(client, None)
+        .await?
+        .into_iter()
+        .partition(is_proxy);
+    let behind = others.iter().map(Service::spec).filter(|spec| {
+        spec.task()
+            .networks
+            .iter()
+            .any(|network| network.target == network_id)
+    });
+    let behind = Vec::from_iter(behind.map(|spec| &*spec.annotations().name));
+    if !behind.is_empty() {
+        return Err(Error::Https(format!(
+            "these services are behind the proxy: {}; deploy them without their domains first, or use `swarmctl service update --label-rm skep.domain --network-rm {PROXY}`",
+            behind.join(", ")
+        )));
+    }
+    for service in proxy {
+        client
+            .control()
+            .remove_service(RemoveServiceRequest {
+                service_id: service.id,
+            })
+            .await?;
+    }
+    resources::remove::<HttpsSettings>(client, SETTINGS).await?;
+    let start = Instant::now();
+    loop {
+        match client
+            .control()
+            .remove_network(RemoveNetworkRequest {
+                network_id: network_id.clone(),
+                ..Default::default()
+            })
+            .await
+        {
+            Err(status)
+                if status.code() == Code::FailedPrecondition && start.elapsed() < REMOVAL =>
+            {
+                sleep(Duration::from_millis(500)).await
+            }
+            Err(status) => return Err(status.into()),
+            Ok(_) => return session.print_line(
+                "HTTPS is disabled. The certificates stay as secrets, for the next `https enable`.",
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        enable: Enable,
+    }
+
+    #[test]
+    fn a_repeated_command_changes_only_what_it_names() {
+        let mut settings = HttpsSettings::default();
+        for (flags, expected) in [
+            ("--email a@b.example", LETS_ENCRYPT),
+            (
+                "--acme-server https://ca.example/dir",
+                "https://ca.example/dir",
+            ),
+            ("--email c@b.example", "https://ca.example/dir"),
+            ("--no-acme", ""),
+            ("--image traefik:3", ""),
+            ("--email a@b.example", LETS_ENCRYPT),
+        ] {
+            let is_first = settings.round == 0;
+            Line::parse_from(format!("enable {flags}").split(' '))
+                .enable
+                .apply(&mut settings, None, is_first);
+            assert_eq!(settings.acme_server, expected, "{flags}");
+        }
+        for flags in [
+            "--email a",
+            "--email a,b@c.example",
+            "--acme-server http://ca.example",
+            "--no-acme --email a@b.example",
+        ] {
+            assert!(
+                Line::try_parse_from(format!("enable {flags}").split(' ')).is_err(),
+                "{flags}"
+            );
+        }
+    }
+}

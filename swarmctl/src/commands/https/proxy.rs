@@ -1,0 +1,151 @@
+//! The specs of the proxy and of its network. This module does no I/O.
+
+use ipnet::Ipv4Net;
+use skep_model::{
+    https::{DIRECTORY, PROXY},
+    labels::DOCKER_SOCKET,
+};
+use skep_proto::{
+    Duration,
+    v1::{
+        ContainerSpec, Driver, GlobalService, HealthConfig, IpamConfig, IpamOptions, Mount,
+        NetworkAttachmentConfig, NetworkSpec, PortConfig, ServiceSpec, UpdateConfig,
+        mount::{BindOptions, Type},
+        service_spec::Mode,
+        task_spec::Runtime,
+        update_config::{FailureAction, UpdateOrder},
+    },
+};
+
+/// The version of Traefik with which the proxy is tested.
+pub(super) const IMAGE: &str = "traefik:3.7";
+
+/// The directory of the routes in the container.
+const ROUTES: &str = "/etc/skep";
+
+/// Traefik's settings, each without the prefix `TRAEFIK_`. The health check reads them too.
+const SETTINGS: [(&str, &str); 19] = [
+    ("ENTRYPOINTS_WEB_ADDRESS", ":80"),
+    (
+        "ENTRYPOINTS_WEB_HTTP_REDIRECTIONS_ENTRYPOINT_TO",
+        "websecure",
+    ),
+    // The route of challenges has a higher one.
+    (
+        "ENTRYPOINTS_WEB_HTTP_REDIRECTIONS_ENTRYPOINT_PRIORITY",
+        "1000000",
+    ),
+    ("ENTRYPOINTS_WEBSECURE_ADDRESS", ":443"),
+    ("ENTRYPOINTS_WEBSECURE_ASDEFAULT", "true"),
+    ("ENTRYPOINTS_WEBSECURE_HTTP_TLS", "true"),
+    // The default of one minute ends large uploads.
+    (
+        "ENTRYPOINTS_WEBSECURE_TRANSPORT_RESPONDINGTIMEOUTS_READTIMEOUT",
+        "1h",
+    ),
+    ("ENTRYPOINTS_PING_ADDRESS", "127.0.0.1:8082"),
+    ("PING_ENTRYPOINT", "ping"),
+    ("PING_MANUALROUTING", "true"),
+    ("PROVIDERS_FILE_DIRECTORY", ROUTES),
+    ("PROVIDERS_PROVIDERSTHROTTLEDURATION", "100ms"),
+    ("PROVIDERS_SWARM_EXPOSEDBYDEFAULT", "false"),
+    ("PROVIDERS_SWARM_NETWORK", PROXY),
+    ("ACCESSLOG", "true"),
+    ("LOG_LEVEL", "WARN"),
+    ("LOG_NOCOLOR", "true"),
+    ("GLOBAL_CHECKNEWVERSION", "false"),
+    ("GLOBAL_SENDANONYMOUSUSAGE", "false"),
+];
+
+fn seconds(seconds: i64) -> Option<Duration> {
+    Some(Duration { seconds, nanos: 0 })
+}
+
+pub(super) fn network(subnet: Option<Ipv4Net>) -> NetworkSpec {
+    let config = |subnet: Ipv4Net| IpamConfig {
+        subnet: subnet.to_string(),
+        ..Default::default()
+    };
+    let mut spec = NetworkSpec {
+        driver_config: Some(Driver {
+            name: skep_model::overlay::OVERLAY.to_owned(),
+            ..Default::default()
+        }),
+        ipam: subnet.map(|subnet| IpamOptions {
+            driver: None,
+            configs: vec![config(subnet)],
+        }),
+        // It gives no way out to a service whose own networks have none.
+        internal: true,
+        ..Default::default()
+    };
+    PROXY.clone_into(&mut spec.annotations_mut().name);
+    spec
+}
+
+/// Returns the spec of a new proxy.
+pub(super) fn service(network_id: &str) -> ServiceSpec {
+    let mount = |source: &str, target: &str, is_created: bool| Mount {
+        r#type: Type::Bind.into(),
+        source: source.to_owned(),
+        target: target.to_owned(),
+        readonly: true,
+        bind_options: is_created.then(|| BindOptions {
+            createmountpoint: true,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let socket = "/var/run/docker.sock";
+    let container = ContainerSpec {
+        image: IMAGE.to_owned(),
+        command: vec!["traefik".to_owned()],
+        env: SETTINGS
+            .iter()
+            .map(|(name, value)| format!("TRAEFIK_{name}={value}"))
+            .collect(),
+        labels: [(DOCKER_SOCKET.name.to_owned(), "read-only".to_owned())].into(),
+        mounts: vec![mount(socket, socket, false), mount(DIRECTORY, ROUTES, true)],
+        healthcheck: Some(HealthConfig {
+            test: ["CMD", "traefik", "healthcheck"].map(str::to_owned).into(),
+            interval: seconds(30),
+            start_period: seconds(60),
+            start_interval: seconds(1),
+            ..Default::default()
+        }),
+        // Traefik waits ten seconds for open requests.
+        stop_grace_period: seconds(15),
+        // Each request has a connection of its own to its service.
+        sysctls: [("net.ipv4.tcp_tw_reuse".to_owned(), "1".to_owned())].into(),
+        capability_drop: vec!["ALL".to_owned()],
+        capability_add: vec!["CAP_NET_BIND_SERVICE".to_owned()],
+        ..Default::default()
+    };
+    let rollout = |action: FailureAction| UpdateConfig {
+        parallelism: 1,
+        order: UpdateOrder::StartFirst.into(),
+        failure_action: action.into(),
+        ..Default::default()
+    };
+    let mut spec = ServiceSpec {
+        mode: Some(Mode::Global(GlobalService {})),
+        update: Some(rollout(FailureAction::Rollback)),
+        rollback: Some(rollout(FailureAction::Pause)),
+        ..Default::default()
+    };
+    PROXY.clone_into(&mut spec.annotations_mut().name);
+    let port = |number: u32| PortConfig {
+        target_port: number,
+        published_port: number,
+        ..Default::default()
+    };
+    spec.endpoint.get_or_insert_default().ports = vec![port(80), port(443)];
+    let task = spec.task_mut();
+    task.runtime = Some(Runtime::Container(container));
+    task.placement.get_or_insert_default().constraints = vec!["node.role==manager".to_owned()];
+    task.networks = vec![NetworkAttachmentConfig {
+        target: network_id.to_owned(),
+        ..Default::default()
+    }];
+    spec
+}

@@ -1,0 +1,170 @@
+//! `swarmctl https status`, and the addresses that a deploy prints.
+
+use std::time::Duration;
+
+use serde_json::json;
+use skep_client::{
+    Client,
+    https::{
+        Site,
+        secrets::{Content, EXPIRES},
+        sites,
+    },
+};
+use skep_model::https::is_proxy;
+use skep_proto::{skep::domain_record::Cause, v1::ListServiceStatusesRequest};
+use skep_stack::state::all_services;
+use tokio::time::{Instant, sleep};
+
+use super::certificates::names;
+use crate::{
+    Error,
+    commands::Session,
+    output::{Format, Table, moment},
+};
+
+/// The time for which a deploy waits for the first certificates of its domains.
+const FIRST_ORDERS: Duration = Duration::from_secs(45);
+const LOOK: Duration = Duration::from_millis(500);
+
+fn now() -> i64 {
+    jiff::Timestamp::now().as_second()
+}
+
+fn next_attempt(site: &Site) -> Option<String> {
+    let has_failed = !matches!(site.record.cause(), Cause::None | Cause::NoOrders);
+    site.record
+        .next_attempt
+        .as_ref()
+        .filter(|_| has_failed)
+        .and_then(moment)
+}
+
+fn warning(site: &Site) -> Option<String> {
+    let trouble = site.trouble(now())?;
+    let next = next_attempt(site).map(|time| format!(". The next attempt is at {time}"));
+    Some(format!(
+        "{}: {}; {}{}",
+        site.domain,
+        trouble.problem,
+        trouble.remedy,
+        next.unwrap_or_default()
+    ))
+}
+
+pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
+    super::require_proxy(client).await?;
+    let services = all_services(client, None).await?;
+    let sites = sites(client, &services).await?;
+    let mut table = Table::new(["DOMAIN", "SERVICE", "CERTIFICATE", "EXPIRES", "STATUS"]);
+    for site in &sites {
+        let Site {
+            domain,
+            service,
+            record,
+            ..
+        } = site;
+        let (expires, trouble) = (
+            record.expires.as_ref().and_then(moment),
+            site.trouble(now()),
+        );
+        let origin = expires
+            .as_ref()
+            .map(|_| if record.own { "added" } else { "ordered" });
+        let status = match (site.is_valid(now()), &trouble) {
+            (true, None) => "ok",
+            (true, Some(_)) => "expiring",
+            (false, None) => "ordering",
+            (false, Some(_)) => "failed",
+        };
+        if session.format == Format::Json {
+            let line = json!({
+                "domain": domain.as_str(), "service": service, "certificate": origin, "expires": expires, "status": status,
+                "cause": trouble.as_ref().map(|_| record.cause().as_str_name().to_lowercase()),
+                "problem": trouble.as_ref().map(|trouble| &trouble.problem),
+                "remedy": trouble.as_ref().map(|trouble| &trouble.remedy),
+                "attempts": record.attempts, "nextAttempt": next_attempt(site),
+            });
+            writeln!(session.io.out, "{line}")?;
+        }
+        table.row(
+            [
+                domain.as_str(),
+                service,
+                origin.unwrap_or_default(),
+                &expires.unwrap_or_default(),
+                status,
+            ]
+            .map(str::to_owned),
+        );
+    }
+    if session.format == Format::Json {
+        return Ok(());
+    }
+    session.print_table(&table)?;
+    session.io.out.flush()?;
+    session.print_warnings(&Vec::from_iter(sites.iter().filter_map(warning)))?;
+    // The users of stacks see neither the proxy nor these secrets.
+    let proxy = services
+        .iter()
+        .filter(|service| is_proxy(service.spec().annotations()));
+    let request = ListServiceStatusesRequest {
+        services: proxy.map(|service| service.id.clone()).collect(),
+    };
+    if !request.services.is_empty() {
+        for status in client
+            .control()
+            .list_service_statuses(request)
+            .await?
+            .into_inner()
+            .statuses
+        {
+            session.print_note(Some(format!(
+                "The proxy runs on {} of {} managers.",
+                status.running_tasks, status.desired_tasks
+            )))?;
+        }
+    }
+    for secret in Content::Own.list(client).await? {
+        let end = secret
+            .spec()
+            .annotations()
+            .labels
+            .get(EXPIRES)
+            .map_or("", String::as_str);
+        session.print_line(&format!(
+            "Added: {}, until {end}.",
+            Vec::from_iter(names(&secret)).join(", ")
+        ))?;
+    }
+    Ok(())
+}
+
+/// Prints the addresses of a stack that is behind the proxy. With `waits`, they get time for their first certificates.
+pub(crate) async fn announce(
+    session: &mut Session<'_>,
+    client: &Client,
+    stack: &str,
+    waits: bool,
+) -> Result<(), Error> {
+    let (services, start) = (all_services(client, Some(stack)).await?, Instant::now());
+    let is_ordering = |site: &Site| !site.is_valid(now()) && site.trouble(now()).is_none();
+    let mut found = sites(client, &services).await?;
+    while waits && found.iter().any(is_ordering) && start.elapsed() < FIRST_ORDERS {
+        sleep(LOOK).await;
+        found = sites(client, &services).await?;
+    }
+    for site in &found {
+        let note = if is_ordering(site) {
+            "; its certificate is being ordered"
+        } else {
+            ""
+        };
+        session.print_line(&format!(
+            "{} is at https://{}{note}",
+            site.service, site.domain
+        ))?;
+        session.print_warnings(&Vec::from_iter(warning(site)))?;
+    }
+    Ok(())
+}
