@@ -1,6 +1,6 @@
 //! The service `Deploys`. The leader passes each question to a node that can answer it.
 
-use skep_model::{ability::Ability, cluster_image, volume::check_name};
+use skep_model::{ability::Ability, cluster_image, image::without_digest, volume::check_name};
 use skep_orchestrator::images;
 use skep_proto::{
     skep::{
@@ -22,12 +22,21 @@ impl Deploys for CommandBroker {
         &self,
         request: Request<DescribeImageRequest>,
     ) -> Result<Response<ImageFacts>, Status> {
-        let (term, request) = (self.term()?, request.into_inner());
+        let (term, mut request) = (self.term()?, request.into_inner());
         let snapshot = term.store.snapshot();
         let id = cluster_image::parse(&request.reference).and_then(|reference| reference.digest);
-        let mut stored = images::all(&snapshot).into_iter();
-        let stored = stored.find(|image| Some(cluster_image::id(image)) == id);
-        let mut nodes = images::candidates(&snapshot, &stored.unwrap_or_default());
+        let stored = id
+            .and_then(|id| images::get(&snapshot, id))
+            .unwrap_or_default();
+        let mut nodes = images::candidates(&snapshot, &stored);
+        // The first processor speaks for all.
+        if let [first, _, ..] = &cluster_image::parts(&stored)[..] {
+            request.reference = format!(
+                "{}@{}",
+                without_digest(&request.reference),
+                cluster_image::id(first)
+            );
+        }
         nodes.retain(|id| {
             snapshot
                 .get::<Node>(id)

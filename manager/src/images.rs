@@ -197,16 +197,17 @@ impl Images for CommandBroker {
     ) -> Result<Response<Self::FetchImageStream>, Status> {
         let (term, (node_id, _)) = (self.term()?, caller(&request)?);
         let (snapshot, wanted) = (term.store.snapshot(), request.into_inner().id);
-        if !images::of_tasks(&snapshot, &node_id).contains(&*wanted) {
-            return Err(Status::permission_denied(
-                "this node has no task with the image",
-            ));
-        }
-        let image = images::all(&snapshot)
-            .into_iter()
-            .find(|it| id(it) == wanted);
-        let image = image
-            .ok_or_else(|| Status::not_found("the cluster no longer has it; push it again"))?;
+        let used = images::of_tasks(&snapshot, &node_id);
+        let stored = used
+            .iter()
+            .filter_map(|image_id| images::get(&snapshot, image_id));
+        let image = stored
+            .flat_map(|image| cluster_image::parts(&image))
+            .find(|part| id(part) == wanted);
+        let image = image.ok_or_else(|| match used.contains(&wanted) {
+            true => Status::not_found("the cluster no longer has it; push it again"),
+            false => Status::permission_denied("this node has no task with the image"),
+        })?;
         let copied = async move { copies::copy(&term, &image, &node_id).await.map(|()| image) };
         Ok(Response::new(stream::once(copied).boxed()))
     }

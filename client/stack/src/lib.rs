@@ -22,6 +22,7 @@ mod ownership;
 mod plan;
 pub mod points;
 mod power;
+pub mod processors;
 mod remove;
 pub mod rights;
 mod rollout;

@@ -2,15 +2,19 @@
 //!
 //! A spec names such an image as `skep.internal/NAME:TAG@ID`. So the spec alone tells that its tasks need a node that
 //! can get the image, and a later push of the same name does not change them.
+//!
+//! An image for several processors is one record, so it is stored, named and removed as a whole. Its first blob lists its
+//! parts, and stands again before each further one. Nodes see only their [part](parts).
 
 use std::collections::BTreeSet;
 
 use skep_proto::{
     skep::{Blob, ClusterImage},
-    v1::{Platform, TaskSpec, task_spec::Runtime},
+    v1::{Node, Platform, TaskSpec, task_spec::Runtime},
 };
 
 use crate::{
+    constraint::go_architecture,
     image::{DOCKER_HUB, Reference},
     resource::Kind,
     service::container,
@@ -26,6 +30,8 @@ const OF_STACK: &str = "skep-stack/";
 
 /// The largest number of layers of an image. Docker has the same limit.
 const MAX_LAYERS: usize = 128;
+/// The largest number of processors of an image.
+const MAX_PROCESSORS: usize = 8;
 /// The largest number of names of an image.
 const MAX_NAMES: usize = 64;
 /// The largest blob in bytes.
@@ -39,6 +45,51 @@ impl Kind for ClusterImage {
 /// Returns the ID of an image, `sha256:…`.
 pub fn id(image: &ClusterImage) -> &str {
     image.blobs.first().map_or("", |it| &it.digest)
+}
+
+/// Returns the processor of a node, as images name it. Empty if it has not told that.
+pub fn architecture(node: &Node) -> &str {
+    let platform = node
+        .description
+        .as_ref()
+        .and_then(|description| description.platform.as_ref());
+    platform.map_or("", |platform| go_architecture(&platform.architecture))
+}
+
+/// Returns the image of each processor, with the names and the nodes of the whole.
+pub fn parts(image: &ClusterImage) -> Vec<ClusterImage> {
+    if !image.architecture.contains(',') {
+        return vec![image.clone()];
+    }
+    let lists = image.blobs.split(|blob| blob.digest == id(image)).skip(1);
+    Vec::from_iter(
+        lists
+            .zip(image.architecture.split(','))
+            .map(|(blobs, architecture)| ClusterImage {
+                blobs: blobs.to_vec(),
+                names: image.names.clone(),
+                architecture: architecture.to_owned(),
+                node_ids: image.node_ids.clone(),
+                pushed: image.pushed,
+            }),
+    )
+}
+
+/// Reverses [`parts`]. `list` must be a blob that only these parts have.
+pub fn join(list: &Blob, parts: &[ClusterImage]) -> ClusterImage {
+    let blobs = parts
+        .iter()
+        .flat_map(|part| [list].into_iter().chain(&part.blobs));
+    ClusterImage {
+        blobs: blobs.cloned().collect(),
+        names: parts
+            .iter()
+            .take(1)
+            .flat_map(|part| part.names.clone())
+            .collect(),
+        architecture: Vec::from_iter(parts.iter().map(|part| &*part.architecture)).join(","),
+        ..Default::default()
+    }
 }
 
 /// Returns the name under which the cluster stores the image of a reference: `app` and `docker.io/library/app:latest`
@@ -134,10 +185,11 @@ pub fn pin(task: &mut TaskSpec, images: &[ClusterImage]) -> Result<(), String> {
         return own.map_or(Ok(()), |_| Err(missing()));
     };
     container.image = format!("{DOMAIN}/{name}@{}", id(image));
-    task.placement.get_or_insert_default().platforms = vec![Platform {
-        architecture: image.architecture.clone(),
-        os: "linux".to_owned(),
-    }];
+    task.placement.get_or_insert_default().platforms =
+        Vec::from_iter(image.architecture.split(',').map(|architecture| Platform {
+            architecture: architecture.to_owned(),
+            os: "linux".to_owned(),
+        }));
     Ok(())
 }
 
@@ -159,7 +211,26 @@ pub fn unpin(task: &mut TaskSpec, old: &TaskSpec) {
 /// # Errors
 /// Returns the first mistake.
 pub fn check(image: &ClusterImage) -> Result<(), String> {
-    if image.blobs.is_empty() || image.blobs.len() > MAX_LAYERS + 1 {
+    let count = image.architecture.split(',').count();
+    if count > MAX_PROCESSORS || image.architecture.len() > 32 * count {
+        return Err(format!(
+            "an image can be for {MAX_PROCESSORS} processors, whose names have 32 bytes"
+        ));
+    }
+    let (parts, lists) = (
+        parts(image),
+        image.blobs.iter().filter(|blob| blob.digest == id(image)),
+    );
+    if count > 1
+        && (lists.count() != count
+            || BTreeSet::from_iter(parts.iter().map(|part| &part.architecture)).len() != count)
+    {
+        return Err("the image does not have one part for each of its processors".to_owned());
+    }
+    if parts
+        .iter()
+        .any(|part| part.blobs.is_empty() || part.blobs.len() > MAX_LAYERS + 1)
+    {
         return Err(format!(
             "an image needs a configuration, and can have {MAX_LAYERS} layers"
         ));
@@ -172,8 +243,8 @@ pub fn check(image: &ClusterImage) -> Result<(), String> {
     if let Some(wrong) = image.names.iter().find(|it| !is_name(it)) {
         return Err(format!("{wrong:.300?} is not of the form NAME:TAG"));
     }
-    let is_word = |it: u8| it.is_ascii_alphanumeric() || it == b'_';
-    if image.architecture.len() > 32 || !image.architecture.bytes().all(is_word) {
+    let is_word = |byte: u8| byte.is_ascii_alphanumeric() || b"_,".contains(&byte);
+    if !image.architecture.bytes().all(is_word) {
         return Err("the architecture of the image is not valid".to_owned());
     }
     image.blobs.iter().try_for_each(check_blob)
@@ -246,6 +317,51 @@ mod tests {
         for text in ["skep.internal/app:2", &format!("skep.internal/{by_digest}")] {
             assert!(pinned(text).unwrap_err().contains("has no image"));
         }
+    }
+
+    #[test]
+    fn an_image_for_several_processors_has_a_part_and_a_platform_for_each() {
+        let blob = |digit: &str| Blob {
+            digest: format!("sha256:{}", digit.repeat(64)),
+            size: 1,
+        };
+        let part = |architecture: &str, config| ClusterImage {
+            architecture: architecture.to_owned(),
+            blobs: vec![blob(config), blob("e")],
+            ..image("app:latest")
+        };
+        let both = [part("amd64", "1"), part("arm64", "2")];
+        let whole = join(&blob("0"), &both);
+        assert_eq!(
+            (check(&whole), id(&whole), parts(&whole)),
+            (Ok(()), &*blob("0").digest, both.to_vec())
+        );
+        let container = ContainerSpec {
+            image: "app".to_owned(),
+            ..Default::default()
+        };
+        let mut task = TaskSpec {
+            runtime: Some(Runtime::Container(container)),
+            ..Default::default()
+        };
+        pin(&mut task, std::slice::from_ref(&whole)).unwrap();
+        assert_eq!(task.placement.unwrap().platforms[1].architecture, "arm64");
+        for architecture in ["amd64,amd64", "amd64,arm64,arm"] {
+            assert!(
+                check(&ClusterImage {
+                    architecture: architecture.to_owned(),
+                    ..whole.clone()
+                })
+                .is_err()
+            );
+        }
+        assert!(
+            check(&ClusterImage {
+                blobs: whole.blobs[..4].to_vec(),
+                ..whole
+            })
+            .is_err()
+        );
     }
 
     #[test]

@@ -11,7 +11,8 @@ use std::{
 
 use skep_model::{
     ability::Ability,
-    cluster_image::{DOMAIN, id, needed, owner},
+    cluster_image::{self, DOMAIN, id, needed, owner, parts},
+    image::without_digest,
     labels::STACK,
     resource::{self, Record},
     service::container,
@@ -113,6 +114,26 @@ pub fn of_tasks(snapshot: &Snapshot, node_id: &str) -> BTreeSet<String> {
     tasks.flat_map(|task| needed(task.spec())).collect()
 }
 
+/// Returns the image with this ID.
+pub fn get(snapshot: &Snapshot, image_id: &str) -> Option<ClusterImage> {
+    resource::read(
+        snapshot
+            .find::<Resource>(By::name(&(prefix() + image_id)))
+            .next()?,
+    )
+    .ok()
+}
+
+/// Returns the reference by which a node knows an image for several processors. `None` for other images.
+pub fn for_node(snapshot: &Snapshot, reference: &str, node_id: &str) -> Option<String> {
+    let image = get(snapshot, cluster_image::parse(reference)?.digest?)?;
+    let own = cluster_image::architecture(snapshot.get::<Node>(node_id)?);
+    let part = parts(&image)
+        .into_iter()
+        .find(|part| part.architecture == own)?;
+    (id(&part) != id(&image)).then(|| format!("{}@{}", without_digest(reference), id(&part)))
+}
+
 /// Returns those of `images` whose blobs a node must not delete.
 pub fn kept<'a>(
     snapshot: &Snapshot,
@@ -207,7 +228,7 @@ pub fn push(snapshot: &Snapshot, image: &ClusterImage) -> Result<Plan, String> {
         }
         true
     })?;
-    skep_model::cluster_image::check(&whole)?;
+    cluster_image::check(&whole)?;
     if !is_new {
         return Ok(plan);
     }

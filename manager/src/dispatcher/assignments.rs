@@ -10,11 +10,12 @@ use std::{
     sync::Arc,
 };
 
-use skep_model::docker_socket;
-use skep_orchestrator::machines::swarmd_of;
+use skep_model::{docker_socket, service::container};
+use skep_orchestrator::{images, machines::swarmd_of};
 use skep_proto::v1::{
     AssignmentChange, AssignmentsMessage, Node, TaskState, Volume, assignment::Item,
     assignment_change::AssignmentAction, assignments_message::Type, node_status::State,
+    task_spec::Runtime,
 };
 use skep_store::{By, Object, Snapshot, Task};
 
@@ -182,7 +183,8 @@ impl Assignments {
     }
 }
 
-/// Returns a task as its node must run it. An engine beside a manager mounts the manager's Docker API instead of its own.
+/// Returns a task as its node must run it: with the image for its processor. An engine beside a manager mounts the
+/// manager's Docker API instead of its own.
 fn for_node(snapshot: &Snapshot, task: &Task) -> Task {
     let socket = || {
         let engine = snapshot.get::<Node>(&task.node_id)?;
@@ -191,7 +193,14 @@ fn for_node(snapshot: &Snapshot, task: &Task) -> Task {
         docker_socket::beside_engine(task.spec(), engine, swarmd)
     };
     let socket = docker_socket::has_mount(task.spec()).then(socket).flatten();
+    let image = container(task.spec())
+        .and_then(|own| images::for_node(snapshot, &own.image, &task.node_id));
     let mut task = task.clone();
+    if let Some(image) = image
+        && let Some(Runtime::Container(own)) = &mut task.spec_mut().runtime
+    {
+        own.image = image;
+    }
     if let Some(socket) = socket {
         docker_socket::redirect(task.spec_mut(), socket);
     }

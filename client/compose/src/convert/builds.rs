@@ -6,7 +6,7 @@ use super::{Converter, view::View};
 use crate::problem::Result;
 
 /// An image that must be built.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Build {
     /// The name that the specs have for it.
     pub image: String,
@@ -20,8 +20,8 @@ pub struct Build {
     pub variables: BTreeMap<String, String>,
     /// The text of the Dockerfile, if the Compose file has it.
     pub dockerfile: Option<String>,
-    /// Such as `linux/arm64`. `None` leaves the choice to the deploy.
-    pub platform: Option<String>,
+    /// Such as `linux/arm64`. Without any, the deploy chooses.
+    pub platforms: Vec<String>,
     /// Whether the service runs with this image from a registry, as after `docker stack deploy`.
     pub is_pulled: bool,
 }
@@ -79,20 +79,13 @@ impl<'a> Converter<'a> {
                 .and_then(skep_model::image::Reference::parse)
                 .map(|it| it.to_string())
                 == same,
-            platform: platform
-                .or_else(|| platforms.first().filter(|_| platforms.len() == 1).cloned()),
+            platforms: platform.map_or(platforms, |only| vec![only]),
             is_named: !service.peek("image").is_empty(),
             image,
             context,
             flags,
             dockerfile,
         };
-        if new.platform.is_none() && platforms.len() > 1 {
-            let text = "a deploy builds for one platform, that of most nodes; `platform` chooses another one";
-            self.context
-                .warnings
-                .insert(build.part("platforms").problem(text));
-        }
         match self.builds.iter().find(|it| it.image == new.image) {
             None => self.builds.push(new),
             Some(it)

@@ -104,3 +104,34 @@ fn a_copy_on_a_node_that_is_down_is_remembered_until_enough_others_are_ready() {
     world.remove::<Node>("n1");
     assert_eq!(nodes(&mut world), ["n2"]);
 }
+
+#[test]
+fn a_node_knows_an_image_for_several_processors_by_its_part() {
+    let mut world = World::with_nodes(2);
+    let single = push(&mut world, "a", "app:1");
+    let mut node = crate::world::node("arm");
+    let platform = node
+        .description
+        .get_or_insert_default()
+        .platform
+        .get_or_insert_default();
+    platform.architecture = "aarch64".to_owned();
+    world.create(node);
+    let blob = |digit: &str| Blob {
+        digest: format!("sha256:{}", digit.repeat(64)),
+        size: 1,
+    };
+    let parts = [("amd64", "1"), ("arm64", "2")].map(|(architecture, config)| ClusterImage {
+        architecture: architecture.to_owned(),
+        blobs: vec![blob(config)],
+        ..single.clone()
+    });
+    let whole = skep_model::cluster_image::join(&blob("0"), &parts);
+    apply(&mut world, |snapshot| images::push(snapshot, &whole));
+    let reference = |image| format!("skep.internal/app:1@{}", id(image));
+    let on_arm = |image| images::for_node(&world.snapshot(), &reference(image), "arm");
+    assert_eq!(
+        (on_arm(&whole), on_arm(&single)),
+        (Some(reference(&parts[1])), None)
+    );
+}

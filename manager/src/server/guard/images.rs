@@ -57,7 +57,23 @@ impl Guard {
             .map(|name| self.own_name(name))
             .collect::<Result<_, _>>()?;
         cluster_image::check(image).map_err(Status::invalid_argument)?;
-        let Some(stored) = self.stored_image(id(image)).await? else {
+        let all = self.stored::<ClusterImage>("").await?;
+        let all = all
+            .iter()
+            .filter_map(|found| resource::read::<ClusterImage>(found).ok());
+        let (mut same, others): (Vec<_>, Vec<_>) = all.partition(|other| id(other) == id(image));
+        // Nodes know an image for several processors by the ID of its part.
+        let own = cluster_image::parts(image);
+        let is_rival = |theirs: ClusterImage| {
+            own.iter()
+                .any(|part| id(part) == id(&theirs) && part.blobs != theirs.blobs)
+        };
+        if others.iter().flat_map(cluster_image::parts).any(is_rival) {
+            return Err(denied(team::needs_admin(
+                "the ID of a stored image for other layers; add a LABEL to the image",
+            )));
+        }
+        let Some(stored) = same.pop() else {
             return Ok(());
         };
         let is_same = (&stored.blobs, &stored.architecture) == (&image.blobs, &image.architecture);

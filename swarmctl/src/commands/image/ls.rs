@@ -78,7 +78,7 @@ impl Ls {
             });
             let (holders, platform) = (
                 holders.collect::<Vec<_>>(),
-                format!("linux/{}", image.architecture),
+                format!("linux/{}", image.architecture.replace(',', ",linux/")),
             );
             if self.quiet {
                 image.names.iter().try_for_each(|it| {

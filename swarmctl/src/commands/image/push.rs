@@ -11,13 +11,14 @@ use std::{
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use indicatif::HumanBytes;
-use skep_archives::{Archive, Packed, Platform};
+use skep_archives::{Archive, Packed, Platform, digest::Digest};
 use skep_client::Client;
-use skep_model::{ability::Ability, cluster_image};
+use skep_model::{ability::Ability, cluster_image, constraint::go_architecture, node};
 use skep_proto::{
     skep::{Blob, ClusterImage, CreateImageRequest, ImportBlobRequest, PlanImageRequest},
-    v1::ListNodesRequest,
+    v1::{ListNodesRequest, Node},
 };
+use skep_stack::processors::can_join;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep},
@@ -83,6 +84,7 @@ impl Push {
         for mut image in pusher.prepare(archive, &self.source, name.map(String::as_str))? {
             self.stack.iter().for_each(|stack| image.give_to(stack));
             push(session, &client, &image).await?;
+            session.print_warnings(pusher.left_out(&image).as_slice())?;
         }
         Ok(())
     }
@@ -103,6 +105,48 @@ pub(crate) struct Prepared {
 }
 
 impl Prepared {
+    fn new(image: ClusterImage, read: Arc<ReadBlob>) -> Self {
+        let label = format!("{} ({})", image.names.join(", "), short_id(&image));
+        Self { image, label, read }
+    }
+
+    /// Makes one image of those for different processors.
+    pub(crate) fn join(mut parts: Vec<Self>) -> Self {
+        if parts.len() == 1 {
+            return parts.remove(0);
+        }
+        parts.sort_by_key(|part| part.image.architecture.clone());
+        let (images, readers): (Vec<_>, Vec<_>) = parts
+            .into_iter()
+            .map(|part| (part.image, part.read))
+            .unzip();
+        let ids = images
+            .iter()
+            .map(|image| (&image.architecture, cluster_image::id(image)));
+        let list = serde_json::json!(BTreeMap::from_iter(ids)).to_string();
+        let blob = Blob {
+            digest: Digest::of(list.as_bytes()).to_string(),
+            size: list.len() as u64,
+        };
+        let whole = cluster_image::join(&blob, &images);
+        let blobs = whole.blobs.clone();
+        Self::new(
+            whole,
+            Arc::new(move |position, send| {
+                let mut places = images.iter().zip(&readers).filter_map(|(image, read)| {
+                    Some((
+                        image.blobs.iter().position(|own| *own == blobs[position])?,
+                        read,
+                    ))
+                });
+                match places.next() {
+                    Some((position, read)) => read(position, send),
+                    None => send(&mut list.as_bytes()),
+                }
+            }),
+        )
+    }
+
     /// Makes the image one that only this stack has.
     pub(crate) fn give_to(&mut self, stack: &str) {
         let names = self
@@ -118,6 +162,7 @@ impl Prepared {
 pub(crate) struct Pusher {
     /// The architectures of the nodes that can run pushed images. The most frequent one is first.
     architectures: Vec<String>,
+    nodes: Vec<Node>,
 }
 
 impl Pusher {
@@ -130,56 +175,100 @@ impl Pusher {
             .nodes;
         let mut counts = BTreeMap::<String, usize>::new();
         for node in nodes.iter().filter(|it| Ability::ClusterImages.is_on(it)) {
-            let platform = node
-                .description
-                .as_ref()
-                .and_then(|it| it.platform.as_ref());
-            let name = platform.map_or("", |it| &it.architecture);
-            *counts.entry(go_name(name).to_owned()).or_default() += 1;
+            *counts
+                .entry(cluster_image::architecture(node).to_owned())
+                .or_default() += 1;
         }
         let mut architectures: Vec<_> = counts.keys().cloned().collect();
         architectures.sort_by_key(|it| std::cmp::Reverse(counts[it]));
         match architectures.is_empty() {
             true => Err(Error::Image("no node can store images; that needs a current swarmd with the executor oci or docker".to_owned())),
-            false => Ok(Self { architectures }),
+            false => Ok(Self { architectures, nodes }),
         }
     }
 
-    /// Returns the platform of most nodes.
-    pub(crate) fn platform(&self) -> Platform {
-        Platform {
-            os: "linux".to_owned(),
-            architecture: self.architectures[0].clone(),
-            variant: String::new(),
-        }
+    /// Returns a warning that names the nodes for which an image has no part.
+    fn left_out(&self, prepared: &Prepared) -> Option<String> {
+        let processors = &prepared.image.architecture;
+        let able = self
+            .nodes
+            .iter()
+            .filter(|node| Ability::ClusterImages.is_on(node));
+        let left = able.filter(|node| {
+            processors
+                .split(',')
+                .all(|own| own != cluster_image::architecture(node))
+        });
+        let names = Vec::from_iter(left.map(node::name));
+        (!names.is_empty()).then(|| {
+            format!(
+                "{} is for {processors}, so it does not run on {}",
+                prepared.label,
+                names.join(", ")
+            )
+        })
     }
 
-    /// Reads all images of an archive, which errors call `source`. With `name`, it must have one image, which gets only
-    /// this name. Blocks.
-    pub(crate) fn prepare(
+    /// Reads all images of an archive, each for as many processors of the nodes as it has. Errors call the archive
+    /// `source`. With `name`, it must have one image, which gets only this name. Blocks.
+    fn prepare(
         &self,
         archive: Archive,
         source: &str,
         name: Option<&str>,
     ) -> Result<Vec<Prepared>, Error> {
+        let (archive, mut groups, mut first_error) =
+            (Arc::new(archive), BTreeMap::<_, Vec<Prepared>>::new(), None);
+        for architecture in &self.architectures {
+            let found = self.prepare_for(architecture, &archive, source, name);
+            for part in found
+                .map_err(|error| _ = first_error.get_or_insert(error))
+                .unwrap_or_default()
+            {
+                let group = groups.entry(part.image.names.clone()).or_default();
+                let is_new = group
+                    .iter()
+                    .all(|other| other.image.architecture != part.image.architecture);
+                if group.is_empty() || is_new && can_join(&self.nodes) {
+                    group.push(part);
+                }
+            }
+        }
+        match first_error.filter(|_| groups.is_empty()) {
+            Some(error) => Err(error),
+            None => Ok(groups.into_values().map(Prepared::join).collect()),
+        }
+    }
+
+    /// As [`Self::prepare`], for one processor.
+    pub(crate) fn prepare_for(
+        &self,
+        architecture: &str,
+        archive: &Arc<Archive>,
+        source: &str,
+        name: Option<&str>,
+    ) -> Result<Vec<Prepared>, Error> {
+        let platform = Platform {
+            os: "linux".to_owned(),
+            architecture: architecture.to_owned(),
+            variant: String::new(),
+        };
         let found = archive
-            .images(&self.platform())
-            .map_err(|it| Error::Image(format!("{source}: {it}")))?;
+            .images(&platform)
+            .map_err(|error| Error::Image(format!("{source}: {error}")))?;
         if name.is_some() && found.len() > 1 {
             return Err(Error::Usage(
                 "the archive has several images, so they cannot have one name".to_owned(),
             ));
         }
-        let archive = Arc::new(archive);
         let prepare = |packed| {
             let (image, archive) = (self.describe(&packed, name)?, archive.clone());
-            Ok(Prepared {
-                label: format!("{} ({})", image.names.join(", "), short_id(&image)),
+            Ok(Prepared::new(
                 image,
-                read: Arc::new(move |position, send| {
+                Arc::new(move |position, send| {
                     send(&mut archive.read(&packed, position).map_err(io::Error::other)?)
                 }),
-            })
+            ))
         };
         found.into_iter().map(prepare).collect()
     }
@@ -194,11 +283,11 @@ impl Pusher {
                 "the image in the archive has no name; give it one with --as".to_owned(),
             ));
         };
-        let architecture = go_name(&packed.platform.architecture).to_owned();
+        let architecture = go_architecture(&packed.platform.architecture).to_owned();
         if !self.architectures.contains(&architecture) {
             return Err(Error::Image(format!(
-                "{first} is for the processor {architecture:?}, which no node has; build it with --platform {}",
-                self.platform()
+                "{first} is for the processor {architecture:?}, which no node has; build it with --platform linux/{}",
+                self.architectures[0]
             )));
         }
         let blobs = packed
@@ -310,13 +399,4 @@ async fn upload(
         return Err(Error::Image(format!("cannot read the archive: {error}")));
     }
     Err(status.into())
-}
-
-/// Returns the name that images have for the architecture of a node.
-fn go_name(architecture: &str) -> &str {
-    match architecture {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }

@@ -5,14 +5,17 @@ use skep_client::Client;
 use skep_compose::Build;
 use skep_model::{cluster_image, image::without_digest, service::container};
 use skep_proto::{Timestamp, skep::ClusterImage};
-use skep_stack::State;
+use skep_stack::{
+    State,
+    processors::{Need, Target},
+};
 
 use crate::{
     Error,
     commands::{
         Session,
         image::{
-            builder::BuilderFlag,
+            builder::{Builder, BuilderFlag},
             push::{Prepared, Pusher, push},
         },
     },
@@ -100,36 +103,120 @@ impl BuildFlags {
         &self,
         session: &mut Session<'_>,
         client: &Client,
-        builds: &[Build],
+        orders: &[Order],
         stored: &[ClusterImage],
         quiet: bool,
     ) -> Result<Built, Error> {
         let (builder, pusher) = (self.builder.find()?, Pusher::new(client).await?);
         session.io.out.flush()?;
-        let (platform, mut built) = (pusher.platform().to_string(), Built::default());
-        for build in builds {
-            let id = builder.build(build, build.platform.as_ref().unwrap_or(&platform), quiet)?;
-            let name = cluster_image::name(&build.image).unwrap_or_default();
-            let find = |id: &str| {
+        let mut built = Built::default();
+        for order in orders {
+            let (image, results) = (&order.build.image, order.run(session, builder, quiet)?);
+            let name = cluster_image::name(image).unwrap_or_default();
+            let find = |mut ids: Vec<String>| {
+                ids.sort();
                 let mut images = stored
                     .iter()
-                    .filter(|image| image.names.contains(&name) && !image.node_ids.is_empty());
-                images.find(|image| cluster_image::id(image) == id).cloned()
+                    .filter(|stored| stored.names.contains(&name) && !stored.node_ids.is_empty());
+                images.find(|stored| part_ids(stored) == ids).cloned()
             };
-            if let Some(image) = find(&id) {
-                built.stored.push(image);
+            if let Some(stored) = find(results.iter().map(|result| result.id.clone()).collect()) {
+                built.stored.push(stored);
                 continue;
             }
-            // Another build may have moved the name meanwhile.
-            for prepared in pusher.prepare(builder.save(&id)?, &build.image, Some(&build.image))? {
-                // With containerd's store, Docker reports another ID than the archive has.
-                match find(cluster_image::id(&prepared.image)) {
-                    Some(image) => built.stored.push(image),
-                    None => built.new.push(prepared),
+            let mut parts = Vec::new();
+            for Made { target, id } in &results {
+                // Another build may have moved the name meanwhile.
+                let found = pusher.prepare_for(
+                    target.architecture(),
+                    &builder.save(id)?.into(),
+                    image,
+                    Some(image),
+                )?;
+                if results.len() > 1
+                    && found
+                        .iter()
+                        .any(|part| part.image.architecture != target.architecture())
+                {
+                    return Err(Error::Image(format!(
+                        "the builder has made {image} for another processor than {}, so its base image may lack that one; set `platform` in the file",
+                        target.platform
+                    )));
                 }
+                parts.extend(found);
+            }
+            let prepared = Prepared::join(parts);
+            // With containerd's store, Docker reports another ID than the archive has.
+            match find(part_ids(&prepared.image)) {
+                Some(stored) => built.stored.push(stored),
+                None => built.new.push(prepared),
             }
         }
         Ok(built)
+    }
+}
+
+/// Returns the sorted IDs that a builder has for the parts of an image.
+fn part_ids(image: &ClusterImage) -> Vec<String> {
+    let mut ids = Vec::from_iter(
+        cluster_image::parts(image)
+            .iter()
+            .map(|part| cluster_image::id(part).to_owned()),
+    );
+    ids.sort();
+    ids
+}
+
+/// An image to build, with its processors.
+pub(super) struct Order {
+    pub build: Build,
+    pub targets: Vec<Target>,
+}
+
+/// The result of the build for one processor.
+struct Made<'a> {
+    target: &'a Target,
+    id: String,
+}
+
+fn is_built(target: &Target) -> bool {
+    matches!(target.need, Need::Required | Need::Optional)
+}
+
+impl Order {
+    /// Names the nodes for which it is not built.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        let left = self.targets.iter().filter(|target| !is_built(target));
+        left.map(|target| target.left_out(&self.build.image))
+    }
+
+    /// Builds it. An optional processor may fail if another one succeeds.
+    fn run(
+        &self,
+        session: &mut Session<'_>,
+        builder: Builder,
+        quiet: bool,
+    ) -> Result<Vec<Made<'_>>, Error> {
+        let (mut made, mut failed) = (Vec::new(), Vec::new());
+        let targets = Vec::from_iter(self.targets.iter().filter(|target| is_built(target)));
+        for &target in &targets {
+            match builder.build(&self.build, &target.platform, quiet) {
+                Ok(id) => made.push(Made { target, id }),
+                Err(_) if target.need == Need::Optional && failed.len() + 1 < targets.len() => {
+                    failed.push(target.left_out(&self.build.image));
+                }
+                Err(error) if targets.len() > 1 && target.need == Need::Required => {
+                    return Err(Error::Image(format!(
+                        "{error}. The service needs {} for {}; a builder needs QEMU for other processors, and `platform` in the file chooses one",
+                        target.platform,
+                        target.nodes.join(", ")
+                    )));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        session.print_warnings(&failed)?;
+        Ok(made)
     }
 }
 

@@ -8,14 +8,17 @@ use std::{
 
 use clap::Args;
 use skep_client::Client;
-use skep_compose::{Build, Problem, Project, Stack};
+use skep_compose::{Problem, Project, Stack};
 use skep_proto::skep::ClusterImage;
 use skep_stack::{
-    Choices, Plan, State, history,
+    Choices, Plan, State, history, processors,
     rules::{self, Copied, Findings, Obstacle, Questions, Wishes},
 };
 
-use super::{builds::BuildFlags, uploads::Uploads};
+use super::{
+    builds::{BuildFlags, Order},
+    uploads::Uploads,
+};
 use crate::{Error, commands::project::Disk, spec::RegistryFlags};
 
 /// The choices of a deploy from files.
@@ -50,7 +53,7 @@ pub(super) struct Planned {
     /// The files or the revision, for people.
     pub origin: String,
     /// The images that have not been built yet.
-    pub builds: Vec<Build>,
+    pub builds: Vec<Order>,
     /// The warnings about the files.
     pub problems: Vec<Problem>,
     pub copied: Vec<Copied>,
@@ -128,6 +131,16 @@ impl Planner<'_> {
                 Some(skep_model::service::container(spec.task())?.image.clone())
             }));
         warnings.extend(flags.building.choose(&mut wanted.builds, &state.images)?);
+        let builds = wanted
+            .builds
+            .iter()
+            .filter(|build| used.contains(&build.image));
+        let mut builds = Vec::from_iter(builds.map(|build| Order {
+            targets: processors::targets(&state, &wanted, build),
+            build: build.clone(),
+        }));
+        warnings.extend(builds.iter().flat_map(Order::warnings));
+        builds.retain(|_| built.is_empty());
         let images = [built, &flags.building.restored(&state), &state.images].concat();
         skep_stack::prepare(self.client, &state, &mut wanted, &images).await?;
         // `docker stack deploy` has the same flag.
@@ -159,14 +172,11 @@ impl Planner<'_> {
         if is_final {
             plan.commit = commit(project).unwrap_or_default();
         }
-        wanted
-            .builds
-            .retain(|build| built.is_empty() && used.contains(&build.image));
         Ok(Planned {
             state,
             plan,
             origin: project.files.join(", "),
-            builds: wanted.builds,
+            builds,
             problems: wanted.warnings,
             copied,
         })

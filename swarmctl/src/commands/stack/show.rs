@@ -4,7 +4,7 @@ use serde_json::json;
 use skep_model::service::{container, is_job};
 use skep_stack::{Action, rules::Copied};
 
-use super::planner::Planned;
+use super::{builds::Order, planner::Planned};
 use crate::{
     Error,
     commands::Session,
@@ -43,7 +43,7 @@ fn rows(planned: &Planned, uploads: &[&str]) -> Vec<[String; 4]> {
     } = planned;
     let mut rows = Vec::new();
     let mut add = |row: [&str; 4]| rows.push(row.map(str::to_owned));
-    for build in builds {
+    for Order { build, .. } in builds {
         add([
             "build",
             "image",

@@ -2,6 +2,8 @@
 
 use skep_client::{Client, resources};
 use skep_model::{
+    cluster_image,
+    https::PROXY,
     labels::COMPOSE,
     resource,
     upload::{Mode, Upload},
@@ -200,6 +202,89 @@ async fn a_deployer_takes_no_port_name_or_domain_of_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_proxy_gives_a_deployer_its_own_domain_and_nothing_of_others() {
+    let (_cluster, port) = start().await;
+    let site = |stack: &str, name: &str, domain: &str| {
+        spec(stack, name, |spec| {
+            label("skep.domain", domain)(spec);
+            label("skep.domain.port", "80")(spec);
+            spec.task_mut().networks.push(NetworkAttachmentConfig {
+                target: format!("{stack}_net"),
+                ..Default::default()
+            });
+        })
+    };
+    assert_refused(
+        create(&port.root, site("bank", "web", "bank.example")).await,
+        "https enable",
+    );
+    let mut ids = Vec::new();
+    for annotations in [
+        Annotations {
+            name: PROXY.to_owned(),
+            ..Default::default()
+        },
+        named("shop", "net"),
+    ] {
+        let spec = Some(NetworkSpec {
+            annotations: Some(annotations),
+            ..Default::default()
+        });
+        let created = port
+            .root
+            .control()
+            .create_network(CreateNetworkRequest { spec })
+            .await;
+        ids.push(created.unwrap().into_inner().network.unwrap().id);
+    }
+    let bank = create(&port.root, site("bank", "web", "bank.example"))
+        .await
+        .unwrap();
+    assert_eq!(bank.spec().task().networks[1].target, ids[0]);
+
+    let shop = port.client("ci", Role::Deployer, "shop").await;
+    let own = |domain: &str, change: &dyn Fn(&mut ServiceSpec)| {
+        let mut spec = site("shop", "web", domain);
+        spec.task_mut().networks[0].target.clone_from(&ids[1]);
+        change(&mut spec);
+        spec
+    };
+    let asks = |url| {
+        move |spec: &mut ServiceSpec| {
+            label("traefik.http.middlewares.a.forwardauth.address", url)(spec)
+        }
+    };
+    for (spec, reason) in [
+        (own("Bank.example", &|_| {}), "another stack has the domain"),
+        (own("a.example`", &|_| {}), "is not a domain"),
+        (
+            own("shop.example", &|spec| {
+                spec.annotations_mut().name = PROXY.to_owned()
+            }),
+            "cluster's proxy",
+        ),
+        (own("shop.example", &asks("http://bank_web")), "forwardAuth"),
+        (own("shop.example", &asks("http://10.0.1.2")), "forwardAuth"),
+    ] {
+        assert_refused(create(&shop, spec).await, reason);
+    }
+    let created = create(&shop, own("shop.example", &asks("http://shop_auth:9091/")))
+        .await
+        .unwrap();
+    change(
+        &shop,
+        &created.id,
+        label("skep.domain", "shop.example,www.shop.example"),
+    )
+    .await
+    .unwrap();
+    assert_refused(
+        change(&port.root, &bank.id, label("skep.domain", "shop.example")).await,
+        "another stack has",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_stacks_of_a_pattern_share_its_limits_also_in_a_race() {
     let (_cluster, port) = start().await;
     resources::change(&port.root, "pr-*", None, |limits: &mut StackLimits| {
@@ -341,7 +426,16 @@ async fn the_image_of_a_stack_reaches_no_other_and_hides_none_from_others() {
         blobs: vec![blob(3), blob(9)],
         ..image(3, "a:1")
     };
-    assert_refused(push(other_layers).await, "another stack's image");
+    assert_refused(push(other_layers.clone()).await, "another stack's image");
+    let parts = [("amd64", other_layers), ("arm64", image(5, "a:1"))];
+    let parts = parts.map(|(name, part)| ClusterImage {
+        architecture: name.to_owned(),
+        ..part
+    });
+    assert_refused(
+        push(cluster_image::join(&blob(6), &parts)).await,
+        "for other layers",
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
