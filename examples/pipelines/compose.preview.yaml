@@ -1,19 +1,12 @@
-# What a preview changes in the shop. Only one stack can publish a port, so the proxy leads to it by name.
+# What a preview changes in the shop. Only one stack can publish a port or have a domain.
 services:
   web:
     ports: !reset []
-    networks: [front, proxy]
+    labels:
+      - skep.domain=${COMPOSE_PROJECT_NAME}.${PREVIEW_DOMAIN:-example.com}
+      - skep.domain.port=80
     deploy:
       replicas: 1
-      labels:
-        - traefik.enable=true
-        - traefik.swarm.network=proxy
-        - traefik.http.routers.${COMPOSE_PROJECT_NAME}.rule=Host(`${COMPOSE_PROJECT_NAME}.${PREVIEW_DOMAIN:-example.com}`)
-        - traefik.http.services.${COMPOSE_PROJECT_NAME}.loadbalancer.server.port=80
   app:
     deploy:
       replicas: 1
-
-networks:
-  proxy:
-    external: true

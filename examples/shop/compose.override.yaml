@@ -1,6 +1,7 @@
 # `swarmctl deploy` and `docker compose` add this file to compose.yaml. `docker stack deploy` does not.
 services:
   web:
+    # labels: [skep.domain=shop.example.com]
     depends_on:
       app: {condition: service_healthy}
 

@@ -20,6 +20,7 @@ EXCEPTIONS = {
     "these services are not bound to their volumes": "test_upgrades.py has it, with earlier releases",
     "cannot encrypt networks": "test_encryption.py has it, on a kernel with WireGuard",
     "would send no notifications": "test_upgrades.py has it, with earlier releases",
+    "no manager runs the proxy for HTTPS": "test_domains.py has it, with Traefik",
     "the certificate of the manager": "a manager with the key of the CA mends it first; a test in Rust has it",
     "so the next one was skipped": "it takes ten minutes; a test in Rust has it",
     "has missed its time while the cluster had no leader": "a test in Rust has it",

@@ -1,65 +1,23 @@
 """examples/https with the real Traefik, which `.ci/install/traefik` installs. Its certificate authority is Pebble."""
 
-import io
 import json
 import os
 import ssl
-import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+from authority import Authority, start_names
 from cluster import Cluster, lines_with, request
-from host import execute
 from machines import add_manager, hand_back, take_over
-from registry import CACHE, SHOP, registry_storage, store
-from servers import SWITCH, Bed
+from registry import SHOP
+from servers import Bed
 from stacks import RARE_CHECKS
 from waiting import DEADLINE, Load, wait
 
 EXAMPLE = SHOP.parent / "https"
-TRAEFIK = CACHE.parent / "traefik"
-CERTIFICATE = TRAEFIK / "cert.pem"
 DOMAIN = "shop.example"
-
-
-def start_authority(cluster: Cluster) -> None:
-    """Starts Pebble on the switch, for which each name leads to the last node."""
-    switch = cluster.bed.switch
-    settings = {"listenAddress": ":14000", "managementListenAddress": ":15000", "httpPort": 80, "tlsPort": 443}
-    files = {"certificate": str(CERTIFICATE), "privateKey": f"{TRAEFIK}/key.pem"}
-    switch.path("/run/pebble.json").write_text(json.dumps({"pebble": settings | files}))
-    off = "-http01 '' -https01 '' -tlsalpn01 '' -defaultIPv6 ''"
-    switch.start("names", f"pebble-challtestsrv {off} -defaultIPv4 {cluster.nodes[-1].address}")
-    quick = "PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0"
-    switch.start("pebble", f"env {quick} pebble -config /run/pebble.json -dnsserver 127.0.0.1:8053")
-    wait("Pebble", lambda: all(switch.reaches(SWITCH, it) for it in [8053, 14000, 15000]))
-
-
-def root_certificate(cluster: Cluster) -> str:
-    """Returns the certificate with which Pebble signs. It creates a new one at each start."""
-    context = ssl.create_default_context(cafile=CERTIFICATE)
-    with context.wrap_socket(cluster.client.connect(SWITCH, 15000), server_hostname=SWITCH) as connection:
-        connection.sendall(b"GET /roots/0 HTTP/1.0\r\n\r\n")
-        return connection.makefile().read().split("\n\n", 1)[1]
-
-
-def build_image() -> None:
-    """Stores an image of Traefik that trusts Pebble, as the official one trusts the public authorities."""
-    # With the same certificate, each run stores the same image.
-    if not CERTIFICATE.exists():
-        command = f"openssl req -x509 -days 3650 -nodes -subj /CN=pebble -addext subjectAltName=IP:{SWITCH}"
-        execute([*command.split(), "-keyout", f"{TRAEFIK}/key.pem", "-out", str(CERTIFICATE)])
-    trusted = CERTIFICATE.read_bytes()
-    archive, entry = io.BytesIO(), tarfile.TarInfo("etc/ssl/certs/ca-certificates.crt")
-    entry.size = len(trusted)
-    with tarfile.open(fileobj=archive, mode="w", dereference=True) as tar:
-        tar.add(TRAEFIK / "bin/traefik", "traefik")
-        # The program needs no library, but the loader.
-        tar.add(next(it for it in execute(["ldd", "/bin/sh"]).split() if "/ld-" in it))
-        tar.addfile(entry, io.BytesIO(trusted))
-    store(registry_storage(), "traefik:3.7", archive.getvalue(), {"Entrypoint": ["/traefik"]})
 
 
 class Site:
@@ -67,14 +25,15 @@ class Site:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster, manager = cluster, cluster.manager
-        start_authority(cluster)
-        self.context = ssl.create_default_context(cadata=root_certificate(cluster))
+        start_names(cluster.bed, cluster.nodes[-1].address)
+        authority = Authority(cluster.bed)
+        self.context = ssl.create_default_context(cadata=authority.root)
         wait("the label", lambda: cluster.docker("node update --label-add shop=data node1"))
         manager.run("echo beeswax | docker secret create shop_db_password -")
         manager.environment |= {
             "EMAIL": "bee@example.com",
             "DOMAIN": DOMAIN,
-            "ACME_SERVER": f"https://{SWITCH}:14000/dir",
+            "ACME_SERVER": authority.url,
         }
         self.deploy()
         wait(

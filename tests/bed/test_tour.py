@@ -5,6 +5,7 @@ from functools import partial
 from typing import NamedTuple
 
 import pytest
+from authority import Authority, point, start_names
 from bare import User
 from registry import HERE, SHOP
 from rented import Rented
@@ -15,8 +16,7 @@ PAGE = HERE.parents[1] / "docs/getting-started.md"
 OMITTED = "…"
 # These parts of a line differ from run to run.
 VARIABLE = {r"\bnode\d\b": "NODE", r"^[a-z0-9]{12} ": "ID ", r"[\d.]+ [KM]iB": "SIZE"}
-# The page shows the database on this server.
-DATABASE_HOST = "node2"
+DOMAIN = "shop.example.com"
 
 
 class Step(NamedTuple):
@@ -53,13 +53,15 @@ class Reader:
     """A user who follows the page in a copy of the shop."""
 
     def __init__(self, user: User) -> None:
-        self.laptop, self.database_host = user.machine, DATABASE_HOST
+        self.laptop, self.authority = user.machine, Authority(user.bed)
+        self.laptop.path("/run/root.pem").write_text(self.authority.root)
+        self.laptop.environment["CURL_CA_BUNDLE"] = "/run/root.pem"
         self.laptop.use_buildah()
         self.laptop.environment["REGISTRY"] = f"{REGISTRY}/"
         self.laptop.run(f"cp -r '{SHOP}' /var/lib/shop")
 
     def run(self, step: Step) -> str:
-        command = step.command.replace(f"//{DATABASE_HOST}:", f"//{self.database_host}:")
+        command = step.command.replace("https enable", f"https enable {self.authority.flags}")
         # The registry of the bed has no TLS.
         command = command.replace("cluster setup", f"cluster setup --env SWARM_INSECURE_REGISTRY={REGISTRY}")
         output = self.laptop.run(f"cd /var/lib/shop; exec 2>&1; {command}")
@@ -77,21 +79,25 @@ class Reader:
 
 @pytest.mark.slow
 def test_the_first_tour_works_as_it_is_printed(bed: Bed) -> None:
-    setup, deploy, order, change, rollback, volumes, loss, recovery, clean_up = read_blocks()
+    setup, https, deploy, order, change, rollback, volumes, loss, recovery, clean_up = read_blocks()
     user = User(bed)
     servers = [Rented(user, number) for number in (1, 2, 3)]
+    start_names(bed, servers[0].address)
+    point(bed, DOMAIN, servers[2].address)
     reader = Reader(user)
 
-    for block in setup, deploy, order:
+    for block in setup, https, deploy, order:
         reader.follow(block)
     assert "POST /orders" in user.swarmctl("stack logs shop 2>&1")
     # This path counts no visit.
-    with Load(lambda: user.machine.run("curl -fsS http://node3:8080/orders"), pause=0.2):
+    with Load(lambda: user.machine.run(f"curl -fsS https://{DOMAIN}/orders"), pause=0.2):
         reader.follow(change)
         reader.follow(rollback)
 
-    [reader.database_host] = re.findall(r"node\d", reader.follow(volumes))
-    lost = next(server for server in servers if server.name != reader.database_host)
+    [database_host] = re.findall(r"node\d", reader.follow(volumes))
+    lost = next(server for server in servers if server.name != database_host)
+    # A browser would try the next address of the name.
+    point(bed, DOMAIN, next(server.address for server in servers if server is not lost))
     lost.cut_power()
     reader.await_block(loss)
     lost.boot()

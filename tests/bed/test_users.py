@@ -185,7 +185,8 @@ def test_the_workflows_deploy_a_preview_and_remove_it_with_its_volumes(team: Tea
     pipeline.run(deploy)
     for value, reason in {"": "is empty", "$(head -c -9 /run/shop-ci.key)": "is cut", "x": "must begin with"}.items():
         assert reason in team.laptop.run(f'SWARM_KEY="{value}" swarmctl stack ls 2>&1', check=False)
-    team.root.swarmctl("network create proxy; swarmctl network share proxy 'shop-pr-*'")
+    # test_domains.py has a proxy that runs.
+    team.root.swarmctl(f"https enable --no-acme --detach --image {REGISTRY}/none")
     team.root.swarmctl("stack limit 'shop-pr-*' --tasks 3")
     assert "may use 3 tasks, and this needs 4" in previews.refused(preview.removeprefix("swarmctl "))
     team.root.swarmctl("stack limit 'shop-pr-*' --tasks 4")
@@ -195,10 +196,11 @@ def test_the_workflows_deploy_a_preview_and_remove_it_with_its_volumes(team: Tea
         return [text for text in lists if "shop-pr-7" in text]
 
     assert not traces()
-    previews.run(preview)
+    assert "is at https://shop-pr-7.example.com" in previews.run(preview)
     assert len(traces()) == 5
     assert "role deployer for the stack shop" in previews.refused(deploy.removeprefix("swarmctl "))
     previews.run(remove)
+    team.root.swarmctl("https disable")
     assert not traces()
     assert "honey" in str(request(team.laptop.connect(team.servers[1].address, 8080), "/orders"))
 
