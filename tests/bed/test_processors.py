@@ -13,9 +13,10 @@ from waiting import wait
 DOCKERFILE = f"""
 FROM --platform=linux/amd64 {PROBE_IMAGE} AS files
 FROM scratch
-COPY --from=files / /
 ARG TARGETARCH
+# The cache of buildah ignores the platform, so the first step must differ.
 COPY $TARGETARCH /word
+COPY --from=files / /
 ENV TASK=$TARGETARCH
 CMD ["/usr/bin/python3", "-S", "/probe.py"]
 """
@@ -35,7 +36,7 @@ def cluster(programs: Path) -> Iterator[Cluster]:
 def deploy(cluster: Cluster, stack: str, files: str, check: bool = True, **more: object) -> str:
     """Deploys a global service. Its build fails for the processors that `files` does not name."""
     manager = cluster.manager
-    manager.run(f"rm -rf /run/{stack}; mkdir /run/{stack}; cd /run/{stack}; touch -d @0 {files}")
+    manager.run(f"rm -rf /run/{stack}; mkdir /run/{stack}; cd /run/{stack}; for name in {files}; do echo $name >$name; done")
     service = {"build": ".", "deploy": {"mode": "global", "update_config": {"monitor": "1ms"}}, **more}
     manager.path(f"/run/{stack}/compose.yaml").write_text(json.dumps({"services": {"app": service}}))
     manager.path(f"/run/{stack}/Dockerfile").write_text(DOCKERFILE)
@@ -76,3 +77,10 @@ def test_an_archive_with_several_processors_becomes_one_image(cluster: Cluster) 
     assert answers(cluster, "pair", 3) == ["amd64", "amd64", "386"]
     manager.run("buildah build -q --platform linux/386 -t single /run/pair")
     assert lines_with(manager.run("swarmctl image push single 2>&1"), "does not run on", "node1", "node2")
+
+
+@pytest.mark.slow
+def test_a_base_image_for_one_processor_leaves_the_others_out(cluster: Cluster) -> None:
+    build = {"context": ".", "dockerfile_inline": f"FROM --platform=linux/amd64 {PROBE_IMAGE}\nENV TASK=only\n"}
+    assert lines_with(deploy(cluster, "only", "none", build=build), "not built for linux/386", "node3")
+    assert answers(cluster, "only_app", 2) == ["only", "only"]

@@ -3,7 +3,7 @@
 use skep_model::{cluster_image::id, resource};
 use skep_proto::{
     skep::{Blob, ClusterImage, StackRevision, StackService, StackSpec},
-    v1::{Node, Resource, ServiceSpec, node_status::State},
+    v1::{Node, Platform, Resource, ServiceSpec, node_status::State, service_spec::Mode},
 };
 
 use crate::{
@@ -134,4 +134,35 @@ fn a_node_knows_an_image_for_several_processors_by_its_part() {
         (on_arm(&whole), on_arm(&single)),
         (Some(reference(&parts[1])), None)
     );
+}
+
+#[test]
+fn a_global_service_leaves_out_the_processors_that_its_image_lacks() {
+    let mut world = World::with_nodes(0);
+    for name in ["x86_64", "aarch64"] {
+        let mut node = crate::world::node(name);
+        let description = node.description.get_or_insert_default();
+        description.platform.get_or_insert_default().architecture = name.to_owned();
+        world.create(node);
+    }
+    let mut service = service(1);
+    service.spec_mut().mode = Some(Mode::Global(Default::default()));
+    let platform = Platform {
+        architecture: "arm64".to_owned(),
+        ..Default::default()
+    };
+    service
+        .spec_mut()
+        .task_mut()
+        .placement
+        .get_or_insert_default()
+        .platforms = vec![platform];
+    world.create(service);
+    world.set_image(&format!("skep.internal/app:1@sha256:{}", "a".repeat(64)));
+    world.rest();
+    let snapshot = world.snapshot();
+    let nodes = snapshot
+        .all::<skep_store::Task>()
+        .map(|task| &*task.node_id);
+    assert_eq!(Vec::from_iter(nodes), ["aarch64"]);
 }

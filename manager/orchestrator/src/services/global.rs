@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use skep_model::{
     ability::Ability,
+    cluster_image,
     constraint::{self, Constraint},
     executor::Image,
     node::label,
@@ -95,6 +96,8 @@ pub(super) fn is_stuck(context: &Context<'_>, slot: &Slot<'_>) -> bool {
 pub(super) struct Requirements {
     constraints: Vec<Constraint>,
     image: Image,
+    /// The processors of an image that the cluster stores. Empty for other images, whose tasks wait as in SwarmKit.
+    processors: Vec<String>,
     abilities: Vec<Ability>,
     needs_overlay: bool,
     networks: Demands,
@@ -110,7 +113,16 @@ impl Requirements {
         let endpoint = context.service.spec().endpoint.as_ref();
         let mut ports = endpoint.into_iter().flat_map(|endpoint| &endpoint.ports);
         let networks = native::of_service(context.snapshot, context.service);
+        let placement = spec
+            .placement
+            .iter()
+            .filter(|_| cluster_image::of_task(spec).is_some());
+        let platforms = placement.flat_map(|placement| &placement.platforms);
         let mut requirements = Self {
+            processors: platforms
+                .map(|platform| platform.architecture.clone())
+                .filter(|name| !name.is_empty())
+                .collect(),
             constraints: constraints.unwrap_or_default(),
             image: Image::of(spec),
             abilities: Ability::needed(spec),
@@ -184,6 +196,13 @@ impl Requirements {
             Some(Lack::Constraint(constraint))
         } else if !self.image.runs_on(node) {
             Some(Lack::Other("no executor for the image"))
+        } else if !self.processors.is_empty()
+            && self
+                .processors
+                .iter()
+                .all(|name| constraint::go_architecture(name) != cluster_image::architecture(node))
+        {
+            Some(Lack::Other("the image is not built for its processor"))
         } else if let Some(ability) = self.abilities.iter().find(|it| !it.is_on(node)) {
             Some(Lack::Ability(*ability))
         } else if self.needs_overlay && !has_network_driver(node, OVERLAY) {

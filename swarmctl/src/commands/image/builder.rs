@@ -183,6 +183,22 @@ impl Builder {
             .to_owned())
     }
 
+    /// Returns the processor of an image, if the program tells it.
+    pub(crate) fn architecture(self, image: &str) -> Option<String> {
+        let arguments = match self {
+            Self::Buildah => [
+                "inspect",
+                "--type=image",
+                "--format={{.OCIv1.Architecture}}",
+                image,
+            ],
+            Self::Docker | Self::Podman => {
+                ["image", "inspect", "--format={{.Architecture}}", image]
+            }
+        };
+        Some(self.ask(&arguments)?.trim().to_owned())
+    }
+
     /// Exports an image. The archive has no name, so nothing is left if this program is killed.
     pub(crate) fn save(self, image: &str) -> Result<Archive, Error> {
         let mut file = tempfile::tempfile().map_err(scratch)?;

@@ -133,16 +133,6 @@ impl BuildFlags {
                     image,
                     Some(image),
                 )?;
-                if results.len() > 1
-                    && found
-                        .iter()
-                        .any(|part| part.image.architecture != target.architecture())
-                {
-                    return Err(Error::Image(format!(
-                        "the builder has made {image} for another processor than {}, so its base image may lack that one; set `platform` in the file",
-                        target.platform
-                    )));
-                }
                 parts.extend(found);
             }
             let prepared = Prepared::join(parts);
@@ -200,7 +190,22 @@ impl Order {
         let (mut made, mut failed) = (Vec::new(), Vec::new());
         let targets = Vec::from_iter(self.targets.iter().filter(|target| is_built(target)));
         for &target in &targets {
-            match builder.build(&self.build, &target.platform, quiet) {
+            let built = builder
+                .build(&self.build, &target.platform, quiet)
+                .and_then(|id| {
+                    // With a base image that lacks the platform, builders only warn.
+                    let found = (targets.len() > 1)
+                        .then(|| builder.architecture(&id))
+                        .flatten();
+                    match found.filter(|found| found != target.architecture()) {
+                        Some(other) => Err(Error::Image(format!(
+                            "the base image of {} is only for {other}",
+                            self.build.image
+                        ))),
+                        None => Ok(id),
+                    }
+                });
+            match built {
                 Ok(id) => made.push(Made { target, id }),
                 Err(_) if target.need == Need::Optional && failed.len() + 1 < targets.len() => {
                     failed.push(target.left_out(&self.build.image));
