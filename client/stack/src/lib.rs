@@ -32,6 +32,7 @@ mod standby_label;
 pub mod state;
 mod step;
 mod summary;
+mod taken_domains;
 #[cfg(test)]
 mod tests;
 mod versions;

@@ -7,6 +7,8 @@ use std::{
 
 use skep_compose::Payload;
 use skep_model::{
+    https::PROXY,
+    labels::DOMAIN,
     schedule::is_scheduled,
     service::{container, is_job},
     volume,
@@ -25,7 +27,7 @@ use crate::{
     standby_label,
     state::{State, forget_login},
     step::{Action, Step, ignore_kept},
-    versions, volumes,
+    taken_domains, versions, volumes,
 };
 
 /// The user's choices.
@@ -150,6 +152,7 @@ impl Plan {
             ignore_kept(&mut plan.steps);
         }
         errors.extend(plan.port_conflicts(state));
+        errors.extend(taken_domains::conflicts(state, &plan.steps, &left));
         errors.sort();
         errors.dedup();
         if errors.is_empty() {
@@ -394,7 +397,12 @@ impl Plan {
                     .entry((port.published_port, port.protocol))
                     .or_insert((name, is_host));
                 // Services that use the ports of their nodes can run on different ones.
-                if is_own && other != name && !(is_host && was_host) {
+                if is_own && other == PROXY {
+                    errors.push(format!(
+                        "{name} publishes the port {}, which the proxy has; replace its `ports` by `expose` and the label {DOMAIN}",
+                        port.published_port
+                    ));
+                } else if is_own && other != name && !(is_host && was_host) {
                     errors.push(format!(
                         "{name} and {other} both publish the port {}; change one of them",
                         port.published_port

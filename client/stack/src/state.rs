@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::TryFutureExt as _;
 use skep_client::{Client, resources};
 use skep_compose::PayloadKind;
-use skep_model::{ability::Ability, cluster_image, labels::STACK, node, rights::Stacks};
+use skep_model::{ability::Ability, cluster_image, https, labels::STACK, node, rights::Stacks};
 use skep_proto::{
     skep::{
         ClusterImage, SharedNetwork, StackLock, StackRevision, VolumeRecord,
@@ -284,6 +284,12 @@ impl State {
         self.networks
             .iter()
             .find(|it| it.spec().annotations().name == name)
+    }
+
+    /// Whether HTTPS is enabled.
+    pub(crate) fn has_proxy(&self) -> bool {
+        let network = self.network(https::PROXY);
+        network.is_some_and(|network| https::is_proxy(network.spec().annotations()))
     }
 
     /// Returns all secrets, and then all configs.

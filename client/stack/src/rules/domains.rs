@@ -1,11 +1,9 @@
 //! Connects the services that have domains to the cluster's proxy.
 
-use std::collections::BTreeMap;
-
 use skep_compose::Stack;
 use skep_model::{
     https::{self, PROXY},
-    labels::DOMAIN_PORT,
+    labels::{DOMAIN, DOMAIN_PORT},
     service::is_job,
 };
 use skep_proto::v1::ServiceSpec;
@@ -20,11 +18,6 @@ use crate::State;
 /// The labels that name the network in which Traefik reaches a service.
 const NETWORK_LABELS: [&str; 2] = ["traefik.swarm.network", "traefik.docker.network"];
 
-fn has_proxy(state: &State) -> bool {
-    let network = state.network(PROXY);
-    network.is_some_and(|network| https::is_proxy(network.spec().annotations()))
-}
-
 fn chosen_network(spec: &ServiceSpec) -> Option<&String> {
     let labels = &spec.annotations().labels;
     let mut chosen = NETWORK_LABELS.iter().filter_map(|label| labels.get(*label));
@@ -35,7 +28,7 @@ fn chosen_network(spec: &ServiceSpec) -> Option<&String> {
 pub(super) fn connect(state: &State, spec: &mut ServiceSpec) -> Result<(), String> {
     let is_routed =
         https::has_traefik_labels(spec) && chosen_network(spec).is_none() && !is_job(spec);
-    match (https::domains(spec).is_empty(), has_proxy(state)) {
+    match (https::domains(spec).is_empty(), state.has_proxy()) {
         (false, false) => Err(https::NOT_ENABLED.to_owned()),
         // Traefik's labels can also name an address outside of the cluster's networks.
         (true, true) if is_routed => https::connect(spec, PROXY).or(Ok(())),
@@ -70,7 +63,6 @@ pub(super) fn complete(
     findings: &Findings,
     extras: &mut Extras,
 ) {
-    let mut owners = BTreeMap::new();
     for spec in stack
         .spec
         .services
@@ -98,20 +90,13 @@ pub(super) fn complete(
                 None => errors.push(https::no_port()),
             }
         }
-        if has_proxy(state) {
-            let others = state.services.iter().map(|service| service.spec());
-            let others = others.filter(|other| other.annotations().name != name);
-            let stored = state.service(&name).map(|service| service.spec());
-            errors.extend(https::check_free(spec, stored, others).err());
-            extras.warnings.extend(unreached(state, spec));
-        }
-        for domain in https::domains(spec) {
-            let other = owners
-                .insert(domain.clone(), name.clone())
-                .filter(|other| *other != name);
-            errors.extend(other.map(|other| {
-                format!("{other} has the domain {domain} too; give it to one service")
-            }));
+        extras.warnings.extend(unreached(state, spec));
+        if https::domains(spec).is_empty()
+            && spec.annotations().labels.contains_key(DOMAIN_PORT.name)
+        {
+            extras.warnings.push(format!(
+                "the label {DOMAIN_PORT} of {name} has no effect without {DOMAIN}"
+            ));
         }
         extras
             .errors

@@ -98,3 +98,22 @@ fn labels_of_traefik_connect_a_service_only_to_a_proxy_that_they_allow() {
         );
     }
 }
+
+#[test]
+fn neither_a_rename_nor_a_rollback_leaves_a_domain_with_another_service() {
+    let (mut cluster, world) = (with_proxy(), World::default());
+    cluster.deploy(&file("image: web"), &world);
+    let renamed = file("image: web").replace("{a:", "{b:");
+    let error = cluster.ruled(&renamed, &world).unwrap_err().to_string();
+    assert!(error.contains("shop_a would keep the domain"), "{error}");
+
+    let mut other = cluster.0.services[0].clone();
+    cluster.deploy("services: {a: {image: web}}", &world);
+    let annotations = other.spec_mut().annotations_mut();
+    annotations.name = "wiki".to_owned();
+    annotations.labels.remove(skep_model::labels::STACK);
+    cluster.0.services.push(other);
+    let first = &cluster.0.history[0];
+    let error = Plan::rollback(&cluster.0, first, first.spec().clone(), false).unwrap_err();
+    assert!(error.to_string().contains("another stack has"), "{error}");
+}
