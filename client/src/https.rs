@@ -106,7 +106,9 @@ impl Site {
             ),
             Cause::NoAuthority => (
                 "the leader does not reach the authority",
-                again("allow the managers to connect to it"),
+                again(
+                    "allow the managers to connect to it, or name an unknown issuer with `https enable --acme-root`",
+                ),
             ),
             Cause::Other => ("the order has failed", again("remove the cause")),
         };

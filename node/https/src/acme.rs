@@ -1,6 +1,11 @@
 //! Orders one certificate, with the challenge HTTP-01.
 
-use std::{error::Error as StdError, fmt::Display, net::IpAddr, time::Duration};
+use std::{
+    error::Error as StdError,
+    fmt::Display,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeType, Error, Identifier, NewAccount, NewOrder, Order,
@@ -118,16 +123,23 @@ fn explain(problem: &Problem, addresses: &[IpAddr], nodes: &[IpAddr]) -> Failure
     };
     let leads_here = addresses.iter().any(|address| nodes.contains(address))
         && !addresses.iter().any(|address| is_foreign(&address));
+    let said = problem.detail.as_deref().unwrap_or(kind(problem));
+    let has_address = |word: &str| {
+        let word = word.trim_end_matches(':');
+        word.parse::<IpAddr>().is_ok() || word.parse::<SocketAddr>().is_ok()
+    };
     let cause = match kind(problem) {
         "rateLimited" => Cause::RateLimit,
         "dns" => Cause::NoAddress,
         "connection" if leads_here => Cause::ClosedPort,
-        "connection" if addresses.is_empty() => Cause::NoAddress,
+        // The authority can have other name servers than this manager.
+        "connection" if addresses.is_empty() && !said.split(' ').any(has_address) => {
+            Cause::NoAddress
+        }
         "connection" => Cause::Elsewhere,
         "unauthorized" | "incorrectResponse" | "tls" if !leads_here => Cause::Elsewhere,
         _ => Cause::Other,
     };
-    let said = problem.detail.as_deref().unwrap_or(kind(problem));
     let detail = match addresses
         .iter()
         .find(is_foreign)

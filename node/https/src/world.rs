@@ -28,6 +28,10 @@ pub(crate) const EMAIL: &str = "skep.https.email";
 /// The label of an account with the public part of the answers to its challenges.
 pub(crate) const THUMBPRINT: &str = "skep.https.thumbprint";
 
+/// The largest number of domains that get certificates. The control API limits those in labels, but not those in the
+/// rules of Traefik, so the newest of these are left out.
+const MAX_SITES: usize = 2000;
+
 /// The state of the manager on this node.
 pub struct Local {
     /// Its store.
@@ -168,7 +172,14 @@ impl Reader {
         let network_id = &networks
             .find(|network| https::is_proxy(network.spec().annotations()))?
             .id;
-        let sites = https::sites(snapshot.all::<Service>().map(|service| &**service));
+        let mut sites = Vec::from_iter(https::sites(
+            snapshot.all::<Service>().map(|service| &**service),
+        ));
+        sites.sort_by_cached_key(|(domain, service)| {
+            let created = service.meta().created_at.map(|time| time.seconds);
+            (!https::domains(service.spec()).contains(domain), created)
+        });
+        sites.truncate(MAX_SITES);
         let (accounts, old_accounts): (Vec<_>, Vec<_>) = secrets(snapshot, Content::Account)
             .partition(|secret| {
                 label(secret, SERVER) == settings.acme_server

@@ -260,7 +260,7 @@ pub(super) async fn disable(session: &mut Session<'_>, client: &Client) -> Resul
     let behind = Vec::from_iter(behind.map(|spec| &*spec.annotations().name));
     if !behind.is_empty() {
         return Err(Error::Https(format!(
-            "these services are behind the proxy: {}; deploy them without their domains first, or use `swarmctl service update --label-rm skep.domain --network-rm {PROXY}`",
+            "these services are behind the proxy: {}; deploy them without their domains and labels of Traefik first, or run for each: swarmctl service update --label-rm skep.domain --network-rm {PROXY} SERVICE",
             behind.join(", ")
         )));
     }

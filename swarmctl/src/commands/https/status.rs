@@ -120,8 +120,8 @@ pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<()
             .statuses
         {
             session.print_note(Some(format!(
-                "The proxy runs on {} of {} managers.",
-                status.running_tasks, status.desired_tasks
+                "Running replicas of the proxy: {}.",
+                status.running_tasks
             )))?;
         }
     }
