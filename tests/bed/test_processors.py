@@ -36,7 +36,9 @@ def cluster(programs: Path) -> Iterator[Cluster]:
 def deploy(cluster: Cluster, stack: str, files: str, check: bool = True, **more: object) -> str:
     """Deploys a global service. Its build fails for the processors that `files` does not name."""
     manager = cluster.manager
-    manager.run(f"rm -rf /run/{stack}; mkdir /run/{stack}; cd /run/{stack}; for name in {files}; do echo $name >$name; done")
+    manager.run(
+        f"rm -rf /run/{stack}; mkdir /run/{stack}; cd /run/{stack}; for name in {files}; do echo $name >$name; done"
+    )
     service = {"build": ".", "deploy": {"mode": "global", "update_config": {"monitor": "1ms"}}, **more}
     manager.path(f"/run/{stack}/compose.yaml").write_text(json.dumps({"services": {"app": service}}))
     manager.path(f"/run/{stack}/Dockerfile").write_text(DOCKERFILE)
