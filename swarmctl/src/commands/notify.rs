@@ -7,12 +7,11 @@ mod mute;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use skep_client::{Client, Error as ClientError, notify, resources};
+use skep_client::{Client, https::secrets::remove as remove_secret, notify, resources};
 use skep_model::notify::SETTINGS;
 use skep_model::rights::Level;
-use skep_proto::{skep::NotifySettings, v1::RemoveSecretRequest};
+use skep_proto::skep::NotifySettings;
 use tokio::time::{Instant, sleep};
-use tonic::Code;
 
 use super::Session;
 use crate::Error;
@@ -82,17 +81,6 @@ async fn change<T>(
     };
     resources::change_if(client, SETTINGS, None, edit).await?;
     result
-}
-
-async fn remove_secret(client: &Client, secret_id: String) -> Result<(), ClientError> {
-    match client
-        .control()
-        .remove_secret(RemoveSecretRequest { secret_id })
-        .await
-    {
-        Err(status) if status.code() != Code::NotFound => Err(status.into()),
-        _ => Ok(()),
-    }
 }
 
 /// The leader sends the test, so that it takes the same way as a finding.
