@@ -131,7 +131,7 @@ impl Release {
         tell: &mut dyn FnMut(&str),
     ) -> Result<PathBuf, String> {
         if self.sums.is_none() {
-            // Such a file beside this program may be of anything.
+            // Checksums beside this program may belong to other software, so a download goes first.
             let path = match self.address {
                 Some(_) => self.download(SUMS, MAX_SUMS, tell)?,
                 None => self.directory.join(SUMS),
@@ -221,7 +221,7 @@ impl Release {
 mod tests {
     use super::*;
 
-    /// That of the text `abc`.
+    /// The SHA-256 of the text `abc`.
     const SUM: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
     const NAMES: [&str; 4] = [
         "swarmctl-1.0.0-linux-aarch64.tar.gz",

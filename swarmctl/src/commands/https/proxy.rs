@@ -30,7 +30,7 @@ const SETTINGS: [(&str, &str); 19] = [
         "ENTRYPOINTS_WEB_HTTP_REDIRECTIONS_ENTRYPOINT_TO",
         "websecure",
     ),
-    // The route of challenges has a higher one.
+    // The route of ACME challenges has a higher priority, so they are not redirected.
     (
         "ENTRYPOINTS_WEB_HTTP_REDIRECTIONS_ENTRYPOINT_PRIORITY",
         "1000000",
@@ -75,7 +75,7 @@ pub(super) fn network(subnet: Option<Ipv4Net>) -> NetworkSpec {
             driver: None,
             configs: vec![config(subnet)],
         }),
-        // It gives no way out to a service whose own networks have none.
+        // Otherwise a service with only internal networks would reach the internet through this one.
         internal: true,
         ..Default::default()
     };
