@@ -1,0 +1,137 @@
+"""Measures what a user waits for: a changed line of the shop beside Docker Compose, and a first push beside Docker's.
+
+The servers are those of `cluster setup`. The user's machine has a stock engine, which builds for both sides.
+"""
+
+import argparse
+import json
+import os
+import re
+import statistics
+import tarfile
+import time
+from collections import defaultdict
+from collections.abc import Iterator
+from pathlib import Path
+
+from bare import Bare, User
+from cluster import request
+from compose.targets import COMPOSE
+from host import execute
+from registry import SHOP
+from servers import REGISTRY, SWITCH, Bed
+from waiting import Load, wait
+
+EMPTY_REGISTRY = f"{SWITCH}:5001"
+# The layers of the pushed image, by their Debian packages. The last one is cut at the size.
+LAYERS = [
+    "libc6 coreutils bash dpkg apt util-linux libssl3* perl-base tar",
+    "git perl-modules-* libperl5* curl nginx",
+    "python3.*-minimal libpython3.*-minimal libpython3.*-stdlib python3-pytest",
+    "postgresql-[0-9]* postgresql-client-[0-9]* libicu[0-9]* systemd",
+]
+IMAGE_BYTES = 250_000_000
+LINK = "tbf rate 20mbit burst 32kb latency 50ms"
+# One engine can publish the port only once.
+FOR_COMPOSE = {"web": {"deploy": {"replicas": 1}}}
+# Compose replaces all replicas of a service at once.
+AT_ONCE = {"app": {"deploy": {"update_config": {"parallelism": 0}}}}
+FILES = "-f compose.yaml -f compose.override.yaml"
+
+Results = Iterator[tuple[str, str, float]]
+
+
+def seconds(user: User, script: str) -> float:
+    start = time.monotonic()
+    user.machine.run(script)
+    return time.monotonic() - start
+
+
+def changed_lines(user: User, server: Bare, rounds: int) -> Results:
+    """The deploys of Skep fail unless each request is answered meanwhile."""
+    laptop = user.machine
+    laptop.run(f"cp -r '{SHOP}' /var/lib/shop")
+    for name, services in {"engine": FOR_COMPOSE, "at-once": AT_ONCE}.items():
+        laptop.path(f"/var/lib/shop/{name}.yaml").write_text(json.dumps({"services": services}))
+
+    def deploy(command: str) -> float:
+        return seconds(user, f"cd /var/lib/shop; echo '# {time.time()}' >>app.py; {command}")
+
+    compose = f"{COMPOSE} {FILES} -f engine.yaml up --build --wait"
+    deploy(compose)
+    deploy("swarmctl deploy")
+    for _ in range(rounds):
+        yield "changed line", "Docker", deploy(compose)
+        for name, files in {"Skep": "", "Skep, all replicas at once": f"{FILES} -f at-once.yaml"}.items():
+            with Load(lambda: request(laptop.connect(server.address, 8080), "/"), pause=0.1):
+                yield "changed line", name, deploy(f"swarmctl deploy {files}")
+    laptop.run(f"cd /var/lib/shop; {COMPOSE} down; swarmctl stack rm shop")
+
+
+def write_layers(directory: Path) -> None:
+    """Writes a project whose image has the files of LAYERS."""
+    left = IMAGE_BYTES
+    for number, patterns in enumerate(LAYERS):
+        listed = execute(
+            ["dpkg-query", "--show", "--showformat=${db:Status-Status} ${binary:Package}\n", *patterns.split()]
+        )
+        paths = execute(["dpkg-query", "--listfiles", *re.findall(r"^installed (\S+)", listed, re.MULTILINE)])
+        with tarfile.open(directory / f"{number}.tar", "w") as tar:
+            for path in paths.splitlines():
+                if left > 0 and os.path.isfile(path) and not os.path.islink(path):
+                    tar.add(path)
+                    left -= os.path.getsize(path)
+            # No two rounds share a layer.
+            tar.addfile(tarfile.TarInfo(str(time.time_ns())))
+    assert left <= 0, f"the packages lack {left} bytes"
+    additions = "".join(f"ADD {number}.tar /\n" for number in range(len(LAYERS)))
+    (directory / "Dockerfile").write_text(f"FROM scratch\n{additions}")
+
+
+def first_pushes(user: User, rounds: int) -> Results:
+    laptop, switch, image = user.machine, user.bed.switch, f"{EMPTY_REGISTRY}/big"
+    storage = {"filesystem": {"rootdirectory": "/var/lib/empty"}}
+    switch.path("/run/empty.yml").write_text(
+        json.dumps({"version": "0.1", "storage": storage, "http": {"addr": EMPTY_REGISTRY}})
+    )
+    switch.start("empty", "docker-registry serve /run/empty.yml")
+    laptop.run(f"mkdir /var/lib/big; tc qdisc add dev eth0 root {LINK}")
+    counter = laptop.path("/sys/class/net/eth0/statistics/tx_bytes")
+    for _ in range(rounds):
+        write_layers(laptop.path("/var/lib/big"))
+        laptop.run(f"docker build --quiet --tag {image} /var/lib/big; sync")
+        for name, command in {"Docker": "docker push", "Skep": "swarmctl image push"}.items():
+            before = int(counter.read_text())
+            yield "first push", name, seconds(user, f"{command} {image}")
+            yield "first push, MB", name, (int(counter.read_text()) - before) / 1e6
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("programs", type=Path)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--only", choices=["line", "push"])
+    options = parser.parse_args()
+    assert COMPOSE.exists(), "Docker Compose is missing; run .ci/install/compose"
+    results: dict[tuple[str, str], list[float]] = defaultdict(list)
+    with Bed(options.programs.resolve()) as bed:
+        user = User(bed)
+        # The other builder needs the plugin buildx.
+        user.machine.environment |= {"REGISTRY": f"{REGISTRY}/", "DOCKER_BUILDKIT": "0"}
+        user.machine.start_dockerd(f"--insecure-registry {EMPTY_REGISTRY}")
+        server, *_ = user.servers(3)
+        user.swarmctl(f"cluster setup --env SWARM_INSECURE_REGISTRY={REGISTRY} node1 node2 node3")
+        wait("the engine", lambda: user.machine.run("docker info"))
+        parts = {"line": changed_lines(user, server, options.rounds), "push": first_pushes(user, options.rounds)}
+        for part in [options.only] if options.only else parts:
+            for what, name, value in parts[part]:
+                results[what, name].append(value)
+    print("| measurement | program | median | range | multiple of Docker's |\n|---|---|---|---|---|")
+    for (what, name), values in sorted(results.items()):
+        ratio = statistics.median(own / other for own, other in zip(values, results[what, "Docker"], strict=True))
+        spread = f"{min(values):.1f} to {max(values):.1f}"
+        print(f"| {what} | {name} | {statistics.median(values):.1f} | {spread} | {ratio:.2f} |")
+
+
+if __name__ == "__main__":
+    main()
