@@ -92,7 +92,10 @@ impl Callee {
             self.data.clone(),
         );
         match call {
-            Some(Call::FindBlobs(call)) => answer.blobs = cluster_images::find(blobs, call).await?,
+            Some(Call::FindBlobs(call)) => {
+                answer.blobs = cluster_images::find(blobs, call).await?;
+                answer.takes_zstd = true;
+            }
             Some(Call::SendBlob(call)) => cluster_images::send(blobs, data, call).await?,
             Some(Call::StoreBlob(call)) => cluster_images::store(blobs, data, call).await?,
             Some(Call::DescribeImage(request)) => {

@@ -97,7 +97,11 @@ pub(crate) async fn store(
     let _cancelled = cancel.clone().drop_guard();
     let client = NodeCommandsClient::new(data);
     let (_, content) = pipes::download(client, call.transfer_id, cancel, Arc::default()).await?;
-    blocking(move || blobs.put(&blob.digest, blob.size, content)).await
+    blocking(move || match call.is_zstd {
+        true => blobs.put_compressed(&blob.digest, blob.size, content),
+        false => blobs.put(&blob.digest, blob.size, content),
+    })
+    .await
 }
 
 /// Asks the leader for the images of tasks. Clones share the connection.

@@ -88,8 +88,8 @@ impl Images for CommandBroker {
         let candidates = images::candidates(&snapshot, &image);
         drop(snapshot);
         for node_id in candidates {
-            match copies::missing(&term, &node_id, image.blobs.clone(), false).await {
-                Ok(missing) => return Ok(Response::new(PlanImageResponse { node_id, missing })),
+            match copies::plan(&term, &node_id, image.blobs.clone(), false).await {
+                Ok(plan) => return Ok(Response::new(plan)),
                 Err(status) => error = status,
             }
         }
@@ -106,6 +106,7 @@ impl Images for CommandBroker {
             first.node_id.clone(),
             first.blob.clone().unwrap_or_default(),
         );
+        let is_zstd = first.is_zstd;
         cluster_image::check_blob(&blob).map_err(Status::invalid_argument)?;
         let chunks = stream::once(ready(Ok(first)))
             .chain(requests)
@@ -123,6 +124,7 @@ impl Images for CommandBroker {
         let call = TransferBlobCall {
             blob: Some(blob),
             transfer_id: pipe.id.clone(),
+            is_zstd,
         };
         term.call(&node_id, Call::StoreBlob(call)).await?;
         Ok(Response::new(ImportBlobResponse {}))

@@ -55,7 +55,7 @@ hide! {
     EncryptionKey { subsystem algorithm lamport_time | key }
     ExecRequest { user dir terminal | command env }
     GetUnlockKeyResponse { version | unlock_key }
-    ImportBlobRequest { node_id blob | data }
+    ImportBlobRequest { node_id blob is_zstd | data }
     ImportLocalVolumeRequest { name node_id | data }
     IssueNodeCertificateRequest { role csr availability | token }
     JoinTokens { | worker manager }

@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{StreamExt as _, stream};
 use skep_orchestrator::images;
 use skep_proto::skep::{
-    Blob, CheckpointChunk, ClusterImage, FindBlobsCall, TransferBlobCall, node_call::Call,
+    Blob, CheckpointChunk, ClusterImage, FindBlobsCall, PlanImageResponse, TransferBlobCall,
+    node_call::Call,
 };
 use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 use tonic::{Code, Status};
@@ -26,9 +27,19 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(super) async fn missing(
     term: &Arc<Term>,
     node_id: &str,
-    mut blobs: Vec<Blob>,
+    blobs: Vec<Blob>,
     delete_others: bool,
 ) -> Result<Vec<Blob>, Status> {
+    Ok(plan(term, node_id, blobs, delete_others).await?.missing)
+}
+
+/// Like [`missing`], and also tells in which form the node takes them.
+pub(super) async fn plan(
+    term: &Arc<Term>,
+    node_id: &str,
+    mut blobs: Vec<Blob>,
+    delete_others: bool,
+) -> Result<PlanImageResponse, Status> {
     blobs.sort_by(|a, b| (&a.digest, a.size).cmp(&(&b.digest, b.size)));
     blobs.dedup();
     let call = Call::FindBlobs(FindBlobsCall {
@@ -39,7 +50,11 @@ pub(super) async fn missing(
     let answer = answer.map_err(|_| Status::deadline_exceeded("a node does not answer"))??;
     // A node must not get other blobs by naming them.
     blobs.retain(|it| answer.blobs.contains(it));
-    Ok(blobs)
+    Ok(PlanImageResponse {
+        node_id: node_id.to_owned(),
+        missing: blobs,
+        takes_zstd: answer.takes_zstd,
+    })
 }
 
 /// Waits until another blob may travel.
@@ -67,6 +82,7 @@ async fn relay(term: &Arc<Term>, blob: &Blob, from: &str, to: &str) -> Result<()
     let call = |pipe: &Pipe| TransferBlobCall {
         blob: Some(blob.clone()),
         transfer_id: pipe.id.clone(),
+        is_zstd: false,
     };
     let sent = term.call(from, Call::SendBlob(call(&source)));
     let stored = term.call(to, Call::StoreBlob(call(&sink)));

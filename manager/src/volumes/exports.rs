@@ -79,6 +79,7 @@ impl Exports for CommandBroker {
         let node_id = holder(&term, &blob).await?;
         let send = |transfer_id| {
             Call::SendBlob(TransferBlobCall {
+                is_zstd: false,
                 blob: Some(blob),
                 transfer_id,
             })

@@ -1,8 +1,11 @@
 //! `swarmctl image`: the images that the cluster stores itself.
 
 pub(super) mod builder;
+mod level;
 mod ls;
+pub(super) mod prepared;
 pub(super) mod push;
+pub(super) mod transfer;
 
 use clap::{Args, Subcommand};
 use skep_model::cluster_image;

@@ -13,6 +13,7 @@ use std::{
 use super::{Cancelled, Store, check_space};
 use crate::{
     Error, ImageConfig, Limits,
+    compression::decompress,
     digest::{Digest, Measured},
     error::invalid,
     manifest::parse_config,
@@ -78,6 +79,19 @@ impl Blobs {
             .take(2)
             .try_for_each(skep_files::sync_dir)
             .map_err(failed)
+    }
+
+    /// Like [`Self::put`], for content that was compressed for its way. A blob that was compressed before stays so.
+    ///
+    /// # Errors
+    /// Those of [`Self::put`].
+    pub fn put_compressed(
+        &self,
+        digest: &str,
+        size: u64,
+        content: impl Read + Send,
+    ) -> Result<(), Error> {
+        self.put(digest, size, decompress(content)?)
     }
 
     /// Writes a blob to `out`.
@@ -238,6 +252,27 @@ mod tests {
 
         fs::write(blobs.path(&name).unwrap(), "money").unwrap();
         assert!(blobs.archive("app:1", &[name]).is_err());
+    }
+
+    #[test]
+    fn only_the_compression_of_the_way_is_removed_and_the_size_limits_it() {
+        let gzip = |content: &[u8]| {
+            let mut packed = flate2::write::GzEncoder::new(Vec::new(), Default::default());
+            packed.write_all(content).unwrap();
+            packed.finish().unwrap()
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let (blobs, layer) = (Blobs::new(dir.path().to_owned()), gzip(b"honey"));
+        let (name, size) = (digest(&layer), layer.len() as u64);
+        let longer = gzip(&[&layer[..], &[0; 1 << 20]].concat());
+        for wrong in [&longer[..], &gzip(&layer)[..20]] {
+            blobs.put_compressed(&name, size, wrong).unwrap_err();
+            assert!(blobs.list().is_empty());
+        }
+        blobs
+            .put_compressed(&name, size, &gzip(&layer)[..])
+            .unwrap();
+        assert_eq!(fs::read(blobs.path(&name).unwrap()).unwrap(), layer);
     }
 
     #[test]

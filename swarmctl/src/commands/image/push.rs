@@ -1,35 +1,19 @@
 //! `swarmctl image push`.
 
-use std::{
-    collections::BTreeMap,
-    io::{self, Read},
-    path::Path,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
 use clap::Args;
-use futures_util::{StreamExt as _, stream};
-use indicatif::HumanBytes;
-use skep_archives::{Archive, Packed, Platform, digest::Digest};
+use skep_archives::{Archive, Packed, Platform};
 use skep_client::Client;
 use skep_model::{ability::Ability, cluster_image, constraint::go_architecture, node};
 use skep_proto::{
-    skep::{Blob, ClusterImage, CreateImageRequest, ImportBlobRequest, PlanImageRequest},
+    skep::{Blob, ClusterImage},
     v1::{ListNodesRequest, Node},
 };
 use skep_stack::processors::can_join;
-use tokio::{
-    sync::mpsc,
-    time::{Instant, sleep},
-};
 
-use super::{builder::BuilderFlag, ls::short_id, not_a_name, refused};
-use crate::{Error, chunks, commands::Session};
-
-/// The time for which a push is repeated while it stores no further blob. The leader notices a dead node sooner.
-const MAX_OUTAGE: Duration = Duration::from_secs(60);
-const RETRY: Duration = Duration::from_secs(1);
+use super::{builder::BuilderFlag, not_a_name, prepared::Prepared, transfer::push};
+use crate::{Error, commands::Session};
 
 /// Sends the layers of an image that the cluster lacks. Services that are created or deployed with its name then get it
 /// from the cluster.
@@ -83,78 +67,10 @@ impl Push {
         };
         for mut image in pusher.prepare(archive, &self.source, name.map(String::as_str))? {
             self.stack.iter().for_each(|stack| image.give_to(stack));
-            push(session, &client, &image).await?;
+            push(session, &client, &image, false).await?;
             session.print_warnings(pusher.left_out(&image).as_slice())?;
         }
         Ok(())
-    }
-}
-
-/// Receives the content of a blob.
-pub(crate) type Sink<'a> = &'a mut dyn FnMut(&mut dyn Read) -> io::Result<()>;
-
-/// Passes the blob at a position to a sink. Blocks.
-pub(crate) type ReadBlob = dyn Fn(usize, Sink<'_>) -> io::Result<()> + Send + Sync;
-
-/// An image or an upload that has been read and checked.
-pub(crate) struct Prepared {
-    pub image: ClusterImage,
-    /// Its name for people.
-    pub label: String,
-    pub read: Arc<ReadBlob>,
-}
-
-impl Prepared {
-    fn new(image: ClusterImage, read: Arc<ReadBlob>) -> Self {
-        let label = format!("{} ({})", image.names.join(", "), short_id(&image));
-        Self { image, label, read }
-    }
-
-    /// Makes one image of those for different processors.
-    pub(crate) fn join(mut parts: Vec<Self>) -> Self {
-        if parts.len() == 1 {
-            return parts.remove(0);
-        }
-        parts.sort_by_key(|part| part.image.architecture.clone());
-        let (images, readers): (Vec<_>, Vec<_>) = parts
-            .into_iter()
-            .map(|part| (part.image, part.read))
-            .unzip();
-        let ids = images
-            .iter()
-            .map(|image| (&image.architecture, cluster_image::id(image)));
-        let list = serde_json::json!(BTreeMap::from_iter(ids)).to_string();
-        let blob = Blob {
-            digest: Digest::of(list.as_bytes()).to_string(),
-            size: list.len() as u64,
-        };
-        let whole = cluster_image::join(&blob, &images);
-        let blobs = whole.blobs.clone();
-        Self::new(
-            whole,
-            Arc::new(move |position, send| {
-                let mut places = images.iter().zip(&readers).filter_map(|(image, read)| {
-                    Some((
-                        image.blobs.iter().position(|own| *own == blobs[position])?,
-                        read,
-                    ))
-                });
-                match places.next() {
-                    Some((position, read)) => read(position, send),
-                    None => send(&mut list.as_bytes()),
-                }
-            }),
-        )
-    }
-
-    /// Makes the image one that only this stack has.
-    pub(crate) fn give_to(&mut self, stack: &str) {
-        let names = self
-            .image
-            .names
-            .iter_mut()
-            .filter(|name| cluster_image::owner(name).is_none());
-        names.for_each(|name| *name = cluster_image::in_stack(stack, name));
     }
 }
 
@@ -305,98 +221,4 @@ impl Pusher {
             ..Default::default()
         })
     }
-}
-
-/// Stores an image or an upload in the cluster.
-pub(crate) async fn push(
-    session: &mut Session<'_>,
-    client: &Client,
-    prepared: &Prepared,
-) -> Result<ClusterImage, Error> {
-    let (mut sent, mut failed) = (0, None::<(u64, Instant)>);
-    let image = loop {
-        match send(client, prepared, &mut sent).await {
-            Err(Error::Client(error)) if error.is_transient() => {
-                if failed.is_none_or(|it| it.0 != sent) {
-                    session.print_line("The cluster has interrupted the push; trying again.")?;
-                    failed = Some((sent, Instant::now()));
-                }
-                if failed.is_some_and(|it| it.1.elapsed() > MAX_OUTAGE) {
-                    return Err(error.into());
-                }
-                sleep(RETRY).await;
-            }
-            result => break result?,
-        }
-    };
-    session.print_line(&format!(
-        "{}: sent {} of {}, stored on {}",
-        prepared.label,
-        HumanBytes(sent),
-        HumanBytes(image.blobs.iter().map(|it| it.size).sum()),
-        if image.node_ids.len() == 1 {
-            "one node"
-        } else {
-            "two nodes"
-        },
-    ))?;
-    Ok(image)
-}
-
-/// Sends the blobs that the cluster lacks, adds their sizes to `sent`, and has the image recorded.
-async fn send(client: &Client, prepared: &Prepared, sent: &mut u64) -> Result<ClusterImage, Error> {
-    let Prepared { image, read, .. } = prepared;
-    let mut images = client.images();
-    let request = PlanImageRequest {
-        image: Some(image.clone()),
-    };
-    let plan = images
-        .plan_image(request)
-        .await
-        .map_err(refused)?
-        .into_inner();
-    for blob in &plan.missing {
-        let position = image.blobs.iter().position(|it| it == blob);
-        let position = position.ok_or_else(|| Error::answer("a blob of another image"))?;
-        let first = ImportBlobRequest {
-            node_id: plan.node_id.clone(),
-            blob: Some(blob.clone()),
-            ..Default::default()
-        };
-        upload(client, first, read.clone(), position).await?;
-        *sent += blob.size;
-    }
-    let request = CreateImageRequest {
-        image: Some(image.clone()),
-        node_id: plan.node_id,
-    };
-    Ok(images.create_image(request).await?.into_inner())
-}
-
-async fn upload(
-    client: &Client,
-    first: ImportBlobRequest,
-    read: Arc<ReadBlob>,
-    position: usize,
-) -> Result<(), Error> {
-    let (sender, mut unread) = mpsc::channel(2);
-    let read = tokio::task::spawn_blocking(move || {
-        read(position, &mut |content| {
-            chunks::feed(content, &sender, |data| ImportBlobRequest {
-                data: data.into(),
-                ..Default::default()
-            })
-        })
-    });
-    let requests = stream::iter([first]).chain(stream::poll_fn(move |cx| unread.poll_recv(cx)));
-    let Err(status) = client.images().import_blob(requests).await else {
-        return Ok(());
-    };
-    // The node has only seen that the blob is too short.
-    if read.is_finished()
-        && let Ok(Err(error)) = read.await
-    {
-        return Err(Error::Image(format!("cannot read the archive: {error}")));
-    }
-    Err(status.into())
 }

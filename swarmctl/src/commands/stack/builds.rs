@@ -16,7 +16,9 @@ use crate::{
         Session,
         image::{
             builder::{Builder, BuilderFlag},
-            push::{Prepared, Pusher, push},
+            prepared::Prepared,
+            push::Pusher,
+            transfer::push,
         },
     },
 };
@@ -241,13 +243,14 @@ impl Built {
         client: &Client,
         state: &State,
         is_limited: bool,
+        is_quiet: bool,
     ) -> Result<Vec<ClusterImage>, Error> {
         for mut prepared in self.new {
             let names = prepared.image.names.clone();
             if is_limited || names.iter().any(|name| state.has_own_image(name)) {
                 prepared.give_to(&state.stack);
             }
-            let pushed = push(session, client, &prepared).await?;
+            let pushed = push(session, client, &prepared, is_quiet).await?;
             self.stored.push(ClusterImage { names, ..pushed });
         }
         Ok(self.stored)

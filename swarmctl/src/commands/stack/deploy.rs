@@ -163,7 +163,7 @@ async fn deploy(
     }
     let work = async |session: &mut Session<'_>, lock: &_| {
         let images = built
-            .push(session, &client, &planned.state, is_limited)
+            .push(session, &client, &planned.state, is_limited, flags.quiet)
             .await?;
         // Another deploy may have ended meanwhile.
         let now = planner.plan(&images, true).await?;
@@ -172,7 +172,7 @@ async fn deploy(
         for position in planner.uploads.missing(&now.state, &now.plan) {
             planner
                 .uploads
-                .push(session, &client, stack, position)
+                .push(session, &client, stack, position, flags.quiet)
                 .await?;
         }
         let is_done = now.plan.is_done(&now.state) && !planned.state.is_locked;

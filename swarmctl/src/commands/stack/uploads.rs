@@ -21,7 +21,7 @@ use crate::{
     Error,
     commands::{
         Session,
-        image::push::{Prepared, push},
+        image::{prepared::Prepared, transfer::push},
     },
 };
 
@@ -107,6 +107,7 @@ impl Uploads {
         client: &Client,
         stack: &str,
         position: usize,
+        is_quiet: bool,
     ) -> Result<(), Error> {
         let (name, scanned) = (self.name(position), &self.scanned[position]);
         let pack = || {
@@ -139,7 +140,7 @@ impl Uploads {
                 send(&mut file)
             }),
         };
-        push(session, client, &prepared).await.map(drop)
+        push(session, client, &prepared, is_quiet).await.map(drop)
     }
 }
 
