@@ -29,8 +29,9 @@ def megabytes(target: Target) -> float:
             # The sealed copy counts as a whole, also the pages that no process has touched.
             if "/memfd:swarmd" in mapping:
                 copies["swarmd"] = (process / "exe").stat().st_size
-            field = "Anonymous" if "/memfd:swarmd" in mapping else "Pss"
-            total += sum(int(it) * 1024 for it in re.findall(rf"^{field}: +(\d+)", mapping, re.MULTILINE))
+                if re.search(r"^Anonymous: +0 ", mapping, re.MULTILINE):
+                    continue
+            total += sum(int(size) * 1024 for size in re.findall(r"^Pss: +(\d+)", mapping, re.MULTILINE))
     return (total + sum(copies.values())) / 1e6
 
 

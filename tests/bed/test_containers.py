@@ -17,6 +17,17 @@ def test_a_parent_mount_does_not_cover_a_volume(cluster: Cluster) -> None:
     assert cluster.tasks("nested")[0].run("cat /m/db/order") == "honey"
 
 
+def test_monitors_share_their_memory_and_outlive_the_process_that_forks_them(cluster: Cluster) -> None:
+    node, here = cluster.manager, "--constraint node.hostname==node1"
+    first = start(cluster, "first", here)
+    if node.kind == "oci":
+        monitor = node.run(f"ps -o ppid= {first.proc.name}").strip()
+        assert int(node.run(f"awk '/^Private_Dirty/ {{ print $2 }}' /proc/{monitor}/smaps_rollup")) < 1500
+        node.run("pkill -KILL --parent $(cat /run/swarmd.id) --full 'swarmd monitor'")
+    start(cluster, "second", here)
+    assert cluster.tasks("first") == [first]
+
+
 def test_a_user_without_capabilities_binds_port_80(cluster: Cluster) -> None:
     options = "--user 65534 --cap-drop ALL --network own"
     cluster.docker("network create --driver overlay own")

@@ -147,6 +147,7 @@ impl OciExecutor {
             path,
             checkpoints,
             program: SealedProgram::new(settings.launcher),
+            forkers: Default::default(),
             runtime: settings.runtime,
             init: programs::init(),
             capabilities,

@@ -19,7 +19,7 @@ pub(crate) mod shelf;
 
 pub(crate) use self::reader::read;
 pub(crate) use self::{
-    collector::{Collector, Pipes},
+    collector::{Collector, Ends, Pipes},
     options::Options,
     routing::{ImageFacts, Routing},
     shelf::Shelf,

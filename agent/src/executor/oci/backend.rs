@@ -6,12 +6,11 @@ pub(super) mod prepare;
 
 use std::{
     fs, io,
-    os::fd::BorrowedFd,
+    os::fd::{AsFd as _, BorrowedFd},
     path::{Path, PathBuf},
-    process::Child,
     sync::{Arc, atomic::AtomicU32},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use futures_util::future::{BoxFuture, FutureExt as _};
@@ -63,6 +62,8 @@ use crate::{
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long CRIU may take. It depends on the memory of the container.
 pub(super) const CRIU_TIMEOUT: Duration = Duration::from_secs(1800);
+/// How long a killed monitor may take to disappear.
+const END_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(10);
 /// The largest file of a bundle in bytes.
 const MAX_FILE: u64 = 16 << 20;
@@ -161,30 +162,21 @@ impl OciBackend {
         etc::write(setup, Path::new("/etc"), &etc, self.gateway(setup)?)
             .map_err(|error| format!("cannot write the files for /etc: {error}"))?;
         let (network, _namespace) = self.connect(setup, prepared.network)?;
-        let (mut command, socket) = self.host.monitor(&self.container)?;
-        let mut pipes = None;
-        if setup.logs.is_some() {
-            let owner = (prepared.owner != (0, 0)).then_some(prepared.owner);
-            let (ours, theirs) = Pipes::unnamed(&self.dir, owner)
-                .map_err(|error| format!("cannot create pipes: {error}"))?;
-            command.stdout(theirs.stdout).stderr(theirs.stderr);
-            pipes = Some(ours);
-        }
+        let owner = (prepared.owner != (0, 0)).then_some(prepared.owner);
+        let pipes = setup.logs.map(|_| Pipes::unnamed(&self.dir, owner));
+        let pipes = pipes.transpose();
+        let (pipes, ends) = pipes
+            .map_err(|error| format!("cannot create pipes: {error}"))?
+            .unzip();
         let not_recorded = |error| format!("cannot record the start: {error}");
         let writer = self.record.writer().map_err(not_recorded)?;
-        let mut child = command
-            .spawn()
-            .map_err(|error| format!("the monitor of the container cannot be started: {error}"))?;
-        // This closes the daemon's copy of the monitor's socket.
-        drop(command);
-        let pid = Pid::from_child(&child);
+        let (monitor, socket) = self.host.lasting_monitor(&self.container, ends)?;
+        let pid = monitor.pid;
         // The monitor does nothing before it receives its request. So the next daemon finds everything that runs.
         let record = Record::of(ProcessIdentity::of(pid)).map_err(not_recorded);
         let started = record
             .and_then(|record| record.save(&writer).map_err(not_recorded))
             .and_then(|()| {
-                let monitor = ProcessHandle::open(pid)
-                    .map_err(|error| format!("cannot open a pidfd of the monitor: {error}"))?;
                 let limit = match images {
                     Some(_) => CRIU_TIMEOUT,
                     None => launcher::TIMEOUT,
@@ -197,17 +189,10 @@ impl OciBackend {
                     terminal: setup.spec().tty.then_some(prepared.owner.0),
                     has_input: setup.spec().open_stdin,
                 });
-                self.host.send_within(socket, &request, limit)?;
-                let process = monitor::process(&self.container);
-                let process = process.and_then(ProcessIdentity::pid);
-                Ok(ProcessHandle {
-                    // If the container exited immediately, its process file may already be gone.
-                    pid: process.unwrap_or(pid),
-                    pidfd: monitor.pidfd,
-                })
+                self.host.send_within(socket, &request, limit)
             });
         if started.is_err() {
-            end(&mut child, pid);
+            end(&monitor);
             // The monitor has removed the container, unless it was killed.
             if let Err(why) = self.delete() {
                 tracing::warn!(
@@ -217,7 +202,14 @@ impl OciBackend {
                 );
             }
         }
-        started.map(|process| (process, pipes))
+        started?;
+        let process = monitor::process(&self.container).and_then(ProcessIdentity::pid);
+        let process = ProcessHandle {
+            // If the container exited immediately, its process file may already be gone.
+            pid: process.unwrap_or(pid),
+            pidfd: monitor.pidfd,
+        };
+        Ok((process, pipes))
     }
 
     /// Returns the record of the start. If it was lost with the database, a running container gives a new one. Blocks.
@@ -413,7 +405,7 @@ impl Backend for OciBackend {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
         match waitid(WaitId::PidFd(monitor), options) {
             Ok(None) => return Ok(None),
-            // An earlier daemon has started the monitor.
+            // The monitor is a child of the daemon only if that is init.
             Ok(Some(_)) | Err(Errno::CHILD) => {}
             Err(error) => return Err(Failure::Temporary(format!("cannot wait: {error}"))),
         }
@@ -471,8 +463,29 @@ impl Backend for OciBackend {
     }
 }
 
-fn end(child: &mut Child, pid: Pid) {
-    kill_group(pid, Signal::KILL);
-    let _ = child.kill();
-    let _ = child.wait();
+/// Kills a monitor with the runtime that it has started, and waits for its end. Blocks.
+fn end(monitor: &ProcessHandle) {
+    // While the monitor is stopped, its ID cannot pass to another group.
+    if pidfd_send_signal(&monitor.pidfd, Signal::STOP).is_ok() {
+        let identity = ProcessIdentity::of(monitor.pid);
+        kill_group(monitor.pid, Signal::KILL);
+        let _ = waitid(WaitId::PidFd(monitor.pidfd.as_fd()), WaitIdOptions::EXITED);
+        ends(identity, END_TIMEOUT);
+    }
+}
+
+/// Waits for the end of a process. Returns `false` if it still runs after `limit`. Blocks.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "callers run on a thread that may block"
+)]
+pub(super) fn ends(process: Option<ProcessIdentity>, limit: Duration) -> bool {
+    let since = Instant::now();
+    while process.and_then(ProcessIdentity::open).is_some() {
+        if since.elapsed() > limit {
+            return false;
+        }
+        thread::sleep(PAUSE);
+    }
+    true
 }

@@ -8,14 +8,13 @@ use std::{
     io,
     path::Path,
     process::Child,
-    thread,
     time::{Duration, Instant},
 };
 
 use tonic::Code;
 
 use super::{
-    backend::{CRIU_TIMEOUT, OciBackend, prepare::Prepared},
+    backend::{CRIU_TIMEOUT, OciBackend, ends, prepare::Prepared},
     host::Host,
     monitor::{self, Request},
     rootfs,
@@ -33,7 +32,6 @@ use crate::{
 const END_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time to wait for the exit of a container that was killed while paused. Each failed checkpoint waits this long.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(1);
-const PAUSE: Duration = Duration::from_millis(10);
 
 /// A paused container. Dropping this value resumes the container and blocks until it runs.
 struct Paused {
@@ -260,20 +258,4 @@ fn copy_volumes(
         copy(volume, &covered)?;
     }
     Ok(())
-}
-
-/// Waits for the end of a process. Returns `false` if it still runs after `limit`. Blocks.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "callers run on a thread that may block"
-)]
-fn ends(process: Option<ProcessIdentity>, limit: Duration) -> bool {
-    let since = Instant::now();
-    while process.and_then(ProcessIdentity::open).is_some() {
-        if since.elapsed() > limit {
-            return false;
-        }
-        thread::sleep(PAUSE);
-    }
-    true
 }

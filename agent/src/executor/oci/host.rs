@@ -1,9 +1,14 @@
 //! The host facilities that all containers share.
 
 use std::{
+    collections::HashMap,
     ffi::OsString,
+    fs::File,
     io,
-    os::unix::{net::UnixStream, process::CommandExt as _},
+    os::{
+        fd::AsFd as _,
+        unix::{net::UnixStream, process::CommandExt as _},
+    },
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::Arc,
@@ -11,13 +16,14 @@ use std::{
 };
 
 use oci_spec::runtime::{Capabilities, Capability};
+use parking_lot::Mutex;
 use procfs_core::{FromRead as _, process::Status};
 use skep_images::Store;
 use skep_network::bridge::BridgeDriver;
 
 use super::{
     confinement::Confinement,
-    monitor::Request,
+    monitor::{Request, forker::Forker},
     run_dir::run_dir,
     runtime::Container,
     sealed_program::SealedProgram,
@@ -25,7 +31,7 @@ use super::{
 };
 use crate::{
     checkpoint::CheckpointError,
-    executor::local::{cgroup::Cgroups, launcher},
+    executor::local::{cgroup::Cgroups, handle::ProcessHandle, launcher, logs::Ends},
 };
 
 /// All capabilities in the order of their numbers.
@@ -81,6 +87,8 @@ pub(super) struct Host {
     pub(super) residents: Residents,
     /// Starts a process that calls [`monitor`](super::monitor()).
     pub(super) program: SealedProgram,
+    /// The forker of each runtime that has started a container.
+    pub(super) forkers: Mutex<HashMap<Option<PathBuf>, Forker>>,
     /// The program of the runtime. `None` means the built-in one.
     pub(super) runtime: Option<PathBuf>,
     /// The init program for containers of that runtime.
@@ -143,6 +151,35 @@ impl Host {
         // Runtimes need `PATH` to find other programs.
         command.env("PATH", &self.path);
         Ok((command, socket))
+    }
+
+    /// Starts the monitor that stays with a container, and returns the socket for its request. Blocks.
+    pub(super) fn lasting_monitor(
+        &self,
+        container: &Container,
+        output: Option<Ends>,
+    ) -> Result<(ProcessHandle, UnixStream), String> {
+        let failed = |error| format!("the monitor of the container cannot be started: {error}");
+        let null = || File::options().write(true).open("/dev/null");
+        let (stdout, stderr) = match output {
+            Some(ends) => (ends.stdout, ends.stderr),
+            None => (null().map_err(failed)?, null().map_err(failed)?),
+        };
+        let order = |forker: &Forker| forker.order(stdout.as_fd(), stderr.as_fd());
+        let mut forkers = self.forkers.lock();
+        let ordered = match forkers.get(&container.program).map(order) {
+            Some(Ok(ordered)) => ordered,
+            _ => {
+                let (command, socket) = self.monitor(container)?;
+                let forker = Forker::start(command).map_err(failed)?;
+                self.send(socket, &Request::Fork)?;
+                let ordered = order(&forker).map_err(failed)?;
+                forkers.insert(container.program.clone(), forker);
+                ordered
+            }
+        };
+        drop(forkers);
+        ordered.wait().map_err(failed)
     }
 
     /// Sends a request and waits until the monitor has handled it.

@@ -4,6 +4,7 @@
 //! A runtime forks, which is only safe in a process with one thread. And only the parent of a process can read its exit
 //! code, so each container needs a parent that outlives the daemon.
 
+pub(super) mod forker;
 pub(super) mod terminal;
 
 use std::{
@@ -59,6 +60,8 @@ pub(super) enum Request {
     Enter(Container, ExecFiles, Option<PathBuf>),
     /// Kills and removes a container.
     Delete(Container),
+    /// Becomes a [forker].
+    Fork,
 }
 
 /// The parameters for creating a container.
@@ -156,6 +159,14 @@ pub fn monitor() -> ExitCode {
         Request::Delete(container) => {
             Connection::end(&container.bundle);
             answer(&socket, container.runtime().delete())
+        }
+        Request::Fork => {
+            answer(&socket, Ok(()));
+            drop((socket, null));
+            if forker::serve() {
+                return monitor();
+            }
+            true
         }
     };
     if done {
