@@ -117,7 +117,10 @@ fn admit(
                 "the status of a task is too large",
             ));
         }
-        admitted.push((update.task_id, status));
+        // Each node repeats all statuses to a new leader.
+        if is_news(task.status(), &mut status) {
+            admitted.push((update.task_id, status));
+        }
     }
     Ok(admitted)
 }
@@ -186,6 +189,13 @@ async fn write(store: &Store, own_node_id: &str, items: Vec<Item>) -> Result<(),
     write_all(store, &items, size, write).await
 }
 
+/// Whether a reported status must replace the stored one. It gets the fields of that one which only managers set.
+fn is_news(stored: &TaskStatus, reported: &mut TaskStatus) -> bool {
+    reported.applied_by.clone_from(&stored.applied_by);
+    reported.applied_at = stored.applied_at;
+    reported.state >= stored.state && reported != stored
+}
+
 fn apply(
     tx: &mut Tx,
     task_id: &str,
@@ -200,14 +210,8 @@ fn apply(
         return Ok(());
     };
     let stored = task.status();
-    if status.state < stored.state {
-        return Ok(());
-    }
-    // The applying manager and the time are not part of the report of the agent.
     let mut status = status.clone();
-    status.applied_by.clone_from(&stored.applied_by);
-    status.applied_at = stored.applied_at;
-    if status == *stored {
+    if !is_news(stored, &mut status) {
         return Ok(());
     }
     if stored.state() < TaskState::Running
