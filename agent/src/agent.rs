@@ -223,6 +223,7 @@ impl Agent {
             volumes: volumes.clone(),
             backoff: Backoff::default(),
             session_id: String::new(),
+            assigned: String::new(),
             period: FIRST_PERIOD,
             kept: None,
             latest,

@@ -11,16 +11,46 @@ use crate::error::Error;
 pub(crate) struct Chain {
     /// The resulting version of the last message. `None` before the first one.
     last: Option<String>,
+    /// The result of the last message of an earlier session.
+    earlier: String,
 }
 
 impl Chain {
-    /// Checks that a message is the next one. The first message must be complete. Every other one
-    /// must apply to the result of the previous one.
+    /// Begins a sequence that the manager may resume from the result `earlier`.
+    pub(crate) fn after(earlier: &str) -> Self {
+        Self {
+            last: None,
+            earlier: earlier.to_owned(),
+        }
+    }
+
+    /// Checks the order of a message, and reads it.
+    ///
+    /// # Errors
+    /// Those of [`Self::follow`].
+    pub(crate) fn read(&mut self, message: v1::AssignmentsMessage) -> Result<Changes, Error> {
+        let is_resumed = self.resumes(&message);
+        self.follow(&message)?;
+        let changes = Changes::from(message);
+        Ok(Changes {
+            complete: changes.complete || is_resumed,
+            keeps_tasks: is_resumed,
+            ..changes
+        })
+    }
+
+    fn resumes(&self, message: &v1::AssignmentsMessage) -> bool {
+        self.last.is_none() && !self.earlier.is_empty() && message.applies_to == self.earlier
+    }
+
+    /// Checks that a message is the next one. The first message must be complete, or resume the earlier
+    /// session. Every other one must apply to the result of the previous one.
     ///
     /// # Errors
     /// Messages were lost or reordered. Only a new session can repair this.
     pub(crate) fn follow(&mut self, message: &v1::AssignmentsMessage) -> Result<(), Error> {
         let follows = match &self.last {
+            None if self.resumes(message) => true,
             None => message.r#type() == Type::Complete && message.applies_to.is_empty(),
             Some(last) => message.applies_to == *last,
         };
@@ -41,6 +71,8 @@ impl Chain {
 pub(crate) struct Changes {
     /// Whether the message is complete. If so, everything that it does not list is removed.
     pub(crate) complete: bool,
+    /// Whether a complete message leaves out the tasks, because they are unchanged.
+    pub(crate) keeps_tasks: bool,
     pub(crate) secrets: Vec<Change<v1::Secret>>,
     pub(crate) configs: Vec<Change<v1::Config>>,
     pub(crate) tasks: Vec<Change<v1::Task>>,
@@ -138,6 +170,26 @@ mod tests {
                 .follow(&message(Type::Complete, "1", "2"))
                 .is_err()
         );
+    }
+
+    #[test]
+    fn only_the_first_message_resumes_and_only_the_earlier_result() {
+        let read = |chain: &mut Chain, kind, applies_to| {
+            let changes = chain.read(message(kind, applies_to, "7-ab")).ok()?;
+            Some((changes.complete, changes.keeps_tasks))
+        };
+        let mut chain = Chain::after("7-ab");
+        assert_eq!(read(&mut chain, Type::Incremental, "6-cd"), None);
+        assert_eq!(
+            read(&mut chain, Type::Incremental, "7-ab"),
+            Some((true, true))
+        );
+        assert_eq!(
+            read(&mut chain, Type::Incremental, "7-ab"),
+            Some((false, false))
+        );
+        let mut chain = Chain::after("7-ab");
+        assert_eq!(read(&mut chain, Type::Complete, ""), Some((true, false)));
     }
 
     #[test]

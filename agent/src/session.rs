@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skep_model::{executor, heartbeat::MIN_PERIOD};
 use skep_proto::{
-    INSTANCE,
+    ASSIGNED, INSTANCE,
     v1::{self, dispatcher_client::DispatcherClient, node_status::State},
 };
 use skep_security::{Credentials, ServerName, Tls};
@@ -31,7 +31,7 @@ use tonic::{Request, transport::Channel};
 
 use self::detour::Detours;
 use crate::{
-    assignments::{Chain, Changes},
+    assignments::Chain,
     backoff::Backoff,
     calls,
     checkpoint::Received,
@@ -93,6 +93,8 @@ pub(crate) struct Sessions {
     pub(crate) backoff: Backoff,
     /// The ID of the last session. Empty before the first one.
     pub(crate) session_id: String,
+    /// The result of the last message of assignments that the worker has received.
+    pub(crate) assigned: String,
     /// The last known time between two heartbeats.
     pub(crate) period: Duration,
     /// The connection that the next session uses again.
@@ -302,7 +304,7 @@ impl Sessions {
                 Ok(other) => return SessionEnd::Detour(other),
                 Err(error) => error,
             },
-            error = assignments(client.clone(), &id, &self.worker) => error,
+            error = assignments(client.clone(), &id, &self.worker, &mut self.assigned) => error,
             error = logs::serve(channel.clone(), &source) => error,
             error = commands::serve(channel.clone(), &commands) => error,
             error = Box::pin(calls::serve(channel.clone(), callee)) => error,
@@ -459,24 +461,34 @@ fn period(sent: Option<skep_proto::Duration>) -> Duration {
     }
 }
 
-async fn assignments(mut client: Client, session_id: &str, worker: &worker::Handle) -> Error {
+async fn assignments(
+    mut client: Client,
+    session_id: &str,
+    worker: &worker::Handle,
+    assigned: &mut String,
+) -> Error {
     const CALL: &str = "assignments";
-    let request = v1::AssignmentsRequest {
+    let mut request = Request::new(v1::AssignmentsRequest {
         session_id: session_id.to_owned(),
-    };
+    });
+    if let Ok(value) = assigned.parse() {
+        request.metadata_mut().insert(ASSIGNED, value);
+    }
     // This call has no timeout. If a node has no tasks, a manager may not even send the response headers.
     let mut stream = match client.assignments(request).await {
         Ok(response) => response.into_inner(),
         Err(status) => return Error::call(CALL)(status),
     };
-    let mut chain = Chain::default();
+    let mut chain = Chain::after(assigned);
     loop {
         match stream.message().await {
             Ok(Some(message)) => {
-                if let Err(error) = chain.follow(&message) {
-                    return error;
+                let result = message.results_in.clone();
+                match chain.read(message) {
+                    Ok(changes) => worker.apply(changes).await,
+                    Err(error) => return error,
                 }
-                worker.apply(Changes::from(message)).await;
+                *assigned = result;
             }
             Ok(None) => return Error::Ended { call: CALL },
             Err(status) => return Error::call(CALL)(status),

@@ -241,7 +241,7 @@ impl Worker {
                 Change::Remove(config) => dependencies.remove_config(&config.id),
             }
         }
-        if changes.complete {
+        if changes.complete && !changes.keeps_tasks {
             self.retain(&changes.tasks);
         }
         for change in changes.tasks {

@@ -36,13 +36,13 @@ use std::{
 
 use futures_util::stream::BoxStream;
 use parking_lot::RwLock;
-use skep_proto::INSTANCE;
 use skep_proto::v1::{
     AssignmentsMessage, AssignmentsRequest, HeartbeatRequest, HeartbeatResponse, RaftMember,
     SessionMessage, SessionRequest, TasksMessage, TasksRequest, UpdateTaskStatusRequest,
     UpdateTaskStatusResponse, UpdateVolumeStatusRequest, UpdateVolumeStatusResponse,
     dispatcher_server,
 };
+use skep_proto::{ASSIGNED, INSTANCE};
 use skep_security::Caller;
 use skep_store::Store;
 use tokio::{sync::watch, time::timeout};
@@ -296,9 +296,11 @@ impl dispatcher_server::Dispatcher for Dispatcher {
     ) -> Result<Response<Self::AssignmentsStream>, Status> {
         let (node_id, _) = caller(&request)?;
         let term = self.term()?;
-        let session = term.assign(node_id, request.into_inner().session_id)?;
+        let session = term.assign(node_id, request.get_ref().session_id.clone())?;
         session.gone.run_until_cancelled(resumed(&term.store)).await;
-        Ok(Response::new(assigning::stream(term, session)))
+        let assigned = request.metadata().get(ASSIGNED);
+        let assigned = assigned.and_then(|value| value.to_str().ok());
+        Ok(Response::new(assigning::stream(term, session, assigned)))
     }
 }
 

@@ -51,6 +51,11 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 /// know it.
 pub const INSTANCE: &str = "skep-instance";
 
+/// Metadata key of the RPC `Dispatcher.Assignments`. Its value is `results_in` of the last message that the agent has
+/// applied, or empty. If the tasks of the node are still the same, the first message applies to that value. It then has no
+/// tasks, but all other assignments. SwarmKit does not know this key.
+pub const ASSIGNED: &str = "skep-assigned";
+
 /// Metadata key of the RPC `Watch`. If it is set, a resumed watch marks the end of the replayed changes. The marker is
 /// a message with a version and no events. SwarmKit does not know this key.
 pub const MARK_REPLAY: &str = "skep-mark-replay";

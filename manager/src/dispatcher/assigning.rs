@@ -34,25 +34,42 @@ struct Assigning {
 enum Next {
     /// All assignments of the node in this snapshot.
     Complete(Box<Snapshot>),
+    /// All assignments but the tasks, which the agent has from its last session.
+    Resumed(Vec<AssignmentChange>),
     Changes,
     Nothing,
 }
 
-/// Creates the stream of assignments for a session.
+/// Creates the stream of assignments for a session. `assigned` is the value of [`skep_proto::ASSIGNED`].
 pub(super) fn stream(
     term: Arc<Term>,
     handle: Handle,
+    assigned: Option<&str>,
 ) -> BoxStream<'static, Result<AssignmentsMessage, Status>> {
-    let (snapshot, subscription) = term.store.watch([Route::Node(handle.node_id.clone())]);
+    let node_id = &handle.node_id;
+    let (snapshot, subscription) = term.store.watch([Route::Node(node_id.clone())]);
+    let resumed = assigned.and_then(Sequence::after);
+    let resumed = resumed.and_then(|(sequence, digest)| {
+        let (assignments, changes) = Assignments::resume(node_id, &snapshot, digest)?;
+        Some((assignments, sequence, Next::Resumed(changes)))
+    });
+    let (assignments, sequence, next) = resumed.unwrap_or_else(|| {
+        let assignments = match assigned {
+            Some(_) => Assignments::resumable(node_id),
+            None => Assignments::new(node_id),
+        };
+        let next = Next::Complete(Box::new(snapshot));
+        (assignments, Sequence::default(), next)
+    });
     let assigning = Assigning {
         _counted: term.streams.token(),
-        assignments: Assignments::new(&handle.node_id),
+        assignments,
         secret_values: SecretValues::new(term.secret_drivers.clone()),
-        sequence: Sequence::default(),
+        sequence,
         term,
         handle,
         subscription,
-        next: Next::Complete(Box::new(snapshot)),
+        next,
     };
     stream::unfold(assigning, async |mut assigning| {
         Some((assigning.next().await?, assigning))
@@ -69,8 +86,9 @@ impl Assigning {
                     () = self.handle.gone.cancelled() => return Some(Err(self.final_error())),
                     changes = complete(&mut self.assignments, &mut self.secret_values, &snapshot) => changes,
                 };
-                return Some(Ok(self.sequence.message(changes)));
+                return Some(Ok(self.message(changes)));
             }
+            Next::Resumed(changes) => return Some(Ok(self.message(changes))),
             Next::Changes => {}
             Next::Nothing => return None,
         }
@@ -82,9 +100,15 @@ impl Assigning {
                 changes = self.secret_values.next() => changes,
             };
             if !changes.is_empty() {
-                return Some(Ok(self.sequence.message(changes)));
+                return Some(Ok(self.message(changes)));
             }
         }
+    }
+
+    fn message(&mut self, changes: Vec<AssignmentChange>) -> AssignmentsMessage {
+        let has_all = !self.secret_values.holds_back_tasks();
+        let digest = self.assignments.digest().filter(|_| has_all);
+        self.sequence.message(changes, digest)
     }
 
     /// Returns the changes of an event that can be sent now.

@@ -10,6 +10,7 @@ use std::{
     sync::Arc,
 };
 
+use prost::Message as _;
 use skep_model::{docker_socket, service::container};
 use skep_orchestrator::{images, machines::swarmd_of};
 use skep_proto::v1::{
@@ -18,6 +19,7 @@ use skep_proto::v1::{
     task_spec::Runtime,
 };
 use skep_store::{By, Object, Snapshot, Task};
+use twox_hash::XxHash3_128;
 
 use self::volumes::Volumes;
 use super::dependencies::{self, Dependencies, change};
@@ -26,31 +28,62 @@ use super::dependencies::{self, Dependencies, change};
 #[derive(Debug)]
 pub(super) struct Assignments {
     node_id: String,
-    /// The newest known version of each sent task. It shares the memory of the store.
-    sent: BTreeMap<String, Arc<Task>>,
+    sent: BTreeMap<String, Sent>,
+    /// The combined hashes of all sent tasks. `None` for an agent that cannot resume.
+    digest: Option<Digest>,
+    /// Whether tasks count as sent without a change, because the agent may have them.
+    omits_tasks: bool,
     volumes: Volumes,
     dependencies: Dependencies,
+}
+
+/// Identifies the tasks that an agent has. Each leader computes the same value for them.
+pub(super) type Digest = u128;
+
+#[derive(Debug)]
+struct Sent {
+    /// The newest known version. It shares the memory of the store.
+    task: Arc<Task>,
+    /// The part of the digest that comes from the version which the agent has.
+    hash: Digest,
 }
 
 /// The numbers of the messages in a session. Agents use them to notice a lost message.
 #[derive(Debug, Default)]
 pub(super) struct Sequence {
-    /// The number of the last message.
-    last: u64,
+    count: u64,
+    /// The result of the last message, or of that which the session resumes.
+    last: String,
 }
 
 impl Sequence {
+    /// Continues after the message with the result `last`. Also returns the digest in that result, if it has one.
+    pub fn after(last: &str) -> Option<(Self, Digest)> {
+        let digest = Digest::from_str_radix(last.split_once('-')?.1, 16).ok()?;
+        let last = last.to_owned();
+        Some((Self { count: 0, last }, digest))
+    }
+
     /// Returns the next message. The first one contains all assignments, and may be empty.
-    pub fn message(&mut self, changes: Vec<AssignmentChange>) -> AssignmentsMessage {
-        let (kind, applies_to) = match self.last {
-            0 => (Type::Complete, String::new()),
-            last => (Type::Incremental, last.to_string()),
+    pub fn message(
+        &mut self,
+        changes: Vec<AssignmentChange>,
+        digest: Option<Digest>,
+    ) -> AssignmentsMessage {
+        self.count += 1;
+        let result = match digest {
+            Some(digest) => format!("{}-{digest:x}", self.count),
+            None => self.count.to_string(),
         };
-        self.last += 1;
+        let applies_to = std::mem::replace(&mut self.last, result.clone());
+        let kind = match applies_to.is_empty() {
+            true => Type::Complete,
+            false => Type::Incremental,
+        };
         AssignmentsMessage {
             r#type: kind.into(),
             applies_to,
-            results_in: self.last.to_string(),
+            results_in: result,
             changes,
         }
     }
@@ -69,9 +102,39 @@ impl Assignments {
         Self {
             node_id: node_id.to_owned(),
             sent: BTreeMap::new(),
+            digest: None,
+            omits_tasks: false,
             volumes: Volumes::default(),
             dependencies: Dependencies::default(),
         }
+    }
+
+    /// Like [`Self::new`], for an agent that can resume its assignments in a later session.
+    pub fn resumable(node_id: &str) -> Self {
+        Self {
+            digest: Some(0),
+            ..Self::new(node_id)
+        }
+    }
+
+    /// Returns the state of a session whose agent has the tasks with this digest, and all assignments but the tasks.
+    /// `None` if the node has other tasks now.
+    pub fn resume(
+        node_id: &str,
+        snapshot: &Snapshot,
+        digest: Digest,
+    ) -> Option<(Self, Vec<AssignmentChange>)> {
+        let mut assignments = Self::resumable(node_id);
+        assignments.omits_tasks = true;
+        let changes = assignments.changes(snapshot, None);
+        assignments.omits_tasks = false;
+        (assignments.digest() == Some(digest)).then_some((assignments, changes))
+    }
+
+    /// Returns the digest with which the agent can resume. There is none while a task has a secret from a driver, because
+    /// such a task is sent only together with the value.
+    pub fn digest(&self) -> Option<Digest> {
+        self.digest.filter(|_| !self.dependencies.has_generated())
     }
 
     /// Returns the changes since the last call, and everything on the first call. If `touched` is `None`,
@@ -135,7 +198,8 @@ impl Assignments {
         task: Option<&Arc<Task>>,
     ) -> Option<AssignmentChange> {
         let Some(task) = task else {
-            self.sent.remove(task_id)?;
+            let sent = self.sent.remove(task_id)?;
+            self.digest = self.digest.map(|digest| digest ^ sent.hash);
             self.dependencies.release(task_id);
             let id = Task {
                 id: task_id.to_owned(),
@@ -144,7 +208,9 @@ impl Assignments {
             return Some(change(Item::Task(id.into()), AssignmentAction::Remove));
         };
         let state = task.status().state();
-        let must_send = match self.sent.get(task_id) {
+        let sent = self.sent.get(task_id);
+        let mut hash = sent.map_or(0, |sent| sent.hash);
+        let must_send = match sent.map(|sent| &sent.task) {
             Some(sent) if sent.version() == task.version() => return None,
             // Managers set the state ASSIGNED. All later states come from the agent itself.
             Some(sent) => state == TaskState::Assigned || !same_but_for_status(sent, task),
@@ -159,13 +225,15 @@ impl Assignments {
         if state > TaskState::Running {
             self.dependencies.release(task_id);
         }
-        self.sent.insert(task_id.to_owned(), task.clone());
-        must_send.then(|| {
-            change(
-                Item::Task(for_node(snapshot, task).into()),
-                AssignmentAction::Update,
-            )
-        })
+        let mut adapted = must_send.then(|| for_node(snapshot, task));
+        if let Some((digest, adapted)) = self.digest.as_mut().zip(adapted.as_mut()) {
+            let old = std::mem::replace(&mut hash, hash_but_for_status(adapted));
+            *digest ^= old ^ hash;
+        }
+        let task = task.clone();
+        self.sent.insert(task_id.to_owned(), Sent { task, hash });
+        let adapted = adapted.filter(|_| !self.omits_tasks)?;
+        Some(change(Item::Task(adapted.into()), AssignmentAction::Update))
     }
 
     /// Records the current state of a volume. Returns the change to send, if the agent needs one.
@@ -205,6 +273,14 @@ fn for_node(snapshot: &Snapshot, task: &Task) -> Task {
         docker_socket::redirect(task.spec_mut(), socket);
     }
     task
+}
+
+/// Returns a hash of all fields of a task except for `meta` and `status`. Leaves the task as it was.
+fn hash_but_for_status(task: &mut Task) -> Digest {
+    let (meta, status) = (task.meta.take(), task.status.take());
+    let hash = XxHash3_128::oneshot(&task.encode_to_vec());
+    (task.meta, task.status) = (meta, status);
+    hash
 }
 
 /// Whether two versions of a task are equal, except for `meta` and `status`.

@@ -46,6 +46,14 @@ impl Dependencies {
         }
     }
 
+    /// Whether a user has a [generated](Dependency::Generated) secret. Those sort last.
+    pub fn has_generated(&self) -> bool {
+        matches!(
+            self.users.last_key_value(),
+            Some((Dependency::Generated { .. }, _))
+        )
+    }
+
     /// Removes a task or volume that has ended or was deleted.
     pub fn release(&mut self, user: &str) {
         let touched = &mut self.touched;

@@ -333,11 +333,11 @@ async fn run(ops: Vec<Op>) {
     })
     .await;
     // `precise` receives a list of changed tasks, and `thorough` does not. Both must return the same changes.
-    let (mut precise, mut thorough) = (Assignments::new(NODE), Assignments::new(NODE));
+    let (mut precise, mut thorough) = (Assignments::resumable(NODE), Assignments::new(NODE));
     let mut agent = Agent::default();
     let mut touched = (BTreeSet::new(), BTreeSet::new());
     let mut sequence = Sequence::default();
-    agent.take(sequence.message(precise.changes(&store.snapshot(), None)));
+    agent.take(sequence.message(precise.changes(&store.snapshot(), None), None));
     thorough.changes(&store.snapshot(), None);
     let mut used = BTreeSet::new();
     for op in ops.into_iter().chain([Op::Tell]) {
@@ -364,7 +364,16 @@ async fn run(ops: Vec<Op>) {
                     tasks: touched.0.iter().map(|id| &**id).collect(),
                     volumes: touched.1.iter().map(|id| &**id).collect(),
                 };
+                let before = precise.digest().unwrap();
                 let changes = precise.changes(&snapshot, Some(&ids));
+                // A new leader resumes from the newest digest, and from an older one only if the tasks are the same.
+                let resumes = |digest| Assignments::resume(NODE, &snapshot, digest).is_some();
+                let is_news = |change: &AssignmentChange| {
+                    let item = change.assignment.as_ref().unwrap().item.as_ref();
+                    matches!(item, Some(Item::Task(task)) if task.status().state() != TaskState::Assigned)
+                };
+                assert!(resumes(precise.digest().unwrap()));
+                assert!(!(changes.iter().any(is_news) && resumes(before)));
                 // Without a list, removals are found first, so the order is different.
                 let sorted = |mut changes: Vec<AssignmentChange>| {
                     changes.sort_by_key(|change| format!("{change:?}"));
@@ -372,7 +381,7 @@ async fn run(ops: Vec<Op>) {
                 };
                 let same = thorough.changes(&snapshot, None);
                 assert_eq!(sorted(changes.clone()), sorted(same));
-                agent.take(sequence.message(changes));
+                agent.take(sequence.message(changes, None));
                 agent.check(&snapshot);
                 touched = Default::default();
             }

@@ -9,8 +9,12 @@ use skep_proto::{
     Shared,
     v1::{
         AssignmentsMessage, AssignmentsRequest, ContainerSpec, Driver, Secret, SecretReference,
-        SecretSpec, TaskSpec, TaskState, assignment::Item, assignment_change::AssignmentAction,
-        assignments_message::Type, dispatcher_server::DispatcherServer, node_status::State,
+        SecretSpec, TaskSpec, TaskState,
+        assignment::Item,
+        assignment_change::AssignmentAction,
+        assignments_message::Type,
+        dispatcher_server::{Dispatcher as _, DispatcherServer},
+        node_status::State,
         task_spec::Runtime,
     },
 };
@@ -64,6 +68,47 @@ pub(super) fn items(message: &AssignmentsMessage) -> Vec<String> {
             sign.to_owned() + &item(change.assignment.as_ref().unwrap().item.as_ref().unwrap())
         })
         .collect()
+}
+
+/// Begins a new term, and returns the first message for the node `n1`, which has applied the result `assigned`.
+async fn first_of_next_leader(world: &mut World, assigned: &str) -> AssignmentsMessage {
+    world.end_term().await;
+    world.begin_term().await;
+    let (session_id, _session) = world.register("n1").await;
+    let mut request = from("n1", AssignmentsRequest { session_id });
+    let value = assigned.parse().unwrap();
+    request.metadata_mut().insert(skep_proto::ASSIGNED, value);
+    let stream = world.dispatcher.assignments(request).await.unwrap();
+    next(&mut stream.into_inner()).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_new_leader_sends_the_tasks_of_a_node_only_if_they_have_changed() {
+    let mut world = World::two_nodes().await;
+    let secret = Secret {
+        id: "s1".to_owned(),
+        ..Default::default()
+    };
+    let assigned = with_secret(task("t1", "n1", TaskState::Assigned));
+    world.write(|tx| tx.create(secret).unwrap()).await;
+    world.write(|tx| tx.create(assigned).unwrap()).await;
+    let first = first_of_next_leader(&mut world, "").await;
+    assert_eq!(items(&first), ["+t1", "+s1"]);
+
+    let start = |task: &mut Task| task.status_mut().set_state(TaskState::Running);
+    world.change("t1", start).await;
+    let resumed = first_of_next_leader(&mut world, &first.results_in).await;
+    assert_eq!(resumed.r#type(), Type::Incremental);
+    assert_eq!(resumed.applies_to, first.results_in);
+    assert_eq!(items(&resumed), ["+s1"]);
+
+    let stop = |task: &mut Task| task.set_desired_state(TaskState::Shutdown);
+    world.change("t1", stop).await;
+    for assigned in [&*resumed.results_in, "7", "7-x"] {
+        let whole = first_of_next_leader(&mut world, assigned).await;
+        assert_eq!((whole.r#type(), &*whole.applies_to), (Type::Complete, ""));
+        assert_eq!(items(&whole), ["+t1", "+s1"]);
+    }
 }
 
 #[tokio::test]
