@@ -1,7 +1,7 @@
 //! The constraint enforcer. It rejects tasks whose node has changed so that it does not meet their
 //! requirements any more.
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 use skep_model::reason::Ended;
 use skep_proto::v1::{Node, TaskState, node_spec::Availability};
@@ -10,7 +10,7 @@ use skep_store::{By, Kind, Snapshot, Task};
 use super::facts::{affected_nodes, created_at, is_live, is_on_node};
 use crate::{
     facts::meets_constraints,
-    reconciler::{Plan, Reconciler, View},
+    reconciler::{Plan, Reconciler, Trigger, View},
     scheduler::Free,
     time::Time,
 };
@@ -33,13 +33,32 @@ impl Reconciler for Enforcer {
         // Paused and drained nodes are left alone, as in SwarmKit.
         let nodes =
             affected_nodes(view).filter(|node| node.spec().availability() == Availability::Active);
-        for node in nodes {
+        // Reading all tasks once is several times faster than finding those of each node.
+        let concerned = (!matches!(view.trigger, Trigger::Changes(_))).then(|| {
+            let tasks = view.snapshot.all::<Task>();
+            let tasks = tasks.filter(|task| has_requirements(task));
+            tasks.map(|task| &*task.node_id).collect::<HashSet<_>>()
+        });
+        for node in
+            nodes.filter(|node| concerned.as_ref().is_none_or(|ids| ids.contains(&*node.id)))
+        {
             for task in violating(view.snapshot, node) {
                 reject(task, view.now, &mut plan);
             }
         }
         plan
     }
+}
+
+/// Whether there can be a node that does not suit the task.
+fn has_requirements(task: &Task) -> bool {
+    let (placement, resources) = (
+        task.spec().placement.as_ref(),
+        task.spec().resources.as_ref(),
+    );
+    placement.is_some_and(|placement| !placement.constraints.is_empty())
+        || resources.is_some_and(|resources| resources.reservations.is_some())
+        || !task.assigned_generic_resources.is_empty()
 }
 
 /// Returns the tasks whose constraints or reservations the node no longer meets. Older tasks have the first claim on
@@ -100,6 +119,28 @@ mod tests {
             let labels = &mut node.spec_mut().annotations_mut().labels;
             labels.insert("zone".to_owned(), value.to_owned());
         });
+    }
+
+    #[test]
+    fn a_new_leader_rejects_what_the_last_one_has_not() {
+        let mut world = World::with_nodes(1);
+        label(&mut world, "n0", "a");
+        let mut service = service(1);
+        let placement = service
+            .spec_mut()
+            .task_mut()
+            .placement
+            .get_or_insert_default();
+        placement.constraints = vec!["node.labels.zone==a".to_owned()];
+        world.create(service);
+        world.settle();
+        label(&mut world, "n0", "b");
+        let view = View {
+            snapshot: &world.snapshot(),
+            trigger: &Trigger::Resync,
+            now: world.now(),
+        };
+        assert_eq!(Enforcer.plan(&view).writes.len(), 1);
     }
 
     #[test]

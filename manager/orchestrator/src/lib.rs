@@ -71,7 +71,7 @@ pub fn all_with(routes: Routes) -> Vec<Box<dyn Reconciler>> {
         Box::new(services::Services::default()),
         Box::new(allocator::Allocator::new(routes)),
         Box::new(scheduler::Scheduler::default()),
-        Box::new(reaper::Reaper),
+        Box::new(reaper::Reaper::default()),
         Box::new(enforcer::Enforcer),
     ]
 }

@@ -14,7 +14,7 @@ use super::facts::{
 };
 use crate::{
     ids::ServiceId,
-    reconciler::{Plan, Reconciler, View},
+    reconciler::{Plan, Reconciler, Trigger, View},
     slot_id::SlotId,
     time::Time,
 };
@@ -23,8 +23,11 @@ use crate::{
 const DEFAULT_HISTORY: i64 = 5;
 
 /// The task reaper.
-#[derive(Debug)]
-pub(super) struct Reaper;
+#[derive(Debug, Default)]
+pub(super) struct Reaper {
+    /// The histories that were above their limit. Only there can the progress of a task let another one go.
+    crowded: BTreeSet<ServiceSlot>,
+}
 
 /// Identifies a task history by service ID and slot.
 type ServiceSlot = (ServiceId, SlotId);
@@ -45,13 +48,17 @@ impl Reconciler for Reaper {
     fn plan(&mut self, view: &View<'_>) -> Plan {
         let mut plan = Plan::default();
         let mut places = BTreeMap::<ServiceSlot, Vec<&Arc<Task>>>::new();
-        match concerned(view) {
+        match self.concerned(view) {
             None => {
-                for task in view.snapshot.all::<Task>() {
-                    places
-                        .entry(place(view.snapshot, task))
-                        .or_default()
-                        .push(task);
+                self.crowded.clear();
+                let all = || view.snapshot.all::<Task>();
+                let others = all().filter(|task| !is_in_use(view.snapshot, task));
+                places.extend(others.map(|task| (place(view.snapshot, task), Vec::new())));
+                if !places.is_empty() {
+                    for task in all() {
+                        let tasks = places.get_mut(&place(view.snapshot, task));
+                        tasks.into_iter().for_each(|tasks| tasks.push(task));
+                    }
                 }
             }
             Some(concerned) => {
@@ -62,32 +69,58 @@ impl Reconciler for Reaper {
             }
         }
         for (place, tasks) in places {
-            reap(view.snapshot, &place, tasks, view.now, &mut plan);
+            match reap(view.snapshot, &place, tasks, view.now, &mut plan) {
+                true => self.crowded.insert(place),
+                false => self.crowded.remove(&place),
+            };
         }
         plan
     }
 }
 
-/// Returns the histories that the trigger affects. `None` means all.
-fn concerned(view: &View<'_>) -> Option<BTreeSet<ServiceSlot>> {
-    // The cluster object contains the history limit, which applies to all slots.
-    if changed::<Cluster>(view)?.next().is_some() {
-        return None;
-    }
-    let mut places: BTreeSet<ServiceSlot> = changed::<Task>(view)?
-        .map(|task| place(view.snapshot, task))
-        .collect();
-    for service in changed::<Service>(view)? {
-        let tasks = view.snapshot.find::<Task>(By::service(&service.id));
-        places.extend(tasks.map(|task| place(view.snapshot, task)));
-    }
-    for node in changed::<Node>(view)? {
-        if view.snapshot.get::<Node>(&node.id).is_none() {
-            let tasks = view.snapshot.find::<Task>(By::node(&node.id));
-            places.extend(tasks.map(|task| place(view.snapshot, task)));
+impl Reaper {
+    /// Returns the histories that the trigger affects. `None` means all.
+    fn concerned(&self, view: &View<'_>) -> Option<BTreeSet<ServiceSlot>> {
+        let (snapshot, Trigger::Changes(changes)) = (view.snapshot, view.trigger) else {
+            return None;
+        };
+        // The cluster object contains the history limit, which applies to all slots.
+        if changed::<Cluster>(view)?.next().is_some() {
+            return None;
         }
+        let mut places = BTreeSet::new();
+        for change in changes {
+            let Some(task) = change.object().get::<Task>() else {
+                continue;
+            };
+            let own = place(snapshot, task);
+            let old = change.old().and_then(|old| old.get::<Task>());
+            let old = old.map(|old| place(snapshot, old));
+            let is_progress = old.as_ref() == Some(&own) && is_in_use(snapshot, task);
+            if !is_progress || self.crowded.contains(&own) {
+                places.extend(old.into_iter().chain([own]));
+            }
+        }
+        for service in changed::<Service>(view)? {
+            let tasks = snapshot.find::<Task>(By::service(&service.id));
+            let others = tasks.filter(|task| !is_in_use(snapshot, task));
+            places.extend(others.map(|task| place(snapshot, task)));
+        }
+        for node in changed::<Node>(view)? {
+            if snapshot.get::<Node>(&node.id).is_none() {
+                let tasks = snapshot.find::<Task>(By::node(&node.id));
+                places.extend(tasks.map(|task| place(snapshot, task)));
+            }
+        }
+        Some(places)
     }
-    Some(places)
+}
+
+/// Whether the task starts or runs. There is nothing to do in a history with only such tasks.
+fn is_in_use(snapshot: &Snapshot, task: &Task) -> bool {
+    is_live(task)
+        && !is_over(task)
+        && !(is_on_node(task) && snapshot.get::<Node>(&task.node_id).is_none())
 }
 
 fn tasks_of<'a>(snapshot: &'a Snapshot, place: &ServiceSlot) -> Vec<&'a Arc<Task>> {
@@ -102,13 +135,14 @@ fn tasks_of<'a>(snapshot: &'a Snapshot, place: &ServiceSlot) -> Vec<&'a Arc<Task
         .collect()
 }
 
+/// Returns whether the history is above its limit.
 fn reap(
     snapshot: &Snapshot,
     place: &ServiceSlot,
     mut tasks: Vec<&Arc<Task>>,
     now: Time,
     plan: &mut Plan,
-) {
+) -> bool {
     tasks.retain(|task| {
         if is_waste(task) {
             plan.remove(task);
@@ -121,9 +155,12 @@ fn reap(
     });
     if let Some(service) = place.0.find(snapshot)
         && let Some(limit) = history_limit(snapshot, service)
+        && tasks.len() > limit
     {
         prune(service, tasks, limit, plan);
+        return true;
     }
+    false
 }
 
 /// Whether the task can be deleted without losing information: it is to be removed and no agent
@@ -170,9 +207,6 @@ fn runs(spec: &TaskSpec) -> usize {
 /// Deletes the oldest tasks above the limit, if they have ended or will never run.
 fn prune(service: &Service, mut tasks: Vec<&Arc<Task>>, limit: usize, plan: &mut Plan) {
     let surplus = tasks.len().saturating_sub(limit);
-    if surplus == 0 {
-        return;
-    }
     // A completed task of a job sorts last, even if a wrong clock has dated it earlier. Without it, the slot would run again.
     let run = |task: &Task| {
         Some((
@@ -231,4 +265,51 @@ fn indexes_to_keep(service: &Service, tasks: &[&Arc<Task>]) -> BTreeSet<usize> {
         );
     }
     kept
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::v1::TaskState::{Failed, Running, Starting};
+    use skep_store::Change;
+
+    use super::*;
+    use crate::world::{World, service};
+
+    #[test]
+    fn the_start_of_a_successor_lets_the_task_before_it_go() {
+        let mut world = World::with_nodes(1);
+        world.change::<Cluster>("cluster", |cluster| {
+            let config = cluster.spec_mut().orchestration_mut();
+            config.task_history_retention_limit = 1;
+        });
+        world.create(service(1));
+        world.settle();
+        let first = world.running()[0].clone();
+        world.change::<Task>(&first.id, |task| {
+            task.status_mut().set_state(Failed);
+            task.set_desired_state(TaskState::Shutdown);
+        });
+        let mut second = Task::clone(&first);
+        (second.id, second.meta) = ("second".to_owned(), None);
+        second.status_mut().set_state(Starting);
+        world.advance(std::time::Duration::from_secs(1));
+        world.create(second);
+
+        let mut reaper = Reaper::default();
+        let mut writes = |world: &World, trigger| {
+            let view = View {
+                snapshot: &world.snapshot(),
+                trigger: &trigger,
+                now: world.now(),
+            };
+            reaper.plan(&view).writes.len()
+        };
+        assert_eq!(writes(&world, Trigger::Resync), 0);
+        let second = |world: &World| Task::clone(world.snapshot().get::<Task>("second").unwrap());
+        let old = second(&world).into();
+        world.change::<Task>("second", |task| task.status_mut().set_state(Running));
+        let new = second(&world).into();
+        let started = Trigger::Changes(vec![Change::Update { old, new }]);
+        assert_eq!(writes(&world, started), 1);
+    }
 }

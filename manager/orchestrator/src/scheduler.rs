@@ -154,7 +154,10 @@ impl Scheduler {
         let mut has_new = false;
         for change in changes {
             if let Some(node) = change.object().get::<Node>() {
-                self.nodes.touch(NodeId::of(node));
+                match facts::is_reconnection(change) {
+                    true => self.nodes.reconnect(NodeId::of(node)),
+                    false => self.nodes.touch(NodeId::of(node)),
+                }
                 let old = change.old().and_then(|old| old.get::<Node>());
                 for swarmd in old
                     .into_iter()

@@ -24,7 +24,7 @@ mod wait;
 mod warnings;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     sync::Arc,
 };
 
@@ -328,7 +328,7 @@ fn every(snapshot: &Snapshot) -> BTreeSet<ServiceId> {
         .all::<Service>()
         .map(|service| ServiceId::of(service));
     let owners = snapshot.all::<Task>().map(|task| ServiceId::of_task(task));
-    let all: BTreeSet<&ServiceId> = services.chain(owners).collect();
+    let all: HashSet<&ServiceId> = services.chain(owners).collect();
     all.into_iter()
         .filter(|id| !id.is_empty())
         .cloned()

@@ -58,7 +58,7 @@ struct Entry {
     load_balancers: u64,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 enum Claim {
     Address(Arc<str>, IpAddr, User),
     Port(Port, bool),
@@ -269,7 +269,15 @@ impl Ledger {
 
     /// Replaces the claims of an object.
     fn set(&mut self, id: &str, claims: Vec<Claim>) {
-        let old = self.claims.remove(id).unwrap_or_default();
+        let old = match claims.is_empty() {
+            true => self.claims.remove(id),
+            // A clone has no spare room.
+            false => self.claims.insert(id.to_owned(), claims.clone()),
+        };
+        let old = old.unwrap_or_default();
+        if old == claims {
+            return;
+        }
         for claim in &old {
             match claim {
                 Claim::Address(network, address, user) => {
@@ -287,8 +295,8 @@ impl Ledger {
                 }
             }
         }
-        for claim in claims {
-            self.add(id, claim);
+        for claim in &claims {
+            self.hold(id, claim);
         }
         for claim in old {
             if let Claim::Address(network, ..) = claim {
@@ -298,7 +306,12 @@ impl Ledger {
     }
 
     fn add(&mut self, id: &str, claim: Claim) {
-        match &claim {
+        self.hold(id, &claim);
+        self.claims.entry(id.to_owned()).or_default().push(claim);
+    }
+
+    fn hold(&mut self, id: &str, claim: &Claim) {
+        match claim {
             Claim::Address(network, address, user) => {
                 if let Some(entry) = self.networks.get_mut(network) {
                     entry.hold(*address, *user);
@@ -308,11 +321,6 @@ impl Ledger {
                 let users = self.ports.entry(*port).or_default();
                 *users.entry(id.to_owned()).or_default() |= has_it;
             }
-        }
-        if let Some(claims) = self.claims.get_mut(id) {
-            claims.push(claim);
-        } else {
-            self.claims.insert(id.to_owned(), vec![claim]);
         }
     }
 

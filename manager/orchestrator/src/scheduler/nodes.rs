@@ -23,6 +23,8 @@ pub(super) struct Nodes {
     places: HashMap<NodeId, usize>,
     /// The IDs of nodes that have changed. `None` means that any node may have.
     changed: Option<BTreeSet<NodeId>>,
+    /// The IDs of nodes whose only change is a reconnection. Their tasks need not be read again.
+    reconnected: BTreeSet<NodeId>,
     /// The nodes whose view changes with time alone, and when.
     expiring: BTreeSet<(Time, NodeId)>,
     /// The indexes of changed nodes, in the order of the changes. The candidate lists use it for incremental updates.
@@ -46,9 +48,14 @@ impl Nodes {
         }
     }
 
+    /// Like [`Self::touch`], after a [reconnection](crate::facts::is_reconnection).
+    pub fn reconnect(&mut self, id: &NodeId) {
+        self.reconnected.insert(id.clone());
+    }
+
     /// Whether [`Self::refresh`] has something to do.
     pub fn is_outdated(&self) -> bool {
-        self.changed.as_ref().is_none_or(|ids| !ids.is_empty())
+        !self.reconnected.is_empty() || self.changed.as_ref().is_none_or(|ids| !ids.is_empty())
     }
 
     /// Whether [`Self::refresh`] would take long.
@@ -60,6 +67,12 @@ impl Nodes {
 
     /// Updates the cache.
     pub fn refresh(&mut self, snapshot: &Snapshot, now: Time) {
+        for id in std::mem::take(&mut self.reconnected) {
+            if let Some((place, node)) = self.place(&id).zip(id.find(snapshot)) {
+                self.infos[place].node = node.clone();
+                self.journal.push(place);
+            }
+        }
         let Some(changed) = self.changed.replace(BTreeSet::new()) else {
             self.collect(snapshot, now);
             return;
