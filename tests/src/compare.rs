@@ -19,6 +19,8 @@ use std::{
 use anyhow::Context as _;
 use clap::{Parser, ValueEnum};
 
+use self::large::Layout;
+
 /// The time limit for everything that the comparison waits for.
 const LIMIT: Duration = Duration::from_secs(300);
 
@@ -57,6 +59,8 @@ enum Part {
     Tasks,
     /// 1,000 nodes with 100,000 tasks lose their leader (only Skep)
     Large,
+    /// The same with stacks on ten nodes each, which receive the tables of their networks (only Skep)
+    Stacks,
 }
 
 fn existing(path: &str) -> io::Result<PathBuf> {
@@ -84,7 +88,8 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
             Part::Latency => Box::pin(writes::measure(options, 1)).await,
             Part::Lists => Box::pin(lists::measure(options)).await,
             Part::Tasks => Box::pin(tasks::measure(options)).await,
-            Part::Large => Box::pin(large::measure(options)).await,
+            Part::Large => Box::pin(large::measure(options, Layout::Spread)).await,
+            Part::Stacks => Box::pin(large::measure(options, Layout::Stacks)).await,
         };
         println!("{}", table?);
     }

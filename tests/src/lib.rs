@@ -16,6 +16,7 @@ pub mod links;
 pub mod plugin;
 pub mod service_load;
 pub mod strangers;
+pub mod table_reader;
 pub mod usage;
 pub mod users;
 

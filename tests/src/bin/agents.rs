@@ -1,14 +1,14 @@
 //! Runs many agents in one process, with real mTLS. Their tasks do nothing.
 #![allow(clippy::unwrap_used, clippy::print_stdout)] // A command-line tool may print to the terminal.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, num::NonZero, path::PathBuf, sync::Arc};
 
 use clap::Parser;
 use futures_util::{StreamExt as _, stream};
 use skep_agent::{Agent, Config, OnStop, executor::null::NullExecutor};
 use skep_proto::v1::{Peer, node_spec::Availability};
 use skep_security::{JoinToken, TcpDial, Tls, join};
-use skep_tests::dir_on_disk;
+use skep_tests::{dir_on_disk, table_reader::TableReader};
 
 /// The number of agents that join at the same time.
 const JOINS: usize = 32;
@@ -37,6 +37,10 @@ struct Cli {
     /// Keep the tasks in memory only, for thousands of agents
     #[arg(long)]
     ephemeral: bool,
+    /// Act as nodes with Skep's own overlay networks, and receive their tables. The label `group` has the same number
+    /// for this many agents
+    #[arg(long, value_name = "AGENTS")]
+    tables: Option<NonZero<usize>>,
     #[command(flatten)]
     log: skep_node::args::Log,
 }
@@ -75,17 +79,21 @@ async fn start(cli: &Cli, state_dir: PathBuf, number: usize) -> anyhow::Result<A
     )
     .await?;
     let node_id = credentials.identity().node_id.clone();
+    let group = cli.tables.map(|size| (number / size).to_string());
     Ok(Agent::start(Config {
         node_id,
         state_dir,
         hostname: format!("agent-{number}"),
         tls: Tls::new(credentials),
-        executor: Arc::new(NullExecutor),
+        executor: match cli.tables {
+            Some(_) => Arc::new(TableReader::default()),
+            None => Arc::new(NullExecutor),
+        },
         managers: vec![Peer {
             node_id: String::new(),
             addr: cli.join.clone(),
         }],
-        labels: BTreeMap::new(),
+        labels: BTreeMap::from_iter(group.map(|group| ("group".to_owned(), group))),
         generic_resources: Vec::new(),
         on_stop: OnStop::Keep,
         ephemeral: cli.ephemeral,

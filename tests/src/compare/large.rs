@@ -8,7 +8,7 @@ use skep_proto::{
     v1::{
         CreateNetworkRequest, IpamConfig, IpamOptions, ListTasksRequest, NetworkAttachmentConfig,
         NetworkSpec, ServiceSpec, TaskState, control_client::ControlClient,
-        list_tasks_request::Filters,
+        list_tasks_request::Filters, task_spec::Runtime,
     },
 };
 use tonic::transport::Channel;
@@ -24,29 +24,66 @@ use crate::{cluster::spec, control, service_load, usage::peak_memory};
 const NETWORKS: usize = 10;
 const SERVICES: usize = 100;
 
-pub(super) async fn measure(options: &Options) -> anyhow::Result<Table> {
+/// Where the tasks of the services run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Layout {
+    /// Each service is on all nodes. The tables of the networks would have the endpoints of all tasks for each node, so
+    /// no node asks for one.
+    Spread,
+    /// Each service has its own nodes and networks, and the nodes receive their tables.
+    Stacks,
+}
+
+pub(super) async fn measure(options: &Options, layout: Layout) -> anyhow::Result<Table> {
     let nodes = 1000 / options.smaller;
     let sizes = [nodes, nodes * SERVICES as u64].map(|it| number(it as f64));
-    let mut table = Table::new(format!("{} nodes, {} tasks", sizes[0], sizes[1]));
+    let tables = match layout {
+        Layout::Spread => "",
+        Layout::Stacks => ", with tables",
+    };
+    let mut table = Table::new(format!("{} nodes, {} tasks{tables}", sizes[0], sizes[1]));
     for _ in 0..options.rounds {
         for (name, swarmd) in options.builds()? {
-            run(&swarmd, nodes, |row, value| table.add(row, name, value)).await?;
+            run(&swarmd, nodes, layout, |row, value| {
+                table.add(row, name, value)
+            })
+            .await?;
         }
     }
     Ok(table)
 }
 
-async fn run(swarmd: &Path, nodes: u64, mut add: impl FnMut(&str, f64)) -> anyhow::Result<()> {
+async fn run(
+    swarmd: &Path,
+    nodes: u64,
+    layout: Layout,
+    mut add: impl FnMut(&str, f64),
+) -> anyhow::Result<()> {
     let mut skep = Skep::start(swarmd).await?;
-    skep.add_workers(nodes).await?;
+    let group_size = nodes.div_ceil(SERVICES as u64);
+    let (flags, count) = match layout {
+        Layout::Spread => (String::new(), NETWORKS),
+        Layout::Stacks => (format!("--tables {group_size}"), 2 * SERVICES),
+    };
+    skep.add_workers(nodes, &flags).await?;
     let mut networks = Vec::new();
-    for number in 0..NETWORKS {
+    for number in 0..count {
         networks.push(network(&mut skep.client, number).await?);
     }
     let (start, mut services) = (Instant::now(), Vec::new());
     for number in 0..SERVICES {
-        let pair = [number, number + 1].map(|it| &*networks[it % NETWORKS]);
-        services.push(service_load::create(&mut skep.client, service(nodes, pair)).await?);
+        let first = if layout == Layout::Stacks {
+            2 * number
+        } else {
+            number
+        };
+        let mut spec = service(nodes, [first, first + 1].map(|at| &*networks[at % count]));
+        if layout == Layout::Stacks {
+            let group = number as u64 % (nodes / group_size);
+            let placement = spec.task_mut().placement.get_or_insert_default();
+            placement.constraints = vec![format!("engine.labels.group=={group}")];
+        }
+        services.push(service_load::create(&mut skep.client, spec).await?);
     }
     for id in &services {
         service_load::running(&mut skep.client, id, nodes, LIMIT).await?;
@@ -82,7 +119,7 @@ async fn run(swarmd: &Path, nodes: u64, mut add: impl FnMut(&str, f64)) -> anyho
 
 async fn network(client: &mut ControlClient<Channel>, number: usize) -> anyhow::Result<String> {
     let config = IpamConfig {
-        subnet: format!("10.{}.0.0/16", 100 + number),
+        subnet: format!("10.{}.0.0/16", 50 + number),
         ..Default::default()
     };
     let mut spec = NetworkSpec {
@@ -100,6 +137,10 @@ async fn network(client: &mut ControlClient<Channel>, number: usize) -> anyhow::
 
 fn service(replicas: u64, networks: [&str; 2]) -> ServiceSpec {
     let mut spec = spec(&id::random(), replicas, &["true"]);
+    // A process of the host could not join Skep's own networks.
+    if let Some(Runtime::Container(container)) = &mut spec.task_mut().runtime {
+        container.image = "app".to_owned();
+    }
     let labels = (0..10).map(|it| (format!("com.example.label-{it}"), format!("value-{it}")));
     spec.annotations_mut().labels.extend(labels);
     spec.task_mut()

@@ -53,11 +53,11 @@ impl Skep {
         Ok(skep)
     }
 
-    /// Starts one process with this many workers, and waits until they are ready.
-    pub(super) async fn add_workers(&mut self, count: u64) -> anyhow::Result<()> {
+    /// Starts one process with this many workers and further `flags`, and waits until they are ready.
+    pub(super) async fn add_workers(&mut self, count: u64, flags: &str) -> anyhow::Result<()> {
         let token = &self.tokens.worker;
         let arguments = format!(
-            "--join 127.0.0.1:{PORT} --token {token} --count {count} --ephemeral --state-dir . --log-level warn"
+            "--join 127.0.0.1:{PORT} --token {token} --count {count} --ephemeral --state-dir . --log-level warn {flags}"
         );
         self.group.start(beside("agents")?, &arguments)?;
         self.wait_for(3 + count, is_ready).await

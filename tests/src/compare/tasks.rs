@@ -18,7 +18,7 @@ pub(super) async fn measure(options: &Options) -> anyhow::Result<Table> {
             let mut rates = Vec::new();
             for tasks in [4500, 45_000].map(|it| it / options.smaller) {
                 let mut skep = Skep::start(&swarmd).await?;
-                skep.add_workers(WORKERS).await?;
+                skep.add_workers(WORKERS, "").await?;
                 let start = Instant::now();
                 let id =
                     service_load::create(&mut skep.client, spec("web", tasks, &["true"])).await?;
