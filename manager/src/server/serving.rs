@@ -40,6 +40,12 @@ const ANONYMOUS_STREAMS: u32 = 2;
 /// 300.
 const ANONYMOUS_HEADERS: u32 = 4 * 1024;
 
+/// The number of calls that a peer may cancel before this manager has begun them. Beyond it, the connection is closed. A
+/// follower forwards the calls of thousands of nodes on one connection, and many of them give up together while the
+/// leader is busy. Other peers get the default of the library.
+const NODE_RESETS: usize = 1 << 16;
+const OTHER_RESETS: usize = 20;
+
 /// Returns the HTTP/2 settings for peers with a certificate.
 fn for_nodes() -> http2::Builder<TokioExecutor> {
     let mut http = http2::Builder::new(TokioExecutor::new());
@@ -49,6 +55,7 @@ fn for_nodes() -> http2::Builder<TokioExecutor> {
         .initial_connection_window_size(CONNECTION_WINDOW)
         // A manager may forward the calls of many clients on one connection.
         .max_concurrent_streams(None)
+        .max_pending_accept_reset_streams(NODE_RESETS)
         .keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE);
     http
@@ -62,6 +69,7 @@ fn for_anonymous() -> http2::Builder<TokioExecutor> {
     http.initial_stream_window_size(window)
         .initial_connection_window_size(ANONYMOUS_STREAMS * window)
         .max_concurrent_streams(ANONYMOUS_STREAMS)
+        .max_pending_accept_reset_streams(OTHER_RESETS)
         .max_header_list_size(ANONYMOUS_HEADERS)
         .max_send_buf_size(MAX_REQUEST_BYTES)
         .max_local_error_reset_streams(16);
@@ -73,6 +81,7 @@ pub(crate) fn for_users() -> http2::Builder<TokioExecutor> {
     let mut http = for_nodes();
     http.initial_connection_window_size(8 * STREAM_WINDOW)
         .max_concurrent_streams(128)
+        .max_pending_accept_reset_streams(OTHER_RESETS)
         .max_header_list_size(ANONYMOUS_HEADERS);
     http
 }
@@ -252,5 +261,44 @@ mod tests {
         CALLS.go_on.notify_one();
         call.await.unwrap().unwrap();
         served.await.unwrap();
+    }
+
+    /// Whether a connection answers a ping after 100 calls that were cancelled before the server has read them.
+    async fn outlasts_cancelled_calls(http: http2::Builder<TokioExecutor>) -> bool {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+        let [headers, reset, settings, ping, go_away] = [1, 3, 4, 6, 7];
+        let frame = |kind, flags, stream: u32, payload: &[u8]| {
+            let head = [0, 0, payload.len() as u8, kind, flags];
+            [&head[..], &stream.to_be_bytes(), payload].concat()
+        };
+        let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        sent.extend(frame(settings, 0, 0, &[]));
+        for stream in (1..200).step_by(2) {
+            // The three bytes stand for `POST`, `http` and `/`.
+            sent.extend(frame(headers, 4, stream, &[0x83, 0x86, 0x84]));
+            sent.extend(frame(reset, 0, stream, &[0, 0, 0, 8]));
+        }
+        sent.extend(frame(ping, 0, 0, &[0; 8]));
+        let (mut client, server) = tokio::io::duplex(1 << 20);
+        client.write_all(&sent).await.unwrap();
+        let service = service_fn(|_| std::future::pending::<Result<Response<Body>, Infallible>>());
+        tokio::spawn(http.serve_connection(TokioIo::new(server), service));
+        loop {
+            let mut head = [0; 9];
+            client.read_exact(&mut head).await.unwrap();
+            if [ping, go_away].contains(&head[3]) {
+                return head[3] == ping;
+            }
+            client
+                .read_exact(&mut vec![0; head[2].into()])
+                .await
+                .unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn cancelled_calls_of_some_nodes_do_not_close_the_connection_of_their_follower() {
+        assert!(outlasts_cancelled_calls(for_nodes()).await);
+        assert!(!outlasts_cancelled_calls(for_users()).await);
     }
 }
