@@ -1,13 +1,17 @@
 //! Feeds the tables from the store while any node watches, and turns them into streams.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use skep_proto::skep::TableChanges;
-use skep_store::{Kind, Route, Store};
-use tokio::sync::{mpsc, oneshot, watch};
+use skep_store::{Event, Kind, Route, Snapshot, Store};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    task::{spawn_blocking, yield_now},
+    time::Instant,
+};
 
-use super::{entries::Managers, tables::Tables};
+use super::{catalog::Catalog, entries::Managers, tables::Tables};
 
 pub(super) const KINDS: [Kind; 5] = [
     Kind::Cluster,
@@ -16,6 +20,10 @@ pub(super) const KINDS: [Kind; 5] = [
     Kind::Service,
     Kind::Task,
 ];
+
+/// The time for which the tables are kept without a stream. All streams end at an election, and deriving the tables again
+/// takes seconds in a large cluster.
+const LINGER: Duration = Duration::from_secs(60);
 
 /// Asks for the stream of the node with this ID.
 pub(super) type Opening = (String, oneshot::Sender<Stream>);
@@ -69,26 +77,54 @@ pub(super) async fn run(
 ) {
     while let Some(first) = openings.recv().await {
         let state = Arc::<Mutex<State>>::default();
-        let subscribe = |managers: Managers| {
-            let (snapshot, subscription) = store.watch(KINDS.map(Route::Kind));
-            update(&state, |tables| tables.reset(&snapshot, managers));
-            subscription
-        };
-        let mut subscription = subscribe(managers.borrow_and_update().clone());
+        let mut known = managers.borrow_and_update().clone();
+        let (snapshot, mut subscription) = store.watch(KINDS.map(Route::Kind));
+        reset(&state, snapshot, known.clone()).await;
         open(&state, first);
-        while !state.lock().streams.is_empty() {
+        let mut unused_since = None::<Instant>;
+        while unused_since.is_none_or(|since| since.elapsed() < LINGER) {
             tokio::select! {
-                event = subscription.next() => update(&state, |tables| tables.apply(&event)),
-                Ok(()) = managers.changed() => subscription = subscribe(managers.borrow_and_update().clone()),
+                event = subscription.next() => follow(&state, event, &known).await,
+                Ok(()) = managers.changed() => {
+                    known = managers.borrow_and_update().clone();
+                    let snapshot;
+                    (snapshot, subscription) = store.watch(KINDS.map(Route::Kind));
+                    reset(&state, snapshot, known.clone()).await;
+                }
                 Some(opening) = openings.recv() => {
                     // The first message must be as new as the store.
                     if let Some(event) = subscription.try_next() {
-                        update(&state, |tables| tables.apply(&event));
+                        follow(&state, event, &known).await;
                     }
                     open(&state, opening);
                 }
             }
+            let is_unused = state.lock().streams.is_empty();
+            unused_since = is_unused.then(|| unused_since.unwrap_or_else(Instant::now));
         }
+    }
+}
+
+/// Derives everything again. That takes seconds in a large cluster. With the lock or on the threads of the runtime, it
+/// would hold up the messages of Raft.
+async fn reset(state: &Mutex<State>, snapshot: Snapshot, managers: Managers) {
+    match spawn_blocking(move || Catalog::new(&snapshot, managers)).await {
+        Ok(catalog) => update(state, |tables| tables.reset(catalog)),
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime shuts down.
+        Err(_) => std::future::pending().await,
+    }
+}
+
+async fn follow(state: &Mutex<State>, event: Event, managers: &Managers) {
+    let commits = match event {
+        Event::Lagged(snapshot) => return reset(state, snapshot, managers.clone()).await,
+        Event::Commits(commits) => commits,
+    };
+    // Streams wait for the lock on the threads of the runtime, so it must be free between two commits.
+    for commit in commits.chunks(1) {
+        update(state, |tables| tables.apply(commit));
+        yield_now().await;
     }
 }
 

@@ -1,16 +1,16 @@
 //! The tables of the nodes that watch: what each has received, and what it must receive next.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    sync::Arc,
+};
 
 use skep_proto::skep::{
     OverlayEndpoint, OverlayNetwork, OverlayNode, OverlayService, TableChanges,
 };
-use skep_store::{Event, Snapshot};
+use skep_store::Commit;
 
-use super::{
-    catalog::{Audience, Catalog, Extent, Key},
-    entries::Managers,
-};
+use super::catalog::{Audience, Catalog, Extent, Key};
 
 /// The number of changed entries that wait for a slow node. Beyond it, the node receives its whole table.
 pub(super) const MAX_PENDING: usize = 1024;
@@ -42,19 +42,15 @@ impl Tables {
         self.readers.remove(node_id);
     }
 
-    /// Derives everything again. Returns the IDs of the nodes to wake.
-    pub fn reset(&mut self, snapshot: &Snapshot, managers: Managers) -> Vec<String> {
-        self.catalog = Catalog::new(snapshot, managers);
+    /// Replaces the catalog. Returns the IDs of the nodes to wake.
+    pub fn reset(&mut self, catalog: Catalog) -> Vec<String> {
+        self.catalog = catalog;
         self.readers.values_mut().for_each(|it| it.pending = None);
         self.readers.keys().cloned().collect()
     }
 
-    /// Follows the store. Returns the IDs of the nodes to wake.
-    pub fn apply(&mut self, event: &Event) -> Vec<String> {
-        let commits = match event {
-            Event::Commits(commits) => commits,
-            Event::Lagged(snapshot) => return self.reset(snapshot, self.catalog.managers.clone()),
-        };
+    /// Follows commits of the store. Returns the IDs of the nodes to wake.
+    pub fn apply(&mut self, commits: &[Arc<Commit>]) -> Vec<String> {
         let Self { catalog, readers } = self;
         let changes = commits.iter().flat_map(|commit| &commit.changes);
         let changed = commits

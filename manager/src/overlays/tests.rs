@@ -9,10 +9,11 @@ use skep_proto::{
     skep::TableChanges,
     v1::{task_spec::Runtime, task_status::RuntimeStatus, *},
 };
-use skep_store::{Object, Route, Store, Subscription, testing::leading};
+use skep_store::{Event, Object, Route, Store, Subscription, testing::leading};
 use tokio::runtime;
 
 use super::{
+    catalog::Catalog,
     entries::{self, Managers},
     tables::{MAX_PENDING, Tables},
 };
@@ -69,7 +70,13 @@ impl World {
 
     fn apply(&mut self) -> Vec<String> {
         let event = self.subscription.try_next();
-        event.map_or_else(Vec::new, |event| self.tables.apply(&event))
+        match event {
+            None => Vec::new(),
+            Some(Event::Commits(commits)) => self.tables.apply(&commits),
+            Some(Event::Lagged(snapshot)) => self
+                .tables
+                .reset(Catalog::new(&snapshot, Managers::default())),
+        }
     }
 
     fn take(&mut self, node: &str) -> TableChanges {
@@ -79,7 +86,7 @@ impl World {
 
     fn fresh(&self, node: &str) -> TableChanges {
         let mut tables = Tables::default();
-        tables.reset(&self.store.snapshot(), Managers::default());
+        tables.reset(Catalog::new(&self.store.snapshot(), Managers::default()));
         tables.open(node);
         tables.take(node).unwrap()
     }
