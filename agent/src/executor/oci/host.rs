@@ -179,7 +179,9 @@ impl Host {
             }
         };
         drop(forkers);
-        ordered.wait().map_err(failed)
+        // A forker that hangs must not fail the next start too.
+        let replace = |_: &_| drop(self.forkers.lock().remove(&container.program));
+        ordered.wait().inspect_err(replace).map_err(failed)
     }
 
     /// Sends a request and waits until the monitor has handled it.
