@@ -10,7 +10,7 @@ use std::{
         fd::{AsFd as _, BorrowedFd, OwnedFd},
         unix::net::UnixStream,
     },
-    process::{self, Child, Command},
+    process::{Child, Command},
 };
 
 use fork::{Fork, fork};
@@ -83,15 +83,15 @@ impl Ordered {
     }
 }
 
-/// Takes orders from the standard output. Returns `true` in each new monitor, and `false` when the daemon has ended.
+/// Takes orders from the standard output. Returns `true` in each new monitor, and `false` in a process that must end.
 /// The process must have one thread.
 pub(super) fn serve() -> bool {
     while let Some(streams) = next_order() {
         match fork() {
-            Ok(Fork::Child) => match fork() {
-                Ok(Fork::Child) => return become_monitor(streams).is_ok(),
-                _ => process::exit(0),
-            },
+            // The first fork ends at once, which leaves the second one to init.
+            Ok(Fork::Child) => {
+                return matches!(fork(), Ok(Fork::Child)) && become_monitor(streams).is_ok();
+            }
             Ok(Fork::Parent(_)) => drop(retry_on_intr(|| wait(WaitOptions::empty()))),
             // The daemon sees the end of its socket.
             Err(_) => {}
