@@ -64,7 +64,7 @@ impl Sequence {
         Some((Self { count: 0, last }, digest))
     }
 
-    /// Returns the next message. The first one contains all assignments, and may be empty.
+    /// Returns the next message. Unless the session resumes, the first one contains all assignments, and may be empty.
     pub fn message(
         &mut self,
         changes: Vec<AssignmentChange>,

@@ -117,7 +117,7 @@ fn admit(
                 "the status of a task is too large",
             ));
         }
-        // Each node repeats all statuses to a new leader.
+        // Each node repeats all statuses to a new leader. The stored ones need no transaction.
         if is_news(task.status(), &mut status) {
             admitted.push((update.task_id, status));
         }
@@ -189,7 +189,7 @@ async fn write(store: &Store, own_node_id: &str, items: Vec<Item>) -> Result<(),
     write_all(store, &items, size, write).await
 }
 
-/// Whether a reported status must replace the stored one. It gets the fields of that one which only managers set.
+/// Whether a reported status must replace the stored one. First copies the fields that only managers set to `reported`.
 fn is_news(stored: &TaskStatus, reported: &mut TaskStatus) -> bool {
     reported.applied_by.clone_from(&stored.applied_by);
     reported.applied_at = stored.applied_at;

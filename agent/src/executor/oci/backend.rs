@@ -405,7 +405,7 @@ impl Backend for OciBackend {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
         match waitid(WaitId::PidFd(monitor), options) {
             Ok(None) => return Ok(None),
-            // The monitor is a child of the daemon only if that is init.
+            // Init has adopted the monitor, so the daemon reaps it only if it is init itself.
             Ok(Some(_)) | Err(Errno::CHILD) => {}
             Err(error) => return Err(Failure::Temporary(format!("cannot wait: {error}"))),
         }

@@ -60,7 +60,7 @@ pub(super) enum Request {
     Enter(Container, ExecFiles, Option<PathBuf>),
     /// Kills and removes a container.
     Delete(Container),
-    /// Becomes a [forker].
+    /// Stays as the [forker], which starts further monitors as forks of itself.
     Fork,
 }
 

@@ -37,7 +37,7 @@ const LINE_PAUSE: Duration = Duration::from_secs(5);
 /// A frame of zstd and its window have 64 MiB, which both ends keep in memory. Images repeat whole files.
 const WINDOW_LOG: u32 = 26;
 
-/// What the attempts of a push share with the threads that read. Bytes count before the compression.
+/// Counts the progress of a push, in bytes before the compression. The threads that read also keep their level here.
 #[derive(Default)]
 struct Meter {
     /// The bytes of the blobs that the cluster has stored.
