@@ -468,6 +468,9 @@ async fn assignments(
     assigned: &mut String,
 ) -> Error {
     const CALL: &str = "assignments";
+    if worker.lacks_runner() {
+        assigned.clear();
+    }
     let mut request = Request::new(v1::AssignmentsRequest {
         session_id: session_id.to_owned(),
     });

@@ -66,6 +66,7 @@ pub(crate) struct Handle {
     count: watch::Receiver<usize>,
     /// The number of complete lists of assignments so far.
     lists: watch::Receiver<u64>,
+    lacks_runner: watch::Receiver<bool>,
 }
 
 impl Handle {
@@ -82,6 +83,11 @@ impl Handle {
             // An error means that the task was removed.
             let _ = state.wait_for(|state| *state >= TaskState::Complete).await;
         }
+    }
+
+    /// Whether the runner of a task has panicked since the last list of all tasks. Only such a list gives it a new one.
+    pub(crate) fn lacks_runner(&self) -> bool {
+        *self.lacks_runner.borrow()
     }
 
     /// Returns the number of tasks on this node, in any state.
@@ -145,6 +151,7 @@ pub(crate) struct Worker {
     lost: BTreeSet<String>,
     count: watch::Sender<usize>,
     lists: watch::Sender<u64>,
+    lacks_runner: watch::Sender<bool>,
     stopping: bool,
     isolation: Isolation,
 }
@@ -169,10 +176,12 @@ impl Worker {
         let (sender, commands) = mpsc::channel(QUEUE);
         let (count, counted) = watch::channel(0);
         let (lists, listed) = watch::channel(0);
+        let lacks_runner = watch::Sender::new(false);
         let handle = Handle {
             commands: sender,
             count: counted,
             lists: listed,
+            lacks_runner: lacks_runner.subscribe(),
         };
         let mut worker = Self {
             shared: Arc::new(shared),
@@ -184,6 +193,7 @@ impl Worker {
             lost: BTreeSet::new(),
             count,
             lists,
+            lacks_runner,
             stopping: false,
             isolation,
         };
@@ -243,6 +253,7 @@ impl Worker {
         }
         if changes.complete && !changes.keeps_tasks {
             self.retain(&changes.tasks);
+            self.lacks_runner.send_replace(false);
         }
         for change in changes.tasks {
             match change {
@@ -441,6 +452,7 @@ impl Worker {
         };
         if let Err(error) = ended {
             tracing::error!(task_id = id, %error, "the runner of a task ended unexpectedly");
+            self.lacks_runner.send_replace(true);
         }
         self.isolation.remove(&id);
         let again = self.slots.remove(&id).and_then(|slot| slot.again);
