@@ -111,6 +111,8 @@ struct State {
     session: Option<Sent<v1::SessionMessage>>,
     assignments: Option<Sent<v1::AssignmentsMessage>>,
     sequence: u64,
+    /// Whether a node that names the last message gets no tasks again.
+    resumes: bool,
     heartbeats: usize,
     listed: Vec<v1::Peer>,
     statuses: Vec<(String, v1::TaskStatus)>,
@@ -180,6 +182,11 @@ impl Manager {
         self.state.lock().tasks.remove(&task.id);
     }
 
+    /// From now on, resumes the assignments of a node that has received all of them.
+    pub fn resume(&self) {
+        self.state.lock().resumes = true;
+    }
+
     pub fn put_secret(&self, secret: v1::Secret) {
         self.state.lock().secrets.push(secret);
     }
@@ -218,6 +225,11 @@ impl Manager {
         let mut state = self.state.lock();
         state.sequence += 5;
         state.increment(v1::AssignmentChange::default());
+    }
+
+    /// Whether the agent has asked for its assignments in the present session.
+    pub fn is_assigning(&self) -> bool {
+        self.state.lock().assignments.is_some()
     }
 
     /// Whether the agent has closed the session.
@@ -445,14 +457,20 @@ impl Dispatcher for Fake {
         request: Request<v1::AssignmentsRequest>,
     ) -> Result<Response<Self::AssignmentsStream>, Status> {
         let mut state = self.state()?;
+        let (last, named) = (
+            state.sequence.to_string(),
+            request.metadata().get(skep_proto::ASSIGNED),
+        );
+        let is_resumed = state.resumes && named.is_some_and(|named| *named == last);
         if request.into_inner().session_id != format!("session-{}", state.requests.len()) {
             return Err(Status::invalid_argument("session invalid"));
         }
         let (sender, receiver) = mpsc::unbounded_channel();
-        let tasks = state.tasks.values().cloned().map(Item::Task);
+        let tasks = state.tasks.values().filter(|_| !is_resumed);
+        let tasks = tasks.cloned().map(Item::Task);
         // Secrets come after the tasks that need them. The agent must apply them first.
         let items = tasks.chain(state.secrets.iter().cloned().map(Item::Secret));
-        let complete = v1::AssignmentsMessage {
+        let mut first = v1::AssignmentsMessage {
             r#type: Type::Complete as i32,
             applies_to: String::new(),
             results_in: "1".to_owned(),
@@ -460,7 +478,10 @@ impl Dispatcher for Fake {
                 .map(|item| change(item, AssignmentAction::Update))
                 .collect(),
         };
-        sender.send(Ok(complete)).unwrap();
+        if is_resumed {
+            (first.r#type, first.applies_to) = (Type::Incremental as i32, last);
+        }
+        sender.send(Ok(first)).unwrap();
         state.sequence = 1;
         state.assignments = Some(sender);
         Ok(Response::new(Box::pin(UnboundedReceiverStream::new(

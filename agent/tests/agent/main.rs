@@ -16,5 +16,6 @@ mod logs;
 mod node;
 mod process;
 mod publishing;
+mod resume;
 mod retries;
 mod support;

@@ -240,4 +240,23 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn a_reconnection_changes_the_state_of_a_node_and_keeps_its_tasks() {
+        let mut world = World::with_nodes(1);
+        world.create(service(3));
+        world.settle();
+        let mut nodes = Nodes::default();
+        nodes.refresh(&world.snapshot(), world.now());
+        for state in [node_status::State::Unknown, node_status::State::Ready] {
+            let end = nodes.journal_end();
+            world.node_state("n0", state);
+            nodes.reconnect(&NodeId::new("n0"));
+            assert!(nodes.is_outdated());
+            nodes.refresh(&world.snapshot(), world.now());
+            let info = &nodes.infos()[0];
+            assert_eq!((info.node.status().state(), info.active), (state, 3));
+            assert!(nodes.changed_since(end).is_none_or(|places| places == [0]));
+        }
+    }
 }
