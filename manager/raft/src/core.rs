@@ -169,6 +169,7 @@ impl Core {
         self.transfer_if_stalled();
         self.transfer_if_clock_is_wrong();
         self.fail_transfers();
+        self.trim_log();
     }
 
     /// Processes a message from a peer. An invalid one is dropped.

@@ -2,7 +2,8 @@
 //!
 //! The cluster object sets the number of entries between two snapshots. A large snapshot waits until
 //! the log has grown to the same size. Otherwise a few changes would cause a write of the whole state,
-//! again and again. If the log in memory reaches its size limit, the snapshot is taken earlier.
+//! again and again. If the log reaches its size limit, the snapshot is taken earlier. Entries that all members have leave the
+//! memory sooner than the disk.
 
 use skep_proto::v1;
 
@@ -17,8 +18,7 @@ const DEFAULT_RETAINED: u64 = 500;
 const RETAINED_ENTRY_BYTES: usize = 32 * 1024;
 /// A snapshot below this size in bytes does not wait until the log has grown.
 const SMALL_BYTES: usize = 1024 * 1024;
-/// The size of the log in bytes at which a snapshot waits no longer. These entries are in memory, and a
-/// restart applies them again.
+/// The size of the log in bytes at which a snapshot waits no longer. A restart applies these entries again.
 const MAX_LOG_BYTES: usize = 64 * 1024 * 1024;
 
 /// The newest snapshot.
@@ -27,12 +27,12 @@ pub(super) struct Snapshots {
     newest: u64,
     /// Its size, or 0 if it came from the leader.
     bytes: usize,
-    /// The size of the entries before it that stay in memory for slow followers.
-    retained_bytes: usize,
+    /// The position of its last entry in the log, in bytes.
+    position: usize,
     /// The key change of the log. A snapshot completes it.
     rotation: Option<Rotation>,
-    /// Whether a snapshot is being written.
-    is_writing: bool,
+    /// The position of the snapshot that is being written.
+    writing: Option<usize>,
 }
 
 impl Snapshots {
@@ -40,16 +40,16 @@ impl Snapshots {
         Self {
             newest: loaded.snapshot_index(),
             bytes: loaded.snapshot.as_ref().map_or(0, |it| it.data.len()),
-            retained_bytes: 0,
+            position: 0,
             rotation,
-            is_writing: false,
+            writing: None,
         }
     }
 
     /// Records that a snapshot from the leader has replaced the whole state.
     pub(super) fn restored(&mut self, index: u64) {
         self.newest = index;
-        (self.bytes, self.retained_bytes) = (0, 0);
+        (self.bytes, self.position) = (0, 0);
     }
 }
 
@@ -70,7 +70,7 @@ impl Core {
         let applied = self.replica.applied();
         let rotation = self.snapshots.rotation.as_ref();
         let completes_rotation = || rotation.is_some_and(|it| it.wants_snapshot(applied));
-        if self.snapshots.is_writing
+        if self.snapshots.writing.is_some()
             || !(self.replica.wants_snapshot() || self.is_snapshot_due() || completes_rotation())
         {
             return None;
@@ -80,7 +80,7 @@ impl Core {
         if header.index() != store.index() {
             return None;
         }
-        self.snapshots.is_writing = true;
+        self.snapshots.writing = Some(self.replica.log_position(applied));
         Some((header, store))
     }
 
@@ -93,7 +93,7 @@ impl Core {
         snapshot: WrittenSnapshot,
         has_room: bool,
     ) -> Option<LogJob> {
-        self.snapshots.is_writing = false;
+        let position = self.snapshots.writing.take();
         let index = snapshot.index();
         let bytes = own.bytes() as usize;
         if self.replica.wants_snapshot() {
@@ -113,29 +113,37 @@ impl Core {
             }
             return None;
         }
-        let config = self.raft_config();
-        let retained = config.map_or(DEFAULT_RETAINED, |it| it.log_entries_for_slow_followers);
-        let room = (retained as usize).saturating_mul(RETAINED_ENTRY_BYTES);
+        let retained = self.retained_entries();
         let unneeded = index
             .saturating_sub(retained)
-            .max(self.replica.log_start_within(index, room));
+            .max(self.replica.log_start_within(index, room_for(retained)));
         self.replica.compact(unneeded);
         self.snapshots.newest = index;
         self.snapshots.bytes = bytes;
-        self.snapshots.retained_bytes =
-            self.replica.log_bytes() - self.replica.log_bytes_after(index);
+        self.snapshots.position = position.unwrap_or(self.snapshots.position);
         Some(LogJob::Save {
             snapshot,
             compact: unneeded.max(under_old_key.unwrap_or(0)),
         })
     }
 
+    /// Keeps only as many applied entries in memory as a snapshot could leave there.
+    pub(super) fn trim_log(&mut self) {
+        let entries = self.retained_entries().max(DEFAULT_RETAINED);
+        self.replica.trim_log(room_for(entries));
+    }
+
+    fn retained_entries(&self) -> u64 {
+        let config = self.raft_config();
+        config.map_or(DEFAULT_RETAINED, |config| {
+            config.log_entries_for_slow_followers
+        })
+    }
+
     fn is_snapshot_due(&self) -> bool {
         let entries = self.replica.applied().saturating_sub(self.snapshots.newest);
-        let log_bytes = self
-            .replica
-            .log_bytes()
-            .saturating_sub(self.snapshots.retained_bytes);
+        let end = self.replica.log_position(self.replica.last_index());
+        let log_bytes = end.saturating_sub(self.snapshots.position);
         let config = self.raft_config();
         let interval = config.map_or(DEFAULT_INTERVAL, |it| it.snapshot_interval);
         is_due(entries, log_bytes, interval, self.snapshots.bytes)
@@ -147,6 +155,11 @@ impl Core {
         let cluster = store.all::<v1::Cluster>().next();
         cluster.and_then(|cluster| cluster.spec().raft)
     }
+}
+
+/// Returns the memory in bytes that this number of entries for slow followers may take.
+fn room_for(entries: u64) -> usize {
+    (entries as usize).saturating_mul(RETAINED_ENTRY_BYTES)
 }
 
 /// Whether a snapshot is due after `entries` entries of `log_bytes` bytes, if the last snapshot has

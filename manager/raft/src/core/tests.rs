@@ -8,7 +8,8 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use skep_proto::Timestamp;
+use prost::Message as _;
+use skep_proto::{Timestamp, v1};
 use skep_store::{Proposal, Propose, Store};
 use tokio::{sync::oneshot, time::Instant};
 
@@ -280,4 +281,61 @@ fn proposals_wait_for_the_commit_of_a_burst_but_not_for_long() {
         leader.iterate();
     }
     assert_eq!(leader.core.replica().last_index(), last + 1);
+}
+
+impl Group {
+    /// Commits this number of entries with one MiB each, and lets all members tick.
+    fn write_mebibytes(&mut self, count: usize) {
+        let mut config = v1::Config::default();
+        config.spec_mut().data = vec![7; 1 << 20].into();
+        let request = v1::InternalRaftRequest {
+            id: 1,
+            action: vec![v1::StoreAction {
+                action: v1::StoreActionKind::StoreActionRemove.into(),
+                target: Some(v1::store_action::Target::Config(config)),
+            }],
+        };
+        let data = Bytes::from(request.encode_to_vec());
+        for _ in 0..count {
+            let leader = self.0.get_mut(&1).unwrap();
+            let (term, data) = (leader.core.replica().role().term, data.clone());
+            leader.queue.lock().push_back(QueuedProposal { term, data });
+            self.tick();
+        }
+    }
+
+    fn tick(&mut self) {
+        self.run();
+        self.0.values_mut().for_each(|member| member.core.tick());
+        self.run();
+    }
+
+    fn mebibytes_in_memory(&self, id: u64) -> usize {
+        let replica = self.0[&id].core.replica();
+        (replica.log_position(replica.last_index()) - replica.log_position(0)) >> 20
+    }
+}
+
+#[test]
+fn entries_that_all_members_have_leave_the_memory_but_count_for_the_next_snapshot() {
+    let mut group = Group::new();
+    group.write_mebibytes(20);
+    assert_eq!([1, 2, 3].map(|id| group.mebibytes_in_memory(id)), [15; 3]);
+
+    let absent = group.0.remove(&3).unwrap();
+    group.write_mebibytes(30);
+    assert_eq!([1, 2].map(|id| group.mebibytes_in_memory(id)), [30, 15]);
+    group.0.insert(3, absent);
+    for _ in 0..3 {
+        group.tick();
+    }
+    assert_eq!([1, 3].map(|id| group.mebibytes_in_memory(id)), [15; 2]);
+
+    let takes_snapshot = |group: &mut Group| {
+        let leader = group.0.get_mut(&1).unwrap();
+        leader.core.start_snapshot().is_some()
+    };
+    assert!(!takes_snapshot(&mut group), "the absent one got entries");
+    group.write_mebibytes(14);
+    assert!(takes_snapshot(&mut group));
 }

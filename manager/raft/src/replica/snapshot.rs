@@ -33,14 +33,19 @@ impl Replica {
         self.leads() && self.node.store().wants_snapshot()
     }
 
-    /// Returns the size in bytes of all entries since the last compaction.
-    pub(crate) fn log_bytes(&self) -> usize {
-        self.node.store().bytes()
+    /// Returns the size in bytes of the entries up to `index`, since the start or the last snapshot of the leader.
+    pub(crate) fn log_position(&self, index: u64) -> usize {
+        self.node.store().position(index)
     }
 
-    /// Returns the size in bytes of the entries after `index`.
-    pub(crate) fn log_bytes_after(&self, index: u64) -> usize {
-        self.node.store().bytes_after(index)
+    /// Drops applied entries from memory, except for the last `bytes`. A leader keeps those that any peer lacks.
+    pub(crate) fn trim_log(&mut self, bytes: usize) {
+        if self.node.store().bytes() <= bytes {
+            return;
+        }
+        let peers = self.node.raft.prs().iter().filter(|_| self.leads());
+        let everywhere = peers.fold(self.applied, |index, (_, peer)| index.min(peer.matched));
+        self.compact(everywhere.min(self.log_start_within(self.applied, bytes)));
     }
 
     /// Returns the smallest index so that the entries after it, up to `index`, have at most `bytes` bytes.
@@ -89,7 +94,7 @@ impl Replica {
         }
     }
 
-    /// Drops the entries up to `index`. A snapshot that is being written must contain them.
+    /// Drops the entries up to `index` from memory.
     ///
     /// This keeps entries that are not applied yet. It also keeps entries that a peer needs next. Otherwise, a peer
     /// that receives a large snapshot over a slow link would need another snapshot each time.

@@ -16,6 +16,8 @@ pub(super) struct Tail {
     entries: VecDeque<Entry>,
     /// The size of all entries in bytes.
     bytes: usize,
+    /// The size of those that were compacted since the start, or since a snapshot of the leader.
+    dropped: usize,
     /// The entry before the first one.
     base: LogId,
     /// The state at start. The library reads it only once.
@@ -50,6 +52,7 @@ impl Tail {
         Self {
             entries,
             bytes,
+            dropped: 0,
             base,
             initial: RaftState::new(hard_state, conf_state),
             offered: None,
@@ -70,6 +73,11 @@ impl Tail {
         self.bytes
     }
 
+    /// Returns the size in bytes of the entries up to `index`, including the compacted ones.
+    pub(super) fn position(&self, index: u64) -> usize {
+        self.dropped + self.bytes - self.bytes_after(index)
+    }
+
     /// Returns the size in bytes of the entries after `index`.
     pub(super) fn bytes_after(&self, index: u64) -> usize {
         self.after(index).map(size).sum()
@@ -78,7 +86,7 @@ impl Tail {
     /// Returns the entries after `index`.
     pub(super) fn after(&self, index: u64) -> impl Iterator<Item = &Entry> {
         let first = index.saturating_sub(self.base.index) as usize;
-        self.entries.iter().skip(first)
+        self.entries.range(first.min(self.entries.len())..)
     }
 
     /// Appends consecutive entries. They replace all existing entries from the index of the first
@@ -110,7 +118,7 @@ impl Tail {
     /// Replaces all entries by a snapshot of the leader.
     pub(super) fn restore(&mut self, last: LogId) {
         self.entries.clear();
-        self.bytes = 0;
+        (self.bytes, self.dropped) = (0, 0);
         self.base = last;
         self.offered = None;
     }
@@ -122,6 +130,7 @@ impl Tail {
         {
             self.base = LogId::of(first);
             self.bytes -= size(first);
+            self.dropped += size(first);
             self.entries.pop_front();
         }
         if self
