@@ -1,9 +1,9 @@
 //! The tasks of a leader. It creates the first objects of a new cluster, and runs the reconcilers and the
 //! services that only a leader has.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
-use skep_orchestrator::{self as orchestrator, Reconciler, Routes, network_keys};
+use skep_orchestrator::{self as orchestrator, Allocator, Reconciler, Routes, network_keys};
 use skep_proto::{
     Duration as WireDuration,
     v1::{
@@ -20,6 +20,7 @@ use tracing::{Instrument as _, error, info, info_span};
 
 use crate::{
     backup,
+    blocking::compute,
     ca::{Signer, external, rotation::Rotation},
     dispatcher::Dispatcher,
     first_node::first_node,
@@ -39,6 +40,9 @@ const RESTART: Duration = Duration::from_millis(500);
 
 /// The time in which the tasks of a leader must end.
 const GRACE: Duration = Duration::from_secs(10);
+
+/// The time between two looks of a follower's allocator at the store.
+const FOLLOW: Duration = Duration::from_millis(500);
 
 /// The data for the first objects of a new cluster.
 #[derive(Clone, Debug)]
@@ -78,15 +82,41 @@ pub(crate) struct Leader {
     pub(crate) routes: Routes,
 }
 
+/// The beginning of a term.
+struct Elected {
+    term: u64,
+    allocator: Allocator,
+}
+
 impl Leader {
     pub(crate) async fn run(mut self, cancel: CancellationToken) {
-        while let Some(term) = self.elected(&cancel).await {
+        while let Some(Elected { term, allocator }) = self.follow(&cancel).await {
             let span = info_span!("leader", term);
             info!(parent: &span, "leading");
-            self.term(term, cancel.child_token())
+            self.term(term, allocator, cancel.child_token())
                 .instrument(span.clone())
                 .await;
             info!(parent: &span, "no longer leading");
+        }
+    }
+
+    /// Keeps an allocator up to date until this manager leads. In a large cluster, a new one would read for a second
+    /// before any task gets an address.
+    async fn follow(&mut self, cancel: &CancellationToken) -> Option<Elected> {
+        let (store, mut allocator) = (self.store.clone(), Allocator::new(self.routes.clone()));
+        let (mut elected, mut index) = (pin!(self.elected(cancel)), 0);
+        loop {
+            if let Ok(term) = timeout(FOLLOW, &mut elected).await {
+                return term.map(|term| Elected { term, allocator });
+            }
+            let snapshot = store.snapshot();
+            if std::mem::replace(&mut index, snapshot.index()) != index {
+                allocator = compute(move || {
+                    allocator.follow(&snapshot);
+                    allocator
+                })
+                .await;
+            }
         }
     }
 
@@ -103,7 +133,7 @@ impl Leader {
 
     /// Runs the tasks of the leader until the term ends or one of them fails. When this returns, all tasks have
     /// ended.
-    async fn term(&mut self, term: u64, cancel: CancellationToken) {
+    async fn term(&mut self, term: u64, allocator: Allocator, cancel: CancellationToken) {
         if let Err(err) = self.create_first_objects().await {
             // Usually the reason is that this manager has already lost leadership.
             error!(%err, "cannot create the first objects of the cluster; retrying");
@@ -117,7 +147,7 @@ impl Leader {
         }
         // The brokers start before the dispatcher, because a node with a session listens to them at once.
         let brokers = (self.log_broker.begin(), self.command_broker.begin());
-        let tasks = self.start_tasks(&cancel);
+        let tasks = self.start_tasks(allocator, &cancel);
         let failure = tokio::select! {
             () = self.ended(term, &cancel) => None,
             failure = tasks.failed() => Some(failure),
@@ -135,7 +165,7 @@ impl Leader {
         }
     }
 
-    fn start_tasks(&self, cancel: &CancellationToken) -> TaskGroup {
+    fn start_tasks(&self, allocator: Allocator, cancel: &CancellationToken) -> TaskGroup {
         let (store, cluster_id) = (&self.store, &self.identity.cluster_id);
         let mut tasks = TaskGroup::new(cancel.clone());
         let (dispatcher, stop) = (self.dispatcher.clone(), cancel.clone());
@@ -161,7 +191,7 @@ impl Leader {
         for reconciler in of_the_ca {
             tasks.spawn(reconciler.name(), drive(reconciler, store.clone()));
         }
-        for reconciler in orchestrator::all_with(self.routes.clone())
+        for reconciler in orchestrator::all_with(allocator)
             .into_iter()
             .chain(orchestrator::upkeep())
         {

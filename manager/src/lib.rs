@@ -25,6 +25,7 @@
 pub mod audit;
 pub mod backup;
 mod batch;
+mod blocking;
 pub mod broker;
 pub mod ca;
 mod checkpoints;

@@ -45,13 +45,15 @@ use crate::{
 
 /// Allocates networks, services, nodes and tasks, and moves tasks from NEW to PENDING.
 #[derive(Debug, Default)]
-pub(super) struct Allocator {
+pub struct Allocator {
     ledger: Ledger,
     networks: Queue,
     services: Queue,
     nodes: Queue,
     tasks: Queue,
     routes: Routes,
+    /// The last snapshot of [`Self::follow`], until the first plan.
+    followed: Option<Snapshot>,
 }
 
 impl Reconciler for Allocator {
@@ -72,7 +74,7 @@ impl Reconciler for Allocator {
 
     fn plan(&mut self, view: &View<'_>) -> Plan {
         match view.trigger {
-            Trigger::Resync => self.record_all(view.snapshot),
+            Trigger::Resync => self.catch_up(view.snapshot),
             Trigger::Changes(changes) => {
                 for change in changes {
                     self.record(change, view.snapshot);
@@ -92,10 +94,53 @@ impl Reconciler for Allocator {
 }
 
 impl Allocator {
+    /// Creates an allocator whose new subnets avoid `routes`.
     pub fn new(routes: Routes) -> Self {
         Self {
             routes,
             ..Self::default()
+        }
+    }
+
+    /// Records the writes of another leader, and decides nothing. The first plan then reads only what has changed since.
+    /// Call this only before that plan.
+    pub fn follow(&mut self, snapshot: &Snapshot) {
+        self.catch_up(snapshot);
+        self.followed = Some(snapshot.clone());
+        self.networks
+            .retain(|id| snapshot.get::<Network>(id).is_some());
+        self.services
+            .retain(|id| snapshot.get::<Service>(id).is_some());
+        let ingress = snapshot
+            .all::<Network>()
+            .find(|network| is_ingress(network));
+        self.nodes.retain(|id| {
+            let stored = snapshot.get::<Node>(id);
+            stored.is_some_and(|node| !nodes::is_allocated(node, snapshot, ingress))
+        });
+        self.tasks.retain(|id| {
+            let stored = snapshot.get::<Task>(id);
+            stored.is_some_and(|task| state(task) == TaskState::New)
+        });
+    }
+
+    fn catch_up(&mut self, snapshot: &Snapshot) {
+        let Some(followed) = self.followed.take() else {
+            return self.record_all(snapshot);
+        };
+        for change in snapshot.changes_since(&followed) {
+            let old = change.old().and_then(|old| old.get::<Node>());
+            // An election changes each node twice, and none of its addresses.
+            if old
+                .zip(change.current::<Node>())
+                .is_some_and(|(old, new)| nodes::are_alike(old, new))
+            {
+                continue;
+            }
+            self.record(&change, snapshot);
+            if let Some(task) = change.current::<Task>() {
+                self.ledger.note(task);
+            }
         }
     }
 

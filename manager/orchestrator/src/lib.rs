@@ -56,20 +56,20 @@ mod scenarios;
 #[cfg(test)]
 mod world;
 
-pub use allocator::Routes;
+pub use allocator::{Allocator, Routes};
 pub use reconciler::Reconciler;
 pub use services::{explain, warnings};
 
 /// Creates the reconcilers that create, place and remove tasks. Each needs its own driver.
 pub fn all() -> Vec<Box<dyn Reconciler>> {
-    all_with(Routes::default())
+    all_with(Allocator::default())
 }
 
-/// Like [`all`], for nodes whose hosts have these routes.
-pub fn all_with(routes: Routes) -> Vec<Box<dyn Reconciler>> {
+/// Like [`all`], with an allocator that has not planned yet.
+pub fn all_with(allocator: Allocator) -> Vec<Box<dyn Reconciler>> {
     vec![
         Box::new(services::Services::default()),
-        Box::new(allocator::Allocator::new(routes)),
+        Box::new(allocator),
         Box::new(scheduler::Scheduler::default()),
         Box::new(reaper::Reaper::default()),
         Box::new(enforcer::Enforcer),

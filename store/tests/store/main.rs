@@ -1,6 +1,7 @@
 //! The guarantees of the store, one test for each.
 #![allow(clippy::unwrap_used)] // A test that cannot go on should stop.
 
+mod differences;
 mod head;
 mod model;
 mod newer;

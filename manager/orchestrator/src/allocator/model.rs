@@ -349,21 +349,60 @@ fn check_each_write(world: &World) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-fn run(ops: &[Op]) -> Result<(), TestCaseError> {
+/// Checks that an allocator which has followed other leaders would change the same objects as a new one.
+fn check_follower(world: &World, followed: &[Snapshot]) -> Result<(), TestCaseError> {
+    let snapshot = world.snapshot();
+    let changed = |followed| {
+        let plan = follower(followed).plan(&View {
+            snapshot: &snapshot,
+            trigger: &Trigger::Resync,
+            now: world.now(),
+        });
+        let mut changes = Vec::new();
+        for write in &plan.writes {
+            write.present(&snapshot, &mut changes);
+        }
+        Vec::from_iter(changes.iter().map(|change| change.object().id().to_owned()))
+    };
+    prop_assert_eq!(changed(followed), changed(&[]));
+    Ok(())
+}
+
+fn follower(followed: &[Snapshot]) -> Allocator {
+    let mut allocator = Allocator::default();
+    for snapshot in followed {
+        allocator.follow(snapshot);
+    }
+    allocator
+}
+
+/// A follower looks at the store after each `period` of steps.
+fn run(ops: &[Op], period: usize) -> Result<(), TestCaseError> {
     let mut world = World::with_nodes(NODES.into());
     world.change::<Cluster>("cluster", |cluster| {
         cluster.default_address_pool = vec!["10.0.0.0/26".to_owned()];
         cluster.subnet_size = 29;
     });
     world.create(network("ingress", "10.1.0.0/28"));
+    let (mut followed, mut is_due) = (Vec::new(), (0..).map(|step| step % period == 0));
     for (n, op) in ops.iter().enumerate() {
         apply(&mut world, op, n);
+        if matches!(op, Op::ChangeLeader) && n % 2 == 0 {
+            world.remove_reconcilers();
+            for reconciler in crate::all_with(follower(&followed)) {
+                world.add_reconciler(reconciler);
+            }
+        }
         let (Op::Run(steps) | Op::Hurry(steps)) = op else {
             continue;
         };
         world.is_hurried = matches!(op, Op::Hurry(_));
         for _ in 0..*steps {
             check_each_write(&world)?;
+            check_follower(&world, &followed)?;
+            if is_due.next() == Some(true) {
+                followed.push(world.snapshot());
+            }
             world.decide();
             check(&world.snapshot())?;
             world.act();
@@ -401,7 +440,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn nothing_is_given_twice_and_a_new_leader_agrees(ops in prop::collection::vec(op(), 0..40)) {
-        run(&ops)?;
+    fn nothing_is_given_twice_and_a_new_leader_agrees(ops in prop::collection::vec(op(), 0..40), period in 1..8_usize) {
+        run(&ops, period)?;
     }
 }

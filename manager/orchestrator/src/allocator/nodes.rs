@@ -1,31 +1,35 @@
 //! Allocation of nodes: the address of a load balancer in each overlay network that a node takes part in.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
-use skep_proto::v1::{NetworkAttachment, Node};
+use skep_proto::v1::{Network, NetworkAttachment, Node};
 use skep_store::{By, Snapshot, Task};
 
 use super::{
     context::Context,
-    holdings::{can_join, id, is_allocated, is_using, load_balancers},
+    holdings::{self, can_join, id, is_using, load_balancers},
     ledger::{Ledger, User},
     obstacle::Obstacle,
 };
 use crate::networks::is_node_local;
 
-/// Returns the load balancers that the node needs, and the obstacle if one has no address.
-///
-/// The node needs one in each network of its tasks. It also needs one in the ingress network, which accepts connections
-/// on every node.
-pub(super) fn allocate(
-    node: &Node,
-    ledger: &mut Ledger,
-    context: &Context<'_>,
-) -> (Vec<NetworkAttachment>, Option<Obstacle>) {
-    let ingress = context.ingress().filter(|ingress| is_allocated(ingress));
+/// The load balancers that a node needs.
+struct Needs<'a> {
+    present: Vec<&'a NetworkAttachment>,
+    missing: BTreeMap<&'a str, &'a Network>,
+}
+
+/// A node needs a load balancer in each network of its tasks. It also needs one in the ingress network, which accepts
+/// connections on every node.
+fn needs<'a>(
+    node: &'a Node,
+    snapshot: &'a Snapshot,
+    ingress: Option<&'a Arc<Network>>,
+) -> Needs<'a> {
+    let ingress = ingress.filter(|ingress| holdings::is_allocated(ingress));
     let ingress = ingress.filter(|_| can_join(node));
     let mut needed = BTreeMap::new();
-    let tasks = context.snapshot.find::<Task>(By::node(&node.id));
+    let tasks = snapshot.find::<Task>(By::node(&node.id));
     for attachment in tasks
         .filter(|task| is_using(task))
         .flat_map(|task| &task.networks)
@@ -39,15 +43,34 @@ pub(super) fn allocate(
         }
     }
     needed.extend(ingress.map(|network| (&*network.id, &**network)));
-
-    let mut attachments = Vec::new();
-    for present in load_balancers(node) {
-        if !present.addresses.is_empty() && needed.remove(id(present)).is_some() {
-            attachments.push(present.clone());
-        }
+    let present = load_balancers(node)
+        .filter(|present| !present.addresses.is_empty() && needed.remove(id(present)).is_some());
+    Needs {
+        present: present.collect(),
+        missing: needed,
     }
+}
+
+/// Whether [`allocate`] would change nothing.
+pub(super) fn is_allocated(
+    node: &Node,
+    snapshot: &Snapshot,
+    ingress: Option<&Arc<Network>>,
+) -> bool {
+    let Needs { present, missing } = needs(node, snapshot, ingress);
+    missing.is_empty() && present.into_iter().eq(&node.attachments)
+}
+
+/// Returns the load balancers that the node needs, and the obstacle if one has no address.
+pub(super) fn allocate(
+    node: &Node,
+    ledger: &mut Ledger,
+    context: &Context<'_>,
+) -> (Vec<NetworkAttachment>, Option<Obstacle>) {
+    let Needs { present, missing } = needs(node, context.snapshot, context.ingress());
+    let mut attachments = Vec::from_iter(present.into_iter().cloned());
     let mut obstacle = None;
-    for network in needed.into_values() {
+    for network in missing.into_values() {
         match ledger.take(&node.id, network, User::Node, context.now) {
             Ok(address) => attachments.push(NetworkAttachment {
                 network: Some(network.clone()),
@@ -58,6 +81,13 @@ pub(super) fn allocate(
         }
     }
     (attachments, obstacle)
+}
+
+/// Whether two versions of a node have and need the same load balancers, if their tasks are the same.
+pub(super) fn are_alike(old: &Node, new: &Node) -> bool {
+    can_join(old) == can_join(new)
+        && old.attachments.len() == new.attachments.len()
+        && load_balancers(old).eq(load_balancers(new))
 }
 
 /// Whether a node has an address in each network of a task.

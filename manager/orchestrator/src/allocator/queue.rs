@@ -24,6 +24,11 @@ impl Queue {
         }
     }
 
+    /// Withdraws the requests for all but the `wanted` objects.
+    pub fn retain(&mut self, wanted: impl Fn(&str) -> bool) {
+        self.due.retain(|id| wanted(id));
+    }
+
     /// Whether the object waits.
     pub fn has(&self, id: &str) -> bool {
         self.blocked.contains_key(id) || self.due.contains(id)

@@ -211,7 +211,7 @@ fn a_chosen_subnet_avoids_the_routes_of_hosts_as_far_as_it_can() {
         world.settle();
         world.remove_reconcilers();
         let parse = move || routes.iter().map(|route| route.parse().unwrap()).collect();
-        for reconciler in crate::all_with(crate::Routes::new(parse)) {
+        for reconciler in crate::all_with(crate::Allocator::new(crate::Routes::new(parse))) {
             world.add_reconciler(reconciler);
         }
         world.create(network("blue", requested));
