@@ -4,6 +4,7 @@
 //! The mode of a service only determines which slots it needs: see [`replicated`], [`global`] and
 //! [`jobs`]. Restarts and updates are the same for all modes.
 
+mod backlog;
 mod context;
 mod demand;
 mod exchange;
@@ -24,19 +25,20 @@ mod wait;
 mod warnings;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
 use skep_model::{ability::Ability, schedule::is_scheduled};
 use skep_proto::v1::{Node, Resource, Service, TaskState};
-use skep_store::{By, Kind, Object as _, Snapshot, Task};
+use skep_store::{By, Kind, Object as _, Task};
 
 pub use warnings::warnings;
 
 use skep_model::labels::Settings;
 
 use self::{
+    backlog::Backlog,
     context::Context,
     demand::{is_starting, most_starting},
     exchange::Allowance,
@@ -72,6 +74,8 @@ pub(super) struct Services {
     per_node: BTreeSet<ServiceId>,
     /// The services whose tasks move to nodes that have joined or returned.
     rebalancing: BTreeSet<ServiceId>,
+    /// `None` before the first plan.
+    backlog: Option<Backlog>,
 }
 
 /// How long a service stays at rest.
@@ -100,11 +104,18 @@ impl Reconciler for Services {
 
     fn plan(&mut self, view: &View<'_>) -> Plan {
         self.count_starts(view);
+        // Only the first backlog is spread. A write that always fails causes a new one each time, which would never end.
+        let mut is_spread = true;
         let mut scopes = self.concerned(view).unwrap_or_else(|| {
+            is_spread = self.backlog.is_none();
             *self = Self::default();
-            let services = every(view.snapshot).into_iter();
-            services.map(|service| (service, None)).collect()
+            self.backlog = Some(Backlog::of(view.snapshot));
+            BTreeSet::new()
         });
+        let backlog = self.backlog.get_or_insert_default();
+        let limit = if is_spread { backlog::PART } else { usize::MAX };
+        scopes.extend(backlog.take(limit).map(|service| (service, None)));
+        let next_part = (!backlog.is_empty()).then(|| view.now + backlog::PAUSE);
         let due = self.wakes.iter().filter(|(_, at)| **at <= view.now);
         scopes.extend(due.map(|(scope, _)| scope.clone()));
 
@@ -142,7 +153,7 @@ impl Reconciler for Services {
                 whole.writes.append(&mut plan.writes);
             }
         }
-        whole.wake_at = self.wakes.values().min().copied();
+        whole.wake_at = self.wakes.values().copied().chain(next_part).min();
         whole
     }
 }
@@ -320,19 +331,6 @@ impl Services {
             self.wakes.remove(&scope);
         }
     }
-}
-
-/// Returns the IDs of all services, including deleted ones that still have tasks.
-fn every(snapshot: &Snapshot) -> BTreeSet<ServiceId> {
-    let services = snapshot
-        .all::<Service>()
-        .map(|service| ServiceId::of(service));
-    let owners = snapshot.all::<Task>().map(|task| ServiceId::of_task(task));
-    let all: HashSet<&ServiceId> = services.chain(owners).collect();
-    all.into_iter()
-        .filter(|id| !id.is_empty())
-        .cloned()
-        .collect()
 }
 
 /// Returns the tasks of the service in one slot. The result has one element at most.
