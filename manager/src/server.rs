@@ -16,13 +16,13 @@
 
 pub mod admission;
 pub(crate) mod anonymous;
-pub(crate) mod assignments;
 pub(crate) mod audit;
 pub(crate) mod barrier;
 pub(crate) mod callers;
 mod first_message;
 pub(crate) mod guard;
 mod health;
+pub(crate) mod large_streams;
 pub mod proxy;
 mod raft_status;
 mod response;

@@ -1,7 +1,7 @@
 //! The gRPC services of a manager: the remote API for nodes and other managers, and the control socket for
 //! local users.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use skep_proto::{
     skep::{
@@ -48,10 +48,11 @@ use crate::{
     server::{
         Api, BoxedApi, Health, RaftStatusService, Unlocked, WebLogin,
         admission::Admission,
-        anonymous, assignments,
+        anonymous,
         audit::Auditor,
         barrier, callers,
         guard::{self, AllRights},
+        large_streams,
         proxy::{LeaderProxy, Listener},
         resource_exhausted,
         rights::Rights,
@@ -89,7 +90,7 @@ impl Apis {
             cancel,
             ..
         } = parts;
-        let status = raft.status();
+        let (status, overlays) = (raft.status(), Arc::new(overlays));
         let state_dir = raft_dir.parent().unwrap_or(raft_dir);
         let trail = Trail::open(state_dir.join(audit::DIRECTORY))?;
         let ca = Ca::new(store.clone(), tls.clone());
@@ -149,9 +150,13 @@ impl Apis {
                 status: status.clone(),
                 tls: tls.clone(),
             }))
-            .add_service(OverlaysServer::new(overlays).max_decoding_message_size(MAX_REPORT_BYTES))
+            .add_service(
+                OverlaysServer::from_arc(overlays.clone())
+                    .max_decoding_message_size(MAX_REPORT_BYTES),
+            )
             .add_service(CaServer::new(ca.clone()))
             .add_service(NodeCaServer::new(ca).max_decoding_message_size(MAX_REQUEST_BYTES));
+        let routes = large_streams::assignments(routes, dispatcher.clone());
         Ok(Self {
             trail,
             tls: tls.clone(),
@@ -160,7 +165,7 @@ impl Apis {
             reader: raft.reader(),
             rights: Rights::new(store.clone(), &parts.identity.cluster_id),
             control: ControlServer::new(control),
-            routes: assignments::route(routes, dispatcher.clone()),
+            routes: large_streams::table(routes, overlays),
             cancel: cancel.clone(),
         })
     }

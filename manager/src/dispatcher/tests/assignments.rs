@@ -238,7 +238,7 @@ async fn a_stream_does_not_keep_the_buffer_of_a_sent_message() {
         .unwrap();
     *request.extensions_mut() = from("n1", ()).into_parts().1;
     let routes = Routes::new(DispatcherServer::new(world.dispatcher.clone()));
-    let routes = crate::server::assignments::route(routes, world.dispatcher.clone());
+    let routes = crate::server::large_streams::assignments(routes, world.dispatcher.clone());
     let mut body = routes.oneshot(request).await.unwrap().into_body();
 
     let sent = body.frame().await.unwrap().unwrap().into_data().unwrap();
