@@ -20,6 +20,7 @@ use futures_util::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
+use skep_model::table_digest::{self, TableDigest};
 use skep_proto::skep::{
     ListNetworkReportsRequest, ListNetworkReportsResponse, NetworkReport, ReportNetworkResponse,
     TableChanges, WatchTableRequest, overlays_server,
@@ -62,8 +63,7 @@ impl Overlays {
         gossip: Option<IpAddr>,
         cancel: CancellationToken,
     ) -> (Self, impl Future<Output = ()> + Send + use<>) {
-        // Further calls wait in their own tasks.
-        let (openings, opened) = mpsc::channel(1);
+        let (openings, opened) = mpsc::channel(streams::MAX_OPENINGS);
         let peer = watch::Sender::new(None);
         let (found, managers) = watch::channel(Managers::default());
         let addresses = addresses::follow(raft.status(), peer.subscribe(), found);
@@ -93,11 +93,22 @@ impl Overlays {
         })
     }
 
-    async fn open(&self, node_id: String) -> Result<streams::Stream, Status> {
+    async fn open(
+        &self,
+        node_id: String,
+        earlier: Option<TableDigest>,
+    ) -> Result<streams::Stream, Status> {
         self.freshness.wait().await?;
         resumed(&self.store).await;
         let (answer, opened) = oneshot::channel();
-        let sent = self.openings.send((node_id, answer)).await;
+        let sent = self
+            .openings
+            .send(Opening {
+                node_id,
+                earlier,
+                answer,
+            })
+            .await;
         sent.map_err(|_| ended())?;
         opened.await.map_err(|_| ended())
     }
@@ -121,7 +132,11 @@ impl overlays_server::Overlays for Overlays {
             self.peer.send_replace(address);
         }
         let (cancel, mut status) = (self.cancel.clone(), self.status.clone());
-        let opened = cancel.run_until_cancelled(self.open(node_id)).await;
+        let earlier = request.metadata().get(table_digest::KEY);
+        let earlier = earlier.and_then(|value| TableDigest::parse(value.to_str().ok()?));
+        let opened = cancel
+            .run_until_cancelled(self.open(node_id, earlier))
+            .await;
         let messages = stream::unfold(opened.ok_or_else(ended)??, |mut stream| async move {
             Some((Ok(stream.next().await?), stream))
         });

@@ -1,6 +1,7 @@
 """The network while daemons, rules, devices and links fail."""
 
 import contextlib
+import itertools
 import json
 import time
 from collections.abc import Callable, Iterator
@@ -55,6 +56,25 @@ def test_a_restart_of_swarmd_breaks_nothing(cluster: Cluster, lab: Lab, index: i
         )
         cluster.tasks(node.name)
     assert cluster.tasks("lab_echo") == lab.echo
+
+
+def test_a_worker_that_has_its_table_does_not_receive_it_again(cluster: Cluster, lab: Lab) -> None:
+    table, names = cluster.nodes[2].path("/var/lib/swarmd/network/table"), (f"later{n}" for n in itertools.count())
+
+    def is_resumed() -> bool:
+        """Fails if the new service comes before the worker's new stream, or if the file is written anew."""
+        before, name = table.read_bytes(), next(names)
+        cluster.manager.kill("swarmd")
+        cluster.manager.start_swarmd()
+        cluster.wait_ready()
+        wait("a service", lambda: create_probe(cluster, name, "--network lab_front"))
+        [task] = cluster.tasks(name)
+        wait("its endpoint", lambda: task.id.encode() in table.read_bytes())
+        cluster.docker(f"service rm {name}")
+        return lab.echo[2].id.encode() not in table.read_bytes().removeprefix(before)
+
+    wait_working(cluster, lab)
+    wait("a restart that sends only changes", is_resumed)
 
 
 def test_workers_need_no_manager(cluster: Cluster, lab: Lab) -> None:

@@ -38,6 +38,8 @@ pub(crate) mod report;
 pub(crate) struct Driver {
     pub(crate) node_id: String,
     pub(crate) table: Table,
+    /// Whether a manager has sent this daemon a whole table.
+    pub(crate) has_received: bool,
     journal: Journal,
     bridge: Arc<BridgeDriver>,
     /// The directory for namespaces and sandboxes.
@@ -90,6 +92,7 @@ impl Driver {
         let mut driver = Self {
             node_id,
             table,
+            has_received: false,
             journal,
             bridge,
             host_rules: overlays.is_empty().then(HostRules::default),
@@ -113,6 +116,7 @@ impl Driver {
     pub(crate) fn apply(&mut self, batch: Vec<TableChanges>) {
         let mut changed = Changed::default();
         for changes in batch {
+            self.has_received |= changes.complete;
             self.table.apply(changes.clone(), &mut changed);
             self.journal.append(&changes, &self.table);
             self.resolver.apply(changes);

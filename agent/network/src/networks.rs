@@ -14,6 +14,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use skep_model::table_digest::TableDigest;
 use skep_proto::skep::{NetworkReport, OverlayNetwork, OverlayNode, TableChanges};
 use tokio::{
     sync::watch,
@@ -171,6 +172,17 @@ impl Networks {
     /// When [`Self::run`] does not run. The next message must then be complete.
     pub async fn apply(&self, batch: Vec<TableChanges>) -> io::Result<()> {
         self.change(|driver| driver.apply(batch)).await
+    }
+
+    /// Returns the digest of the table. There is none for the table that an earlier daemon has left, because that daemon
+    /// may have ended before the kernel and the name server had all of it.
+    pub async fn digest(&self) -> Option<TableDigest> {
+        let digest = self.with(|driver| {
+            Ok(driver
+                .has_received
+                .then(|| TableDigest::of(&driver.table.whole())))
+        });
+        digest.await.ok()?
     }
 
     /// Returns the networks in the table, or `None` while there is no table.

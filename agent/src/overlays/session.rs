@@ -4,6 +4,7 @@ use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use futures_util::StreamExt as _;
 use rand::seq::IndexedRandom as _;
+use skep_model::table_digest;
 use skep_network::Networks;
 use skep_proto::{
     skep::{WatchTableRequest, overlays_client::OverlaysClient},
@@ -14,7 +15,7 @@ use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
-use tonic::{Status, transport::Channel};
+use tonic::{Request, Status, transport::Channel};
 
 const RETRY: Duration = Duration::from_secs(1);
 /// The leader forgets a report after a minute.
@@ -65,7 +66,11 @@ pub(crate) async fn serve(
 
 async fn receive(networks: &Networks, channel: Channel) -> Result<(), Status> {
     let mut client = OverlaysClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
-    let stream = client.watch_table(WatchTableRequest {}).await?;
+    let (mut request, digest) = (Request::new(WatchTableRequest {}), networks.digest().await);
+    if let Some(value) = digest.and_then(|digest| digest.text().parse().ok()) {
+        request.metadata_mut().insert(table_digest::KEY, value);
+    }
+    let stream = client.watch_table(request).await?;
     let mut batches = stream.into_inner().ready_chunks(BATCH);
     while let Some(batch) = batches.next().await {
         networks

@@ -34,6 +34,7 @@ pub mod schedule;
 pub mod service;
 pub mod signal;
 pub mod stack;
+pub mod table_digest;
 pub mod task;
 pub mod team;
 pub mod template;

@@ -5,6 +5,8 @@ use std::{
     mem,
 };
 
+use prost::Message as _;
+use skep_model::table_digest::TableDigest;
 use skep_orchestrator::networks::{
     is_ingress,
     native::Side,
@@ -43,6 +45,24 @@ pub(super) enum Extent {
     /// The network without its services and endpoints.
     Bare,
     Full,
+}
+
+/// An endpoint as bytes, which take a third of the memory.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Encoded(Box<[u8]>);
+
+impl Encoded {
+    fn of(endpoint: &OverlayEndpoint) -> Self {
+        Self(endpoint.encode_to_vec().into())
+    }
+
+    pub fn decode(&self) -> OverlayEndpoint {
+        OverlayEndpoint::decode(&*self.0).unwrap_or_default()
+    }
+
+    pub fn digest(&self) -> TableDigest {
+        TableDigest::of_encoded(&self.0)
+    }
 }
 
 /// Maps by the ID of their owner, which is usually a network. None is empty.
@@ -96,7 +116,7 @@ pub(super) struct Catalog {
     pub managers: Managers,
     pub networks: BTreeMap<String, OverlayNetwork>,
     pub services: Maps<String, OverlayService>,
-    pub endpoints: Maps<String, OverlayEndpoint>,
+    pub endpoints: Maps<String, Encoded>,
     /// The number of endpoints of each node.
     pub hosts: Maps<String, isize>,
     /// The number of tasks of each node.
@@ -239,13 +259,13 @@ impl Catalog {
         for endpoint in old.iter().chain(&new) {
             let (id, network, node) = (&endpoint.id, &endpoint.network_id, &endpoint.node_id);
             let entry = new.iter().find(|it| it.network_id == *network);
-            let present = self.endpoints.get(network, id);
-            if present == entry {
+            let (present, entry) = (self.endpoints.get(network, id), entry.map(Encoded::of));
+            if present == entry.as_ref() {
                 continue;
             }
             // An endpoint never moves to another node.
             let step = isize::from(entry.is_some()) - isize::from(present.is_some());
-            self.endpoints.set(network, id.clone(), entry.cloned());
+            self.endpoints.set(network, id.clone(), entry);
             self.announce(network, Key::Endpoint(network.clone(), id.clone()));
             if self.hosts.count(network, node.clone(), step) {
                 self.announce(network, Key::Node(node.clone()));

@@ -1,17 +1,18 @@
 //! Feeds the tables from the store while any node watches, and turns them into streams.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, iter, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use skep_model::table_digest::TableDigest;
 use skep_proto::skep::TableChanges;
-use skep_store::{Event, Kind, Route, Snapshot, Store};
+use skep_store::{Event, Kind, Route, Store};
 use tokio::{
-    sync::{mpsc, oneshot, watch},
-    task::{spawn_blocking, yield_now},
-    time::Instant,
+    sync::{RwLock, mpsc, oneshot, watch},
+    time::{Instant, MissedTickBehavior, interval_at},
 };
 
 use super::{catalog::Catalog, entries::Managers, tables::Tables};
+use crate::blocking::compute;
 
 pub(super) const KINDS: [Kind; 5] = [
     Kind::Cluster,
@@ -21,12 +22,20 @@ pub(super) const KINDS: [Kind; 5] = [
     Kind::Task,
 ];
 
-/// The time for which the tables are kept without a stream. All streams end at an election, and deriving the tables again
+/// The least time for which the tables are kept without a stream. All streams end at an election, and deriving the tables again
 /// takes seconds in a large cluster.
 const LINGER: Duration = Duration::from_secs(60);
 
-/// Asks for the stream of the node with this ID.
-pub(super) type Opening = (String, oneshot::Sender<Stream>);
+/// The number of openings that share one update. Further ones wait in their own tasks.
+pub(super) const MAX_OPENINGS: usize = 1024;
+
+/// Asks for the stream of a node.
+pub(super) struct Opening {
+    pub node_id: String,
+    /// The table that the node has.
+    pub earlier: Option<TableDigest>,
+    pub answer: oneshot::Sender<Stream>,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -35,10 +44,14 @@ struct State {
     streams: HashMap<String, watch::Sender<()>>,
 }
 
+/// An update can take a second in a large cluster. It holds the outer lock, for which no thread of the runtime waits.
+/// Otherwise it would hold up the messages of Raft. Streams share that lock, and hold the inner one for a moment.
+type Shared = Arc<RwLock<Mutex<State>>>;
+
 /// The messages for one node.
 #[derive(Debug)]
 pub(super) struct Stream {
-    state: Arc<Mutex<State>>,
+    state: Shared,
     node_id: String,
     woken: watch::Receiver<()>,
 }
@@ -48,23 +61,14 @@ impl Stream {
     pub async fn next(&mut self) -> Option<TableChanges> {
         loop {
             {
-                let mut state = self.state.lock();
+                let shared = self.state.read().await;
+                let mut state = shared.lock();
                 self.woken.has_changed().ok()?;
                 if let Some(changes) = state.tables.take(&self.node_id) {
                     return Some(changes);
                 }
             }
             self.woken.changed().await.ok()?;
-        }
-    }
-}
-
-impl Drop for Stream {
-    fn drop(&mut self) {
-        let mut state = self.state.lock();
-        if self.woken.has_changed().is_ok() {
-            state.streams.remove(&self.node_id);
-            state.tables.close(&self.node_id);
         }
     }
 }
@@ -76,77 +80,139 @@ pub(super) async fn run(
     mut openings: mpsc::Receiver<Opening>,
 ) {
     while let Some(first) = openings.recv().await {
-        let state = Arc::<Mutex<State>>::default();
+        let state = Shared::default();
         let mut known = managers.borrow_and_update().clone();
         let (snapshot, mut subscription) = store.watch(KINDS.map(Route::Kind));
-        reset(&state, snapshot, known.clone()).await;
-        open(&state, first);
-        let mut unused_since = None::<Instant>;
-        while unused_since.is_none_or(|since| since.elapsed() < LINGER) {
+        follow(&state, Event::Lagged(snapshot), &known).await;
+        open(&state, first).await;
+        let mut sweeps = interval_at(Instant::now() + LINGER, LINGER);
+        sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
             tokio::select! {
                 event = subscription.next() => follow(&state, event, &known).await,
                 Ok(()) = managers.changed() => {
                     known = managers.borrow_and_update().clone();
                     let snapshot;
                     (snapshot, subscription) = store.watch(KINDS.map(Route::Kind));
-                    reset(&state, snapshot, known.clone()).await;
+                    follow(&state, Event::Lagged(snapshot), &known).await;
                 }
                 Some(opening) = openings.recv() => {
                     // The first message must be as new as the store.
+                    let others = iter::from_fn(|| openings.try_recv().ok()).take(MAX_OPENINGS);
+                    let all = Vec::from_iter(iter::once(opening).chain(others));
                     if let Some(event) = subscription.try_next() {
                         follow(&state, event, &known).await;
                     }
-                    open(&state, opening);
+                    for opening in all {
+                        open(&state, opening).await;
+                    }
                 }
+                _ = sweeps.tick() => if !sweep(&state).await { break },
             }
-            let is_unused = state.lock().streams.is_empty();
-            unused_since = is_unused.then(|| unused_since.unwrap_or_else(Instant::now));
         }
     }
 }
 
-/// Derives everything again. That takes seconds in a large cluster. With the lock or on the threads of the runtime, it
-/// would hold up the messages of Raft.
-async fn reset(state: &Mutex<State>, snapshot: Snapshot, managers: Managers) {
-    match spawn_blocking(move || Catalog::new(&snapshot, managers)).await {
-        Ok(catalog) => update(state, |tables| tables.reset(catalog)),
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The runtime shuts down.
-        Err(_) => std::future::pending().await,
-    }
-}
-
-async fn follow(state: &Mutex<State>, event: Event, managers: &Managers) {
-    let commits = match event {
-        Event::Lagged(snapshot) => return reset(state, snapshot, managers.clone()).await,
-        Event::Commits(commits) => commits,
+async fn follow(state: &Shared, event: Event, managers: &Managers) {
+    let managers = managers.clone();
+    let change = move |tables: &mut Tables| match event {
+        Event::Lagged(snapshot) => tables.reset(Catalog::new(&snapshot, managers)),
+        Event::Commits(commits) => tables.apply(&commits),
     };
-    // Streams wait for the lock on the threads of the runtime, so it must be free between two commits.
-    for commit in commits.chunks(1) {
-        update(state, |tables| tables.apply(commit));
-        yield_now().await;
-    }
+    update(state, change).await;
 }
 
-fn update(state: &Mutex<State>, change: impl FnOnce(&mut Tables) -> Vec<String>) {
-    let mut state = state.lock();
-    for node_id in change(&mut state.tables) {
-        if let Some(stream) = state.streams.get(&node_id) {
-            stream.send_replace(());
+/// Changes the tables on another thread, and wakes the nodes that `change` returns.
+async fn update(state: &Shared, change: impl FnOnce(&mut Tables) -> Vec<String> + Send + 'static) {
+    let mut shared = state.clone().write_owned().await;
+    compute(move || {
+        let state = shared.get_mut();
+        for node_id in change(&mut state.tables) {
+            if let Some(stream) = state.streams.get(&node_id) {
+                stream.send_replace(());
+            }
         }
-    }
+    })
+    .await;
 }
 
-fn open(state: &Arc<Mutex<State>>, (node_id, answer): Opening) {
+/// Forgets the streams that have ended. Returns whether there was any stream since the last time.
+async fn sweep(state: &Shared) -> bool {
+    let shared = state.read().await;
+    let State { tables, streams } = &mut *shared.lock();
+    let was_used = !streams.is_empty();
+    for (node_id, _) in streams.extract_if(|_, stream| stream.is_closed()) {
+        tables.close(&node_id);
+    }
+    was_used
+}
+
+async fn open(state: &Shared, opening: Opening) {
+    let Opening {
+        node_id,
+        earlier,
+        answer,
+    } = opening;
     let (sender, woken) = watch::channel(());
-    let mut locked = state.lock();
-    locked.tables.open(&node_id);
+    let shared = state.read().await;
+    let mut locked = shared.lock();
+    locked.tables.open(&node_id, earlier);
     locked.streams.insert(node_id.clone(), sender);
-    drop(locked);
     // The node may have disconnected.
     let _ = answer.send(Stream {
         state: state.clone(),
         node_id,
         woken,
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    async fn opened(state: &Shared) -> Stream {
+        let (answer, opened) = oneshot::channel();
+        let (node_id, earlier) = ("n".to_owned(), None);
+        open(
+            state,
+            Opening {
+                node_id,
+                earlier,
+                answer,
+            },
+        )
+        .await;
+        opened.await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn neither_a_long_update_nor_a_stream_that_waits_for_it_blocks_the_runtime() {
+        let state = Shared::default();
+        let mut stream = opened(&state).await;
+        let ((begin, begun), (end, ended)) = (oneshot::channel(), oneshot::channel());
+        let long = update(&state, |_| {
+            begin.send(()).unwrap();
+            ended.blocking_recv().unwrap()
+        });
+        let meanwhile = async {
+            begun.await.unwrap();
+            assert!(stream.next().now_or_never().is_none());
+            end.send(Vec::new()).unwrap();
+        };
+        tokio::join!(long, meanwhile);
+        assert!(stream.next().await.unwrap().complete);
+    }
+
+    #[tokio::test]
+    async fn the_tables_outlast_their_last_stream_by_one_sweep() {
+        let state = Shared::default();
+        let (mut replaced, stream) = (opened(&state).await, opened(&state).await);
+        assert!(replaced.next().await.is_none());
+        drop(replaced);
+        assert!(sweep(&state).await && sweep(&state).await);
+        drop(stream);
+        assert!(sweep(&state).await && !sweep(&state).await);
+    }
 }

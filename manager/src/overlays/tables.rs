@@ -5,12 +5,13 @@ use std::{
     sync::Arc,
 };
 
+use skep_model::table_digest::TableDigest;
 use skep_proto::skep::{
     OverlayEndpoint, OverlayNetwork, OverlayNode, OverlayService, TableChanges,
 };
 use skep_store::Commit;
 
-use super::catalog::{Audience, Catalog, Extent, Key};
+use super::catalog::{Audience, Catalog, Encoded, Extent, Key};
 
 /// The number of changed entries that wait for a slow node. Beyond it, the node receives its whole table.
 pub(super) const MAX_PENDING: usize = 1024;
@@ -30,12 +31,18 @@ struct Reader {
     /// The networks and nodes that it has received.
     networks: HashMap<String, Extent>,
     nodes: HashSet<String>,
+    /// The table that it had before this stream, until the first message.
+    earlier: Option<TableDigest>,
 }
 
 impl Tables {
-    /// Starts the table of a node, or starts it again.
-    pub fn open(&mut self, node_id: &str) {
-        self.readers.insert(node_id.into(), Reader::new(node_id));
+    /// Starts the table of a node, or starts it again. If it is still the `earlier` one, the node receives only changes.
+    pub fn open(&mut self, node_id: &str, earlier: Option<TableDigest>) {
+        let reader = Reader {
+            earlier,
+            ..Reader::new(node_id)
+        };
+        self.readers.insert(node_id.into(), reader);
     }
 
     pub fn close(&mut self, node_id: &str) {
@@ -139,7 +146,7 @@ impl Reader {
     }
 
     fn take(&mut self, catalog: &Catalog) -> TableChanges {
-        let mut changes = TableChanges::default();
+        let (mut changes, earlier) = (TableChanges::default(), self.earlier.take());
         let keys = self
             .pending
             .take()
@@ -168,7 +175,7 @@ impl Reader {
                     }));
                 }
                 Key::Endpoint(network_id, id) => {
-                    let entry = catalog.endpoints.get(&network_id, &id).cloned();
+                    let entry = catalog.endpoints.get(&network_id, &id).map(Encoded::decode);
                     changes.endpoints.push(entry.unwrap_or(OverlayEndpoint {
                         id,
                         network_id,
@@ -179,10 +186,23 @@ impl Reader {
                 Key::Node(id) => changes.nodes.extend(self.node(catalog, id)),
             }
         }
+        let full = changes
+            .networks
+            .iter()
+            .filter(|network| self.has_entries_of(&network.id));
+        let endpoints =
+            Vec::from_iter(full.flat_map(|network| catalog.endpoints.values(&network.id)));
+        let digests = endpoints.iter().map(|endpoint| endpoint.digest());
+        if earlier.is_some_and(|earlier| earlier == TableDigest::of(&changes) + digests.sum()) {
+            return TableChanges::default();
+        }
+        changes
+            .endpoints
+            .extend(endpoints.into_iter().map(Encoded::decode));
         changes
     }
 
-    /// Returns the entry to send for a network, and adds the entries that come or go with it to `keys`.
+    /// Returns the entry to send for a network, and adds the services and nodes that come or go with it to `keys`.
     fn network(
         &mut self,
         catalog: &Catalog,
@@ -200,9 +220,8 @@ impl Reader {
             });
         };
         if extent == Extent::Full {
-            let (services, endpoints) = (catalog.services.of(&id), catalog.endpoints.of(&id));
+            let services = catalog.services.of(&id);
             keys.extend(services.map(|it| Key::Service(id.clone(), it.clone())));
-            keys.extend(endpoints.map(|it| Key::Endpoint(id.clone(), it.clone())));
             keys.extend(catalog.hosts.of(&id).cloned().map(Key::Node));
         }
         self.networks.insert(id.clone(), extent);

@@ -4,7 +4,7 @@ use skep_store::Task;
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use skep_model::{executor, labels, overlay};
+use skep_model::{executor, labels, overlay, table_digest::TableDigest};
 use skep_proto::{
     skep::TableChanges,
     v1::{task_spec::Runtime, task_status::RuntimeStatus, *},
@@ -46,7 +46,7 @@ impl World {
         NETWORKS.iter().for_each(|id| world.put(network(id)));
         for id in NODES {
             world.put(node(id, overlay::PLUGIN, &["ingress"]));
-            world.tables.open(id);
+            world.tables.open(id, None);
         }
         world
     }
@@ -87,7 +87,7 @@ impl World {
     fn fresh(&self, node: &str) -> TableChanges {
         let mut tables = Tables::default();
         tables.reset(Catalog::new(&self.store.snapshot(), Managers::default()));
-        tables.open(node);
+        tables.open(node, None);
         tables.take(node).unwrap()
     }
 }
@@ -272,6 +272,27 @@ fn a_changed_task_is_one_entry_for_the_nodes_of_its_network() {
     let mut changes = world.take("n0");
     assert!(!changes.endpoints.pop().unwrap().serving);
     assert_eq!(changes, TableChanges::default());
+}
+
+#[test]
+fn a_node_that_has_its_table_receives_only_later_changes() {
+    let mut world = World::new();
+    world.put(service("web", &["ingress", "back"]));
+    let mut moving = task("t", "n1", TaskState::Running, &["ingress", "back"]);
+    world.put(moving.clone());
+    world.put(task("own", "n0", TaskState::Running, &["back"]));
+    let mut whole = world.take("n0");
+    whole.endpoints.reverse();
+    let earlier = TableDigest::parse(&TableDigest::of(&whole).text());
+    world.tables.open("n0", earlier);
+    assert_eq!(world.take("n0"), TableChanges::default());
+
+    moving.set_desired_state(TaskState::Shutdown);
+    world.put(moving);
+    let changes = world.take("n0");
+    assert_eq!((changes.complete, changes.endpoints.len()), (false, 2));
+    world.tables.open("n0", earlier);
+    assert_eq!(world.take("n0"), world.fresh("n0"));
 }
 
 #[test]

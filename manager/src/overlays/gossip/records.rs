@@ -26,7 +26,8 @@ pub(super) fn of(catalog: &Catalog, network_id: &str) -> BTreeMap<Key, Record> {
         .filter(|it| !it.engine)
         .map(|it| (it.id, it.address))
         .collect();
-    for endpoint in catalog.endpoints.values(network_id) {
+    for encoded in catalog.endpoints.values(network_id) {
+        let endpoint = &encoded.decode();
         let Some(peer) = native
             .get(&endpoint.node_id)
             .and_then(|node| peer(network, endpoint, node))
