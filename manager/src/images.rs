@@ -5,7 +5,7 @@ mod upkeep;
 
 use std::{collections::HashMap, future::ready, sync::Arc, time::Duration};
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use skep_model::cluster_image::{self, id};
 use skep_orchestrator::images::{self, COPIES};
 use skep_proto::skep::{
@@ -34,10 +34,17 @@ const MAX_PUSHES: usize = 32;
 
 /// The transfers of images in a term.
 struct Transfers {
-    /// The start and the blobs of each unfinished push, by the ID of its image.
-    pushes: HashMap<String, (Instant, Vec<Blob>)>,
+    /// The unfinished pushes, by the ID of their image.
+    pushes: HashMap<String, Push>,
     /// A copy needs two pipes. Half of all pipes stay free for other calls.
     slots: Arc<Semaphore>,
+}
+
+struct Push {
+    began: Instant,
+    blobs: Vec<Blob>,
+    /// Whether its blobs go to a second node while later ones arrive. This ends at the first failure.
+    copies_early: bool,
 }
 
 impl Default for Transfers {
@@ -73,10 +80,15 @@ impl Images for CommandBroker {
         {
             let mut state = term.state.lock();
             let pushes = &mut state.part::<Transfers>().pushes;
-            let oldest = pushes.values().map(|it| it.0).min();
+            let oldest = pushes.values().map(|push| push.began).min();
             let oldest = oldest.filter(|_| pushes.len() >= MAX_PUSHES);
-            pushes.retain(|_, it| Some(it.0) != oldest);
-            pushes.insert(id(&image).to_owned(), (Instant::now(), image.blobs.clone()));
+            pushes.retain(|_, push| Some(push.began) != oldest);
+            let push = Push {
+                began: Instant::now(),
+                blobs: image.blobs.clone(),
+                copies_early: true,
+            };
+            pushes.insert(id(&image).to_owned(), push);
         }
         let snapshot = term.store.snapshot();
         let mut error = match images::has_prospects(&snapshot, &image) {
@@ -119,14 +131,18 @@ impl Images for CommandBroker {
                     ..Default::default()
                 }),
             });
-        let _slot = copies::slot(&term).await?;
-        let pipe = Pipe::to_node(&term, &node_id, copies::unless_stalled(chunks.boxed()))?;
-        let call = TransferBlobCall {
-            blob: Some(blob),
-            transfer_id: pipe.id.clone(),
-            is_zstd,
+        let stored = async {
+            let _slot = copies::slot(&term).await?;
+            let pipe = Pipe::to_node(&term, &node_id, copies::unless_stalled(chunks.boxed()))?;
+            let call = TransferBlobCall {
+                blob: Some(blob.clone()),
+                transfer_id: pipe.id.clone(),
+                is_zstd,
+            };
+            term.call(&node_id, Call::StoreBlob(call)).await
         };
-        term.call(&node_id, Call::StoreBlob(call)).await?;
+        let copied = Box::pin(copies::copy_early(&term, &node_id, &blob)).map(Ok);
+        tokio::try_join!(stored, copied)?;
         Ok(Response::new(ImportBlobResponse {}))
     }
 

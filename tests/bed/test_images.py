@@ -135,6 +135,20 @@ def test_archives_are_pushed_and_bad_ones_change_nothing(cluster: Cluster) -> No
     cluster.docker("service rm comb")
 
 
+def test_the_second_node_gets_layers_while_later_ones_arrive(cluster: Cluster) -> None:
+    cluster.manager.run(
+        "mkdir /run/layers; cd /run/layers; for name in a b c; do head -c 9000000 /dev/urandom >$name; done"
+    )
+    cluster.manager.path("/run/layers/Dockerfile").write_text("FROM scratch\nCOPY a /\nCOPY b /\nCOPY c /\n")
+    cluster.manager.run("buildah build -q --layers -t layers:1 /run/layers; swarmctl image push layers:1")
+    names = " ".join(blob["digest"].removeprefix("sha256:") for blob in image(cluster, "layers:1")["blobs"])
+    one, other = (
+        [float(time) for time in node.run(f"cd {BLOBS}; stat --format %.9W {names}").split()]
+        for node in holders(cluster, "layers:1")
+    )
+    assert min(one) < max(other) and min(other) < max(one)
+
+
 def test_a_push_outlasts_the_loss_of_the_leader(cluster: Cluster) -> None:
     leader, follower = cluster.nodes[:2]
     follower.run("buildah build -q --layers --build-arg WORD=swarm -t swarm /run/hive; mkfifo /run/pipe")

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
+use skep_model::cluster_image::id;
 use skep_orchestrator::images;
 use skep_proto::skep::{
     Blob, CheckpointChunk, ClusterImage, FindBlobsCall, PlanImageResponse, TransferBlobCall,
@@ -130,4 +131,49 @@ pub(super) async fn spread(
         }
     }
     result
+}
+
+/// While a client sends the blob `arriving` to the node `first`, gives the second node those of the push that are there.
+///
+/// This only saves time. The end of the push copies what is missing, and reports errors.
+pub(super) async fn copy_early(term: &Arc<Term>, first: &str, arriving: &Blob) {
+    let blobs = {
+        let mut state = term.state.lock();
+        let pushes = state.part::<Transfers>().pushes.values();
+        let own = pushes.filter(|push| push.blobs.contains(arriving));
+        let newest = own.max_by_key(|push| push.began);
+        let Some(push) = newest.filter(|push| push.copies_early) else {
+            return;
+        };
+        push.blobs.clone()
+    };
+    let image = ClusterImage {
+        blobs,
+        node_ids: vec![first.to_owned()],
+        ..Default::default()
+    };
+    let mut candidates = images::candidates(&term.store.snapshot(), &image).into_iter();
+    let Some(second) = candidates.find(|node_id| node_id != first) else {
+        return;
+    };
+    let copied = async {
+        let (absent, mut stored) = (
+            missing(term, first, image.blobs.clone(), false).await?,
+            image.clone(),
+        );
+        stored
+            .blobs
+            .retain(|blob| blob != arriving && !absent.contains(blob));
+        copy(term, &stored, &second).await
+    };
+    if copied.await.is_err()
+        && let Some(push) = term
+            .state
+            .lock()
+            .part::<Transfers>()
+            .pushes
+            .get_mut(id(&image))
+    {
+        push.copies_early = false;
+    }
 }

@@ -86,8 +86,11 @@ async fn check_nodes(term: &Arc<Term>, asked: &mut Asked) {
     let pushed: Vec<_> = {
         let mut state = term.state.lock();
         let pushes = &mut state.part::<Transfers>().pushes;
-        pushes.retain(|_, it| it.0.elapsed() < PUSH_TIME);
-        pushes.values().flat_map(|it| it.1.clone()).collect()
+        pushes.retain(|_, push| push.began.elapsed() < PUSH_TIME);
+        pushes
+            .values()
+            .flat_map(|push| push.blobs.clone())
+            .collect()
     };
     asked.retain(|_, it| it.0.elapsed() < REPEAT);
     let mut checks = Vec::new();
