@@ -6,9 +6,9 @@ use anyhow::{Context as _, ensure};
 use skep_proto::{
     id,
     v1::{
-        CreateNetworkRequest, IpamConfig, IpamOptions, ListTasksRequest, NetworkAttachmentConfig,
-        NetworkSpec, ServiceSpec, TaskState, control_client::ControlClient,
-        list_tasks_request::Filters, task_spec::Runtime,
+        CreateNetworkRequest, GetNodeRequest, IpamConfig, IpamOptions, ListNodesRequest,
+        ListTasksRequest, NetworkAttachmentConfig, NetworkSpec, ServiceSpec, TaskState,
+        control_client::ControlClient, list_tasks_request::Filters, task_spec::Runtime,
     },
 };
 use tonic::transport::Channel;
@@ -106,8 +106,13 @@ async fn run(
     add("until a new task has a node", start.elapsed().as_secs_f64());
     service_load::running(&mut client, &id, 1, LIMIT).await?;
     add("until it runs", start.elapsed().as_secs_f64());
-    until(async || has(&mut client, nodes + 2, is_ready).await).await?;
-    add("until all nodes are ready", start.elapsed().as_secs_f64());
+    let ready = until(async || {
+        all_ready(&mut client).await?;
+        let ready = start.elapsed();
+        // The new leader may not have marked all nodes as unknown before the list.
+        has(&mut client, nodes + 2, is_ready).await.map(|()| ready)
+    });
+    add("until all nodes are ready", ready.await?.as_secs_f64());
     let after = running(&mut client, &services).await?;
     add("tasks replaced", before.difference(&after).count() as f64);
     let peak = first
@@ -162,6 +167,26 @@ async fn is_placed(client: &mut ControlClient<Channel>, service: &str) -> anyhow
     let found = client.list_tasks(ListTasksRequest { filters }).await?;
     let mut tasks = found.get_ref().tasks.iter();
     ensure!(tasks.any(|it| !it.node_id.is_empty()), "no task has a node");
+    Ok(())
+}
+
+/// Waits until all workers are ready. Repeated lists of all nodes would keep the leader busy.
+async fn all_ready(client: &mut ControlClient<Channel>) -> anyhow::Result<()> {
+    let listed = client.list_nodes(ListNodesRequest::default()).await?;
+    let nodes = listed.into_inner().nodes.into_iter();
+    for late in nodes.filter(|node| node.manager_status.is_none() && !is_ready(node)) {
+        until(async || {
+            let node_id = late.id.clone();
+            let found = client.get_node(GetNodeRequest { node_id }).await?;
+            ensure!(
+                found.get_ref().node.iter().any(is_ready),
+                "{} is not ready",
+                late.id
+            );
+            Ok(())
+        })
+        .await?;
+    }
     Ok(())
 }
 
