@@ -141,11 +141,9 @@ def test_the_second_node_gets_layers_while_later_ones_arrive(cluster: Cluster) -
     )
     cluster.manager.path("/run/layers/Dockerfile").write_text("FROM scratch\nCOPY a /\nCOPY b /\nCOPY c /\n")
     cluster.manager.run("buildah build -q --layers -t layers:1 /run/layers; swarmctl image push layers:1")
-    names = " ".join(blob["digest"].removeprefix("sha256:") for blob in image(cluster, "layers:1")["blobs"])
-    one, other = (
-        [float(time) for time in node.run(f"cd {BLOBS}; stat --format %.9W {names}").split()]
-        for node in holders(cluster, "layers:1")
-    )
+    births = f"find {BLOBS} -size +8700k -size -8900k -exec stat --format %.9W {{}} +"
+    one, other = ([float(time) for time in node.run(births).split()] for node in holders(cluster, "layers:1"))
+    assert len(one) == len(other) == 3
     assert min(one) < max(other) and min(other) < max(one)
 
 
