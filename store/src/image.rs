@@ -134,6 +134,13 @@ image!(
     volumes = 10
 );
 
+impl Snapshot {
+    /// Returns one change for each object that differs from `earlier`. The parts that both share are not read.
+    pub fn changes_since(&self, earlier: &Self) -> Vec<Change> {
+        difference(earlier.tables(), self.tables())
+    }
+}
+
 fn table_of<T: Object>(objects: Vec<T::Wire>) -> Table<T> {
     let mut part = Part::with_capacity(objects.len());
     for object in objects {

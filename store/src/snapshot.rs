@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::{By, Change, Object, image, object::table::Tables};
+use crate::{By, Object, object::table::Tables};
 
 /// All objects in the state after one committed entry. Cloning is O(1). Holding a snapshot never
 /// blocks a writer.
@@ -47,10 +47,5 @@ impl Snapshot {
     /// Returns the number of objects of type `T`.
     pub fn count<T: Object>(&self) -> usize {
         T::table(&self.tables).len()
-    }
-
-    /// Returns one change for each object that differs from `earlier`. The parts that both share are not read.
-    pub fn changes_since(&self, earlier: &Self) -> Vec<Change> {
-        image::difference(&earlier.tables, &self.tables)
     }
 }
