@@ -104,7 +104,8 @@ impl Reconciler for Services {
 
     fn plan(&mut self, view: &View<'_>) -> Plan {
         self.count_starts(view);
-        // Only the first backlog is spread. A write that always fails causes a new one each time, which would never end.
+        // Only the first backlog of a leader is planned in parts. A write that always fails causes a new backlog after each
+        // plan, so the later parts would never get their turn.
         let mut is_spread = true;
         let mut scopes = self.concerned(view).unwrap_or_else(|| {
             is_spread = self.backlog.is_none();

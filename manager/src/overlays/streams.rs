@@ -44,8 +44,8 @@ struct State {
     streams: HashMap<String, watch::Sender<()>>,
 }
 
-/// An update can take a second in a large cluster. It holds the outer lock, for which no thread of the runtime waits.
-/// Otherwise it would hold up the messages of Raft. Streams share that lock, and hold the inner one for a moment.
+/// The state behind two locks. An update holds the outer one, for up to seconds in a large cluster. That lock is
+/// asynchronous, so waiting streams block no thread of the runtime. Streams share it, and hold the inner one for a moment.
 type Shared = Arc<RwLock<Mutex<State>>>;
 
 /// The number of streams that share the outer lock. If an update woke a thousand at once, the messages of Raft would wait
