@@ -90,6 +90,17 @@ def test_a_container_can_use_port_53(lab: Lab) -> None:
         assert lab.single.dig("echo") == {lab.echo_ip}
 
 
+@transports
+def test_names_pass_the_own_firewall_of_a_container(lab: Lab, transport: str) -> None:
+    """Such rules track the connections of the container. An answer must belong to the connection of its query."""
+    rules = "type filter hook input priority 0; th sport 53 ct state != established drop;"
+    lab.single.tool(f"nft 'table ip own {{ chain input {{ {rules} }}; }}'")
+    try:
+        assert lab.single.dig(f"{transport} echo") == {lab.echo_ip}
+    finally:
+        lab.single.tool("nft delete table ip own")
+
+
 def test_bad_queries_hurt_no_other_container(lab: Lab) -> None:
     header, tail = b"\0\1\1\0\0\1\0\0\0\0\0\0", b"\0\1\0\1"
     # Two valid names, a pointer to itself, a truncated label, and a name that is too long.

@@ -112,6 +112,10 @@ def test_only_the_node_of_a_caller_tracks_its_connections(cluster: Cluster, lab:
         port = connection.getsockname()[1]
         assert is_tracked(caller.node)
         assert not is_tracked(lab.single.node)
+        # The rules of a Docker engine track the connections inside its containers.
+        if cluster.kind == "oci":
+            for task in caller, lab.single:
+                assert not lines_with(task.tool("cat /proc/net/nf_conntrack"), "ipv4")
 
 
 def test_virtual_ip_on_an_internal_network(cluster: Cluster, lab: Lab) -> None:

@@ -128,6 +128,37 @@ pub enum Upstream {
     Engine,
 }
 
+impl Upstream {
+    /// Returns the chains that lead queries from port 53 to [`RESOLVER_PORT`].
+    fn redirection(&self) -> String {
+        match self {
+            // An engine has all connections tracked anyway. Its containers can have user namespaces, in which newer
+            // kernels refuse to set ports. The priority is just ahead of its rules.
+            Self::Engine => format!(
+                "chain names {{
+                    type nat hook output priority -101;
+                    ip daddr {RESOLVER} ip saddr != {FORWARDER} meta l4proto {{ tcp, udp }} th dport 53 \
+                        dnat ip to {RESOLVER}:{RESOLVER_PORT}
+                }}"
+            ),
+            // With `dnat`, the kernel would track every connection of the container. If the container's own rules ask
+            // for that, these priorities show it the real port in both directions.
+            Self::Host | Self::Servers(_) => format!(
+                "chain names {{
+                    type filter hook output priority -300;
+                    ip daddr {RESOLVER} udp dport 53 udp dport set {RESOLVER_PORT}
+                    ip daddr {RESOLVER} tcp dport 53 tcp dport set {RESOLVER_PORT}
+                }}
+                chain answers {{
+                    type filter hook output priority 300;
+                    ip saddr {RESOLVER} udp sport {RESOLVER_PORT} udp sport set 53
+                    ip saddr {RESOLVER} tcp sport {RESOLVER_PORT} tcp sport set 53
+                }}"
+            ),
+        }
+    }
+}
+
 /// The network namespace of a container, and its overlay networks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sandbox {
@@ -234,13 +265,9 @@ impl Sandbox {
             },
         );
         let relayed: String = relayed.collect();
-        // The priority is just ahead of the rules of a Docker engine.
+        let names = self.upstream.redirection();
         let content = format!(
-            "chain names {{
-                type nat hook output priority -101;
-                ip daddr {RESOLVER} ip saddr != {FORWARDER} meta l4proto {{ tcp, udp }} th dport 53 \
-                    dnat ip to {RESOLVER}:{RESOLVER_PORT}
-            }}
+            "{names}
             chain unanswered {{
                 type filter hook output priority 0;
                 ip saddr {RESOLVER} icmp type destination-unreachable drop
