@@ -41,7 +41,7 @@ use tower::{Service, util::BoxCloneSyncService};
 pub use health::Health;
 pub use raft_status::RaftStatusService;
 pub(crate) use response::resource_exhausted;
-pub(crate) use serving::{for_users, serve};
+pub(crate) use serving::{Treatment, for_users, serve};
 pub(crate) use unlocked::Unlocked;
 pub use unlocked::WebLogin;
 

@@ -237,6 +237,17 @@ impl Cluster {
         }
     }
 
+    /// Blocks all threads of a node's runtime for a time.
+    pub async fn occupy(&self, name: &str, time: Duration) {
+        let host = self.nodes.iter().find(|host| host.name == name).unwrap();
+        let (runtime, _) = host.running.as_ref().unwrap();
+        let mut work = tokio::task::JoinSet::new();
+        for _ in 0..runtime.metrics().num_workers() {
+            work.spawn_on(async move { std::thread::sleep(time) }, runtime.handle());
+        }
+        work.join_all().await;
+    }
+
     fn host(&mut self, name: &str) -> &mut Host {
         self.nodes
             .iter_mut()

@@ -19,6 +19,9 @@ pub(crate) const VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
 /// The application protocol. Stock gRPC clients refuse a connection without it.
 pub(crate) const ALPN: &[u8] = b"h2";
 
+/// HTTP/2 on a connection that carries only Raft's messages. Managers that do not know this name choose [`ALPN`].
+pub(crate) const RAFT_ALPN: &[u8] = b"skep-raft";
+
 /// The largest accepted PEM file in bytes. Real ones are much smaller.
 pub(crate) const MAX_PEM_BYTES: usize = 1 << 20;
 

@@ -142,12 +142,29 @@ impl Tls {
     /// # Errors
     /// [`Error::InvalidAddress`]
     pub fn channel(&self, addr: &str, name: ServerName) -> Result<Channel, Error> {
+        self.channel_with(addr, name, |config| config)
+    }
+
+    /// Like [`Self::channel`], for Raft's messages to another manager, which serves them apart from other calls.
+    ///
+    /// # Errors
+    /// [`Error::InvalidAddress`]
+    pub fn raft_channel(&self, addr: &str) -> Result<Channel, Error> {
+        self.channel_with(addr, ServerName::Manager, config::for_raft)
+    }
+
+    fn channel_with(
+        &self,
+        addr: &str,
+        name: ServerName,
+        adapt: fn(Arc<ClientConfig>) -> Arc<ClientConfig>,
+    ) -> Result<Channel, Error> {
         check_address(addr)?;
         let (tls, addr) = (self.clone(), addr.to_owned());
         let connector = tower::service_fn(move |_: Uri| {
             let (tls, addr) = (tls.clone(), addr.clone());
             async move {
-                let config = tls.client_config();
+                let config = adapt(tls.client_config());
                 connect(&*tls.inner.dialer, config, &addr, name, HANDSHAKE_TIMEOUT)
                     .await
                     .map(TokioIo::new)

@@ -7,7 +7,10 @@ use std::{sync::Arc, thread, time::Duration};
 
 use skep_security::Tls;
 use skep_store::Store;
-use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tokio::{
+    runtime::Handle,
+    sync::{Mutex, mpsc, oneshot, watch},
+};
 
 use crate::{
     Config, Error, Reader, Status, Ticks,
@@ -43,6 +46,13 @@ pub(crate) struct Inner {
     pub(crate) contact: Option<String>,
     pub(crate) lookups: Lookups,
     pub(crate) request_timeout: Duration,
+    runtime: Handle,
+}
+
+/// The thread's answer when the log is loaded.
+struct Started {
+    ticks: Ticks,
+    runtime: Handle,
 }
 
 impl Inner {
@@ -89,7 +99,7 @@ impl Raft {
             .name("raft".into())
             .spawn(move || run(&config, store, tls, log, inputs, started, &end_sender))
             .map_err(|error| Error::Thread(error.to_string()))?;
-        let ticks = starting
+        let Started { ticks, runtime } = starting
             .await
             .unwrap_or_else(|_| Err(Error::Thread("the raft thread has panicked".into())))?;
         Ok(Self {
@@ -106,6 +116,7 @@ impl Raft {
                 contact,
                 lookups: Lookups::default(),
                 request_timeout: Duration::from_secs(5) + 2 * ticks.election * tick,
+                runtime,
             }),
         })
     }
@@ -150,6 +161,12 @@ impl Raft {
         sent.map_err(|_| Error::Stopped)
     }
 
+    /// Returns the runtime of Raft's thread, for the connections on which peers send their messages. It ends with
+    /// replication.
+    pub fn runtime(&self) -> Handle {
+        self.inner.runtime.clone()
+    }
+
     /// Returns a handle for reads. It does not keep replication running.
     pub fn reader(&self) -> Reader {
         Reader::new(&self.inner)
@@ -183,7 +200,7 @@ fn run(
     tls: Tls,
     log: Box<dyn LogStore>,
     inputs: Inputs,
-    started: oneshot::Sender<Result<Ticks, Error>>,
+    started: oneshot::Sender<Result<Started, Error>>,
     end: &watch::Sender<ExitReason>,
 ) {
     let _follow = FollowOnDrop(store.clone());
@@ -206,7 +223,8 @@ fn run(
                 return;
             }
         };
-        if started.send(Ok(node.ticks_of_group())).is_err() {
+        let (ticks, runtime) = (node.ticks_of_group(), Handle::current());
+        if started.send(Ok(Started { ticks, runtime })).is_err() {
             return;
         }
         let reason = Box::pin(node.run()).await.map_err(Arc::new);

@@ -8,7 +8,7 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use skep_proto::v1::{ResolveAddressRequest, raft_client::RaftClient};
-use skep_security::{ServerName, Tls};
+use skep_security::Tls;
 use tokio::{
     sync::mpsc,
     task::{AbortHandle, JoinSet},
@@ -114,7 +114,7 @@ impl Peers {
 
     /// Adds a peer. If its address is invalid, the peer is left out and messages to it are lost.
     fn add(&mut self, id: u64, addr: &str) {
-        let channel = match self.tls.channel(addr, ServerName::Manager) {
+        let channel = match self.tls.raft_channel(addr) {
             Ok(channel) => channel,
             Err(error) => {
                 tracing::warn!(peer = format_args!("{id:x}"), addr, %error, "invalid peer address");

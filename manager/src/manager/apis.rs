@@ -46,7 +46,7 @@ use crate::{
     overlays::{MAX_REPORT_BYTES, Overlays},
     resource_allocator::ResourceAllocator,
     server::{
-        Api, BoxedApi, Health, RaftStatusService, Unlocked, WebLogin,
+        Api, BoxedApi, Health, RaftStatusService, Treatment, Unlocked, WebLogin,
         admission::Admission,
         anonymous,
         audit::Auditor,
@@ -208,8 +208,15 @@ impl Apis {
             .layer(self.auditor().layer(services))
             .map_response(resource_exhausted);
         let incoming = tls_incoming(listener, self.tls.clone());
-        let anonymous = PeerStream::anonymous;
-        serve(incoming, anonymous, service, self.cancel.clone())
+        let runtime = raft.runtime();
+        // Behind the calls of thousands of nodes, the answers of followers could be late enough to cost a leader its term.
+        let treatment = move |stream: &mut PeerStream| {
+            if stream.is_for_raft() && stream.move_to(&runtime).is_ok() {
+                return Treatment::On(runtime.clone());
+            }
+            (stream.anonymous()).map_or(Treatment::Usual, Treatment::Anonymous)
+        };
+        serve(incoming, treatment, service, self.cancel.clone())
     }
 
     /// Returns the layers of the control socket, and those behind its guard.
@@ -245,7 +252,7 @@ impl Apis {
         layers: S,
     ) -> impl Future<Output = ()> + Send + use<S> {
         let incoming = control_incoming(socket, self.tls.clone());
-        serve(incoming, |_| None, layers, self.cancel.clone())
+        serve(incoming, |_| Treatment::Usual, layers, self.cancel.clone())
     }
 
     fn auditor(&self) -> Auditor {

@@ -13,6 +13,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use skep_security::Activity;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
+    runtime::Handle,
     task::{JoinError, JoinSet},
 };
 use tokio_util::sync::CancellationToken;
@@ -86,16 +87,23 @@ pub(crate) fn for_users() -> http2::Builder<TokioExecutor> {
     http
 }
 
+/// The way in which a connection is served.
+pub(crate) enum Treatment {
+    Usual,
+    /// With the settings for anonymous peers. Each request has the activity in its extensions.
+    Anonymous(Activity),
+    /// On another runtime, whose end closes the connection.
+    On(Handle),
+}
+
 /// Serves connections until `cancel` is cancelled, and then waits until all open calls have ended.
-/// Dropping the future closes all connections. If `anonymous` returns `Some` for a connection, it
-/// gets the settings for anonymous peers, and each of its requests has the [`Activity`] in its
-/// extensions.
+/// Dropping the future closes all connections.
 ///
 /// The server ignores `grpc-timeout`. When that time is over, the client resets its stream, which
 /// ends the call.
 pub(crate) async fn serve<I, IO, S>(
     incoming: I,
-    anonymous: fn(&IO) -> Option<Activity>,
+    treatment: impl Fn(&mut IO) -> Treatment,
     service: S,
     cancel: CancellationToken,
 ) where
@@ -115,15 +123,15 @@ pub(crate) async fn serve<I, IO, S>(
                 () = cancel.cancelled() => break,
                 Some(ended) = connections.join_next() => note(ended),
                 accepted = incoming.next() => match accepted {
-                    Some(Ok(io)) => {
-                        let activity = anonymous(&io);
-                        let http = match activity {
-                            Some(_) => &for_anonymous,
-                            None => &for_nodes,
+                    Some(Ok(mut io)) => {
+                        let (http, activity, runtime) = match treatment(&mut io) {
+                            Treatment::Usual => (&for_nodes, None, Handle::current()),
+                            Treatment::Anonymous(activity) => (&for_anonymous, Some(activity), Handle::current()),
+                            Treatment::On(runtime) => (&for_nodes, None, runtime),
                         };
                         let (service, cancel) = (service.clone(), cancel.clone());
                         let connection = connection(http, io, activity, service, cancel);
-                        connections.spawn(connection);
+                        connections.spawn_on(connection, &runtime);
                     }
                     Some(Err(error)) => debug!(%error, "cannot accept a connection"),
                     None => break,
@@ -137,7 +145,7 @@ pub(crate) async fn serve<I, IO, S>(
 }
 
 fn note(ended: Result<(), JoinError>) {
-    if let Err(error) = ended {
+    if let Some(error) = ended.err().filter(JoinError::is_panic) {
         error!(%error, "the task of a connection panicked");
     }
 }
@@ -217,7 +225,12 @@ mod tests {
             calls.go_on.notified().await;
             Ok(Response::new(Body::empty()))
         });
-        let served = tokio::spawn(serve(incoming, |_| None, service, cancel.clone()));
+        let served = tokio::spawn(serve(
+            incoming,
+            |_| Treatment::Usual,
+            service,
+            cancel.clone(),
+        ));
         let io = TokioIo::new(theirs);
         let (caller, connection) = client::handshake(TokioExecutor::new(), io).await.unwrap();
         tokio::spawn(connection);

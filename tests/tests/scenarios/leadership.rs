@@ -167,3 +167,21 @@ async fn r16_every_write_is_answered_during_leadership_transfers() {
         done.len()
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_keeps_its_term_while_other_work_occupies_the_managers() {
+    let cluster = Cluster::start(3, 0).await;
+    cluster.voters_are(3).await;
+    let (leader, first, second) = three(&cluster).await;
+    cluster.create_config("before", 100).await;
+    eventually("the followers to have the write", async || {
+        (cluster.configs_at(&first) + cluster.configs_at(&second) == 2).then_some(())
+    })
+    .await;
+    let term = cluster.term_at(&leader);
+    let election_timeouts = Duration::from_secs(5);
+    let occupy = |name| cluster.occupy(name, election_timeouts);
+    tokio::join!(occupy(&leader), occupy(&first), occupy(&second));
+    cluster.create_config("after", 100).await;
+    assert_eq!(cluster.term_at(&leader), term, "there was an election");
+}

@@ -3,6 +3,7 @@
 
 use std::{
     io,
+    os::fd::AsFd as _,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -11,12 +12,13 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
+    runtime::Handle,
 };
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
 use super::slots::{Activity, Slot};
-use crate::identity::Subject;
+use crate::{Role, crypto::RAFT_ALPN, identity::Subject};
 
 /// The other end of a connection, which the handshake has verified.
 #[derive(Debug)]
@@ -57,6 +59,25 @@ impl PeerStream {
     /// connection. Otherwise the connection may be closed while a call is being answered.
     pub fn anonymous(&self) -> Option<Activity> {
         self.slot.as_ref().map(Slot::activity)
+    }
+
+    /// Whether a manager has opened this connection with [`Tls::raft_channel`](crate::Tls::raft_channel).
+    pub fn is_for_raft(&self) -> bool {
+        let is_manager = |subject: &Subject| {
+            (subject.identity()).is_ok_and(|identity| identity.role == Role::Manager)
+        };
+        self.stream.get_ref().1.alpn_protocol() == Some(RAFT_ALPN)
+            && self.peer.subject.as_ref().is_some_and(is_manager)
+    }
+
+    /// Lets another runtime watch the socket.
+    ///
+    /// # Errors
+    /// If that runtime has ended, or no file descriptor is left. The connection is then unchanged.
+    pub fn move_to(&mut self, runtime: &Handle) -> io::Result<()> {
+        let (socket, _entered) = (self.stream.get_mut().0, runtime.enter());
+        *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+        Ok(())
     }
 
     /// Returns an error if an anonymous peer has lost its slot.

@@ -55,6 +55,51 @@ async fn silent_and_talkative_strangers_hold_up_nobody() {
     assert_eq!(answer.first(), Some(&21), "a TLS alert");
 }
 
+#[tokio::test]
+async fn only_a_manager_that_asks_for_it_gets_a_connection_for_raft() {
+    let ca = RootCa::generate().unwrap();
+    let tls = |role| Tls::new(credentials(&ca, "n1", role));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
+    let mut incoming = tls_incoming(listener, tls(Role::Manager));
+    for (channel, is_for_raft) in [
+        (tls(Role::Manager).raft_channel(&addr), true),
+        (
+            tls(Role::Manager).channel(&addr, ServerName::Manager),
+            false,
+        ),
+        (tls(Role::Worker).raft_channel(&addr), false),
+    ] {
+        tokio::select! {
+            accepted = incoming.next() => assert_eq!(accepted.unwrap().unwrap().is_for_raft(), is_for_raft),
+            _ = check(channel.unwrap()) => unreachable!("nothing serves the connection"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_connection_stays_if_the_other_runtime_has_ended() {
+    let tls = manager();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
+    let other = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let ended = other.handle().clone();
+    other.shutdown_background();
+    let incoming = tls_incoming(listener, tls.clone()).map(move |accepted| {
+        let mut stream = accepted?;
+        stream.move_to(&ended).unwrap_err();
+        Ok::<_, io::Error>(stream)
+    });
+    let server = Server::builder().add_service(HealthServer::new(TestHealth));
+    tokio::select! {
+        ended = server.serve_with_incoming(incoming) => unreachable!("{ended:?}"),
+        status = check(tls.raft_channel(&addr).unwrap()) => assert_eq!(status, 1),
+    }
+}
+
 /// One source takes all slots of every stage. A node from the same source still gets through.
 #[tokio::test]
 async fn idle_strangers_make_room_for_a_node() {

@@ -24,7 +24,7 @@ use rustls::{
 
 use crate::{
     Error,
-    crypto::{ALPN, VERSIONS, provider},
+    crypto::{ALPN, RAFT_ALPN, VERSIONS, provider},
 };
 
 const WHAT: &str = "TLS identity";
@@ -57,7 +57,7 @@ pub(crate) fn server(
         .map_err(|error| Error::unusable(WHAT, error))?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
-    config.alpn_protocols = vec![ALPN.to_vec()];
+    config.alpn_protocols = vec![RAFT_ALPN.to_vec(), ALPN.to_vec()];
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
@@ -79,6 +79,13 @@ pub(crate) fn client(
         }
         None => builder.with_no_client_auth(),
     }))
+}
+
+/// Returns the configuration of a client that announces Raft's messages.
+pub(crate) fn for_raft(client: Arc<ClientConfig>) -> Arc<ClientConfig> {
+    let mut config = Arc::unwrap_or_clone(client);
+    config.alpn_protocols.insert(0, RAFT_ALPN.to_vec());
+    Arc::new(config)
 }
 
 /// Builds the configuration of a client for HTTP/1.1. It verifies servers against `roots` and

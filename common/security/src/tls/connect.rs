@@ -8,7 +8,10 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::{CONNECT_TIMEOUT, ServerName, config};
-use crate::{BoxedIo, Dial, Error, crypto::ALPN};
+use crate::{
+    BoxedIo, Dial, Error,
+    crypto::{ALPN, RAFT_ALPN},
+};
 
 /// Checks that `addr` has the form `host:port`.
 pub(crate) fn check_address(addr: &str) -> Result<(), Error> {
@@ -60,7 +63,7 @@ pub(crate) async fn connect(
             None => unreachable(error),
         })?;
     match stream.get_ref().1.alpn_protocol() {
-        Some(ALPN) => Ok(stream),
+        Some(ALPN | RAFT_ALPN) => Ok(stream),
         // A manager of Docker engine 20.10 stops negotiating a protocol after it has renewed its
         // certificate. It still speaks HTTP/2, and its certificate proves that it is a manager.
         None if name == ServerName::Manager => Ok(stream),
