@@ -48,14 +48,6 @@ struct State {
 /// asynchronous, so waiting streams block no thread of the runtime. Streams share it, and hold the inner one for a moment.
 type Shared = Arc<RwLock<Mutex<State>>>;
 
-/// The number of streams that share the outer lock. If an update woke a thousand at once, the messages of Raft would wait
-/// behind all of them in the queue of the runtime, and the leader would lose its term.
-const MAX_READERS: u32 = 4;
-
-fn shared() -> Shared {
-    Arc::new(RwLock::with_max_readers(Mutex::default(), MAX_READERS))
-}
-
 /// The messages for one node.
 #[derive(Debug)]
 pub(super) struct Stream {
@@ -88,7 +80,7 @@ pub(super) async fn run(
     mut openings: mpsc::Receiver<Opening>,
 ) {
     while let Some(first) = openings.recv().await {
-        let state = shared();
+        let state = Shared::default();
         let mut known = managers.borrow_and_update().clone();
         let (snapshot, mut subscription) = store.watch(KINDS.map(Route::Kind));
         follow(&state, Event::Lagged(snapshot), &known).await;
@@ -177,13 +169,12 @@ async fn open(state: &Shared, opening: Opening) {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
-    use tokio::task::JoinSet;
 
     use super::*;
 
-    async fn opened(state: &Shared, node_id: &str) -> Stream {
+    async fn opened(state: &Shared) -> Stream {
         let (answer, opened) = oneshot::channel();
-        let (node_id, earlier) = (node_id.to_owned(), None);
+        let (node_id, earlier) = ("n".to_owned(), None);
         open(
             state,
             Opening {
@@ -198,8 +189,8 @@ mod tests {
 
     #[tokio::test]
     async fn neither_a_long_update_nor_a_stream_that_waits_for_it_blocks_the_runtime() {
-        let state = shared();
-        let mut stream = opened(&state, "n").await;
+        let state = Shared::default();
+        let mut stream = opened(&state).await;
         let ((begin, begun), (end, ended)) = (oneshot::channel(), oneshot::channel());
         let long = update(&state, |_| {
             begin.send(()).unwrap();
@@ -216,35 +207,12 @@ mod tests {
 
     #[tokio::test]
     async fn the_tables_outlast_their_last_stream_by_one_sweep() {
-        let state = shared();
-        let (mut replaced, stream) = (opened(&state, "n").await, opened(&state, "n").await);
+        let state = Shared::default();
+        let (mut replaced, stream) = (opened(&state).await, opened(&state).await);
         assert!(replaced.next().await.is_none());
         drop(replaced);
         assert!(sweep(&state).await && sweep(&state).await);
         drop(stream);
         assert!(sweep(&state).await && !sweep(&state).await);
-    }
-
-    #[tokio::test]
-    async fn other_tasks_do_not_wait_for_all_streams_that_an_update_wakes() {
-        let (state, mut streams) = (shared(), JoinSet::new());
-        let mut waiting = Vec::new();
-        for number in 0..100 {
-            waiting.push(opened(&state, &format!("n{number}")).await);
-        }
-        let updating = state.write().await;
-        for mut stream in waiting {
-            streams.spawn(async move { stream.next().await });
-        }
-        // A task runs after all that were ready before it.
-        tokio::spawn(async {}).await.unwrap();
-        drop(updating);
-        let other = tokio::spawn(async move {
-            let served = iter::from_fn(|| streams.try_join_next()).count();
-            (served, streams)
-        });
-        let (served, streams) = other.await.unwrap();
-        assert!(served <= MAX_READERS as usize, "{served} came first");
-        assert_eq!(served + streams.join_all().await.len(), 100);
     }
 }
