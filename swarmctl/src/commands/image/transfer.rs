@@ -95,7 +95,7 @@ async fn show(
     is_quiet: bool,
 ) -> Result<ClusterImage, Error> {
     let (mut sending, mut steps) = (pin!(send(client, prepared, meter)), None);
-    let has_bar = session.io.err_is_terminal;
+    let (has_bar, began) = (session.io.err_is_terminal, Instant::now());
     loop {
         let pause = if has_bar { BAR_PAUSE } else { LINE_PAUSE };
         if let Ok(result) = timeout(pause, &mut sending).await {
@@ -104,7 +104,13 @@ async fn show(
         let (done, total) = (meter.read.load(Relaxed), meter.missing.load(Relaxed));
         let mut step = format!("sending {}", prepared.label);
         if !has_bar {
-            step += &format!(": {} of {}", HumanBytes(done), HumanBytes(total));
+            // Without the time, a line would be left out while the sizes stay the same.
+            let seconds = began.elapsed().as_secs();
+            step += &format!(
+                ": {} of {} after {seconds} s",
+                HumanBytes(done),
+                HumanBytes(total)
+            );
         }
         let progress = CheckpointProgress {
             step,
