@@ -15,7 +15,7 @@ use tokio::{
 use tokio_rustls::client::TlsStream;
 use tonic::{Status, transport::Endpoint};
 
-use crate::{Client, Error, connection::KEEPALIVE};
+use crate::{Client, Error, connection::KEEPALIVE, tcp};
 
 /// The start of an address in [`Error::Unreachable`].
 pub const SCHEME: &str = "skep://";
@@ -78,8 +78,7 @@ pub async fn dial_at(
     purpose: Purpose,
 ) -> Result<Greeted, Error> {
     let greeted = async {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
+        let stream = tcp::connect(address).await?;
         let mut stream = skep_keys::connect(stream, credential, purpose).await?;
         let greeting = greeting::read(&mut stream).await?;
         Ok((stream, greeting))

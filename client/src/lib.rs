@@ -54,6 +54,7 @@ mod relay;
 pub mod resources;
 mod seen_lines;
 pub mod standbys;
+mod tcp;
 mod tls;
 mod update;
 pub mod usage;

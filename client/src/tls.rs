@@ -10,7 +10,7 @@ use rustls::{
 use tokio::{io::AsyncBufRead as _, net::TcpStream};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use crate::{Error, pem};
+use crate::{Error, pem, tcp};
 
 /// The certificates and the key for mutual TLS between a client and a manager, in PEM format.
 #[derive(Clone)]
@@ -71,8 +71,7 @@ pub(crate) async fn dial(
 ) -> io::Result<TlsStream<TcpStream>> {
     let server = server_name(addr);
     let server = server.ok_or_else(|| io::Error::other("the name of the host is not valid"))?;
-    let stream = TcpStream::connect(addr).await?;
-    stream.set_nodelay(true)?;
+    let stream = tcp::connect(addr).await?;
     let stream = TlsConnector::from(config).connect(server, stream).await;
     let mut stream = stream.map_err(explain)?;
     accepted(&mut stream).await.map_err(explain)?;

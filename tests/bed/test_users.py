@@ -206,6 +206,22 @@ def test_the_workflows_deploy_a_preview_and_remove_it_with_its_volumes(team: Tea
 
 
 @pytest.mark.slow
+def test_a_push_over_a_very_slow_link_is_not_interrupted_and_never_silent(team: Team) -> None:
+    """The link needs a minute for the layer, and a ping must pass it in 15 seconds."""
+    pipeline = team.pipeline("far", "--role admin")
+    pipeline.run(
+        "mkdir /run/noise; cd /run/noise; head -c 1500000 /dev/urandom >noise;"
+        " printf 'FROM scratch\\nCOPY noise /' >Dockerfile; buildah build -q -t noise:1 ."
+    )
+    team.laptop.run("tc qdisc add dev eth0 root tbf rate 200kbit burst 32kb latency 50ms")
+    try:
+        output = pipeline.ctl("image push noise:1")
+    finally:
+        team.laptop.run("tc qdisc delete dev eth0 root")
+    assert "interrupted" not in output and len(lines_with(output, "sending noise:1")) >= 10, output
+
+
+@pytest.mark.slow
 def test_a_key_outlasts_a_new_ca_and_its_first_manager_and_stands_in_no_log(team: Team, alice: Member) -> None:
     team.root.swarmctl("cluster ca --rotate")
     key = team.laptop.path("/run/alice/swarmctl/keys/alice.key").read_text().strip()
