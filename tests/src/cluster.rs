@@ -238,6 +238,7 @@ impl Cluster {
     }
 
     /// Blocks all threads of a node's runtime for a time.
+    #[expect(clippy::disallowed_methods, reason = "the threads must block")]
     pub async fn occupy(&self, name: &str, time: Duration) {
         let host = self.nodes.iter().find(|host| host.name == name).unwrap();
         let (runtime, _) = host.running.as_ref().unwrap();
