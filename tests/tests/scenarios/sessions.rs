@@ -65,6 +65,12 @@ async fn a_worker_continues_with_another_manager_and_reports_all_states() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_whose_manager_crashes_reconnects_before_it_counts_as_down() {
     let mut cluster = Cluster::start(3, 1).await;
+    // Otherwise a manager that is ready earlier after the election could get all new tasks.
+    for manager in cluster.managers() {
+        cluster
+            .set_availability(&manager, Availability::Drain)
+            .await;
+    }
     let web = cluster.create("web", 4, &["sleep", "1000"]).await;
     cluster.running(&web.id, 4).await;
     let leader = cluster.leader().await;
