@@ -9,8 +9,9 @@ pub(crate) async fn connect(address: &str) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     // A ping waits behind the unsent bytes of an upload. On a slow link, megabytes of them would exceed its time limit.
+    // A system that only imitates Linux may lack this option. The connection works without it.
     #[cfg(target_os = "linux")]
-    socket2::SockRef::from(&stream).set_tcp_notsent_lowat(64 << 10)?;
+    let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(64 << 10);
     Ok(stream)
 }
 
