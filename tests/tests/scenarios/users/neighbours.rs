@@ -319,7 +319,7 @@ async fn the_stacks_of_a_pattern_share_its_limits_also_in_a_race() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_image_of_a_stack_reaches_no_other_and_hides_none_from_others() {
-    let (_cluster, port) = start().await;
+    let (cluster, port) = start().await;
     let blob = |digit: u8| Blob {
         digest: format!("sha256:{digit:064}"),
         size: 1,
@@ -327,7 +327,8 @@ async fn the_image_of_a_stack_reaches_no_other_and_hides_none_from_others() {
     let image = |digit, name: &str| ClusterImage {
         blobs: vec![blob(digit)],
         names: vec![name.to_owned()],
-        node_ids: vec!["somewhere".to_owned()],
+        // The leader strikes unknown nodes from the record, and anyone may push a lost image again.
+        node_ids: vec![cluster.id("manager-1")],
         pushed: Some(std::time::SystemTime::now().into()),
         ..Default::default()
     };
