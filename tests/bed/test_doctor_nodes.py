@@ -241,9 +241,11 @@ def test_a_node_whose_clock_delays_its_renewal(bed: Bed) -> None:
     # The certificate of a node lasts 90 days.
     doctor = start_in_the_past(bed, 85, size=2)
     manager, worker = doctor.cluster.nodes
-    return_to_the_present(manager)
+    # The worker must keep its connection. It would refuse the manager's next certificate as not valid yet.
+    set_clock(manager, "+0")
     finding = doctor.find(r"the certificate of node2 expires in \d+ hours and was not renewed")
     assert "clock" in finding.remedy
+    return_to_the_present(manager)
     set_clock(worker, "+0")
     doctor.follow(finding, "systemctl restart")
     doctor.cluster.wait_ready()
