@@ -183,6 +183,7 @@ def test_the_workflows_deploy_a_preview_and_remove_it_with_its_volumes(team: Tea
     previews = team.pipeline("previews", "--role admin --stack 'shop-pr-*'")
     previews.variables += " PREVIEW=shop-pr-7"
     pipeline.run(deploy)
+    request(team.laptop.connect(team.servers[0].address, 8080), "/orders", "wax")
     for value, reason in {"": "is empty", "$(head -c -9 /run/shop-ci.key)": "is cut", "x": "must begin with"}.items():
         assert reason in team.laptop.run(f'SWARM_KEY="{value}" swarmctl stack ls 2>&1', check=False)
     # test_domains.py has a proxy that runs.
@@ -202,7 +203,7 @@ def test_the_workflows_deploy_a_preview_and_remove_it_with_its_volumes(team: Tea
     previews.run(remove)
     team.root.swarmctl("https disable")
     assert not traces()
-    assert "honey" in str(request(team.laptop.connect(team.servers[1].address, 8080), "/orders"))
+    assert "wax" in str(request(team.laptop.connect(team.servers[1].address, 8080), "/orders"))
 
 
 @pytest.mark.slow
