@@ -21,6 +21,7 @@ from typing import Any
 
 import pytest
 from cluster import PROBE_IMAGE, Cluster, Node, Task
+from engines import require_newer_engine
 from host import PROBE, exchange
 from servers import Bed
 from waiting import DEADLINE, wait
@@ -121,11 +122,18 @@ def test_input_output_errors_and_the_exit_code_arrive_unchanged(place: Place) ->
         place.user.run(f"({place.shell('busybox yes')} || echo $? >/run/code) | head -n 1; cat /run/code") == "y\n141"
     )
     code, output, errors = place.run(f"swarmctl exec {place.name}.1 -- missing")
-    assert code == 127
+    expected = "127"
+    if place.name == "docker":
+        # Debian's engine has another code.
+        [stock] = place.cluster.tasks("stock")
+        expected = stock.node.run(f"docker exec {stock.name} missing >/dev/null 2>&1 || echo $?")
+    assert str(code) == expected
     assert "missing" in errors + output.decode()
 
 
 def test_a_terminal_has_the_size_and_the_keys_of_the_user(place: Place) -> None:
+    if place.name == "docker":
+        require_newer_engine("a size for a terminal before its command starts")
     ours, theirs = pty.openpty()
     seen = bytearray()
 

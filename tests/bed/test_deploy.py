@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from cluster import PROBE_IMAGE, Cluster, lines_with
+from engines import require_newer_engine
 from stacks import Shop
 from waiting import DEADLINE, Load, wait
 
@@ -108,6 +109,8 @@ def test_the_shop_of_docker_is_adopted_without_a_restart_and_then_updated_withou
 
 
 def test_an_adopted_service_keeps_its_directory_and_gets_ignored_settings_when_forced(project: Project) -> None:
+    if project.cluster.manager.has_engine:
+        require_newer_engine("the creation of a mount's source")
     project.write("data/kept", "honey")
     file = """
         version: "3.8"
@@ -146,6 +149,8 @@ def test_an_adopted_service_keeps_its_directory_and_gets_ignored_settings_when_f
 
 
 def test_conditions_and_steps_give_the_start_its_order(project: Project) -> None:
+    if project.cluster.manager.has_engine:
+        require_newer_engine("start_interval")
     file = """
         x-log: &log {image: IMAGE, volumes: [log:/log], stop_grace_period: 0s, deploy: *quick}
         services:

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from engines import require_newer_engine
 from oracle import confinement, differences, files, logs, process
 from oracle.case import Case
 from oracle.image import image
@@ -29,8 +30,7 @@ COVERED_ELSEWHERE = {
 
 @pytest.fixture(scope="module")
 def targets(programs: Path) -> Iterator[list[Target]]:
-    if not Path(os.getenv("SKEP_ENGINES", "/nowhere"), "dockerd").exists():
-        pytest.skip("Debian's engine lacks many settings; run .ci/install/all and set SKEP_ENGINES (UnstablePackage)")
+    require_newer_engine("many settings")
     with Bed(programs) as bed:
         started = [Target(bed, number, name) for number, name in enumerate(["stock", "docker", *RUNTIMES], 1)]
         for target in started:
