@@ -154,10 +154,17 @@ FAULTS = {
 CELLS = list(itertools.product(FAULTS, get_args(Role)))
 
 
-def findings(manager: Rented) -> set[str]:
-    """Returns the IDs of the doctor's findings."""
+def findings(manager: Rented) -> dict[str, str]:
+    """Returns the problems that the doctor finds, by their IDs."""
     lines = manager.run("swarmctl doctor --format json || test $? -lt 3").splitlines()
-    return {json.loads(line)["id"] for line in lines}
+    return {finding["id"]: finding["problem"] for finding in map(json.loads, lines)}
+
+
+def has_recovered(manager: Rented) -> bool:
+    """The faults follow each other within minutes, so the doctor may warn of a replica that three of them have ended."""
+    problems = findings(manager).values()
+    assert all("again and again: the container ended when the machine restarted" in text for text in problems), problems
+    return True
 
 
 class Orders:
@@ -225,10 +232,10 @@ def test_a_fault_stays_where_it_is(rented: RentedCluster, orders: Orders, name: 
                 wait("the verdict", lambda: rented.state(victims[0], healthy[0]) == "down", pause=1)
             if healthy:
                 expected = {f"{kind}/{victims[0].name}" for kind in fault.findings}
-                wait("the finding", lambda: expected & findings(healthy[0]), pause=1)
+                wait("the finding", lambda: expected & findings(healthy[0]).keys(), pause=1)
         rented.wait_whole()
         orders.wait_open(rented.servers)
-        wait("the end of all findings", lambda: not findings(rented.managers[0]), pause=1)
+        wait("the end of all findings", lambda: has_recovered(rented.managers[0]), pause=1)
 
     assert not must_stay - rented.processes(TASKS)
     assert not orders.lost(rented.worker)
