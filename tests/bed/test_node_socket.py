@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from cluster import PROBE_IMAGE, Cluster, Node
+from engines import require_newer_engine
 from servers import SWITCH
 from waiting import DEADLINE, wait
 
@@ -108,12 +109,15 @@ def answers(nodes: list[Node], script: str) -> list[str]:
     ids=lambda it: "-".join(re.findall(r"docker (\w+)", it)),
 )
 def test_the_docker_client_prints_the_same(nodes: list[Node], script: str) -> None:
+    require_newer_engine("the answers of version 28")
     ours, theirs = answers(nodes, script)
     assert ours == theirs
 
 
 @pytest.mark.parametrize("path", ["$app/json", "$ended/json", "json"])
 def test_each_field_has_the_value_of_the_engine(nodes: list[Node], path: str) -> None:
+    require_newer_engine("the answers of version 28")
+
     def fields(node: Node) -> dict[str, Any]:
         named = node.run(f"app=$(docker ps -qf name=^app) ended=$(docker ps -aqf name=ended); echo {path}")
         answer = node.api(f"containers/{named}")

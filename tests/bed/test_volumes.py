@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 from cluster import PROBE_IMAGE, Cluster, Node, lines_with
+from engines import require_newer_engine
 from registry import HERE
 from servers import REGISTRY, Bed
 from stacks import Shop
@@ -282,6 +283,7 @@ def test_a_service_without_tasks_protects_volumes_that_have_no_record(cluster: C
 
 
 def test_docker_volume_answers_as_an_engine(bed: Bed) -> None:
+    require_newer_engine("the answers of version 28")
     alone, beside_engine = Cluster(bed, "oci+docker", 2).start().nodes
     commands = [
         "create --label a=b one",
