@@ -101,9 +101,10 @@ def test_removed_stacks_leave_nothing_behind(bed: Bed, kind: str) -> None:
         # The node's bridge and tables stay, but the tables must not grow.
         assert not {it for it in inventory(node) - pristine if not re.search(r"skep-\w{8}|sk\w{8}-\+|^table ", it)}
         rules = node.run("nft --stateless list ruleset")
-        # For each network, Debian's engine deletes this jump and inserts it again. If the daemon restores it meanwhile,
-        # there are two. From then on it is never missing, so a third one still fails the test.
-        rules = re.sub(r"(counter jump DOCKER-USER)\s+\1", r"\1", rules)
+        if node.has_engine:
+            # For each network, Debian's engine deletes this jump and inserts it again. If swarmd restores it meanwhile,
+            # there are two. From then on it is never missing, so a third one still fails the test.
+            rules = re.sub(r"(counter jump DOCKER-USER)\s+\1", r"\1", rules)
         assert not re.search(r"\b80\d\d\b", rules), rules
         assert len(rules.split()) <= sizes.setdefault(node.name, len(rules.split())), rules
         return True

@@ -109,7 +109,8 @@ def answers(nodes: list[Node], script: str) -> list[str]:
     ids=lambda it: "-".join(re.findall(r"docker (\w+)", it)),
 )
 def test_the_docker_client_prints_the_same(nodes: list[Node], script: str) -> None:
-    require_newer_engine("the answers of version 28")
+    if "docker exec" in script:
+        require_newer_engine("the errors and exit codes of version 28 for exec")
     ours, theirs = answers(nodes, script)
     assert ours == theirs
 
