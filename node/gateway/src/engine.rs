@@ -74,9 +74,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum size in bytes of an answer that the gateway reads itself.
 const MAX_ANSWER_BYTES: usize = 16 * 1024 * 1024;
 
-/// The number of bytes that are read of a request that is refused.
-const MAX_REFUSED_BYTES: usize = 64 * 1024;
-
 /// A Docker engine on this machine. It need not be running.
 pub struct Engine {
     socket: Option<PathBuf>,
@@ -209,13 +206,7 @@ impl Engine {
     /// # Errors
     /// Fails if the engine does not serve such a path, if there is no engine, or if it does not answer.
     pub async fn forward(&self, mut request: Request) -> Result<Response, Error> {
-        let allowed = self.check(&request);
-        if self.socket.is_none() || allowed.is_err() {
-            // Otherwise the client may fail to send the body, and never read the refusal.
-            let body = Limited::new(std::mem::take(request.body_mut()), MAX_REFUSED_BYTES);
-            let _ = timeout(CALL_TIMEOUT, body.collect()).await;
-        }
-        allowed?;
+        self.check(&request)?;
         let path = request.uri().path();
         let first = path.split('/').nth(1).unwrap_or_default();
         if !ENGINE_PATHS.contains(&first) || !is_clean(path) {
@@ -320,22 +311,6 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// A connection that is closed with an unread body breaks, and its client may never see the answer.
-    #[tokio::test]
-    async fn the_body_of_a_refused_request_is_read() {
-        let (sender, mut receiver) = tokio::sync::mpsc::channel::<std::io::Result<Bytes>>(1);
-        let body = futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx));
-        let request = Request::post("/containers/create").body(Body::from_stream(body));
-        let engine = Engine::forbidden();
-        let send = async move {
-            for piece in ["{", "}"] {
-                sender.send(Ok(piece.into())).await.unwrap();
-            }
-        };
-        let (answer, ()) = tokio::join!(engine.forward(request.unwrap()), send);
-        assert!(answer.is_err());
-    }
 
     #[test]
     fn headers_of_the_connection_are_not_forwarded() {

@@ -31,6 +31,7 @@
 pub mod api;
 pub mod convert;
 mod departure;
+mod drained;
 mod engine;
 mod error;
 mod gateway;

@@ -23,7 +23,9 @@ use tokio_rustls::{TlsAcceptor, rustls::ServerConfig};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
-use crate::{Gateway, departure::Departure, peer::Peer, raw_targets::RawTargets, relay};
+use crate::{
+    Gateway, departure::Departure, drained::Drained, peer::Peer, raw_targets::RawTargets, relay,
+};
 
 /// The maximum number of concurrent connections. Others wait in the kernel's backlog. Clients that follow logs or
 /// events keep their connections open.
@@ -192,7 +194,8 @@ impl Server {
         let service = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(peer);
             let gateway = gateway.clone();
-            async move { Ok::<_, Infallible>(gateway.answer(request.map(Body::new)).await) }
+            let request = request.map(|body| Body::new(Drained(Body::new(body))));
+            async move { Ok::<_, Infallible>(gateway.answer(request).await) }
         });
         let mut served = pin!(
             http1::Builder::new()

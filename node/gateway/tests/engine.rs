@@ -182,6 +182,25 @@ async fn a_client_that_closes_its_sending_half_gets_its_answer() {
     assert!(answer.ends_with("engine"), "{answer}");
 }
 
+/// The stock client reports a failed write instead of the answer.
+#[tokio::test]
+async fn a_refused_client_can_send_the_rest_of_its_request() {
+    let fixture = Fixture::new();
+    let body = vec![b' '; 500_000];
+    for (path, connection) in [
+        ("/v9.99/secrets/create", "close"),
+        ("/nosuch", "keep-alive"),
+    ] {
+        let mut stream = BufReader::new(fixture.connect().await);
+        let fields = format!("Connection: {connection}\r\nContent-Length: {}", body.len());
+        let head = format!("POST {path} HTTP/1.1\r\nHost: docker\r\n{fields}\r\n\r\n");
+        stream.write_all(head.as_bytes()).await.unwrap();
+        let answer = timeout(TIMEOUT, stream.fill_buf()).await.unwrap().unwrap();
+        assert!(answer.starts_with(b"HTTP/1.1 4"), "{path}");
+        stream.write_all(&body).await.expect(path);
+    }
+}
+
 #[tokio::test]
 async fn a_terminal_is_connected_both_ways_until_both_sides_end() {
     let fixture = Fixture::new();
