@@ -56,9 +56,9 @@ impl Default for Transfers {
     }
 }
 
-fn checked(image: Option<ClusterImage>) -> Result<ClusterImage, Status> {
+fn checked(store: &skep_store::Store, image: Option<ClusterImage>) -> Result<ClusterImage, Status> {
     let image = image.unwrap_or_default();
-    cluster_image::check(&image).map_err(Status::invalid_argument)?;
+    images::check(&store.snapshot(), &image).map_err(Status::invalid_argument)?;
     Ok(image)
 }
 
@@ -76,7 +76,8 @@ impl Images for CommandBroker {
         &self,
         request: Request<PlanImageRequest>,
     ) -> Result<Response<PlanImageResponse>, Status> {
-        let (term, image) = (self.term()?, checked(request.into_inner().image)?);
+        let term = self.term()?;
+        let image = checked(&term.store, request.into_inner().image)?;
         {
             let mut state = term.state.lock();
             let pushes = &mut state.part::<Transfers>().pushes;
@@ -151,7 +152,7 @@ impl Images for CommandBroker {
         request: Request<CreateImageRequest>,
     ) -> Result<Response<ClusterImage>, Status> {
         let (term, CreateImageRequest { image, node_id }) = (self.term()?, request.into_inner());
-        let mut image = checked(image)?;
+        let mut image = checked(&term.store, image)?;
         if !copies::missing(&term, &node_id, image.blobs.clone(), false)
             .await?
             .is_empty()

@@ -53,6 +53,23 @@ pub fn all(snapshot: &Snapshot) -> Vec<ClusterImage> {
     among(snapshot.find::<Resource>(records()))
 }
 
+/// Checks the description of an image that a client pushes. An image that the cluster has recorded is always valid: a
+/// restore also pushes those whose names a later release has taken.
+///
+/// # Errors
+/// Returns the first mistake.
+pub fn check(snapshot: &Snapshot, image: &ClusterImage) -> Result<(), String> {
+    let is_same = |stored: &ClusterImage| {
+        stored.blobs == image.blobs
+            && stored.names == image.names
+            && stored.architecture == image.architecture
+    };
+    match cluster_image::check(image) {
+        Err(_) if all(snapshot).iter().any(is_same) => Ok(()),
+        checked => checked,
+    }
+}
+
 /// Whether an image was ever pushed, and this version can read all records. Otherwise no blob may be deleted.
 pub fn are_known(snapshot: &Snapshot) -> bool {
     let mut records = snapshot.find::<Resource>(records());
@@ -228,7 +245,7 @@ pub fn push(snapshot: &Snapshot, image: &ClusterImage) -> Result<Plan, String> {
         }
         true
     })?;
-    cluster_image::check(&whole)?;
+    check(snapshot, &whole)?;
     if !is_new {
         return Ok(plan);
     }

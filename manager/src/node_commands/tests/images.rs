@@ -31,7 +31,7 @@ fn image() -> ClusterImage {
 }
 
 /// Ends a push to the node `n1`, which has all blobs.
-async fn create(world: &World) -> Result<ClusterImage, Status> {
+async fn create(world: &World, image: ClusterImage) -> Result<ClusterImage, Status> {
     let (broker, node_id) = (&world.broker, id("n1"));
     let service = CallService {
         broker: broker.clone(),
@@ -47,7 +47,7 @@ async fn create(world: &World) -> Result<ClusterImage, Status> {
         service.answer_call(from(&node_id, answer)).await.unwrap();
     };
     let request = Request::new(CreateImageRequest {
-        image: Some(image()),
+        image: Some(image),
         node_id: node_id.clone(),
     });
     let (created, ()) = tokio::join!(broker.create_image(request), answer);
@@ -75,7 +75,29 @@ async fn one_copy_is_not_enough_until_the_other_node_is_known_to_be_down() {
     let world = World::new().await;
     set(&world, "n1", node_status::State::Ready).await;
     set(&world, "n2", node_status::State::Unknown).await;
-    assert_eq!(create(&world).await.unwrap_err().code(), Code::Unavailable);
+    assert_eq!(
+        create(&world, image()).await.unwrap_err().code(),
+        Code::Unavailable
+    );
     set(&world, "n2", node_status::State::Down).await;
-    assert_eq!(create(&world).await.unwrap().node_ids, [id("n1")]);
+    assert_eq!(create(&world, image()).await.unwrap().node_ids, [id("n1")]);
+}
+
+#[tokio::test]
+async fn only_a_recorded_image_can_be_pushed_without_a_name() {
+    let world = World::new().await;
+    set(&world, "n1", node_status::State::Ready).await;
+    let (mut nameless, mut newer) = (image(), image());
+    nameless.names.clear();
+    newer.blobs[0].digest = format!("sha256:{}", "b".repeat(64));
+    let request = Request::new(PlanImageRequest {
+        image: Some(nameless.clone()),
+    });
+    let refused = world.broker.plan_image(request).await.unwrap_err();
+    assert_eq!(refused.code(), Code::InvalidArgument);
+
+    create(&world, image()).await.unwrap();
+    create(&world, newer).await.unwrap();
+    let restored = create(&world, nameless).await.unwrap();
+    assert_eq!(restored.node_ids, [id("n1")]);
 }
