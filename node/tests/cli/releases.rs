@@ -29,9 +29,16 @@ const INTERFACES: &str = include_str!("../../../tests/releases/interfaces.txt");
 fn unpack(release: &str) -> Dir {
     let dir = Dir::new();
     let file = File::open(format!("{RELEASES}/{release}.tar.gz")).unwrap();
-    tar::Archive::new(flate2::read::GzDecoder::new(file))
-        .unpack(dir.path())
-        .unwrap();
+    let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(file));
+    for entry in archive.entries().unwrap() {
+        let mut entry = entry.unwrap();
+        // Overlayfs gives its work directory the mode 000, with which only root could open or remove it.
+        if entry.header().entry_type().is_dir() && entry.header().mode().unwrap() == 0 {
+            fs::create_dir(dir.path().join(entry.path().unwrap())).unwrap();
+        } else {
+            assert!(entry.unpack_in(dir.path()).unwrap());
+        }
+    }
     dir
 }
 

@@ -127,8 +127,8 @@ fn remove_at(path: &Path) -> io::Result<()> {
         }
     }
     match unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
-        // It is not mounted.
-        Ok(()) | Err(rustix::io::Errno::INVAL) => {}
+        // It is not mounted. Without root, the kernel answers EPERM in either case, and removing a mount point fails below.
+        Ok(()) | Err(rustix::io::Errno::INVAL | rustix::io::Errno::PERM) => {}
         Err(error) => return Err(error.into()),
     }
     fs::remove_dir(path)
