@@ -41,8 +41,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    # This module is long. As the last one, it would run alone while the other processes have nothing to do.
-    items.sort(key=lambda item: item.path.name != "test_volumes.py")
+    # These modules are long. As the last ones, they would run alone while the other processes have nothing to do.
+    items.sort(key=lambda item: item.path.name not in ("test_compose.py", "test_journey.py", "test_volumes.py"))
 
 
 def limit_time() -> Iterator[None]:

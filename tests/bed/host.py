@@ -36,10 +36,10 @@ def exchange(connection: socket.socket, size: int = 1) -> Answer:
     return Answer(*fields[:2])
 
 
-def execute(command: list[str], check: bool = True) -> str:
+def execute(command: list[str], check: bool = True, seconds: float = DEADLINE) -> str:
     """Returns the output of a command. Without `check`, the command may fail, and the output includes its errors."""
     done = subprocess.run(
-        command, env={"PATH": SYSTEM_PATH}, input="", capture_output=True, text=True, timeout=DEADLINE, check=False
+        command, env={"PATH": SYSTEM_PATH}, input="", capture_output=True, text=True, timeout=seconds, check=False
     )
     if check and done.returncode:
         raise ChildProcessError(f"`{shlex.join(command)}` exited with {done.returncode}: {done.stdout}{done.stderr}")
@@ -67,8 +67,8 @@ class Host:
         files = {"net": "net", "mount": "mnt", "uts": "uts", "pid": "pid"}
         return ["nsenter", *(f"--{option}={self.proc}/ns/{file}" for option, file in files.items())]
 
-    def run(self, script: str, check: bool = True) -> str:
-        return execute([*self.enter(), "sh", "-ec", script], check)
+    def run(self, script: str, check: bool = True, seconds: float = DEADLINE) -> str:
+        return execute([*self.enter(), "sh", "-ec", script], check, seconds)
 
     def tool(self, command: str) -> str:
         """Runs a program of the real machine in the network of this host."""
