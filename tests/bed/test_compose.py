@@ -24,6 +24,16 @@ from waiting import DEADLINE
 KINDS = "oci"
 MANUAL = Path(__file__).resolve().parents[2] / "docs/compose-keys.md"
 STEPS = [pytest.param(name, stage, id=f"{name}-{stage}") for name, case in CASES.items() for stage in case.stages()]
+# Each CI run has these cases. The others are slow tests.
+SAMPLE = {
+    *("named-volume", "image-volume", "host-directory", "written-settings", "awaited-one-shot"),
+    *("names", "open-ports", "variables", "secrets-and-configs", "built-image", "refuses-volumes-from"),
+}
+assert CASES.keys() >= SAMPLE
+STEPS_ON_SKEP = [
+    pytest.param(*step.values, id=step.id, marks=[] if step.values[0] in SAMPLE else [pytest.mark.slow])
+    for step in STEPS
+]
 
 Projects = dict[str, Project]
 
@@ -80,8 +90,7 @@ def test_on_the_engine(on_engine: Projects, name: str, stage: Stage) -> None:
     check(on_engine[name], stage)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("name", "stage"), STEPS)
+@pytest.mark.parametrize(("name", "stage"), STEPS_ON_SKEP)
 def test_on_skep(on_skep: Projects, name: str, stage: Stage) -> None:
     check(on_skep[name], stage)
 

@@ -13,7 +13,7 @@ from oracle.case import Case
 from oracle.image import image
 from oracle.target import RUNTIMES, Outcome, Target
 from servers import Bed
-from waiting import wait
+from waiting import FULL, wait
 
 ROOT = Path(__file__).resolve().parents[2]
 CASES = process.CASES | confinement.CASES | files.CASES | logs.CASES
@@ -31,8 +31,10 @@ COVERED_ELSEWHERE = {
 @pytest.fixture(scope="module")
 def targets(programs: Path) -> Iterator[list[Target]]:
     require_newer_engine("many settings")
+    # Servers get crun. CI compares the other runtimes when their sources have changed, and in the full run.
+    runtimes = RUNTIMES if FULL or os.getenv("SKEP_BED_EMULATED") else ["crun"]
     with Bed(programs) as bed:
-        started = [Target(bed, number, name) for number, name in enumerate(["stock", "docker", *RUNTIMES], 1)]
+        started = [Target(bed, number, name) for number, name in enumerate(["stock", "docker", *runtimes], 1)]
         for target in started:
             target.start()
         yield started
