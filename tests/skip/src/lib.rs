@@ -1,8 +1,9 @@
 //! Reports tests that this machine cannot run. Rust's test harness has no result for them, and would only print `ok`.
 
 use std::{
-    env,
+    env, fs,
     io::{self, Write as _},
+    path::Path,
     thread,
 };
 
@@ -54,10 +55,11 @@ pub fn skip_without_criu(why: &str) {
 
 fn report(why: &str) {
     let test = thread::current();
+    let name = test.name().unwrap_or("a test");
+    // CI runs the tests as an ordinary user first, and then repeats as root those that have a file here.
+    if let Some(dir) = env::var_os("SKEP_SKIPPED_DIR") {
+        return fs::write(Path::new(&dir).join(name), why).expect("cannot record a skipped test");
+    }
     // The harness would hide the output of `eprintln!`.
-    let _ = writeln!(
-        io::stderr(),
-        "SKIPPED {}: {why}",
-        test.name().unwrap_or("a test")
-    );
+    let _ = writeln!(io::stderr(), "SKIPPED {name}: {why}");
 }
