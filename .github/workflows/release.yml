@@ -1,4 +1,4 @@
-# Makes a release for a tag such as v1.2.3, which must be the version in Cargo.toml.
+# Makes a release for a tag such as v1.2.3, which must be the version in Cargo.toml. The full run must pass first.
 name: release
 on:
   push:
@@ -7,7 +7,11 @@ permissions:
   contents: write
 
 jobs:
+  test:
+    uses: ./.github/workflows/parts.yml
+
   release:
+    needs: test
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v4
