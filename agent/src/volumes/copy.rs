@@ -23,6 +23,8 @@ pub(crate) const STAGED: &str = "~staged";
 pub(super) const UPLOAD: &str = "~upload";
 const STATE: &str = "~state";
 const MAX_STATE: u64 = 4096;
+/// The number of directories above which a tree counts as data, even without a file.
+const MAX_MOUNT_POINTS: usize = 64;
 
 /// Returns the path of a file that belongs to the volume with this directory. No volume has `~` in its name.
 pub(crate) fn beside(dir: &Path, suffix: &str) -> PathBuf {
@@ -126,6 +128,26 @@ impl LocalCopy {
 
     pub fn is_empty(&self) -> bool {
         fs::read_dir(&self.dir).is_ok_and(|mut it| it.next().is_none())
+    }
+
+    /// Whether there is more than the empty directories that bind mounts create while a disk is not mounted.
+    pub fn has_files(&self) -> bool {
+        let mut unread = vec![self.dir.clone()];
+        for _ in 0..MAX_MOUNT_POINTS {
+            let Some(path) = unread.pop() else {
+                return false;
+            };
+            let Ok(entries) = fs::read_dir(&path) else {
+                return path != self.dir || path.exists();
+            };
+            unread.extend(
+                entries
+                    .flatten()
+                    .take(MAX_MOUNT_POINTS)
+                    .map(|entry| entry.path()),
+            );
+        }
+        true
     }
 
     pub fn staged(&self, id: &str) -> PathBuf {

@@ -40,8 +40,7 @@ impl Witness {
 
     /// Whether a task would miss the data. A copy with files can be on a new disk.
     pub fn misses(&self, copy: Option<&LocalCopy>) -> bool {
-        let is_empty = |copy: &LocalCopy| copy.is_empty() || !copy.dir.exists();
-        copy.is_none_or(is_empty) && !self.is_there()
+        !self.is_there() && !copy.is_some_and(LocalCopy::has_files)
     }
 }
 
@@ -116,7 +115,12 @@ mod tests {
         assert!(!of_engine.misses(None), "`docker volume rm` removed it");
         fs::create_dir(&copy.dir).unwrap();
         assert!(own.misses(Some(&copy)), "only its mount point is left");
-        fs::write(copy.dir.join("file"), "").unwrap();
+        fs::create_dir_all(copy.dir.join("dumps/daily")).unwrap();
+        assert!(
+            own.misses(Some(&copy)),
+            "another task has created its bind mount"
+        );
+        fs::write(copy.dir.join("dumps/file"), "").unwrap();
         assert!(!own.misses(Some(&copy)), "it was copied to a new disk");
     }
 

@@ -239,8 +239,10 @@ impl Transfers {
         let mut found = Vec::new();
         for name in call.names.iter().filter(|it| !it.is_empty()) {
             if is_directory(name) {
-                // A command has chosen the directory, whatever it has now.
-                self.volumes.forget(name).await;
+                // A command has chosen the directory, whatever it has now. Older leaders also name it at each connection.
+                if !call.ended_id.is_empty() {
+                    self.volumes.forget(name).await;
+                }
                 continue;
             }
             for volume in self

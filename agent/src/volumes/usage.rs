@@ -108,16 +108,26 @@ impl Use {
     pub(crate) async fn remember_earlier(&self) {
         for Mounted { name, .. } in self.mounted() {
             let known = Arc::clone(&self.volumes.known);
-            if !known.has(&name)
-                && self
-                    .volumes
-                    .list(&name)
-                    .await
-                    .is_ok_and(|found| found.is_empty())
-            {
+            if known.has(&name) {
+                continue;
+            }
+            let Ok(mut found) = self.volumes.list(&name).await else {
+                continue;
+            };
+            let Some(found) = found.pop() else {
                 let missing =
                     move || known.change(|known| drop(known.insert(name, Witness::default())));
                 let _ = spawn_blocking(missing).await;
+                continue;
+            };
+            // Older versions forgot host directories at each connection.
+            let copy = LocalCopy::at(found.path.clone());
+            if found.is_local()
+                && spawn_blocking(move || copy.has_files())
+                    .await
+                    .unwrap_or(false)
+            {
+                self.volumes.remember(&name).await;
             }
         }
     }

@@ -2,11 +2,13 @@
 //!
 //! Every operation ends in the same way, whether it has succeeded, failed or lost its client: its holds are released, and
 //! its nodes receive their records. A new leader releases all holds, and a node that connects receives all its records.
+//!
+//! A node that receives the record of a host directory stops waiting for its disk. So only a switch to that node sends one.
 
 use std::{mem, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use skep_model::reason::Hold;
+use skep_model::{reason::Hold, volume::directory::is_directory};
 use skep_orchestrator::{
     reconciler::Plan,
     restored,
@@ -68,9 +70,10 @@ async fn settle(
                     Call::ListVolumes(ListLocalVolumesRequest::default()),
                 )
                 .await?;
+            let names = found.volumes.into_iter().map(|volume| volume.name);
             (
                 String::new(),
-                found.volumes.into_iter().map(|it| it.name).collect(),
+                names.filter(|name| !is_directory(name)).collect(),
             )
         }
     };
@@ -267,7 +270,7 @@ impl Operation {
             more(snapshot, &mut plan).map(|()| plan)
         })
         .await?;
-        let ended = tokio::spawn(self.end())
+        let ended = tokio::spawn(self.end(switches))
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
         let failed = ended.into_iter().find(|(id, _)| is_staged && is_target(id));
@@ -276,8 +279,12 @@ impl Operation {
         })
     }
 
-    /// Returns the work that ends this operation. Its result has the nodes that have failed for now.
-    fn end(&mut self) -> impl Future<Output = Vec<(String, Status)>> + Send + use<> {
+    /// Returns the work that ends this operation after these switches. Its result has the nodes that have failed for now.
+    fn end(
+        &mut self,
+        switches: &[Switch],
+    ) -> impl Future<Output = Vec<(String, Status)>> + Send + use<> {
+        let targets = Vec::from_iter(switches.iter().map(|switch| switch.to.clone()));
         let (term, id) = (self.term.clone(), self.id.clone());
         let (names, nodes, reservations) = (
             mem::take(&mut self.names),
@@ -302,10 +309,12 @@ impl Operation {
                 }
             }
             drop(reservations);
-            let of = Some((id, names));
             let settled = nodes.into_iter().map(async |(node_id, _)| {
+                let mut names = names.clone();
+                names.retain(|name| !is_directory(name) || targets.contains(&node_id));
+                let of = Some((id.clone(), names));
                 let error = settle(&term, &node_id, of.clone()).await.err()?;
-                tokio::spawn(keep_settling(term.clone(), node_id.clone(), of.clone()));
+                tokio::spawn(keep_settling(term.clone(), node_id.clone(), of));
                 // The node has had newer records, and receives these again at once.
                 (error.code() != Code::Aborted).then_some((node_id, error))
             });
@@ -317,7 +326,7 @@ impl Operation {
 impl Drop for Operation {
     fn drop(&mut self) {
         if !self.names.is_empty() {
-            tokio::spawn(self.end());
+            tokio::spawn(self.end(&[]));
         }
     }
 }

@@ -1,0 +1,88 @@
+"""A deploy finds the data that servers have, and neither starts without it nor beside another writer.
+
+Both nodes have a Docker engine. Only node2 runs its tasks there.
+"""
+
+import json
+from collections.abc import Iterator
+
+import pytest
+from cluster import PROBE_IMAGE, Cluster, Node, lines_with
+from waiting import wait
+
+ONLY_KINDS = "docker+docker"
+
+
+@pytest.fixture(scope="module")
+def cluster(booted: Cluster) -> Cluster:
+    booted.manager.settings["SWARM_EXECUTOR"] = "oci"
+    return booted.start()
+
+
+class Stack:
+    """A stack whose service `db` has one mount."""
+
+    def __init__(self, cluster: Cluster, name: str) -> None:
+        self.cluster, self.name, self.service = cluster, name, f"{name}_db"
+
+    def ctl(self, arguments: str, fails: bool = False) -> str:
+        return self.cluster.manager.run(f"cd /run/{self.name}; {'!' * fails} swarmctl {arguments} 2>&1")
+
+    def write(self, source: str, node: Node | None = None) -> None:
+        deploy = {
+            "update_config": {"monitor": "100ms"},
+            "restart_policy": {"delay": "100ms"},
+            "placement": {"constraints": [f"node.hostname=={node}"] if node else []},
+        }
+        service = {"image": PROBE_IMAGE, "command": "sleep 9999", "stop_signal": "KILL", "deploy": deploy}
+        content = {"services": {"db": service | {"volumes": [f"{source}:/data"]}}, "volumes": {"data": {}}}
+        for server in self.cluster.nodes:
+            server.run(f"mkdir -p /run/{self.name}")
+            server.path(f"/run/{self.name}/compose.yaml").write_text(json.dumps(content))
+
+    def run(self, script: str) -> str:
+        return self.cluster.tasks(self.service)[0].run(script)
+
+    def stop(self) -> None:
+        self.ctl(f"service scale --detach {self.service}=0")
+        wait("the end of the task", lambda: not self.cluster.api(f'tasks?filters={{"service":["{self.service}"]}}'))
+
+    def start_in_vain(self, reason: str) -> None:
+        self.ctl(f"service scale --detach {self.service}=1")
+
+        def settled() -> list[str]:
+            tasks = self.cluster.api(f'tasks?filters={{"service":["{self.service}"]}}')
+            return lines_with(json.dumps([task["Status"] for task in tasks]), f"(running|{reason})")
+
+        assert reason in wait("the task", settled)[0]
+
+
+@pytest.fixture
+def stack(cluster: Cluster) -> Iterator[Stack]:
+    stack = Stack(cluster, f"app{len(list(cluster.manager.path('/run').glob('app*')))}")
+    yield stack
+    cluster.docker(f"service rm {stack.service}", check=False)
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["oci", "docker"])
+def test_a_host_directory_waits_for_its_disk_after_a_clean_stop(cluster: Cluster, stack: Stack, index: int) -> None:
+    node, path = cluster.nodes[index], f"/opt/{stack.name}"
+    mount = f"mkdir -p /var/lib/second {path}; mount --bind /var/lib/second {path}"
+    node.run(mount)
+    stack.write(path, node)
+    stack.ctl("deploy")
+    stack.run("echo honey >/data/order")
+    stack.stop()
+    node.kill("swarmd", "TERM")
+    node.run(f"umount {path}")
+    node.start_swarmd()
+    wait("the node", lambda: stack.ctl(f"volume create --node {node} {stack.name}_connected"))
+    stack.start_in_vain("mount the disk")
+    node.run(mount)
+    assert stack.run("cat /data/order") == "honey"
+
+    stack.stop()
+    node.run(f"umount {path}; mkdir {path}/dumps")
+    stack.start_in_vain("mount the disk")
+    stack.ctl(f"volume use {path} --empty --node {node} --yes")
+    stack.run("test ! -e /data/order")
