@@ -134,7 +134,13 @@ impl Callee {
             }
             Some(Call::Access(call)) => access::open(&self.worker, data, call).await?,
             Some(Call::ListVolumes(_)) if transfers.is_err() => {}
-            Some(Call::ListVolumes(request)) => answer.volumes = transfers?.list(request).await?,
+            Some(Call::ListVolumes(request)) => {
+                let (transfers, name) = (transfers?, request.name.clone());
+                answer.volumes = transfers.list(request).await?;
+                if !name.is_empty() && !answer.volumes.is_empty() {
+                    answer.tasks = Box::pin(transfers.foreign_writers(&name)).await;
+                }
+            }
             Some(Call::CreateVolume(request)) => transfers?.create(request).await?,
             Some(Call::RemoveVolume(name)) => transfers?.remove(&name).await?,
             Some(Call::SendVolume(call)) => transfers?.send(call).await?,

@@ -4,7 +4,7 @@
 //! - A task is prepared only if each of its volumes has the generation that the scheduler has named, and is not outdated.
 //! - A task waits while a volume that this node has had is missing, unless a command has removed it.
 //! - A task starts only after an earlier one of its slot has left its volumes.
-//! - A task with the rules of Compose does not start beside a [second writer](volume::writers).
+//! - A task with the rules of Compose does not start beside a [second writer](volume::writers), be it a task or another container.
 //! - New content is staged beside a volume, and replaces it only after the cluster has recorded that.
 
 mod copy;
@@ -18,13 +18,13 @@ mod uploaded;
 pub(crate) mod uploads;
 pub(crate) mod usage;
 
-use std::{fmt, path::Path, sync::Arc};
+use std::{collections::BTreeSet, fmt, path::Path, sync::Arc};
 
-use skep_model::volume::{self, NodeVolume, directory::is_directory};
+use skep_model::volume::{self, NodeVolume, directory::is_directory, inspection::ForeignContainer};
 use tokio::{sync::watch, task::spawn_blocking};
 use tonic::{Status, transport::Channel};
 
-pub use self::driver::VolumeDriver;
+pub use self::driver::{VolumeDriver, Writer};
 use self::{copy::LocalCopy, known::Witness, uploads::Uploads};
 pub(crate) use self::{
     copy::{STAGED, beside, has_generation},
@@ -192,6 +192,16 @@ impl Volumes {
             "the data of the volume {name} is missing on this node; mount the disk of {place}, restore the data with \
              {means}, or start empty with `swarmctl volume use {name} --empty --node NODE`"
         )))
+    }
+
+    /// Returns the containers that can write to a volume or directory, and are not tasks of this node.
+    async fn foreign_writers(&self, name: &str) -> Result<Vec<ForeignContainer>, Status> {
+        // Tasks come and go while the engine answers.
+        let mut own = BTreeSet::from_iter(self.tasks.lock().keys().cloned());
+        let mut writers = self.driver.writers(name).await?;
+        own.extend(self.tasks.lock().keys().cloned());
+        writers.retain(|writer| writer.task_id.as_ref().is_none_or(|id| !own.contains(id)));
+        Ok(writers.into_iter().map(|writer| writer.container).collect())
     }
 
     async fn check_unused(&self, name: &str) -> Result<(), Status> {

@@ -59,8 +59,7 @@ impl LocalVolumes for CommandBroker {
         if !request.name.is_empty() {
             check_recorded(&request.name)?;
         }
-        let volumes = inventory::list(&self.term()?, request).await;
-        Ok(Response::new(ListLocalVolumesResponse { volumes }))
+        Ok(inventory::list(&self.term()?, request).await)
     }
 
     async fn create_local_volume(

@@ -245,7 +245,8 @@ async fn containers(args: &args::Run) -> anyhow::Result<Arc<dyn Executor>> {
         criu: None,
         plugin_dirs: args.plugin_dirs(),
     };
-    let executor = OciExecutor::new(settings, images, processes())?;
+    let executor =
+        OciExecutor::new(settings, images, processes())?.beside_engine(&args.docker_host);
     Ok(Arc::new(
         executor.with_overlays(&args.state_dir, launcher("resolver")),
     ))

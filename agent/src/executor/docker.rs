@@ -22,6 +22,7 @@ mod request;
 mod sockets;
 mod volumes;
 mod watch;
+pub(super) mod writers;
 
 use std::{path::Path, sync::Arc};
 

@@ -96,6 +96,7 @@ pub struct OciExecutor {
     /// The overlay networks, or the reason why this node has none.
     networks: Result<Networks, String>,
     conditions: Conditions,
+    docker_host: Option<String>,
 }
 
 impl OciExecutor {
@@ -160,7 +161,15 @@ impl OciExecutor {
             processes,
             networks: Err(overlays::NOT_ENABLED.to_owned()),
             conditions: Conditions::default(),
+            docker_host: None,
         })
+    }
+
+    /// Names the address at which this host may have a Docker engine, whose containers can write to host directories.
+    #[must_use]
+    pub fn beside_engine(mut self, docker_host: &str) -> Self {
+        self.docker_host = Some(docker_host.to_owned());
+        self
     }
 
     /// Adds overlay networks, if this host can have them. `resolver` starts a process that calls
@@ -297,6 +306,7 @@ impl Executor for OciExecutor {
             dir,
             state_dir: state_dir.to_owned(),
             host,
+            docker_host: self.docker_host.clone(),
         }))
     }
 

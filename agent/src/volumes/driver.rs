@@ -6,10 +6,19 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use skep_model::volume::NodeVolume;
+use skep_model::volume::{NodeVolume, inspection::ForeignContainer};
 use skep_proto::v1::Task;
 use tokio::task::spawn_blocking;
 use tonic::Status;
+
+/// A running container of a Docker engine that has a writable mount.
+#[derive(Debug)]
+pub struct Writer {
+    /// The ID of its task, which can be one of another cluster.
+    pub task_id: Option<String>,
+    /// Its description.
+    pub container: ForeignContainer,
+}
 
 /// Finds, creates and removes the volumes of an executor. Their directories must be reachable for the daemon.
 pub trait VolumeDriver: Send + Sync + 'static {
@@ -27,6 +36,9 @@ pub trait VolumeDriver: Send + Sync + 'static {
         let _ = name;
         Box::pin(async { Ok(None) })
     }
+
+    /// Returns the containers of this host's Docker engine that can write to a volume or a host directory.
+    fn writers<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<Writer>, Status>>;
 
     /// Returns the directory of the anonymous volume that a task has or had at `target`.
     fn anonymous<'a>(

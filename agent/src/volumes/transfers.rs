@@ -9,15 +9,16 @@ use std::{
 
 use parking_lot::Mutex;
 use skep_images::volume::{self as content, Sender};
-use skep_model::volume::{NodeVolume, directory::is_directory};
+use skep_model::volume::{NodeVolume, directory::is_directory, inspection::ForeignContainer};
 use skep_proto::{
     id,
     skep::{
-        CompareUploadRequest, CreateLocalVolumeRequest, ListLocalVolumesRequest, SendVolumeCall,
-        SettleVolumesCall, StageVolumeCall, StoredVolume, UploadChanges, VolumeContent,
-        node_commands_client::NodeCommandsClient,
+        CompareUploadRequest, CreateLocalVolumeRequest, ListLocalVolumesRequest, RunningTask,
+        SendVolumeCall, SettleVolumesCall, StageVolumeCall, StoredVolume, UploadChanges,
+        VolumeContent, node_commands_client::NodeCommandsClient,
     },
 };
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, transport::Channel};
 
@@ -26,6 +27,8 @@ use crate::commands::pipes;
 
 /// The time in which the sizes of all listed volumes are counted.
 const COUNTING: Duration = Duration::from_secs(5);
+/// The time in which an engine must list the containers on a volume. The leader waits for this and [`COUNTING`].
+const ENGINE_TIMEOUT: Duration = Duration::from_millis(2500);
 /// The largest number of volumes in an answer. More would not fit into a message.
 const MAX_LISTED: usize = 5000;
 
@@ -83,6 +86,16 @@ impl Transfers {
             }
         };
         blocking(move || Ok(found.map(describe).collect())).await
+    }
+
+    /// Lists the foreign containers on a volume. A failure must not hide the volume, and each task checks again.
+    pub async fn foreign_writers(&self, name: &str) -> Vec<RunningTask> {
+        let found = timeout(ENGINE_TIMEOUT, self.volumes.foreign_writers(name)).await;
+        let found = found.ok().and_then(Result::ok).unwrap_or_default();
+        found
+            .into_iter()
+            .map(ForeignContainer::into_answer)
+            .collect()
     }
 
     pub async fn create(&self, request: CreateLocalVolumeRequest) -> Result<(), Status> {

@@ -87,6 +87,8 @@ impl Use {
     /// Makes the volumes ready for the preparation of the task.
     pub(crate) async fn provide(&self) -> Result<(), Failure> {
         self.check_content().await?;
+        // The preparation already writes uploads and the files of the image.
+        self.check_foreign_writers().await?;
         for (mount, path) in volume::local(self.task.spec()) {
             // An executor creates a missing directory only for a bind mount.
             if mount.r#type() == Type::Volume && directory::of(mount).is_some() {
@@ -134,6 +136,7 @@ impl Use {
 
     /// Checks that the task may start on its volumes now. From then on, it counts as a writer.
     pub(crate) async fn begin(&self) -> Result<(), Failure> {
+        self.check_foreign_writers().await?;
         if self
             .tasks()
             .lock()
@@ -156,6 +159,23 @@ impl Use {
             let path = self.dir.join(BEGUN);
             // A task must also start on a full disk. Without the file, only the next daemon misses this writer.
             let _ = blocking(move || disk::write_volatile(&path, b"")).await;
+        }
+        Ok(())
+    }
+
+    async fn check_foreign_writers(&self) -> Result<(), Failure> {
+        for name in writers::guarded(&self.task) {
+            let others = self
+                .volumes
+                .foreign_writers(&name)
+                .await
+                .map_err(temporary)?;
+            if let Some(other) = others
+                .iter()
+                .find(|other| writers::excludes(other, &self.task, &name))
+            {
+                return Err(Failure::Temporary(other.refusal(&name)));
+            }
         }
         Ok(())
     }

@@ -5,6 +5,7 @@
 
 pub mod anonymous;
 pub mod directory;
+pub mod inspection;
 pub mod standby;
 pub mod writers;
 

@@ -200,7 +200,7 @@ impl Guard {
             "CreateImage" => unary!(create_image),
             "RemoveImage" => unary!(remove_image),
             "DescribeImage" => unary!(describe_image),
-            "ListLocalVolumes" => unary!(list_local_volumes),
+            "ListLocalVolumes" => unary!(list_local_volumes, identity),
             "ListStandbys" => unary!(list_standbys),
             "EnterTask" => {
                 let method = service_fn(|request| Box::pin(self.enter_task(request)));

@@ -3,20 +3,24 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
-use skep_model::features::VOLUMES;
+use skep_model::{
+    features::VOLUMES,
+    volume::inspection::{self, ForeignContainer, Inspection},
+};
 use skep_orchestrator::{
     standbys,
     volumes::{self, Users},
 };
 use skep_proto::{
     skep::{
-        CreateLocalVolumeRequest, ListLocalVolumesRequest, LocalVolume, RemoveLocalVolumeRequest,
-        VolumeRecord, node_call::Call,
+        CallAnswer, CreateLocalVolumeRequest, ListLocalVolumesRequest, ListLocalVolumesResponse,
+        LocalVolume, RemoveLocalVolumeRequest, VolumeRecord, node_call::Call,
     },
-    v1::Node,
+    v1::{Node, node_status::State},
 };
+use skep_store::Snapshot;
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status, metadata::MetadataValue};
 
 use super::operation::Operation;
 use crate::{
@@ -27,7 +31,10 @@ use crate::{
 /// The time in which a node must list its volumes.
 const LIST_TIMEOUT: Duration = Duration::from_secs(8);
 
-pub(super) async fn list(term: &Arc<Term>, request: ListLocalVolumesRequest) -> Vec<LocalVolume> {
+pub(super) async fn list(
+    term: &Arc<Term>,
+    request: ListLocalVolumesRequest,
+) -> Response<ListLocalVolumesResponse> {
     let is_wanted = |id: &str| request.node_id.is_empty() || request.node_id == id;
     let asked: Vec<String> = term
         .store
@@ -40,7 +47,7 @@ pub(super) async fn list(term: &Arc<Term>, request: ListLocalVolumesRequest) -> 
         let (term, call) = (term.clone(), Call::ListVolumes(request.clone()));
         async move {
             let found = timeout(LIST_TIMEOUT, term.call(&node_id, call)).await;
-            Some((node_id, found.ok()?.ok()?.volumes))
+            Some((node_id, found.ok()?.ok()?))
         }
     });
     let answers: Vec<_> = answers.buffer_unordered(PARALLEL).collect().await;
@@ -68,7 +75,7 @@ pub(super) async fn list(term: &Arc<Term>, request: ListLocalVolumesRequest) -> 
         all.insert((copy.name.clone(), copy.node_id.clone()), volume);
     }
     for (node_id, found) in &answers {
-        for stored in found {
+        for stored in &found.volumes {
             let entry = all.entry((stored.name.clone(), node_id.clone()));
             entry.or_insert_with(|| new(&stored.name, node_id)).stored = Some(stored.clone());
         }
@@ -77,7 +84,28 @@ pub(super) async fn list(term: &Arc<Term>, request: ListLocalVolumesRequest) -> 
         let is_external = volume.stored.as_ref().is_some_and(|it| it.external);
         volume.users = users.services(&volume.name, &volume.node_id, is_external);
     }
-    all.into_values().collect()
+    let volumes = all.into_values().collect();
+    let mut response = Response::new(ListLocalVolumesResponse { volumes });
+    if !request.name.is_empty() && request.node_id.is_empty() {
+        let value = MetadataValue::from_bytes(&inspect(&snapshot, answers).into_bytes());
+        response.metadata_mut().insert_bin(inspection::KEY, value);
+    }
+    response
+}
+
+fn inspect(snapshot: &Snapshot, mut answers: BTreeMap<String, CallAnswer>) -> Inspection {
+    let mut inspection = Inspection::default();
+    for node in snapshot.all::<Node>() {
+        if let Some(answer) = answers.remove(&node.id) {
+            let entries = answer.tasks.into_iter();
+            inspection
+                .writers
+                .extend(entries.map(|entry| ForeignContainer::from_answer(&node.id, entry)));
+        } else if VOLUMES.is_on(node) && node.status().state() != State::Down {
+            inspection.unreachable.push(node.id.clone());
+        }
+    }
+    inspection
 }
 
 pub(super) async fn create(

@@ -14,10 +14,13 @@ use skep_model::volume::NodeVolume;
 use skep_proto::v1::Task;
 use tonic::Status;
 
-use super::engine::{Engine, failure, found};
+use super::{
+    engine::{Engine, failure, found},
+    writers,
+};
 use crate::{
     executor::{Failure, container::LABEL_TASK},
-    volumes::VolumeDriver,
+    volumes::{VolumeDriver, Writer},
 };
 
 /// The label of the volumes that an engine has named itself.
@@ -170,6 +173,10 @@ impl VolumeDriver for EngineVolumes {
                 .filter(|path| path.is_dir()))
         }
         .boxed()
+    }
+
+    fn writers<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<Writer>, Status>> {
+        writers::find(&self.engine, name).boxed()
     }
 
     fn container_on(&self, name: String) -> BoxFuture<'_, Result<Option<String>, Status>> {

@@ -1,8 +1,12 @@
 //! Decides which tasks may write to the same data on a node at the same time.
 
+use std::collections::BTreeSet;
+
 use skep_proto::v1::Task;
 
-use super::{Mounted, directory::is_directory, named, of_task};
+use super::{
+    Mounted, directory::is_directory, inspection::ForeignContainer, named, named_of_task, of_task,
+};
 use crate::{
     compose,
     image::Reference,
@@ -33,6 +37,38 @@ pub fn conflict(new: &Task, other: &Task, is_stopping: bool) -> Option<String> {
     written(new)
         .into_iter()
         .find(|name| taken.contains(name) && !is_asked(name))
+}
+
+/// Returns the volumes and directories for which [`excludes`] must be asked. They include volumes on shared storage.
+pub fn guarded(task: &Task) -> BTreeSet<String> {
+    if !task.service_annotations().labels.contains_key(STACK) {
+        return BTreeSet::new();
+    }
+    let named = named_of_task(task, None).into_iter();
+    let writable = named.filter(|mounted| !mounted.is_readonly);
+    writable
+        .map(|mounted| mounted.name)
+        .chain(written(task))
+        .collect()
+}
+
+/// Whether a container that writes to a [`guarded`] volume or directory keeps a task from starting.
+///
+/// Unrelated applications often share a directory or an external volume, so there only the same application does.
+pub fn excludes(other: &ForeignContainer, task: &Task, name: &str) -> bool {
+    let is_same_project = task.service_annotations().labels.get(STACK) == Some(&other.project);
+    let is_private = !is_external(task, name) && written(task).iter().any(|own| own == name);
+    let own = container(task.spec()).and_then(|spec| application(&spec.image));
+    let may_be_same = own
+        .zip(application(&other.image))
+        .is_none_or(|(own, theirs)| own == theirs);
+    is_same_project || compose::follows(task.spec()) && (is_private || may_be_same)
+}
+
+/// Returns the last part of an image's name, which is the same in each registry. `None` for an ID.
+fn application(image: &str) -> Option<&str> {
+    let reference = Reference::parse(image).filter(|reference| !reference.is_id())?;
+    reference.name.rsplit('/').next()
 }
 
 /// Returns the names of the volumes and directories to which a task can write.
@@ -104,6 +140,34 @@ mod tests {
             ..Default::default()
         }));
         task
+    }
+
+    #[test]
+    fn a_foreign_container_may_only_share_common_data_with_another_application() {
+        let id = format!("sha256:{}", "a".repeat(64));
+        for (new, image, project, is_refused) in [
+            ("shop_db pg data", "restic", "", true),
+            ("shop_db pg data ro", "pg", "shop", false),
+            ("shop_db pg data external", "restic", "", false),
+            ("shop_db pg data external", "pg:16", "old", true),
+            ("shop_db pg /srv/db", "restic", "backup", false),
+            ("shop_db pg /srv/db", "postgis", "shop", true),
+            ("shop_db pg /srv/db", "mirror.example/pg", "", true),
+            ("shop_db pg /srv/db", &*id, "", true),
+            ("shop_db pg data swarm", "pg", "", false),
+            ("shop_db pg data swarm", "pg", "shop", true),
+        ] {
+            let other = ForeignContainer {
+                image: image.to_owned(),
+                project: project.to_owned(),
+                ..Default::default()
+            };
+            let task = task(new);
+            let found = guarded(&task)
+                .iter()
+                .any(|name| excludes(&other, &task, name));
+            assert_eq!(found, is_refused, "{new}, {other:?}");
+        }
     }
 
     #[test]

@@ -115,7 +115,7 @@ impl Guard {
     pub(super) async fn list_local_volumes(
         &self,
         request: ListLocalVolumesRequest,
-    ) -> Result<ListLocalVolumesResponse, Status> {
+    ) -> Result<tonic::Response<ListLocalVolumesResponse>, Status> {
         // A read-only socket sees the records. Asking all nodes is work that it has never been able to cause.
         if self.rights().user().is_none() {
             self.require(Level::Admin, None)?;
@@ -123,15 +123,16 @@ impl Guard {
         if !request.name.is_empty()
             && !self.sees_volume(&self.shared.store.snapshot(), &request.name)
         {
-            return Ok(ListLocalVolumesResponse::default());
+            return Ok(ListLocalVolumesResponse::default().into());
         }
         let mut client =
             LocalVolumesClient::new(self.inner.clone()).max_decoding_message_size(usize::MAX);
         let (mut found, snapshot) = (
-            client.list_local_volumes(request).await?.into_inner(),
+            client.list_local_volumes(request).await?,
             self.shared.store.snapshot(),
         );
         found
+            .get_mut()
             .volumes
             .retain(|volume| self.sees_volume(&snapshot, &volume.name));
         Ok(found)

@@ -11,7 +11,7 @@ use std::{
 use futures_util::future::{BoxFuture, FutureExt as _};
 use skep_model::{
     service::container,
-    volume::{NodeVolume, is_name},
+    volume::{NodeVolume, directory::is_directory, is_name},
 };
 use skep_proto::v1::Task;
 use tonic::Status;
@@ -19,8 +19,11 @@ use tonic::Status;
 use super::{Driver, MAX_FILE, Options, Volume, lock};
 use crate::{
     disk,
-    executor::oci::{host::Host, rootfs::clean},
-    volumes::{STAGED, VolumeDriver, blocking},
+    executor::{
+        docker::writers,
+        oci::{host::Host, rootfs::clean},
+    },
+    volumes::{STAGED, VolumeDriver, Writer, blocking},
 };
 
 /// The value that a list shows for a damaged file.
@@ -31,6 +34,7 @@ pub(in super::super) struct Directories {
     pub dir: PathBuf,
     pub state_dir: PathBuf,
     pub host: Arc<Host>,
+    pub docker_host: Option<String>,
 }
 
 fn at(dir: PathBuf) -> Volume {
@@ -131,6 +135,14 @@ impl VolumeDriver for Directories {
                 .collect()
         })
         .boxed()
+    }
+
+    fn writers<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<Writer>, Status>> {
+        // An engine has named volumes of its own.
+        match self.docker_host.as_ref().filter(|_| is_directory(name)) {
+            Some(host) => writers::find_at(host, name).boxed(),
+            None => async { Ok(Vec::new()) }.boxed(),
+        }
     }
 
     fn anonymous<'a>(
