@@ -7,10 +7,12 @@ import json
 from collections.abc import Iterator
 
 import pytest
-from cluster import PROBE_IMAGE, Cluster, Node, lines_with
+from cluster import ENGINE, PROBE_IMAGE, Cluster, Node, lines_with
+from compose.targets import COMPOSE
 from waiting import wait
 
 ONLY_KINDS = "docker+docker"
+DOCKER = f"docker --host unix://{ENGINE}"
 
 
 @pytest.fixture(scope="module")
@@ -86,3 +88,61 @@ def test_a_host_directory_waits_for_its_disk_after_a_clean_stop(cluster: Cluster
     stack.start_in_vain("mount the disk")
     stack.ctl(f"volume use {path} --empty --node {node} --yes")
     stack.run("test ! -e /data/order")
+
+
+@pytest.mark.parametrize(("index", "source"), [(1, "data"), (1, "/opt/live"), (0, "/opt/live")])
+def test_no_task_starts_beside_docker_compose(cluster: Cluster, stack: Stack, index: int, source: str) -> None:
+    node, container = cluster.nodes[index], f"{stack.name}-db-1"
+    compose = f"cd /run/{stack.name}; DOCKER_HOST=unix://{ENGINE} {COMPOSE} -p {stack.name}"
+    stack.write(source.replace("live", stack.name), node)
+    node.run(f"{compose} up --detach; {DOCKER} exec {container} sh -c 'echo honey >/data/order'")
+    assert lines_with(stack.ctl("deploy", fails=True), node.name, container, f"compose -p {stack.name} down")
+    assert not cluster.api("services")
+    node.run(f"{compose} down")
+    stack.ctl("deploy")
+
+    stack.stop()
+    node.run(f"{compose} up --detach")
+    stack.start_in_vain(container)
+    node.run(f"{compose} down")
+    assert stack.run("cat /data/order") == "honey"
+
+
+def test_a_writer_is_found_under_another_path_and_a_reader_may_stay(cluster: Cluster, stack: Stack) -> None:
+    node = cluster.nodes[1]
+    node.run("mkdir /opt/real; ln -s real /opt/link")
+    node.run(f"{DOCKER} volume create -o type=none -o o=bind -o device=/opt/real bound")
+    for name, mount in {"linked": "/opt/link:/d", "bound": "bound:/d", "reader": "/opt/real:/d:ro"}.items():
+        node.run(f"{DOCKER} run -d --name {name} --network none --stop-signal KILL -v {mount} {PROBE_IMAGE} sleep 9999")
+    stack.write("/opt/real")
+    refusal = stack.ctl("deploy", fails=True)
+    assert "docker stop linked" in refusal and "docker stop bound" in refusal
+    node.run(f"{DOCKER} stop linked bound")
+    stack.ctl("deploy")
+
+
+def fill(node: Node, volume: str) -> None:
+    """Creates a volume without a record, in which a file has the name of the node."""
+    docker = "docker" if node.settings.get("SWARM_EXECUTOR") == "oci" else DOCKER
+    node.run(f"{docker} volume create {volume}")
+    node.run(f"echo {node} >$({docker} volume inspect --format '{{{{.Mountpoint}}}}' {volume})/origin")
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["oci", "docker"])
+def test_a_first_deploy_runs_where_the_data_is(cluster: Cluster, stack: Stack, index: int) -> None:
+    node = cluster.nodes[index]
+    fill(node, f"{stack.name}_data")
+    stack.write("data")
+    stack.ctl("deploy")
+    assert stack.run("cat /data/origin") == node.name
+
+
+def test_the_user_chooses_among_several_copies(cluster: Cluster, stack: Stack) -> None:
+    for node in cluster.nodes:
+        fill(node, f"{stack.name}_data")
+    stack.write("data")
+    remedy = f"volume create {stack.name}_data --node"
+    assert lines_with(stack.ctl("deploy", fails=True), "node1", "node2", remedy)
+    stack.ctl(f"{remedy} node2")
+    stack.ctl("deploy")
+    assert stack.run("cat /data/origin") == "node2"

@@ -72,6 +72,12 @@ impl Transfers {
         let describe = move |volume: NodeVolume| {
             let (external, copy) = (!volume.is_local(), LocalCopy::at(volume.path));
             let state = copy.state().unwrap_or_default();
+            // A bind mount of a single file needs the file beforehand, on each node.
+            let is_placeholder = || {
+                copy.dir
+                    .metadata()
+                    .is_ok_and(|file| file.is_file() && file.len() == 0)
+            };
             StoredVolume {
                 name: volume.name,
                 path: copy.dir.display().to_string(),
@@ -82,7 +88,7 @@ impl Transfers {
                     .flatten(),
                 generation: state.generation,
                 outdated: state.outdated,
-                empty: !external && copy.is_empty(),
+                empty: !external && (copy.is_empty() || is_placeholder()),
             }
         };
         blocking(move || Ok(found.map(describe).collect())).await

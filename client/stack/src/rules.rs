@@ -5,6 +5,7 @@
 
 mod answers;
 mod domains;
+mod existing;
 mod findings;
 mod images;
 mod names;
@@ -149,7 +150,7 @@ pub fn complete(
     domains::complete(state, stack, wishes, findings, &mut extras);
     images::complete(state, stack, wishes, findings, &mut extras);
     uploads::complete(state, stack, wishes, findings, &mut extras);
-    storage::complete(state, stack, findings, &mut extras);
+    storage::complete(state, stack, wishes, findings, &mut extras);
     sharing::complete(state, stack, &mut extras);
     updates::complete(state, stack, &mut extras);
     subnets::complete(state, stack, &mut extras);

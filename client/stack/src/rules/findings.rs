@@ -1,13 +1,17 @@
 //! Asks the nodes.
 
+use std::time::Duration;
+
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skep_client::Client;
 use skep_compose::Stack;
+use skep_model::volume::inspection::{self, Inspection};
 use skep_proto::skep::{ListLocalVolumesRequest, deploys_client::DeploysClient};
+use tokio::time::{Instant, sleep};
 use tonic::{Response, Status};
 
 use super::{
-    answers::{Findings, Questions},
+    answers::{Findings, Place, Questions},
     domains, images, storage, uploads,
     wanted::Wishes,
 };
@@ -15,6 +19,10 @@ use crate::{Error, State};
 
 /// The number of questions that are open at a time.
 const PARALLEL: usize = 8;
+
+/// The time for which a node is asked again. It needs a moment to connect after an election or a restart.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Questions {
     /// Returns what [`complete`](super::complete) must know about a stack.
@@ -33,6 +41,26 @@ fn or_reason<T>(answer: Result<Response<T>, Status>) -> Result<T, String> {
     answer
         .map(Response::into_inner)
         .map_err(|status| status.message().to_owned())
+}
+
+async fn inspect(client: &Client, name: &str) -> Result<Place, Status> {
+    let deadline = Instant::now() + RECONNECT_TIMEOUT;
+    loop {
+        let request = ListLocalVolumesRequest {
+            name: name.to_owned(),
+            ..Default::default()
+        };
+        let found = client.local_volumes().list_local_volumes(request).await?;
+        let value = found.metadata().get_bin(inspection::KEY);
+        let inspection = value
+            .and_then(|value| Inspection::from_bytes(&value.to_bytes().ok()?))
+            .unwrap_or_default();
+        if inspection.unreachable.is_empty() || Instant::now() >= deadline {
+            let copies = found.into_inner().volumes;
+            return Ok(Place { copies, inspection });
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 impl Findings {
@@ -59,14 +87,8 @@ impl Findings {
         });
         self.images
             .extend(images.buffer_unordered(PARALLEL).collect::<Vec<_>>().await);
-        let places = stream::iter(questions.places).map(|name| async move {
-            let request = ListLocalVolumesRequest {
-                name: name.clone(),
-                ..Default::default()
-            };
-            let found = client.local_volumes().list_local_volumes(request).await?;
-            Ok::<_, Status>((name, found.into_inner().volumes))
-        });
+        let places = stream::iter(questions.places)
+            .map(|name| async move { inspect(client, &name).await.map(|place| (name, place)) });
         self.places = places.buffer_unordered(PARALLEL).try_collect().await?;
         let uploads = stream::iter(questions.uploads).map(|mut request| async move {
             request.overwrite &= is_final;

@@ -15,7 +15,7 @@ use skep_model::{
 };
 use skep_proto::v1::{ServiceSpec, service_spec::Mode};
 
-use super::wanted::{Extras, Home, allows, data, grouped, ruled_mut};
+use super::wanted::{Extras, Home, allows, data, grouped, is_spread, ruled_mut};
 use crate::State;
 
 /// A service with its data.
@@ -117,11 +117,7 @@ fn spread(state: &State, member: &Member<'_>, mounted: &Mounted) -> Option<Strin
     else {
         return None;
     };
-    let placement = member.spec.task().placement.clone().unwrap_or_default();
-    if mode.replicas > 1
-        && ((1..mode.replicas).contains(&placement.max_replicas)
-            || !placement.preferences.is_empty())
-    {
+    if is_spread(member.spec) {
         return Some(format!(
             "the file spreads the replicas of {name}, so each node has a {volume} of its own; remove its `placement` to share one, or set the label {TOGETHER}=false"
         ));
@@ -205,6 +201,7 @@ fn gather(
         .filter(|home| data.contains_key(&home.name));
     let homes = BTreeSet::from_iter(
         planned
+            .clone()
             .map(|home| &*home.node_id)
             .chain(recorded.keys().copied()),
     );
@@ -220,6 +217,24 @@ fn gather(
         };
         return extras.errors.push(format!(
             "{names} share data, but {first} is on {node} and {second} is on {other}; {remedy}"
+        ));
+    }
+    // Services that have run apart so far keep their copies. New ones would start without a part of their data.
+    if homes.len() > 1
+        && group
+            .iter()
+            .any(|member| state.service(member.name()).is_none())
+    {
+        let commands = Vec::from_iter(planned.map(|home| {
+            format!(
+                "`swarmctl volume create {} --node {}`",
+                home.name,
+                state.node_name(&home.node_id)
+            )
+        }));
+        return extras.errors.push(format!(
+            "{names} share data that is on several nodes; record it with {}, and deploy again to see what must move",
+            commands.join(" and ")
         ));
     }
     let able = state

@@ -1,50 +1,42 @@
-//! Finds the data that nodes have without a record: in external volumes, in their directories, and in anonymous volumes.
+//! Finds the data that nodes have without a record: in named volumes, in their directories, and in anonymous volumes.
 
 use std::collections::BTreeSet;
 
 use skep_compose::Stack;
 use skep_model::{
-    ability::Ability,
     compose,
-    labels::{SHARED, STACK, STANDBY},
+    labels::{SHARED, STANDBY},
     service::{container, is_global, is_job},
     template,
+    upload::Upload,
     volume::{self, anonymous, directory},
 };
-use skep_proto::{
-    skep::LocalVolume,
-    v1::{ServiceSpec, Task, TaskState},
-};
+use skep_proto::v1::{ServiceSpec, Task, TaskState};
 
 use super::{
     answers::Findings,
-    wanted::{Extras, Home, container_mut, data, ruled, ruled_mut},
+    existing::{Existing, User},
+    wanted::{Extras, Home, Wishes, container_mut, data, grouped, ruled, ruled_mut},
 };
 use crate::State;
 
-/// Returns the external volumes and the directories of a service that it does not have with the rules of Compose yet.
-fn new_places(state: &State, spec: &ServiceSpec) -> Vec<String> {
+/// Returns the volumes and the directories of a service that it does not have with the rules of Compose yet.
+fn new_places(state: &State, spec: &ServiceSpec) -> BTreeSet<String> {
     let stored = state
         .service(&spec.annotations().name)
-        .map(|service| service.spec().task());
-    let stored = stored
-        .filter(|task| compose::follows(task))
-        .and_then(container);
-    let is_new = |source: &String| {
-        stored.is_none_or(|old| old.mounts.iter().all(|mount| mount.source != *source))
-    };
-    let places = volume::local(spec.task())
-        .filter(|(mount, _)| is_new(&mount.source))
-        .filter_map(|(mount, source)| {
-            let is_external = mount
-                .volume_options
-                .iter()
-                .all(|options| !options.labels.contains_key(STACK));
-            directory::name(source)
-                .or_else(|| (is_external && volume::is_name(source)).then(|| source.to_owned()))
-        });
-    places
-        .filter(|name| state.copies(name).next().is_none())
+        .map(|service| service.spec());
+    let stored = stored.filter(|stored| compose::follows(stored.task()));
+    &places(spec) - &stored.map(places).unwrap_or_default()
+}
+
+/// Returns the volumes and the directories of a service that other tools can have filled.
+fn places(spec: &ServiceSpec) -> BTreeSet<String> {
+    let directories = volume::local(spec.task()).filter_map(|(_, source)| directory::name(source));
+    let named = volume::named(spec.task())
+        .filter(|mount| volume::is_name(&mount.source) && Upload::of(mount).is_none());
+    named
+        .map(|mount| mount.source.clone())
+        .chain(directories)
         .collect()
 }
 
@@ -54,28 +46,51 @@ pub(super) fn questions(state: &State, stack: &Stack) -> BTreeSet<String> {
         .collect()
 }
 
-pub(super) fn complete(state: &State, stack: &mut Stack, findings: &Findings, extras: &mut Extras) {
+pub(super) fn complete(
+    state: &State,
+    stack: &mut Stack,
+    wishes: &Wishes,
+    findings: &Findings,
+    extras: &mut Extras,
+) {
     let mut shared = BTreeSet::from_iter(
         state
             .own_services()
             .flat_map(|service| found_shared(service.spec())),
     );
-    let mut decided = BTreeSet::new();
+    let mut users = Vec::new();
     for spec in ruled(stack) {
         let tasks = last_tasks(state, spec);
-        for name in new_places(state, spec) {
-            let copies = findings.places.get(&name).map_or(&[][..], Vec::as_slice);
-            if copies
-                .iter()
-                .flat_map(|copy| &copy.stored)
-                .any(|stored| stored.external)
-            {
-                shared.extend(directory::is_directory(&name).then_some(name));
-            } else if !is_global(spec) && decided.insert(name.clone()) {
-                locate(state, name, copies, &tasks, extras);
-            }
-        }
+        let user = User {
+            spec,
+            last_node_id: match tasks[..] {
+                [task] => Some(&task.node_id),
+                _ => None,
+            },
+        };
+        users.extend(new_places(state, spec).into_iter().map(|name| (name, user)));
         keep_anonymous(state, spec, &tasks, extras);
+    }
+    for (name, mut users) in grouped(users) {
+        let Some(place) = findings.places.get(&name) else {
+            continue;
+        };
+        users.retain(|user| wishes.includes(&user.spec.annotations().name));
+        let existing = Existing {
+            state,
+            name: &name,
+            place,
+        };
+        existing.check_writers(&users, extras);
+        if state.copies(&name).next().is_some() {
+            continue;
+        }
+        let mut stored = place.copies.iter().flat_map(|copy| &copy.stored);
+        if stored.any(|stored| stored.external) {
+            shared.extend(directory::is_directory(&name).then_some(name));
+        } else {
+            existing.locate(users, extras);
+        }
     }
     for container in ruled_mut(&mut stack.spec.services).filter_map(container_mut) {
         let mut own = BTreeSet::from_iter(SHARED.get(&container.labels).unwrap_or_default());
@@ -134,46 +149,6 @@ fn last_tasks<'a>(state: &'a State, spec: &ServiceSpec) -> Vec<&'a Task> {
     });
     tasks.dedup_by_key(|task| task.slot);
     tasks
-}
-
-/// Chooses the node whose copy a service gets.
-fn locate(
-    state: &State,
-    name: String,
-    copies: &[LocalVolume],
-    tasks: &[&Task],
-    extras: &mut Extras,
-) {
-    // An engine does not tell which volumes it has.
-    let is_known = state
-        .nodes
-        .iter()
-        .all(|node| Ability::Compose.is_on(node) || !Ability::VolumeOptions.is_on(node));
-    if copies.is_empty() && is_known && !directory::is_directory(&name) {
-        return extras.errors.push(format!(
-            "the external volume {name} does not exist on any node that answers; create it with `swarmctl volume create {name} --node NODE`"
-        ));
-    }
-    let filled = Vec::from_iter(
-        copies
-            .iter()
-            .filter(|copy| copy.stored.as_ref().is_some_and(|stored| !stored.empty)),
-    );
-    let used = copies
-        .iter()
-        .find(|copy| matches!(tasks, [task] if task.node_id == copy.node_id));
-    match (used, &filled[..], copies) {
-        (Some(copy), ..) | (_, &[copy], _) | (_, [], [copy]) => {
-            extras.homes.insert(Home { name, node_id: copy.node_id.clone() });
-        }
-        (_, [], _) => {}
-        // Each node has such a directory of its own, for example with certificates.
-        _ if filled.len() == state.nodes.len() => {}
-        _ => extras.warnings.push(format!(
-            "{} nodes have files in {name}, and any of them may get its tasks; `swarmctl volume create {name} --node NODE` chooses one",
-            filled.len()
-        )),
-    }
 }
 
 /// Keeps each slot on the node of the anonymous volumes that it has now.

@@ -9,7 +9,9 @@ use skep_model::{
     upload::Files,
     volume::{self, Mounted},
 };
-use skep_proto::v1::{ContainerSpec, Node, ServiceSpec, Task, task_spec::Runtime};
+use skep_proto::v1::{
+    ContainerSpec, Node, ServiceSpec, Task, service_spec::Mode, task_spec::Runtime,
+};
 
 /// What the user asks for besides the file, and the user's files.
 #[derive(Debug, Default)]
@@ -136,6 +138,17 @@ pub(crate) fn allows(spec: &ServiceSpec, node: &Node) -> bool {
         .iter()
         .all(|constraint| constraint.matches(node))
         && rules.iter().all(|rule| rule.is_soft || rule.holds(node))
+}
+
+/// Whether the placement of a service puts its replicas on several nodes.
+pub(super) fn is_spread(spec: &ServiceSpec) -> bool {
+    let (Some(Mode::Replicated(mode)), Some(placement)) = (&spec.mode, &spec.task().placement)
+    else {
+        return false;
+    };
+    mode.replicas > 1
+        && ((1..mode.replicas).contains(&placement.max_replicas)
+            || !placement.preferences.is_empty())
 }
 
 /// Groups values by a key.

@@ -6,6 +6,7 @@ use skep_model::{
     labels::{NEAR, TOGETHER},
     service::container,
     upload::{self, Mode},
+    volume::inspection::{ForeignContainer, Inspection},
 };
 use skep_proto::{
     skep::{ImageFacts, LocalVolume, StoredVolume, UploadChanges, VolumeRecord},
@@ -38,8 +39,11 @@ pub(super) struct World {
     wishes: Wishes,
     /// The digest of all tags.
     digest: String,
-    /// The nodes that have files in each external volume and directory.
+    /// The nodes that have files in each volume and directory.
     holders: &'static [&'static str],
+    /// The volumes that are on another node instead.
+    holder_of: BTreeMap<&'static str, &'static str>,
+    inspection: Inspection,
     changes: UploadChanges,
 }
 
@@ -88,12 +92,12 @@ impl Cluster {
             ..Default::default()
         };
         let copies = Vec::from_iter(world.holders.iter().map(copy));
-        findings.places.extend(
-            questions
-                .places
-                .into_iter()
-                .map(|name| (name, copies.clone())),
-        );
+        for name in questions.places {
+            let own = world.holder_of.get(&*name).map(|id| vec![copy(id)]);
+            let place = findings.places.entry(name).or_default();
+            place.copies = own.unwrap_or_else(|| copies.clone());
+            place.inspection = world.inspection.clone();
+        }
         let uploads = questions.uploads.into_iter();
         findings
             .uploads
@@ -369,6 +373,89 @@ fn data_that_a_node_has_already_is_found() {
             .map_err(|error| error.to_string().contains("swarmctl volume create old"));
         assert_eq!(found, expected.map(str::to_owned), "{source} {holders:?}");
     }
+}
+
+/// Returns the records that a first deploy creates, or its error.
+fn placed(mount: &str, deploy: &str, world: &World) -> String {
+    let file = format!(
+        "services: {{app: {{image: app, volumes: ['{mount}'], deploy: {{{deploy}}}}}}}\nvolumes: {{own: , old: {{external: true}}}}"
+    );
+    let plan = Cluster::new().with_nodes().ruled(&file, world);
+    plan.map_or_else(
+        |error| error.to_string(),
+        |plan| format!("[{}]", homes(&plan)),
+    )
+}
+
+#[test]
+fn a_first_deploy_runs_on_the_only_copy_or_names_all_candidates() {
+    let (two, all) = (&["n2", "n3"][..], &["n1", "n2", "n3"][..]);
+    let on_n3 = "placement: {constraints: [node.id==n3]}";
+    for (mount, deploy, holders, expected) in [
+        ("own:/a", "", &["n2"][..], "[shop_own on n2]"),
+        ("own:/a", "", &[], "[]"),
+        ("own:/a", on_n3, &["n2"], "[shop_own on n2]"),
+        ("own:/a", on_n3, two, "[shop_own on n3]"),
+        ("own:/a", "", two, "n2, n3 each have files in shop_own"),
+        ("own:/a", "", all, "n1, n2, n3 each have"),
+        ("old:/a", "", two, "n2, n3 each have"),
+        ("/srv/db:/a", "", all, "n1, n2, n3 each have"),
+        ("/srv/db:/a:ro", "", two, "[]"),
+        ("/etc/ssl:/a", "", all, "[]"),
+        ("own:/a", "mode: global", two, "[]"),
+        (
+            "own:/a",
+            "replicas: 2, placement: {max_replicas_per_node: 1}",
+            two,
+            "[]",
+        ),
+    ] {
+        let found = placed(
+            mount,
+            deploy,
+            &World {
+                holders,
+                ..Default::default()
+            },
+        );
+        assert!(
+            found.contains(expected),
+            "{mount} {deploy} {holders:?}: {found}"
+        );
+    }
+}
+
+#[test]
+fn a_first_deploy_stops_for_an_unreachable_node_and_for_a_foreign_writer() {
+    let mut world = World::default();
+    world.inspection.unreachable.push("n2".to_owned());
+    assert!(placed("own:/a", "", &world).contains("n2 does not answer"));
+    world.inspection.writers.push(ForeignContainer {
+        node_id: "n2".to_owned(),
+        name: "shop-app-1".to_owned(),
+        ..Default::default()
+    });
+    assert!(placed("own:/a", "", &world).contains("on n2, the container shop-app-1"));
+    assert_eq!(placed("own:/a:ro", "", &world), "[]");
+    assert_eq!(
+        placed("own:/a", "placement: {constraints: [node.id==n3]}", &world),
+        "[]"
+    );
+}
+
+#[test]
+fn a_first_deploy_stops_if_shared_data_is_on_several_nodes() {
+    let file = "services: {app: {image: app, volumes: ['aa:/a', 'bb:/b']}, pg: {image: app, volumes: ['aa:/a']}}\nvolumes: {aa: , bb: }";
+    let world = World {
+        holder_of: [("shop_aa", "n1"), ("shop_bb", "n2")].into(),
+        ..Default::default()
+    };
+    let error = Cluster::new()
+        .with_nodes()
+        .ruled(file, &world)
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("volume create shop_bb --node n2"), "{error}");
 }
 
 #[test]

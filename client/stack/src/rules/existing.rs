@@ -1,0 +1,210 @@
+//! Decides about a volume or directory that is new for a service, from the copies and containers that nodes have.
+
+use std::path::Path;
+
+use skep_model::{
+    ability::Ability,
+    labels::{STACK, TOGETHER},
+    reason::CopyState,
+    service::{container, is_global},
+    volume::{
+        self,
+        directory::{self, is_directory},
+        starts_empty, writers,
+    },
+};
+use skep_proto::{skep::LocalVolume, v1::ServiceSpec};
+
+use super::{
+    answers::Place,
+    wanted::{Extras, Home, allows, data, first_task, is_spread},
+};
+use crate::State;
+
+/// The directories in which each node has equivalent files, such as certificates.
+const INSTALLED: [&str; 5] = ["/etc", "/usr", "/bin", "/sbin", "/lib"];
+
+/// A service that begins to mount the data.
+#[derive(Clone, Copy)]
+pub(super) struct User<'a> {
+    pub spec: &'a ServiceSpec,
+    /// The node of its only task so far.
+    pub last_node_id: Option<&'a String>,
+}
+
+impl User<'_> {
+    fn declares_external(&self, name: &str) -> bool {
+        let mut mounts = volume::named(self.spec.task()).filter(|mount| mount.source == name);
+        mounts.any(|mount| {
+            mount
+                .volume_options
+                .iter()
+                .all(|options| !options.labels.contains_key(STACK))
+        })
+    }
+
+    /// Whether the service would write to one copy, and hide all others.
+    fn needs_one_copy(&self, name: &str) -> bool {
+        let is_apart =
+            is_spread(self.spec) || TOGETHER.get(&self.spec.annotations().labels) == Some(false);
+        let writes = data(self.spec)
+            .iter()
+            .any(|mounted| mounted.name == name && !mounted.is_readonly);
+        writes && !is_apart && !starts_empty(self.spec)
+    }
+}
+
+/// A volume or directory with the answers of the nodes.
+pub(super) struct Existing<'a> {
+    pub state: &'a State,
+    pub name: &'a str,
+    pub place: &'a Place,
+}
+
+impl Existing<'_> {
+    /// Refuses a second writer before anything changes. Its task would wait, and start as soon as the container restarts.
+    pub fn check_writers(&self, users: &[User<'_>], extras: &mut Extras) {
+        let Self { state, name, place } = *self;
+        for user in users {
+            let task = first_task(user.spec);
+            if !writers::guarded(&task).contains(name) {
+                continue;
+            }
+            let home = state.home(name).filter(|_| !is_global(user.spec));
+            for other in &place.inspection.writers {
+                let may_meet = home.map_or_else(
+                    || self.may_run(&[*user], &other.node_id),
+                    |id| id == other.node_id,
+                );
+                if may_meet && writers::excludes(other, &task, name) {
+                    let node = state.node_name(&other.node_id);
+                    extras
+                        .errors
+                        .push(format!("on {node}, {}", other.refusal(name)));
+                }
+            }
+        }
+    }
+
+    /// Chooses the node whose copy the services get. The data has no record yet.
+    pub fn locate(&self, mut users: Vec<User<'_>>, extras: &mut Extras) {
+        let Self { state, name, place } = *self;
+        users.retain(|user| {
+            !is_global(user.spec) && data(user.spec).iter().any(|mounted| mounted.name == name)
+        });
+        if users.is_empty() {
+            return;
+        }
+        let is_external = users.iter().any(|user| user.declares_external(name));
+        // An engine does not tell which volumes it has.
+        let is_known = state
+            .nodes
+            .iter()
+            .all(|node| Ability::Compose.is_on(node) || !Ability::VolumeOptions.is_on(node));
+        if place.copies.is_empty() && is_known && is_external {
+            return extras.errors.push(format!(
+                "the external volume {name} does not exist on any node that answers; create it with `swarmctl volume create {name} --node NODE`"
+            ));
+        }
+        let needs_one_copy = users.iter().any(|user| user.needs_one_copy(name));
+        let is_installed = INSTALLED.iter().any(|dir| Path::new(name).starts_with(dir));
+        match self.candidates(&users, is_external || is_directory(name))[..] {
+            [] if needs_one_copy => self.check_answers(&users, extras),
+            [] => {}
+            [copy] => {
+                if needs_one_copy && !is_filled(copy) {
+                    self.check_answers(&users, extras);
+                }
+                extras.homes.insert(Home {
+                    name: name.to_owned(),
+                    node_id: copy.node_id.clone(),
+                });
+            }
+            _ if (is_installed || !needs_one_copy)
+                && place.copies.iter().filter(|copy| is_filled(copy)).count()
+                    == state.nodes.len() => {}
+            ref several => {
+                let mut nodes =
+                    Vec::from_iter(several.iter().map(|copy| state.node_name(&copy.node_id)));
+                nodes.sort_unstable();
+                let text = format!(
+                    "{} each have files in {name}; choose the node with the right data by `swarmctl volume create {name} --node NODE`",
+                    nodes.join(", ")
+                );
+                match needs_one_copy {
+                    true => extras.errors.push(text),
+                    false => extras.warnings.push(text),
+                }
+            }
+        }
+    }
+
+    /// Returns the best copies. An empty one counts only if the user has prepared it, and on no other node.
+    fn candidates(&self, users: &[User<'_>], is_prepared: bool) -> Vec<&LocalVolume> {
+        let mut copies = Vec::from_iter(self.place.copies.iter().filter(|copy| !is_stale(copy)));
+        if let Some(used) = copies.iter().find(|copy| self.is_in_use(users, copy)) {
+            return vec![*used];
+        }
+        if copies.len() > 1 || !is_prepared {
+            copies.retain(|copy| is_filled(copy));
+        }
+        if copies.iter().any(|copy| self.may_run(users, &copy.node_id)) {
+            copies.retain(|copy| self.may_run(users, &copy.node_id));
+        }
+        copies
+    }
+
+    /// Whether a service has run on this copy with the rules of Swarm.
+    fn is_in_use(&self, users: &[User<'_>], copy: &LocalVolume) -> bool {
+        let there = users
+            .iter()
+            .filter(|user| user.last_node_id == Some(&copy.node_id));
+        let stored = there.filter_map(|user| {
+            container(
+                self.state
+                    .service(&user.spec.annotations().name)?
+                    .spec()
+                    .task(),
+            )
+        });
+        stored.flat_map(|spec| &spec.mounts).any(|mount| {
+            let path = directory::of(mount).and_then(directory::name);
+            path.as_ref().unwrap_or(&mount.source) == self.name
+        })
+    }
+
+    /// Names the nodes that may have the data of a service that is about to start empty.
+    fn check_answers(&self, users: &[User<'_>], extras: &mut Extras) {
+        let Self { state, name, place } = *self;
+        for id in state
+            .nodes
+            .iter()
+            .map(|node| &node.id)
+            .filter(|id| self.may_run(users, id))
+        {
+            let node = state.node_name(id);
+            if place.inspection.unreachable.contains(id) {
+                extras.errors.push(format!(
+                    "{node} does not answer, and may have data in {name}; deploy again later, or start empty on another node with `swarmctl volume create {name} --node NODE`"
+                ));
+            } else if state.is_down(id) {
+                extras.warnings.push(format!(
+                    "{name} starts empty; {node} is down, and was not searched for its data"
+                ));
+            }
+        }
+    }
+
+    fn may_run(&self, users: &[User<'_>], node_id: &str) -> bool {
+        let node = self.state.nodes.iter().find(|node| node.id == node_id);
+        node.is_some_and(|node| users.iter().all(|user| allows(user.spec, node)))
+    }
+}
+
+fn is_filled(copy: &LocalVolume) -> bool {
+    copy.stored.as_ref().is_some_and(|stored| !stored.empty)
+}
+
+fn is_stale(copy: &LocalVolume) -> bool {
+    CopyState::of(copy) == CopyState::Outdated
+}
