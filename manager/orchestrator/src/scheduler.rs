@@ -23,7 +23,7 @@ mod model;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use skep_proto::v1::{GenericResource, Node, TaskState, task_spec::Runtime};
+use skep_proto::v1::{GenericResource, Node, Service, TaskState, task_spec::Runtime};
 use skep_store::{By, Kind, Snapshot, Task};
 
 use self::{
@@ -41,7 +41,7 @@ pub(super) use self::{
     resources::Free,
     single::{Choice, assign, choose, spreads_evenly, would_leave_for},
 };
-use skep_model::{machine, placement::Strategy, reason};
+use skep_model::{machine, placement::Strategy, reason, volume};
 
 use super::facts;
 use crate::{
@@ -52,7 +52,7 @@ use crate::{
     },
     reconciler::{Plan, Reconciler, Trigger, View},
     time::Time,
-    volumes::{Ledger, closed_copy, is_tied, survey},
+    volumes::{Ledger, claim_last_copies, closed_copy, is_tied, survey},
 };
 
 /// The head start of an engine's load balancer over a container that attaches to its network. The engine receives both
@@ -80,6 +80,8 @@ pub(super) struct Scheduler {
     is_unfinished: bool,
     /// Whether the volumes of all tasks on nodes have records.
     is_surveyed: bool,
+    /// The services with local volumes that may have been left with one replica.
+    shrunk: BTreeSet<ServiceId>,
     /// The records of volumes in the current plan.
     ledger: Ledger,
     /// The tasks whose assignment must wait for the records that the current plan writes.
@@ -113,6 +115,12 @@ impl Reconciler for Scheduler {
                 self.is_unfinished = true;
                 return plan;
             }
+        }
+        self.shrunk
+            .retain(|id| claim_last_copies(view.snapshot, id, &mut plan));
+        if !self.shrunk.is_empty() {
+            self.is_unfinished = true;
+            return plan;
         }
         let is_affected = has_new || self.is_unfinished || self.nodes.is_outdated();
         if self.queue.is_empty() || !is_affected {
@@ -171,6 +179,11 @@ impl Scheduler {
                 change.object().kind(),
                 Kind::Service | Kind::Cluster | Kind::Resource
             );
+            if let Some(service) = change.current::<Service>()
+                && volume::has_local(service.spec().task())
+            {
+                self.shrunk.insert(ServiceId::of(service).clone());
+            }
             let Some(task) = change.object().get::<Task>() else {
                 continue;
             };
@@ -179,6 +192,12 @@ impl Scheduler {
             if is_assignment(old, new) {
                 // Only the scheduler assigns tasks, so the cache already includes this change.
                 continue;
+            }
+            if old.is_some_and(|old| facts::is_live(old))
+                && !new.is_some_and(|new| facts::is_live(new))
+                && is_tied(task)
+            {
+                self.shrunk.insert(ServiceId::of_task(task).clone());
             }
             // Even a task that has ended keeps its networks on one kind of node.
             has_new |= new.is_none() && !task.networks.is_empty() && sides::is_mixed(view.snapshot);

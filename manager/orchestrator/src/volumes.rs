@@ -34,7 +34,7 @@ pub use self::{
 };
 pub(crate) use self::{
     changes::{fence, follow},
-    ledger::{Ledger, survey},
+    ledger::{Ledger, claim_last_copies, survey},
     site::{Anchor, Site, Tie, first_copy, has_written, of_service},
 };
 use crate::{

@@ -307,6 +307,63 @@ fn the_last_of_several_replicas_keeps_its_own_copy() {
     assert_eq!(nodes(&world), other);
 }
 
+/// Removes the service and creates it again. Returns the nodes of its tasks.
+fn redeploy(world: &mut World, replicas: u64) -> Vec<String> {
+    world.remove::<Service>(SERVICE);
+    world.rest();
+    let mut again = with_volumes(service(replicas), &["data"]);
+    again.id = "again".into();
+    world.create(again);
+    world.rest();
+    nodes_of(world, "again")
+}
+
+/// Returns a service that has had a replica on each node, and has kept only the one on `n2`.
+fn scaled_down() -> World {
+    let mut world = world(3, &["data"]);
+    for task in world.running().iter().filter(|task| task.node_id != "n2") {
+        world.report(&task.id, TaskState::Failed).unwrap();
+    }
+    world.scale(1);
+    world.rest();
+    assert_eq!(nodes(&world), ["n2"]);
+    world
+}
+
+#[test]
+fn the_copy_of_the_last_replica_outlasts_its_service() {
+    for replicas in [1, 2] {
+        let nodes = redeploy(&mut scaled_down(), replicas);
+        assert!(nodes.contains(&"n2".to_owned()), "{nodes:?}");
+    }
+}
+
+#[test]
+fn the_copy_of_the_last_replica_outlasts_further_scaling() {
+    for between in [0, 3] {
+        let mut world = scaled_down();
+        for replicas in [between, 1] {
+            world.scale(replicas);
+            world.rest();
+        }
+        assert_eq!(nodes(&world), ["n2"], "{between}");
+    }
+}
+
+#[test]
+fn a_new_leader_records_the_copy_of_a_last_replica_that_an_older_one_has_left() {
+    let mut world = scaled_down();
+    let copy = volumes::copy_on(&world.snapshot(), "data", "n2").unwrap();
+    let mut record = (*copy).clone();
+    record.services.clear();
+    world.change::<Resource>(copy.id(), |stored| {
+        stored.payload = Some(skep_model::resource::payload(&record))
+    });
+    world.change_leader();
+    world.rest();
+    assert_eq!(redeploy(&mut world, 1), ["n2"]);
+}
+
 #[test]
 fn scaling_down_keeps_the_slots_that_a_new_deployment_would_have() {
     let mut world = World::with_nodes(1);

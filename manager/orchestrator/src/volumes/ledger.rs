@@ -12,7 +12,7 @@ use skep_model::{
 };
 use skep_proto::{
     skep::VolumeRecord,
-    v1::{Service, TaskState},
+    v1::{Service, TaskState, service_spec::Mode},
 };
 use skep_store::{By, Snapshot, Task};
 
@@ -83,13 +83,8 @@ impl Ledger {
                 .iter()
                 .any(|it| it.earlier_service_ids.contains(&service.id));
             let claim = |record: &mut VolumeRecord| {
-                if is_own && !record.services.contains(name) {
-                    if record.services.len() >= MAX_SERVICES {
-                        record
-                            .services
-                            .retain(|it| snapshot.find::<Service>(By::name(it)).next().is_some());
-                    }
-                    record.services.push(name.clone());
+                if is_own {
+                    add_owner(snapshot, record, name);
                 }
                 if is_earlier {
                     include(&mut record.earlier_service_ids, &service.id);
@@ -144,17 +139,54 @@ fn new(name: &str, node_id: &str) -> VolumeRecord {
     }
 }
 
-/// Follows a task that another kind of leader has placed on an existing copy. Returns whether there was such a task.
-fn reclaim(snapshot: &Snapshot, task: &Task, volume: &str, plan: &mut Plan) -> bool {
+fn add_owner(snapshot: &Snapshot, record: &mut VolumeRecord, service: &String) {
+    if record.services.len() >= MAX_SERVICES && !record.services.contains(service) {
+        record
+            .services
+            .retain(|name| snapshot.find::<Service>(By::name(name)).next().is_some());
+    }
+    include(&mut record.services, service);
+}
+
+/// Records the copies of a service's only replica as its data. Returns whether that needs any write.
+///
+/// Scaling down assigns no task. Without this, the next deployment could get the stale copy of another replica.
+pub(crate) fn claim_last_copies(snapshot: &Snapshot, id: &ServiceId, plan: &mut Plan) -> bool {
+    let spec = id.find(snapshot).map(|service| service.spec());
+    let Some(spec) = spec.filter(|spec| volume::is_single(spec)) else {
+        return false;
+    };
+    let mut tasks = snapshot.find::<Task>(By::service(id.as_str()));
+    let Some(task) = tasks.find(|task| is_live(task) && is_on_node(task)) else {
+        return false;
+    };
+    let mut is_written = false;
+    for mounted in mounted(snapshot, task) {
+        is_written |= mounted.belongs_to_slot(spec) && reclaim(snapshot, task, &mounted.name, plan);
+    }
+    is_written
+}
+
+/// Follows a task that is the last of several replicas, or that another kind of leader has placed on an existing copy.
+/// Returns whether there was such a task.
+fn reclaim(snapshot: &Snapshot, task: &Arc<Task>, volume: &str, plan: &mut Plan) -> bool {
     let (all, name) = (copies(snapshot, volume), &task.service_annotations().name);
     let own = all
         .iter()
         .find(|it| it.node_id == task.node_id && !it.outdated && !it.services.contains(name));
-    let (Some(own), Some(left)) = (own, all.iter().find(|it| it.services.contains(name))) else {
+    let Some(own) = own.filter(|copy| copy.is_readable()) else {
         return false;
     };
+    let left = all.iter().find(|copy| copy.services.contains(name));
     // Half of the change would leave the service with two copies, or with none.
-    if own.check_writable().is_err() || left.check_writable().is_err() {
+    if own.check_writable().is_err() || left.is_some_and(|copy| copy.check_writable().is_err()) {
+        return false;
+    }
+    // A service that is scaled to zero loses its replicas one by one, and the last to go has no better data.
+    let mode = ServiceId::of_task(task)
+        .find(snapshot)
+        .and_then(|service| service.spec().mode.as_ref());
+    if matches!(mode, Some(Mode::Replicated(mode)) if mode.replicas == 0) {
         return false;
     }
     // The other replicas of a service that was just scaled down are about to leave.
@@ -163,8 +195,11 @@ fn reclaim(snapshot: &Snapshot, task: &Task, volume: &str, plan: &mut Plan) -> b
         return false;
     }
     plan.together(|plan| {
-        own.change(plan, |record| include(&mut record.services, name));
-        left.change(plan, |record| record.services.retain(|it| it != name))
+        plan.expect(task);
+        if let Some(left) = left {
+            left.change(plan, |record| record.services.retain(|it| it != name));
+        }
+        own.change(plan, |record| add_owner(snapshot, record, name))
     })
 }
 

@@ -70,7 +70,10 @@ impl Site {
             let last = last.filter(|task| is_anonymous || mounts(snapshot, task, &mounted.name));
             site.anchors
                 .extend(anchor(snapshot, service, &mounted, &copies, last));
-            for copy in copies.iter() {
+            // The copy of its last single replica has the newest data.
+            let mut copies = Vec::from_iter(copies.iter());
+            copies.sort_by_key(|copy| !copy.services.contains(&service.spec().annotations().name));
+            for copy in copies {
                 let id = NodeId::new(&copy.node_id);
                 match copy.is_closed() {
                     true => site.closed.push(id),
