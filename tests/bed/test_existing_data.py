@@ -123,9 +123,11 @@ def test_a_writer_is_found_under_another_path_and_a_reader_may_stay(cluster: Clu
 
 def fill(node: Node, volume: str) -> None:
     """Creates a volume without a record, in which a file has the name of the node."""
-    docker = "docker" if node.settings.get("SWARM_EXECUTOR") == "oci" else DOCKER
-    node.run(f"{docker} volume create {volume}")
-    node.run(f"echo {node} >$({docker} volume inspect --format '{{{{.Mountpoint}}}}' {volume})/origin")
+    path = f"/var/lib/swarmd/worker/volumes/{volume}"
+    if node.settings.get("SWARM_EXECUTOR") != "oci":
+        node.run(f"{DOCKER} volume create {volume}")
+        path = f"/var/lib/docker/volumes/{volume}/_data"
+    node.run(f"mkdir -p {path}; echo {node} >{path}/origin")
 
 
 @pytest.mark.parametrize("index", [0, 1], ids=["oci", "docker"])
