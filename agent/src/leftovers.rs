@@ -14,5 +14,9 @@ use crate::{
 pub fn end_leftovers(state_dir: &Path) -> io::Result<()> {
     Freezers::open(state_dir).kill_all();
     process::end_leftovers(state_dir)?;
+    // Only root can start containers, and other users cannot read their runtime directory.
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
     oci::end_leftovers(state_dir)
 }

@@ -21,3 +21,14 @@ def test_the_shop_runs_on_a_laptop_and_leaves_nothing_behind(bed: Bed) -> None:
     laptop.kill("dev", "TERM")
     assert not laptop.namespaces()
     assert "skep" not in laptop.run("ip link; nft list tables")
+
+
+def test_an_ordinary_user_gets_no_errors_after_root_has_run_containers(bed: Bed) -> None:
+    laptop = Node(bed, 1, "oci").boot()
+    laptop.run("mkdir -m 700 /run/skep; install -d -o nobody /run/home; install $(command -v swarmd) /opt")
+    as_nobody = "setpriv --reuid nobody --regid nogroup --clear-groups env -C /run/home HOME=/run/home TMPDIR=/run/home"
+    laptop.start("dev", f"{as_nobody} /opt/swarmd dev --bare")
+    log = laptop.directory / "dev.log"
+    wait("the cluster", lambda: "Ctrl-C" in log.read_text())
+    laptop.kill("dev", "TERM")
+    assert "ERROR" not in log.read_text()
