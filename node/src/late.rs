@@ -1,4 +1,4 @@
-//! Waits for what a boot brings late: addresses, routes, names, the time, and the Docker engine.
+//! Waits for what a boot brings late: the state directory, addresses, routes, names, the time, and the Docker engine.
 //!
 //! Only a member of a cluster waits, because its settings have worked before. At a first start, the same symptoms usually
 //! mean a wrong setting, which the user wants to know at once.
@@ -6,6 +6,7 @@
 use std::{
     fs, io,
     net::{IpAddr, SocketAddr},
+    path::PathBuf,
     time::Duration,
 };
 
@@ -17,7 +18,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::{Config, address, state_dir::ADVERTISED};
+use crate::{Config, address, member_marker, state_dir::ADVERTISED};
 
 /// The pause between two checks.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -31,6 +32,11 @@ const FORMER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Something that a node waits for.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Awaited {
+    #[error(
+        "the state of this cluster member in {}; mount its disk. If the state is lost, stop swarmd, and restore a \
+         backup or delete {} to start as a new node", .0.display(), member_marker::PATH
+    )]
+    State(PathBuf),
     #[error("the address {addr} of {option}, which this machine does not have")]
     Address { option: &'static str, addr: String },
     #[error("the interface or host name in {option} {addr}, which has no address")]

@@ -30,6 +30,7 @@ mod local_socket;
 mod locked;
 pub mod log;
 mod manager_state;
+mod member_marker;
 mod membership;
 pub mod monitoring;
 mod node;

@@ -34,10 +34,16 @@ pub async fn run(mut args: Run) -> anyhow::Result<()> {
         rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
             .context("cannot watch for the exit of the parent process")?;
     }
-    state_dir::check_format(&args.state_dir)?;
     let mut stop = Stop::new()?;
-    let is_member = state_dir::is_member(&args.state_dir);
     let join_once = JoinOnce::new(&args);
+    if let Some(join_once) = &join_once {
+        tokio::select! {
+            () = join_once.wait_for_state() => {}
+            _ = stop.wanted() => return Ok(()),
+        }
+    }
+    state_dir::check_format(&args.state_dir)?;
+    let is_member = state_dir::is_member(&args.state_dir);
     match &join_once {
         // A member of an earlier version may leave before its start is complete.
         Some(join_once) if is_member => join_once.record(),

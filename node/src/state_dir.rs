@@ -9,6 +9,8 @@ use std::{
 
 use skep_agent::executor::oci;
 
+use crate::member_marker;
+
 /// The version of everything in a state directory. A change that an older program would misread needs a new one.
 ///
 /// Version 1 has task files, and version 2 has `tasks.db`, images and volumes. Neither has stored its number.
@@ -203,7 +205,11 @@ impl StateDir {
         wiped().map_err(|source| Error::Unusable {
             path: self.path.clone(),
             source,
-        })
+        })?;
+        if let Err(error) = member_marker::remove(member_marker::PATH.as_ref(), &self.path) {
+            tracing::warn!(file = member_marker::PATH, %error, "cannot remove the membership marker; delete it by hand");
+        }
+        Ok(())
     }
 
     /// Returns the directory of the Raft log.

@@ -1,5 +1,6 @@
-"""A boot brings addresses, routes, names and the time late. A member waits for them, and a former one stays out."""
+"""A boot brings disks, addresses, routes, names and the time late. A member waits for them, and a former one stays out."""
 
+import re
 from collections.abc import Callable
 
 import pytest
@@ -98,6 +99,37 @@ def reboot(server: Bare) -> None:
     server.cut_power()
     server.boot()
     wait("systemd", lambda: server.run("systemctl is-active multi-user.target"))
+
+
+def test_members_wait_for_the_disk_with_their_state(bed: Bed) -> None:
+    user = User(bed)
+    founder, worker = user.servers(2)
+    user.swarmctl("cluster setup node1 node2")
+    nodes = {node["id"] for node in user.rows("node ls")}
+    # An earlier release has written no marker, and an upgrade restarts the daemon.
+    worker.run("rm -f /etc/swarmd.member; systemctl restart swarmd")
+    wait("a new session", lambda: worker.run("journalctl -u swarmd").count("session opened") > 1)
+    founder.run("mkdir /opt/state; echo SWARM_STATE_DIR=/opt/state >>/etc/default/swarmd")
+
+    def check_waits(server: Bare, state: str) -> None:
+        server.run("systemctl stop swarmd; mv /var/lib/swarmd /var/lib/disk")
+        reboot(server)
+        log = "journalctl _SYSTEMD_INVOCATION_ID=$(systemctl show --value --property InvocationID swarmd)"
+        wait("the start", lambda: server.run(f"ls {state}") or lines_with(server.run(log), "waiting", "mount"))
+        assert not server.run(f"ls {state}")
+        assert f"missing from {state}" in user.refused(f"cluster setup {server}")
+        server.run(f"mount --bind /var/lib/disk {state}")
+        wait("a session", lambda: "session opened" in server.run(log))
+        assert {node["id"] for node in user.rows("node ls")} == nodes
+
+    check_waits(founder, "/opt/state")
+    check_waits(worker, "/var/lib/swarmd")
+
+    reboot(worker)
+    (remedy,) = re.findall("`(.*)` there", user.refused("cluster setup node1 node2"))
+    worker.run(remedy)
+    assert user.rows("cluster setup node1 node2")[1]["result"] == "joined"
+    worker.run("swarmd leave; test ! -e /etc/swarmd.member")
 
 
 def check_stays_out(server: Bare) -> None:

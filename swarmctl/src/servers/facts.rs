@@ -28,6 +28,8 @@ pub(crate) struct Facts {
     pub missing_modules: Vec<&'static str>,
     pub missing_packages: Vec<String>,
     pub member: Option<Member>,
+    /// The state directory, if the server is a member but its state is not there. Otherwise empty.
+    pub missing_state: String,
     pub has_engine_in_swarm: bool,
     /// Whether any process is named swarmd.
     pub has_process: bool,
@@ -114,6 +116,7 @@ impl Facts {
                 .collect(),
             missing_packages: report.list("missing"),
             member: certificate.map(|it| Member::parse(it)).transpose()?,
+            missing_state: report.text("missing-state"),
             has_engine_in_swarm: report.has("engine-in-swarm"),
             has_process: report.has("process"),
             is_running: report.has("running"),

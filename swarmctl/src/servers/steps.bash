@@ -10,6 +10,8 @@ shopt -s inherit_errexit
 umask 022
 cd / || exit
 settings=/etc/default/swarmd
+# swarmd keeps this file while the server is a cluster member.
+marker=/etc/swarmd.member
 
 fail() {
     echo "$*"
@@ -88,6 +90,8 @@ step_facts() {
         [ -d /sys/module/$module ] || grep -qw $module /proc/filesystems || modprobe -qn $module 2>/dev/null || echo "no-$module=1"
     done
     [ ! -e "$(certificate)" ] || echo "certificate=$(base64 -w 0 "$(certificate)")"
+    directory=$(setting SWARM_STATE_DIR /var/lib/swarmd)
+    [ ! -e $marker ] || [ -e "$(certificate)" ] || [ -e "$directory/joined" ] || echo "missing-state=$directory"
     engine=$(sed -nE 's/.*"data-root"\s*:\s*"([^"]*)".*/\1/p' /etc/docker/daemon.json 2>/dev/null || true)
     for directory in "${engine:-/var/lib/docker}" /var/snap/docker/common/var-lib-docker; do
         [ ! -e "$directory/swarm/certificates/swarm-node.crt" ] || echo engine-in-swarm=1
@@ -230,8 +234,8 @@ step_start() {
     { grep -svE "^\s*($names)=" $settings || true; printf '%s\n' "${@:2}"; } >$settings.new
     sync $settings.new
     mv $settings.new $settings
-    # This file keeps a node that has left its cluster from joining with the same token.
-    rm -f "$(setting SWARM_STATE_DIR /var/lib/swarmd)/joined"
+    # These files keep a node that has left its cluster from joining with the same token.
+    rm -f $marker "$(setting SWARM_STATE_DIR /var/lib/swarmd)/joined"
     if [ -e $work/backup.key ]; then
         "$(program)" restore --state-dir "$(setting SWARM_STATE_DIR /var/lib/swarmd)" --key-file $work/backup.key \
             $work/cluster.backup >$work/restored
@@ -281,6 +285,7 @@ step_leave() {
         sync $settings /etc/default
     fi
     [ ! -e "$(certificate)" ] || "$(program)" leave --force --state-dir "$(setting SWARM_STATE_DIR /var/lib/swarmd)"
+    rm -f $marker
 }
 
 manages() {

@@ -37,6 +37,11 @@ pub(super) fn entrance(servers: &[&Facts], findings: &mut Findings) -> Option<us
             (Some(_), _) if !facts.is_running => {
                 "it is a member, but its unit does not run; run `systemctl start swarmd` there".into()
             }
+            (None, _) if !facts.missing_state.is_empty() => format!(
+                "it is a cluster member, but its state is missing from {}; mount that disk. If the state is lost, run \
+                 `systemctl stop swarmd && rm /etc/swarmd.member` there",
+                facts.missing_state
+            ),
             (None, _) if facts.has_engine_in_swarm => {
                 "its Docker engine is a member of a swarm; leave it out, or see `swarmctl takeover --help`".into()
             }
