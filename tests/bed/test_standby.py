@@ -159,6 +159,36 @@ def test_an_export_that_is_not_stored_is_no_backup(books: Books) -> None:
     assert not lines_with(books.ctl("doctor", check=False), "is late")
 
 
+def test_a_deploy_stops_if_the_standby_has_never_synced(books: Books) -> None:
+    def deploy(image: str, release: int, flags: str = "") -> str:
+        service = {
+            "image": f"{REGISTRY}/{image}",
+            "restart": "always",
+            "environment": {"RELEASE": str(release)},
+            "volumes": ["data:/data", "more:/more"],
+            "labels": {"skep.volumes.standby": "1h"},
+            "stop_grace_period": "1s",
+            "deploy": {"placement": {"constraints": ["node.hostname==node1"]}},
+        }
+        project = {"services": {"db": service}, "volumes": {"data": {}, "more": {}}}
+        books.user.path("/run/books/pinned.yaml").write_text(json.dumps(project))
+        return books.ctl(f"deploy --name pinned -f pinned.yaml {flags}", check=False)
+
+    def has_release(release: int) -> bool:
+        return f"RELEASE={release}" in books.ctl("--format json service inspect pinned_db")
+
+    # The probe leaves its volumes empty, so there is nothing to lose yet.
+    deploy("probe:1", 1)
+    deploy("ledger:1", 2)
+    wait("the data", books.user.path("/var/lib/swarmd/worker/volumes/pinned_data/alive").exists)
+    refusal = deploy("ledger:1", 3)
+    assert not has_release(3)
+    assert "needs another node" in refusal and "--no-point" in refusal
+    deploy("ledger:1", 3, "--no-point")
+    assert has_release(3)
+    books.ctl("stack rm --volumes --yes pinned")
+
+
 def test_a_standby_goes_with_its_volumes(books: Books, cluster: Cluster) -> None:
     books.ctl("stack rm --volumes --yes")
     left = [node.path("/var/lib/swarmd/standbys") for node in cluster.nodes]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use skep_model::volume::{self, starts_empty, writers};
 use skep_proto::{
     Timestamp,
-    skep::{StackRevision, Standby, StandbyPoint, VolumeRecord},
+    skep::{LocalVolume, StackRevision, Standby, StandbyPoint, VolumeRecord},
     v1::ServiceSpec,
 };
 
@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// A point that a deploy takes before it changes anything.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Wanted<'a> {
     /// One of the volumes that share the point.
     pub volume: &'a str,
@@ -26,6 +26,8 @@ pub struct Wanted<'a> {
     pub note: String,
     /// Whether the deploy must stop without it, because it changes a user of the data or runs a job.
     pub is_needed: bool,
+    /// The standby that gets the point.
+    pub standby: &'a Standby,
 }
 
 /// The time tells a revision from one of an earlier stack with the same name, whose points may still exist.
@@ -57,17 +59,14 @@ fn of_stack<'a>(state: &State, standbys: &'a [Standby]) -> Vec<&'a Standby> {
     )
 }
 
-/// Returns the points for a deploy. A standby without any has not protected the data so far either.
+/// Returns the points for a deploy. A standby that has never completed a sync needs one too.
 pub fn wanted<'a>(state: &State, plan: &Plan, standbys: &'a [Standby]) -> Vec<Wanted<'a>> {
     let changed = plan.steps.iter().filter(|step| step.action != Action::Keep);
     let changed = Vec::from_iter(changed.map(|step| &step.spec));
-    let ready = of_stack(state, standbys).into_iter();
-    let ready = ready.filter(|standby| {
-        !changed.is_empty()
-            && !standby.id.is_empty()
-            && (standby.point.is_some() || !standby.answered)
-    });
-    Vec::from_iter(ready.filter_map(|standby| {
+    if changed.is_empty() {
+        return Vec::new();
+    }
+    Vec::from_iter(of_stack(state, standbys).into_iter().filter_map(|standby| {
         let uses = |spec: &ServiceSpec| {
             writers::written(&first_task(spec))
                 .iter()
@@ -75,12 +74,40 @@ pub fn wanted<'a>(state: &State, plan: &Plan, standbys: &'a [Standby]) -> Vec<Wa
         };
         Some(Wanted {
             volume: standby.volumes.first()?,
+            standby,
             note: note(&state.stack, state.history.last()),
             is_needed: plan.rollback_to.is_none()
                 && changed
                     .iter()
                     .any(|spec| runs_in_deploy(spec) || uses(spec)),
         })
+    }))
+}
+
+/// Whether the volumes of a standby are known to have no data yet, as after a first deploy whose task never started.
+pub(crate) fn is_unused(standby: &Standby, copies: &[LocalVolume]) -> bool {
+    let has_no_point = standby.point.is_none() && (standby.answered || standby.id.is_empty());
+    let is_empty = |name: &String| {
+        let mut copies = copies.iter();
+        let primary =
+            copies.find(|copy| copy.name == *name && copy.node_id == standby.source_node_id);
+        // Nodes do not list host directories.
+        !volume::directory::is_directory(name)
+            && primary.is_some_and(|copy| {
+                copy.answered && copy.stored.as_ref().is_none_or(|stored| stored.empty)
+            })
+    };
+    has_no_point && standby.volumes.iter().all(is_empty)
+}
+
+/// Returns a warning for each changed service that asks for a standby, but has no volume that can have one.
+pub(crate) fn unprotected(plan: &Plan, standbys: &[Standby]) -> Vec<String> {
+    let changed = plan.steps.iter().filter(|step| step.action != Action::Keep);
+    Vec::from_iter(changed.filter_map(|step| {
+        let name = &step.spec.annotations().name;
+        let mut unbound = standbys.iter().filter(|standby| standby.volumes.is_empty());
+        let standby = unbound.find(|standby| standby.services.contains(name))?;
+        Some(format!("{name} gets no recovery point: {}", standby.error))
     }))
 }
 

@@ -1,7 +1,7 @@
 //! Takes and finds the points that standbys keep for the deploys of a stack.
 
 use skep_client::{Client, standbys};
-use skep_proto::skep::{Standby, StandbyPoint, TakePointRequest};
+use skep_proto::skep::{ListLocalVolumesRequest, Standby, StandbyPoint, TakePointRequest};
 
 use crate::{Error, Event, Plan, State, copies, standby_label::asks};
 
@@ -15,7 +15,11 @@ pub async fn take(
     plan: &Plan,
     report: &mut impl FnMut(Event),
 ) -> Result<(), Error> {
-    for wanted in copies::wanted(state, plan, &list(client, state).await?) {
+    let standbys = list(client, state).await?;
+    for warning in copies::unprotected(plan, &standbys) {
+        report(Event::Warning(warning));
+    }
+    for wanted in copies::wanted(state, plan, &standbys) {
         let (volume, note) = (wanted.volume.to_owned(), wanted.note);
         report(Event::Point(volume.clone()));
         let request = TakePointRequest { volume, note };
@@ -27,7 +31,7 @@ pub async fn take(
             wanted.volume,
             status.message()
         );
-        if wanted.is_needed {
+        if wanted.is_needed && !is_unused(client, wanted.standby).await {
             return Err(Error::Refused(format!(
                 "{problem}\nNo service was changed. Remove the cause, or add --no-point."
             )));
@@ -46,6 +50,16 @@ pub async fn of_rollback(
     let standbys = list(client, state).await?;
     let points = copies::of_rollback(state, plan, &standbys);
     Ok(points.into_iter().cloned().collect())
+}
+
+/// Asks the primary's node whether there is nothing to protect. Without an answer, the volumes count as used.
+async fn is_unused(client: &Client, standby: &Standby) -> bool {
+    let request = ListLocalVolumesRequest {
+        node_id: standby.source_node_id.clone(),
+        ..Default::default()
+    };
+    let listed = client.local_volumes().list_local_volumes(request).await;
+    listed.is_ok_and(|listed| copies::is_unused(standby, &listed.get_ref().volumes))
 }
 
 async fn list(client: &Client, state: &State) -> Result<Vec<Standby>, Error> {

@@ -2,7 +2,7 @@
 
 use skep_model::features;
 use skep_proto::{
-    skep::{Standby, StandbyPoint},
+    skep::{LocalVolume, Standby, StandbyPoint, StoredVolume},
     v1::{Node, NodeRole},
 };
 
@@ -58,7 +58,7 @@ fn each_change_takes_a_point_and_only_a_writer_or_a_job_needs_it() {
 }
 
 #[test]
-fn a_standby_of_another_stack_or_without_a_point_holds_no_deploy_but_a_silent_one_does() {
+fn each_standby_of_the_stack_needs_a_point_even_if_it_has_never_synced() {
     let cluster = Cluster::after(&[&file(1, 1, "")]);
     let plan = cluster.plan(&file(2, 1, ""), Choices::default()).unwrap();
     let without_point = |answered| Standby {
@@ -67,8 +67,48 @@ fn a_standby_of_another_stack_or_without_a_point_holds_no_deploy_but_a_silent_on
         ..standby("shop_db")
     };
     assert!(needs(&cluster, &plan, standby("blog_db")).is_empty());
-    assert!(needs(&cluster, &plan, without_point(true)).is_empty());
+    assert_eq!(needs(&cluster, &plan, without_point(true)), [true]);
     assert_eq!(needs(&cluster, &plan, without_point(false)), [true]);
+    let mut without_node = without_point(false);
+    without_node.id.clear();
+    assert_eq!(needs(&cluster, &plan, without_node.clone()), [true]);
+
+    assert!(copies::unprotected(&plan, &[standby("shop_db")]).is_empty());
+    without_node.volumes.clear();
+    assert_eq!(copies::unprotected(&plan, &[without_node]).len(), 1);
+}
+
+#[test]
+fn only_a_volume_that_is_known_to_have_no_data_needs_no_point() {
+    for (name, has_point, answered, is_empty, expected) in [
+        ("rows", false, true, None, true),
+        ("rows", false, true, Some(true), true),
+        ("rows", false, true, Some(false), false),
+        ("rows", false, false, None, false),
+        ("rows", true, true, Some(true), false),
+        ("/srv/rows", false, true, None, false),
+    ] {
+        let standby = Standby {
+            volumes: vec![name.into()],
+            point: has_point.then(StandbyPoint::default),
+            ..standby("shop_db")
+        };
+        let primary = [LocalVolume {
+            name: name.into(),
+            answered,
+            stored: is_empty.map(|empty| StoredVolume {
+                empty,
+                ..Default::default()
+            }),
+            ..Default::default()
+        }];
+        assert_eq!(
+            copies::is_unused(&standby, &primary),
+            expected,
+            "{primary:?}"
+        );
+        assert!(!copies::is_unused(&standby, &[]));
+    }
 }
 
 #[test]

@@ -186,12 +186,8 @@ async fn copy(term: &Arc<Term>, latest: &watch::Receiver<Protected>, slots: &Sem
     }
 }
 
-/// Chooses the standby, and runs a round. Returns `false` if it must be tried again soon.
-async fn attempt(term: &Arc<Term>, protected: &Protected, is_lost: bool) -> Result<bool, Status> {
-    // The volumes have just moved, and `protected` still names their old node.
-    if protected.sources(&term.store.snapshot()).is_empty() {
-        return Ok(false);
-    }
+/// Gives a group a standby on a suitable node, or says why there is none.
+pub(super) async fn place(term: &Term, protected: &Protected, is_lost: bool) -> Result<(), Status> {
     let arrange = |snapshot: &Snapshot, protected: &Protected| {
         protected.arrange(snapshot, is_lost, time::now(), |node| {
             term.session(&node.id).is_some()
@@ -205,6 +201,16 @@ async fn attempt(term: &Arc<Term>, protected: &Protected, is_lost: bool) -> Resu
     {
         decide(term, protected, arrange).await?;
     }
+    Ok(())
+}
+
+/// Chooses the standby, and runs a round. Returns `false` if it must be tried again soon.
+async fn attempt(term: &Arc<Term>, protected: &Protected, is_lost: bool) -> Result<bool, Status> {
+    // The volumes have just moved, and `protected` still names their old node.
+    if protected.sources(&term.store.snapshot()).is_empty() {
+        return Ok(false);
+    }
+    place(term, protected, is_lost).await?;
     let find = || protected.standby(&term.store.snapshot());
     let Some(first) = find() else {
         return Ok(false);

@@ -12,6 +12,7 @@ use tonic::Status;
 
 use super::{
     calls::{self, Ends, pipe},
+    keeper,
     round::Round,
     state::Memory,
 };
@@ -22,13 +23,19 @@ pub(super) async fn take(
     volume: &str,
     note: String,
 ) -> Result<StandbyPoint, Status> {
+    let group = || {
+        let mut all = standbys::protected(&term.store.snapshot()).into_iter();
+        all.find(|protected| protected.group.names.iter().any(|name| name == volume))
+    };
+    // The first regular sync may not have begun yet, or no node may be suitable.
+    if let Some(protected) = group()
+        && protected.standby(&term.store.snapshot()).is_none()
+    {
+        keeper::place(term, &protected, false).await?;
+    }
     let find = || {
-        let snapshot = term.store.snapshot();
-        let mut all = standbys::protected(&snapshot).into_iter();
-        let protected =
-            all.find(|protected| protected.group.names.iter().any(|name| name == volume));
-        let found =
-            protected.and_then(|protected| Some((protected.standby(&snapshot)?, protected)));
+        let found = group()
+            .and_then(|protected| Some((protected.standby(&term.store.snapshot())?, protected)));
         found.ok_or_else(|| {
             Status::failed_precondition(format!(
                 "no service keeps a standby of {volume:.255}; check that name with `swarmctl volume ls`, and that its service has the label {STANDBY}"
