@@ -9,6 +9,7 @@
 
 mod failover;
 mod leases;
+mod membership;
 mod pace;
 mod protected;
 pub(crate) mod records;
@@ -16,6 +17,7 @@ pub(crate) mod records;
 pub use self::{
     failover::{Duty, check_loss, tidy},
     leases::Leases,
+    membership::{last_copy_on, rediscover},
     pace::Pace,
     protected::{Protected, protected, sources},
     records::{

@@ -1,6 +1,7 @@
 //! The services `Standbys` and `Leases`. The decisions are in [`skep_orchestrator::standbys`].
 
 mod calls;
+mod discovery;
 mod failover;
 mod keeper;
 mod list;

@@ -5,6 +5,7 @@ mod choose;
 mod create;
 mod failover;
 mod inspect;
+pub(super) mod last_copy;
 pub(super) mod local;
 mod ls;
 pub(super) mod moving;

@@ -395,3 +395,51 @@ fn a_restored_cluster_names_what_it_will_delete_and_trusts_no_lease() {
     assert_eq!(states(&world), [State::Active, State::Replaced]);
     assert!(matches!(duty(&world), Duty::Fence(_)));
 }
+
+#[test]
+fn a_standby_is_the_last_copy_from_the_loss_of_its_primary_until_the_failover() {
+    let mut world = with_standby();
+    let node_id = arrange(&mut world, false).unwrap().node_id.clone();
+    let is_last = |world: &World| standbys::last_copy_on(&world.snapshot(), &node_id).is_some();
+    assert!(!is_last(&world));
+    lose(&mut world, "n0");
+    assert!(is_last(&world));
+    assert!(standbys::last_copy_on(&world.snapshot(), "n0").is_none());
+    fail_over(&mut world);
+    assert!(!is_last(&world));
+}
+
+#[test]
+fn a_server_that_rejoins_brings_back_only_the_standbys_of_current_primaries() {
+    let mut world = with_standby();
+    let standby = arrange(&mut world, false).unwrap();
+    let point = StandbyPoint {
+        sources: protected(&world).sources(&world.snapshot()),
+        ..Default::default()
+    };
+    let report = |world: &mut World, point: &StandbyPoint| {
+        let found = BTreeMap::from([(standby.id.clone(), point.clone())]);
+        let plan = standbys::rediscover(&world.snapshot(), "rejoined", &found);
+        commit(world, plan);
+        standbys::all(&world.snapshot()).pop()
+    };
+    assert_eq!(
+        report(&mut world, &point).unwrap().node_id,
+        standby.node_id,
+        "its node is still up"
+    );
+    lose(&mut world, &standby.node_id);
+    assert_eq!(report(&mut world, &point).unwrap().node_id, "rejoined");
+
+    let plan = standbys::forget(&world.snapshot(), &standby.id);
+    commit(&mut world, plan);
+    let (mut foreign, mut replaced) = (point.clone(), point.clone());
+    foreign.sources[0].record_id = "of another cluster".into();
+    replaced.sources[0].generation += 1;
+    for other in [foreign, replaced, StandbyPoint::default()] {
+        assert!(report(&mut world, &other).is_none(), "{other:?}");
+    }
+    let found = report(&mut world, &point).unwrap();
+    assert_eq!(found.state(), State::Replaced);
+    assert_eq!(found.emptied, ["data", "wal"]);
+}

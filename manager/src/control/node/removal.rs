@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use prost::Message as _;
 use skep_model::reason::Notice;
+use skep_orchestrator::standbys;
 use skep_proto::{
     Timestamp,
     v1::{
@@ -12,7 +13,7 @@ use skep_proto::{
     },
 };
 use skep_raft::Status as RaftStatus;
-use skep_store::{By, MAX_PROPOSAL_BYTES, Task, Tx};
+use skep_store::{By, MAX_PROPOSAL_BYTES, Snapshot, Task, Tx};
 
 use crate::control::{ApiError, Control, cluster, require, stored};
 
@@ -27,6 +28,7 @@ pub async fn remove(
     request: RemoveNodeRequest,
 ) -> Result<RemoveNodeResponse, ApiError> {
     require(&request.node_id)?;
+    check_standbys(&control.store.snapshot(), &request.node_id)?;
     loop {
         let raft = (control.raft)();
         let removed = control
@@ -63,6 +65,19 @@ fn check(node: &Node, force: bool, raft: &RaftStatus) -> Result<(), ApiError> {
         )));
     }
     Ok(())
+}
+
+/// `force` does not skip this check, because each removal of a running node needs that flag.
+fn check_standbys(snapshot: &Snapshot, node_id: &str) -> Result<(), ApiError> {
+    let last = standbys::last_copy_on(snapshot, node_id);
+    match last.as_ref().and_then(|standby| standby.volumes.first()) {
+        None => Ok(()),
+        Some(name) => Err(ApiError::FailedPrecondition(format!(
+            "the standby on node {node_id} may be the last copy of the volume {name}, whose primary is unavailable; \
+             bring the primary back, run `swarmctl volume failover {name}`, or give the standby up with \
+             `swarmctl volume rm --standby {name} --node {node_id}`"
+        ))),
+    }
 }
 
 /// Marks unfinished tasks of the node as orphaned until the transaction is full. Returns `true` if no

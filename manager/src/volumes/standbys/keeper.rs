@@ -18,7 +18,7 @@ use tonic::Status;
 use tracing::warn;
 
 use super::{
-    calls, failover,
+    calls, discovery, failover,
     round::Round,
     state::{Memory, Trouble},
     upkeep,
@@ -41,7 +41,13 @@ pub(crate) async fn keep_standbys(broker: CommandBroker) {
     let Ok(term) = broker.term() else { return };
     let (all, latest) = watch::channel(Vec::new());
     let _ = term
-        .run(async { tokio::join!(follow(&term, all), upkeep::run(&term, latest)) })
+        .run(async {
+            tokio::join!(
+                follow(&term, all),
+                upkeep::run(&term, latest),
+                discovery::run(&term)
+            )
+        })
         .await;
 }
 

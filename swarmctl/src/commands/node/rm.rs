@@ -6,7 +6,7 @@ use skep_client::{Client, machines::Machine};
 use super::drain_volumes::binding;
 use crate::{
     Error,
-    commands::{Session, many::Many},
+    commands::{Session, many::Many, volume::last_copy::LastCopy},
 };
 
 /// Removes nodes. The managers no longer accept their certificates.
@@ -41,6 +41,11 @@ async fn remove(
     force: bool,
 ) -> Result<(), Error> {
     let machine = Machine::find(client, name).await?;
+    for node_id in machine.ids() {
+        if let Some(last) = LastCopy::read(client, &node_id).await?.first() {
+            return Err(Error::Servers(format!("{name}: {last}")));
+        }
+    }
     let mut volumes = Vec::new();
     for node in machine.remove(client, force).await? {
         volumes.extend(binding(client, node).await);

@@ -63,6 +63,9 @@ pub(super) fn steps(situation: &Situation, host: &str, findings: &mut Findings) 
     let mut steps = Vec::new();
     if let Some(node) = situation.node() {
         let (view, images) = (&situation.view, &situation.images);
+        for standby in &situation.last_standbys {
+            findings.error(host, standby.to_string());
+        }
         let volumes = volumes(situation, node, host, findings);
         steps.extend((!volumes.is_empty()).then_some(Step::MoveVolumes(volumes)));
         if is_ready(node) {

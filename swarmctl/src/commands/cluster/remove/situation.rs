@@ -9,7 +9,7 @@ use skep_proto::{
 
 use crate::{
     Error,
-    commands::volume::local::Copies,
+    commands::volume::{last_copy::LastCopy, local::Copies},
     servers::{Facts, View},
 };
 
@@ -29,6 +29,7 @@ pub(super) struct Situation {
     pub homeless: Vec<Homeless>,
     /// The copies of volumes on all nodes.
     pub copies: Vec<LocalVolume>,
+    pub last_standbys: Vec<LastCopy>,
     pub images: Vec<ClusterImage>,
 }
 
@@ -64,6 +65,7 @@ impl Situation {
             situation.tasks.retain(|task| is_on(task, &node.id));
             situation.homeless = homeless(client, node, &situation.tasks).await?;
             situation.copies = Copies::read(client, "", "").await?.all;
+            situation.last_standbys = LastCopy::read(client, situation.id()).await?;
             situation.images = images(client).await?;
         }
         Ok(situation)

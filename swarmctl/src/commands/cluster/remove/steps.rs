@@ -18,7 +18,7 @@ use crate::{
     Error,
     commands::{
         Session,
-        volume::{local::Copies, moving::move_volume},
+        volume::{last_copy::LastCopy, local::Copies, moving::move_volume},
     },
     servers::{SLOW, Server, View},
 };
@@ -188,6 +188,9 @@ impl Work<'_> {
             return Err(pending(format!(
                 "it has got the last copy of the volume {name} meanwhile"
             )));
+        }
+        if let Some(standby) = LastCopy::read(self.client, self.node_id).await?.first() {
+            return Err(pending(standby.to_string()));
         }
         let request = RemoveNodeRequest {
             node_id: self.node_id.to_owned(),
