@@ -14,6 +14,7 @@ mod io;
 mod json_file;
 mod output;
 mod progress;
+mod restored;
 mod servers;
 mod spec;
 mod whole_file;

@@ -1,5 +1,6 @@
-"""Commands that an operator runs during a disaster recovery must not harm what is left."""
+"""Commands that an operator runs during a disaster recovery, or its rehearsal, must not harm what is left."""
 
+import json
 import re
 import time
 
@@ -36,3 +37,27 @@ def test_the_last_standby_is_not_removed_and_is_found_after_a_rejoin(bed: Bed) -
     wait("the standby", lambda: [row for row in books.rows("volume points") if row.get("point")])
     began, (point,) = time.time(), books.rows("volume failover --yes books_data")
     books.check_has(books.wait_started(standby, began), point)
+
+
+def test_a_rehearsed_restore_gets_its_own_context(bed: Bed) -> None:
+    user = User(bed)
+    user.servers(2)
+    user.machine.environment["XDG_CONFIG_HOME"] = "/run/config"
+    user.swarmctl(f"{SETUP} --context prod node1")
+    user.swarmctl("cluster export /run/cluster.tar")
+    file = user.machine.path("/run/config/swarmctl/contexts.json")
+    production = json.loads(file.read_text())["contexts"]["prod"]
+    for _ in range(2):
+        user.swarmctl(f"{SETUP} --restore /run/cluster.tar node2")
+    separate = json.loads(file.read_text())["contexts"]
+    assert separate["prod"] == production
+    assert user.swarmctl("node ls --format '{{.Hostname}}'") == "node2"
+    for command in "cluster remove node1", "cluster setup node2 node1":
+        assert "from whose backup" in user.refused(command)
+
+    # Releases up to 0.2.0 have stored this.
+    mixed = separate["node2"] | {"servers": production["servers"] | separate["node2"]["servers"]}
+    file.write_text(json.dumps({"current": "prod", "contexts": {"prod": mixed}}))
+    for remedy in re.findall("`swarmctl (.*?)`", user.refused("stack rm backup")):
+        user.swarmctl(remedy)
+    assert json.loads(file.read_text())["contexts"] == separate

@@ -2,6 +2,9 @@
 //!
 //! A server can be dead, frozen, cut off, a worker, or a member of another cluster by now. So each must show who it is
 //! before it gets a command.
+//!
+//! Releases up to 0.2.0 saved a restored cluster in the context of its original. Such a context never fails over to the
+//! restored cluster, and is refused if it would choose between two running clusters.
 
 use std::{
     collections::BTreeMap,
@@ -15,16 +18,20 @@ use std::{
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use rustix::process::{Pid, Signal, kill_process};
 use skep_client::{Client, Error, lookup};
-use skep_proto::skep::{GetRaftStatusRequest, raft_status_client::RaftStatusClient};
+use skep_proto::{
+    skep::{GetRaftStatusRequest, raft_status_client::RaftStatusClient},
+    v1::{ListNodesRequest, Node},
+};
 use tokio::{
     io::Join,
     process::{Child, ChildStdin, ChildStdout, Command},
     sync::Notify,
     time::{Instant, timeout, timeout_at},
 };
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::{Context, Contexts, Host, SSH_OPTIONS, Ssh, ssh_program};
+use crate::restored::is_of_original;
 
 /// The time for which only the first server is tried. Most commands thus log in once.
 const HEAD_START: Duration = Duration::from_secs(2);
@@ -34,6 +41,9 @@ const LAST_CALL: Duration = Duration::from_secs(4);
 
 /// The time limit for a login and an answer, if nobody has to type.
 const UNATTENDED: Duration = Duration::from_secs(25);
+
+/// The time limit for each step that looks for a second cluster in a context.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The number of servers that are tried at the same time.
 const AT_ONCE: usize = 16;
@@ -70,9 +80,24 @@ struct Answer {
     ssh: Ssh,
     client: Client,
     readiness: Readiness,
+    roster: Roster,
     login: Login,
     /// The servers at which `client` connects again. Empty until it is chosen.
     successors: Arc<OnceLock<Failover>>,
+}
+
+/// The nodes of a manager's cluster.
+#[derive(Default)]
+struct Roster {
+    manager_ids: Vec<String>,
+    /// Empty without a leader, or if all saved servers are its managers.
+    nodes: Vec<Node>,
+}
+
+impl Roster {
+    fn has(&self, id: &str) -> bool {
+        self.manager_ids.iter().any(|own| own == id) || self.nodes.iter().any(|node| node.id == id)
+    }
 }
 
 /// A process of ssh, which ends when this is dropped. It would otherwise keep the standard error open.
@@ -134,7 +159,86 @@ impl Failover {
         }
     }
 
+    /// Whether a cluster has one of the nodes under which this server is saved.
+    fn is_in(&self, roster: &Roster, server: &Ssh) -> bool {
+        self.servers
+            .iter()
+            .any(|(id, saved)| saved == server && roster.has(id))
+    }
+
+    /// Whether a cluster was restored from the backup of saved servers.
+    fn is_restored(&self, roster: &Roster) -> bool {
+        self.servers
+            .keys()
+            .any(|id| is_of_original(&roster.nodes, id))
+    }
+
+    /// Chooses a manager, unless the user may mean another cluster in the same context.
     async fn choose(&self, wanted: Readiness) -> Result<Answer, Error> {
+        let answer = self.best_answer(wanted).await?;
+        let roster = &answer.roster;
+        let is_mixed = self.is_restored(roster) && self.is_in(roster, &answer.ssh);
+        let may_switch = answer.ssh != self.first && !self.is_in(roster, &self.first);
+        if roster.nodes.is_empty() || !(is_mixed || may_switch) {
+            return Ok(answer);
+        }
+        let outside = self
+            .servers
+            .values()
+            .filter(|ssh| **ssh != answer.ssh && !self.is_in(roster, ssh));
+        let probes = Vec::from_iter(
+            outside.map(|ssh| timeout(PROBE_TIMEOUT, self.ask(ssh, Terminal::Forbidden))),
+        );
+        let others = futures_util::future::join_all(probes).await;
+        let rival = others.into_iter().flatten().flatten().find(|other| {
+            // A manager that was removed from this cluster can still answer, but has no leader.
+            (is_mixed || other.readiness == Readiness::WithLeader)
+                && !other.roster.manager_ids.iter().any(|id| roster.has(id))
+        });
+        if let Some(rival) = rival {
+            let (context, one, other) = (&self.context, answer.ssh.name(), rival.ssh.name());
+            return Err(Status::already_exists(format!(
+                "the context {context} mixes two clusters, because one was restored from a backup of the other. \
+                 Give each its own context with `swarmctl cluster setup {one}` and `swarmctl cluster setup {other}`; \
+                 add the other servers of each cluster to its command"
+            )).into());
+        }
+        if is_mixed {
+            // If the file cannot be written, the next command probes again.
+            let _ = self.split(roster);
+        }
+        Ok(answer)
+    }
+
+    /// Moves the servers of a restored cluster's original to a new context. They may be unreachable only for now.
+    fn split(&self, restored: &Roster) -> Result<(), crate::Error> {
+        let mut contexts = Contexts::read()?;
+        let mut name = self.context.clone();
+        while contexts.contexts.contains_key(&name) {
+            name += "-original";
+        }
+        let Some(context) = contexts.contexts.get_mut(&self.context) else {
+            return Ok(());
+        };
+        let mut original = context.clone();
+        context.servers.retain(|id, _| restored.has(id));
+        original
+            .servers
+            .retain(|_, url| !context.servers.values().any(|kept| kept == url));
+        let Some(host) = original.servers.values().next() else {
+            return contexts.write();
+        };
+        original.host = host.clone();
+        contexts.contexts.insert(name.clone(), original);
+        contexts.write()?;
+        Ok(writeln!(
+            io::stderr(),
+            "The context {} uses a restored cluster. The original servers do not answer, and are now in the context {name}.",
+            self.context
+        )?)
+    }
+
+    async fn best_answer(&self, wanted: Readiness) -> Result<Answer, Error> {
         let first_has_ended = Notify::new();
         let first = async {
             let answer = self.ask(&self.first, Terminal::Allowed).await;
@@ -159,7 +263,7 @@ impl Failover {
                 Some(deadline) => timeout_at(deadline, answers.next()).await.ok().flatten(),
                 None => answers.next().await,
             };
-            match next {
+            match next.map(|answer| answer.and_then(|answer| self.check_successor(answer))) {
                 Some(Ok(answer)) if answer.readiness == wanted => return Ok(answer),
                 Some(Ok(answer)) => {
                     deadline.get_or_insert(Instant::now() + LAST_CALL);
@@ -178,6 +282,22 @@ impl Failover {
         })
     }
 
+    /// Rejects a manager that must not stand in for the first server. The error names the server.
+    fn check_successor(&self, answer: Answer) -> Result<Answer, String> {
+        let (roster, url) = (&answer.roster, answer.ssh.url());
+        if answer.ssh == self.first || self.is_in(roster, &self.first) {
+            Ok(answer)
+        } else if self.is_restored(roster) {
+            Err(format!(
+                "{url} is a member of another cluster, which was restored from a backup of this one"
+            ))
+        } else if roster.nodes.is_empty() && answer.readiness == Readiness::WithLeader {
+            Err(format!("{url} does not list its nodes"))
+        } else {
+            Ok(answer)
+        }
+    }
+
     /// Logs in to a server and examines its manager. The error names the server.
     fn ask(&self, ssh: &Ssh, terminal: Terminal) -> BoxFuture<'_, Result<Answer, String>> {
         let ssh = ssh.clone();
@@ -194,11 +314,13 @@ impl Failover {
                 Terminal::Allowed => super::QUICK,
                 Terminal::Forbidden => UNATTENDED,
             };
-            match timeout(limit, self.examine(&client)).await {
+            let mut roster = Roster::default();
+            match timeout(limit, self.examine(&client, &mut roster)).await {
                 Ok(Ok(Some(readiness))) => Ok(Answer {
                     ssh,
                     client,
                     readiness,
+                    roster,
                     login,
                     successors,
                 }),
@@ -208,8 +330,12 @@ impl Failover {
         })
     }
 
-    /// Returns `None` for a manager of another cluster.
-    async fn examine(&self, client: &Client) -> Result<Option<Readiness>, Error> {
+    /// Fills `roster`. Returns `None` for a manager of another cluster.
+    async fn examine(
+        &self,
+        client: &Client,
+        roster: &mut Roster,
+    ) -> Result<Option<Readiness>, Error> {
         // This call needs no leader. So `swarmctl doctor` still reaches a cluster without a quorum.
         let request = GetRaftStatusRequest { own_view: true };
         let mut raft = RaftStatusClient::new(client.channel());
@@ -222,6 +348,20 @@ impl Failover {
         let mut members = status.members.iter();
         let is_ours = members.any(|member| self.servers.contains_key(&member.node_id))
             || Box::pin(lookup::cluster(client, "default")).await?.id == self.cluster_id;
+        roster.manager_ids =
+            Vec::from_iter(status.members.into_iter().map(|member| member.node_id));
+        if is_ours && status.leader_raft_id != 0 && !self.servers.keys().all(|id| roster.has(id)) {
+            let mut control = client.control();
+            // The cluster may have just lost its leader.
+            if let Ok(Ok(listed)) = timeout(
+                PROBE_TIMEOUT,
+                control.list_nodes(ListNodesRequest::default()),
+            )
+            .await
+            {
+                roster.nodes = listed.into_inner().nodes;
+            }
+        }
         Ok(is_ours.then_some(match status.leader_raft_id {
             0 => Readiness::WithoutLeader,
             _ => Readiness::WithLeader,

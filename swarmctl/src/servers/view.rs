@@ -11,7 +11,7 @@ use skep_proto::{
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::QUICK;
-use crate::Error;
+use crate::{Error, restored};
 
 /// The pause between two readings.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -71,6 +71,20 @@ impl View {
 
     pub fn member(&self, id: &str) -> Option<&RaftStatusMember> {
         self.members.iter().find(|it| it.node_id == id)
+    }
+
+    /// Whether this is a restored cluster, and a node with the same cluster ID belongs to its original.
+    pub fn is_of_original(&self, id: &str) -> bool {
+        let is_restored = self.nodes.iter().any(|node| {
+            node.spec()
+                .annotations()
+                .labels
+                .contains_key(restored::REPLACES)
+        });
+        // Such a node has joined the original after the backup.
+        let is_unknown =
+            self.node(id).is_none() && !self.cluster.blacklisted_certificates.contains_key(id);
+        restored::is_of_original(&self.nodes, id) || is_restored && is_unknown
     }
 
     pub fn name<'a>(&'a self, id: &'a str) -> &'a str {

@@ -11,7 +11,7 @@ use std::{
 use serde_json::{Value, json};
 use skep_proto::{
     skep::{GetRaftStatusResponse, RaftStatusMember},
-    v1::Cluster,
+    v1::{Cluster, Node},
 };
 
 use crate::fake::{Fake, World, node};
@@ -72,6 +72,19 @@ impl User {
 
 /// Starts the manager `id`, and returns its URL.
 fn manager(id: &str, cluster_id: &str, leader_raft_id: u64) -> (Fake, String) {
+    serve(&node(id, id), cluster_id, leader_raft_id)
+}
+
+/// Starts the manager of a cluster that was restored from a backup of the node `original`.
+fn restored(id: &str, original: &str) -> (Fake, String) {
+    let mut node = node(id, id);
+    let labels = &mut node.spec_mut().annotations_mut().labels;
+    labels.insert("skep.replaces".to_owned(), original.to_owned());
+    serve(&node, "ours", 1)
+}
+
+fn serve(node: &Node, cluster_id: &str, leader_raft_id: u64) -> (Fake, String) {
+    let id = &node.id;
     let mut cluster = Cluster {
         id: cluster_id.to_owned(),
         ..Default::default()
@@ -82,7 +95,7 @@ fn manager(id: &str, cluster_id: &str, leader_raft_id: u64) -> (Fake, String) {
         ..Default::default()
     };
     let fake = Fake::new(World {
-        nodes: vec![node(id, id)],
+        nodes: vec![node.clone()],
         clusters: vec![cluster],
         raft: Some(GetRaftStatusResponse {
             leader_raft_id,
@@ -137,4 +150,41 @@ async fn a_manager_of_another_cluster_gets_no_command() {
     // This server has joined the same cluster again, as a new node.
     let (_fake, rejoined) = manager("x2", "ours", 1);
     assert_eq!(User::new(&[&url, &rejoined]).manager().await, "x2");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mixed_context_never_fails_over_to_the_restored_cluster() {
+    let (_fake, rehearsal) = restored("n2", "n1");
+    let output = User::new(&[WORKER, &rehearsal]).list().await;
+    assert_eq!(output.status.code(), Some(3), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("restored"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mixed_context_does_not_choose_between_two_running_clusters() {
+    let (_production, production) = manager("n2", "ours", 1);
+    let ((_first, first), (_third, third)) = (restored("n1", "n2"), restored("n3", "n2"));
+    for urls in [
+        [&*first, &production, WORKER],
+        [WORKER, &production, &third],
+    ] {
+        let user = User::new(&urls);
+        let (before, output) = (user.contexts(), user.list().await);
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("mixes two clusters"));
+        assert_eq!(user.contexts(), before);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mixed_context_is_split_if_the_original_cluster_is_gone() {
+    let (_fake, url) = restored("n1", "n2");
+    let user = User::new(&[&url, WORKER]);
+    assert_eq!(user.manager().await, "n1");
+    let contexts = &user.contexts()["contexts"];
+    assert_eq!(contexts["prod"]["servers"], json!({ "n1": url }));
+    assert_eq!(
+        contexts["prod-original"]["servers"],
+        json!({ "n2": WORKER })
+    );
 }

@@ -76,6 +76,8 @@ struct Plan {
     entrance: usize,
     /// The connection to it, if the cluster exists already.
     client: Option<Client>,
+    /// The cluster before any change.
+    view: View,
     parts: Vec<Part>,
     context: String,
 }
@@ -150,14 +152,15 @@ impl Setup {
         let managers = self.managers.map(usize::from);
         let parts = plan::parts(&facts, &view, managers, self.subnet, &mut findings);
         let given = session.manager.new_context()?;
-        let ssh = &servers[entrance].ssh;
-        let context = context::choose(
-            &Contexts::read()?,
-            given,
-            restore.map_or(&*view.cluster.id, Restore::cluster_id),
-            ssh,
-        )
-        .map_err(|error| Error::Usage(format!("context {}: {error}", given.unwrap_or_default())))?;
+        let target = context::Target {
+            view: &view,
+            is_restore: restore.is_some(),
+            servers: &self.servers,
+            manager: &servers[entrance].ssh,
+        };
+        let context = context::choose(&Contexts::read()?, given, &target).map_err(|error| {
+            Error::Usage(format!("context {}: {error}", given.unwrap_or_default()))
+        })?;
         let is_missing = |name: &&str| {
             !OWN_SETTINGS.contains(name) && self.env.iter().all(|it| it.name != *name)
         };
@@ -201,6 +204,7 @@ impl Setup {
         Ok(Plan {
             entrance,
             client,
+            view,
             parts,
             context,
         })
@@ -368,6 +372,7 @@ fn save(servers: &[Server], plan: &Plan) -> Result<(), Error> {
         &mut contexts,
         &plan.context,
         &cluster_id,
+        &plan.view,
         &manager.ssh,
         members,
     );

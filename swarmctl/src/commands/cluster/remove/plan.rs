@@ -118,6 +118,10 @@ fn check_server(situation: &Situation) -> Result<(), String> {
         _ if member.is_some_and(|member| member.cluster_id != situation.view.cluster.id) => {
             "it is a member of another cluster; choose that one with --context"
         }
+        None if situation.node_id.is_some() && situation.view.is_of_original(situation.id()) => {
+            "it belongs to the cluster from whose backup this one was restored; choose that one with --context. \
+             If that cluster is gone, run `swarmd leave --force` there"
+        }
         _ if has_engine => {
             "its Docker engine is a member of a swarm; use `swarmctl node drain`, leave there, and use `swarmctl node rm`"
         }

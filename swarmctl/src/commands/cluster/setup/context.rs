@@ -1,26 +1,64 @@
 //! Chooses and updates the context of a cluster.
 
-use crate::host::{Context, Contexts, Ssh, check_name};
+use super::restore::is_waiting;
+use crate::{
+    host::{Context, Contexts, Ssh, check_name},
+    restored::is_of_original,
+    servers::View,
+};
 
-/// Returns the name under which the cluster of the manager `ssh` is saved. `cluster_id` is empty for a new cluster.
+/// The cluster that setup creates or extends.
+pub(super) struct Target<'a> {
+    /// Empty if the cluster does not run yet.
+    pub view: &'a View,
+    pub is_restore: bool,
+    /// The servers that the user has named.
+    pub servers: &'a [Ssh],
+    pub manager: &'a Ssh,
+}
+
+impl Target<'_> {
+    /// Whether setup may write to this context. The cluster ID does not decide that, because a restore keeps it.
+    fn owns(&self, context: &Context) -> bool {
+        let view = self.view;
+        let has_same_id = !view.cluster.id.is_empty() && context.cluster_id == view.cluster.id;
+        if !has_same_id && !self.is_restore {
+            return context.host == self.manager.url();
+        }
+        let is_named = |url: &String| {
+            Ssh::server(url).is_ok_and(|saved| {
+                self.servers
+                    .iter()
+                    .any(|named| named.is_same_server(&saved))
+            })
+        };
+        let is_live = |id: &String| view.member(id).is_some() || view.check_up(id, false).is_ok();
+        // Until it resumes, a restored cluster lists the nodes of its original as its own.
+        let has_original = context.servers.iter().any(|(id, url)| {
+            is_of_original(&view.nodes, id)
+                || is_waiting(view) && view.member(id).is_none() && !is_named(url)
+        });
+        let is_all_named = is_named(&context.host) && context.servers.values().all(is_named);
+        is_all_named || context.servers.keys().any(is_live) && !has_original
+    }
+}
+
+/// Returns the name under which the cluster is saved.
 ///
 /// # Errors
 /// If the name that the user has given belongs to another manager.
 pub(super) fn choose(
     contexts: &Contexts,
     given: Option<&str>,
-    cluster_id: &str,
-    ssh: &Ssh,
+    target: &Target<'_>,
 ) -> Result<String, String> {
-    let is_ours = |it: &Context| {
-        it.host == ssh.url() || (!cluster_id.is_empty() && it.cluster_id == cluster_id)
-    };
+    let is_ours = |context: &Context| target.owns(context);
     let is_free = |name: &str| contexts.contexts.get(name).is_none_or(is_ours);
     if let Some(name) = given {
         return match is_free(name) {
             true => check_name(name),
             false => Err(format!(
-                "it leads to another manager; choose another name, or run: swarmctl context rm {name}"
+                "it leads to another manager; choose another name, or run: swarmctl context rm --force {name}"
             )),
         };
     }
@@ -28,7 +66,7 @@ pub(super) fn choose(
     if let Some((name, _)) = known.find(|(_, it)| it.host.starts_with("ssh:")) {
         return Ok(name.clone());
     }
-    let name = check_name(ssh.hostname()).unwrap_or_else(|_| "cluster".to_owned());
+    let name = check_name(target.manager.hostname()).unwrap_or_else(|_| "cluster".to_owned());
     let (mut free, mut number) = (name.clone(), 1);
     while !is_free(&free) {
         number += 1;
@@ -38,17 +76,18 @@ pub(super) fn choose(
 }
 
 /// Makes the context `name` the current one, and adds these servers to it, by the IDs of their nodes.
+///
+/// It keeps an earlier server only if `view` has its node.
 pub(super) fn record(
     contexts: &mut Contexts,
     name: &str,
     cluster_id: &str,
+    view: &View,
     manager: &Ssh,
     servers: impl Iterator<Item = (String, String)>,
 ) {
     let context = contexts.contexts.entry(name.to_owned()).or_default();
-    if context.cluster_id != cluster_id {
-        context.servers.clear();
-    }
+    context.servers.retain(|id, _| view.node(id).is_some());
     context.host = manager.url().to_owned();
     context.cluster_id = cluster_id.to_owned();
     context.servers.extend(servers);
@@ -70,6 +109,7 @@ mod tests {
             &mut contexts,
             "prod",
             "ours",
+            &View::default(),
             &server("root@a"),
             servers.into_iter(),
         );
@@ -79,7 +119,18 @@ mod tests {
     #[test]
     fn a_cluster_keeps_its_context_and_takes_that_of_no_other() {
         let contexts = with_prod();
-        let name = |given, id, host| choose(&contexts, given, id, &server(host));
+        let name = |given, id: &str, host| {
+            let mut view = View::of(if id == "ours" { "L" } else { "" });
+            view.cluster.id = id.to_owned();
+            let servers = [server(host)];
+            let target = Target {
+                view: &view,
+                is_restore: false,
+                servers: &servers,
+                manager: &servers[0],
+            };
+            choose(&contexts, given, &target)
+        };
         assert_eq!(name(None, "ours", "root@b").unwrap(), "prod");
         // The server was installed anew.
         assert_eq!(name(None, "", "root@a").unwrap(), "prod");
@@ -96,11 +147,56 @@ mod tests {
     }
 
     #[test]
+    fn a_restored_cluster_never_takes_the_context_of_its_original() {
+        let name = |contexts: &Contexts, view: &View, given, host| {
+            let servers = [server(host)];
+            let target = Target {
+                view,
+                is_restore: view.nodes.is_empty(),
+                servers: &servers,
+                manager: &servers[0],
+            };
+            choose(contexts, given, &target)
+        };
+        let (mut contexts, new) = (with_prod(), View::default());
+        assert_eq!(name(&contexts, &new, None, "b").unwrap(), "b");
+        assert!(name(&contexts, &new, Some("prod"), "b").is_err());
+        assert_eq!(
+            name(&contexts, &new, None, "a").unwrap(),
+            "prod",
+            "all its servers were installed anew"
+        );
+
+        let mut waiting = View::of("WL");
+        let labels = &mut waiting.cluster.spec_mut().annotations_mut().labels;
+        labels.insert(skep_model::labels::RESTORED.into(), String::new());
+        assert_eq!(name(&contexts, &waiting, None, "b").unwrap(), "b");
+
+        // An earlier release has added the restored cluster to this context.
+        let mixed = contexts.contexts.get_mut("prod").unwrap();
+        mixed.host = "ssh://b".into();
+        mixed.servers.insert("n2".into(), "ssh://b".into());
+        let mut resumed = View::of("WL");
+        resumed.nodes.remove(0);
+        let labels = &mut resumed.nodes[0].spec_mut().annotations_mut().labels;
+        labels.insert(crate::restored::REPLACES.into(), "n1".into());
+        assert_eq!(name(&contexts, &resumed, None, "b").unwrap(), "b");
+        assert_eq!(name(&contexts, &View::of("L"), None, "a").unwrap(), "prod");
+    }
+
+    #[test]
     fn a_context_collects_the_servers_of_one_cluster() {
         let mut contexts = with_prod();
-        for (cluster_id, expected) in [("ours", &["n1", "n2"][..]), ("new", &["n2"])] {
+        for (nodes, expected) in [("L", &["n1", "n2"][..]), ("", &["n2"])] {
             let servers = [("n2".to_owned(), "ssh://b".to_owned())].into_iter();
-            record(&mut contexts, "prod", cluster_id, &server("b"), servers);
+            record(
+                &mut contexts,
+                "prod",
+                "ours",
+                &View::of(nodes),
+                &server("b"),
+                servers,
+            );
             let context = &contexts.contexts["prod"];
             assert_eq!(Vec::from_iter(context.servers.keys()), expected);
             assert_eq!(context.host, "ssh://b");

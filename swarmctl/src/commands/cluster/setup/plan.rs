@@ -78,7 +78,10 @@ pub(super) fn parts(
     for facts in servers {
         let host = &facts.host;
         if let Some(member) = &facts.member {
-            if view.node(&member.node_id).is_none() {
+            if view.is_of_original(&member.node_id) {
+                let text = "it belongs to the cluster from whose backup this one was restored; leave it out";
+                findings.error(host, text);
+            } else if view.node(&member.node_id).is_none() {
                 let text = "the cluster has removed its node; run `swarmd leave --force` there, and repeat this";
                 findings.error(host, text);
             } else if let Err(problem) = view.check_up(&member.node_id, false) {

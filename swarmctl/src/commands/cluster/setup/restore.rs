@@ -21,12 +21,13 @@ use tempfile::NamedTempFile;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::successors::{REPLACES, missing, succeed};
+use super::successors::{missing, succeed};
 use crate::commands::user::ls::name_revived;
 use crate::{
     Error,
     commands::Session,
     export::{Head, Item, Reader},
+    restored::REPLACES,
     servers::{Findings, QUICK, Server, View},
 };
 
@@ -64,10 +65,6 @@ impl Restore {
             head,
             state,
         })
-    }
-
-    pub fn cluster_id(&self) -> &str {
-        &self.head.cluster_id
     }
 
     /// Checks that an existing cluster is the one that this command has begun to restore.
@@ -268,7 +265,7 @@ impl Restore {
     }
 }
 
-fn is_waiting(view: &View) -> bool {
+pub(super) fn is_waiting(view: &View) -> bool {
     view.cluster
         .spec()
         .annotations()

@@ -3,8 +3,7 @@
 use skep_model::node;
 use skep_proto::{skep::VolumeRecord, v1::Node};
 
-/// The label of a new node with the IDs of the lost nodes whose place it has taken.
-pub(super) const REPLACES: &str = "skep.replaces";
+use crate::restored::{REPLACES, replaces};
 
 /// Returns the new nodes that take a place, with the labels of the lost ones. The same hostname decides first.
 pub(super) fn succeed(lost: &[&Node], new: &[&Node]) -> Vec<Node> {
@@ -44,11 +43,6 @@ pub(super) fn succeed(lost: &[&Node], new: &[&Node]) -> Vec<Node> {
         .filter(|(_, count)| *count > 0)
         .map(|(node, _)| node)
         .collect()
-}
-
-fn replaces(node: &Node, id: &str) -> bool {
-    let ids = node.spec().annotations().labels.get(REPLACES);
-    ids.is_some_and(|ids| ids.split(',').any(|own| own == id))
 }
 
 /// Returns each copy that was on a lost node and has no successor yet, with the node that takes its place.

@@ -264,3 +264,20 @@ fn another_node_has_each_image_before_the_removal() {
         check(&situation, expected);
     }
 }
+
+#[test]
+fn a_restored_cluster_cleans_up_only_its_own_former_servers() {
+    for (replaced, is_blacklisted, expected) in [
+        ("n2", true, Err("from whose backup")),
+        ("other", false, Err("from whose backup")),
+        ("other", true, Ok("Leave")),
+    ] {
+        let mut situation = situation("L");
+        situation.server = Some(Facts::member(2, "ours", true));
+        let labels = &mut situation.view.nodes[0].spec_mut().annotations_mut().labels;
+        labels.insert(crate::restored::REPLACES.into(), replaced.into());
+        let blacklist = &mut situation.view.cluster.blacklisted_certificates;
+        blacklist.extend(is_blacklisted.then(|| ("n2".into(), Default::default())));
+        check(&situation, expected);
+    }
+}
