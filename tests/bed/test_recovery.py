@@ -35,7 +35,7 @@ def test_the_last_standby_is_not_removed_and_is_found_after_a_rejoin(bed: Bed) -
     wait("the end of swarmd", lambda: standby.run("systemctl is-active swarmd", check=False) == "inactive")
     user.swarmctl(f"{SETUP} node1 {standby}")
     wait("the standby", lambda: [row for row in books.rows("volume points") if row.get("point")])
-    began, (point,) = time.time(), books.rows("volume failover --yes books_data")
+    began, point = time.time(), json.loads(user.swarmctl("--format json volume failover --yes books_data"))
     books.check_has(books.wait_started(standby, began), point)
 
 
