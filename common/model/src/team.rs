@@ -3,6 +3,7 @@
 //! All functions destructure every field of a message. So a new field causes a compile error until it is allowed or
 //! refused here.
 
+pub mod images;
 pub mod proxies;
 pub mod quota;
 

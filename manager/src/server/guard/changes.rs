@@ -256,6 +256,7 @@ impl Guard {
             .await?;
         facts
             .check_stored(job.spec(), "run this job")
+            .and_then(|()| facts.check_stored_image(job.spec()))
             .map_err(denied)
     }
 

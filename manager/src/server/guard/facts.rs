@@ -196,7 +196,7 @@ impl Facts {
     ) -> Result<(), String> {
         let reference = image(spec).to_owned();
         if stored.is_some_and(|stored| image(stored) == reference) {
-            return Ok(());
+            return self.check_stored_image(spec);
         }
         let name = cluster_image::name(without_digest(&reference)).unwrap_or_default();
         if cluster_image::owner(&name).is_some_and(|(owner, _)| owner != self.stack) {
@@ -205,6 +205,48 @@ impl Facts {
                 self.stack
             ));
         }
+        cluster_image::pin(spec.task_mut(), &self.own_images())?;
+        self.check_image_id(spec)?;
+        // Without a tag, a name such as `cafe` would also match an ID that another stack pushes later.
+        if let Some(ContainerSpec { image, .. }) = container_mut(spec)
+            && team::images::digits(image) == Some(image.as_str())
+            && !team::images::is_id(image)
+        {
+            image.push_str(":latest");
+        }
+        Ok(())
+    }
+
+    /// Refuses a stored spec that has the ID of another stack's image. Earlier releases have accepted those.
+    pub(super) fn check_stored_image(&self, spec: &ServiceSpec) -> Result<(), String> {
+        match self
+            .images
+            .iter()
+            .any(|stored| team::images::resolves_to(image(spec), stored))
+        {
+            true => self.check_image_id(spec),
+            false => Ok(()),
+        }
+    }
+
+    fn check_image_id(&self, spec: &ServiceSpec) -> Result<(), String> {
+        let is_own = |found: &ClusterImage| {
+            self.own_images()
+                .iter()
+                .any(|own| cluster_image::id(own) == cluster_image::id(found))
+        };
+        match team::images::is_allowed(image(spec), &self.images, is_own) {
+            true => Ok(()),
+            false => Err(format!(
+                "the image ID in {} does not belong to the stack {}; write the image as NAME:TAG",
+                image(spec),
+                self.stack
+            )),
+        }
+    }
+
+    /// Returns the images that the stack may run, with the names that they have for it.
+    fn own_images(&self) -> Vec<ClusterImage> {
         let mut images = cluster_image::seen_by(&self.stack, self.images.clone());
         let mut used = None::<BTreeSet<String>>;
         images.retain(|image| {
@@ -214,6 +256,6 @@ impl Facts {
                     .get_or_insert_with(find)
                     .contains(cluster_image::id(image))
         });
-        cluster_image::pin(spec.task_mut(), &images)
+        images
     }
 }

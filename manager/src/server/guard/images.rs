@@ -143,13 +143,24 @@ impl Guard {
     ) -> Result<ImageFacts, Status> {
         self.require_any(Level::Deployer)?;
         let parsed = Reference::parse(&request.reference);
-        if cluster_image::parse(&request.reference).is_some()
-            || parsed.is_some_and(|parsed| parsed.is_id())
-        {
+        if cluster_image::parse(&request.reference).is_some() {
             let stored = self
                 .stored_image(parsed.and_then(|parsed| parsed.digest).unwrap_or("none"))
                 .await?;
             if !stored.is_some_and(|image| self.sight().can_run(&image)) {
+                return Err(not_found("image", &request.reference));
+            }
+        }
+        if team::images::digits(&request.reference).is_some() {
+            let stored = self.stored::<ClusterImage>("").await?;
+            let images = Vec::from_iter(
+                stored
+                    .iter()
+                    .filter_map(|found| resource::read::<ClusterImage>(found).ok()),
+            );
+            if !team::images::is_allowed(&request.reference, &images, |image| {
+                self.sight().can_run(image)
+            }) {
                 return Err(not_found("image", &request.reference));
             }
         }
