@@ -4,6 +4,7 @@
 //! refused here.
 
 pub mod images;
+pub mod middlewares;
 pub mod proxies;
 pub mod quota;
 

@@ -17,6 +17,9 @@ const MAX_RULE: usize = 2000;
 /// The functions of Traefik's rules that take domains.
 const MATCHERS: [&str; 3] = ["host(", "hostsni(", "hostheader("];
 
+/// The middleware in the routes file that every stack may use.
+pub(super) const RETRY: &str = "skep-retry@file";
+
 /// Something that only one stack can have.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
@@ -61,7 +64,8 @@ pub fn claims(spec: &ServiceSpec) -> BTreeSet<Claim> {
     if !settings.is_empty() {
         // Traefik gives this name to what the labels leave out.
         let name = spec.annotations().name.to_lowercase();
-        let name = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+        let name = name.split(|letter: char| !letter.is_ascii_alphanumeric());
+        let name = Vec::from_iter(name.filter(|word| !word.is_empty())).join("-");
         claims.extend(["routers", "services"].map(|kind| Claim::Name(format!("{kind}.{name}"))));
     }
     claims.extend(labelled(spec));
@@ -89,7 +93,44 @@ pub fn hosts(spec: &ServiceSpec) -> Vec<Domain> {
         .collect()
 }
 
+/// Splits a list of Traefik's objects. A name keeps its provider only if that provider does not read labels.
+pub(crate) fn names(list: &str) -> impl Iterator<Item = &str> {
+    let names = list
+        .split(',')
+        .map(str::trim)
+        .filter(|name| !name.is_empty());
+    names.map(|name| match name.split_once('@') {
+        Some((name, "swarm" | "docker")) => name,
+        _ => name,
+    })
+}
+
+/// Returns the middlewares and services that a service names. It would get those that another stack defines later.
+pub fn references(spec: &ServiceSpec) -> BTreeSet<Claim> {
+    let mut found = BTreeSet::new();
+    for setting in settings(spec) {
+        let services = names(&setting.value).filter(|_| setting.key.ends_with(".service"));
+        found.extend(services.map(|name| Claim::Name(format!("services.{name}"))));
+        found.extend(
+            setting
+                .middlewares()
+                .map(|name| Claim::Name(format!("middlewares.{name}"))),
+        );
+    }
+    found
+}
+
 impl Setting {
+    /// Returns the middlewares that a router, a service or a chain names.
+    pub(super) fn middlewares(&self) -> impl Iterator<Item = &str> {
+        let is_list = match Vec::from_iter(self.key.split('.'))[..] {
+            [_, _, "routers" | "services", _, option]
+            | [_, _, "middlewares", _, "chain", option] => option.starts_with("middlewares"),
+            _ => false,
+        };
+        names(if is_list { &self.value } else { "" })
+    }
+
     /// Returns the host that Traefik would ask before each request. Empty if its URL is not plain.
     pub fn asked_host(&self) -> Option<&str> {
         let rest = self
@@ -151,6 +192,16 @@ impl Setting {
         match Vec::from_iter(self.key.split('.'))[1..] {
             // The stack would then seem to own an object of another provider.
             _ if self.key.contains('@') => false,
+            // Traefik folds the case of Unicode, so such a key can be another spelling of a checked one.
+            _ if !self.key.is_ascii() => false,
+            // The objects of other providers are an admin's, and can hold credentials.
+            _ if self
+                .middlewares()
+                .any(|name| name.contains('@') && name != RETRY) =>
+            {
+                false
+            }
+            ["http" | "tcp", "services", .., "serverstransport"] => self.value == "skep@file",
             ["http" | "tcp", .., "rule"] => is_bound(&self.value),
             ["http" | "tcp", .., "service"] => {
                 self.value == "noop@internal"
@@ -304,6 +355,18 @@ mod tests {
                 false,
             ),
             ("caddy_1", "https://a.example:443, b.example", true),
+            (
+                "traefik.http.routers.a.middlewares",
+                "a@swarm, skep-retry@file",
+                true,
+            ),
+            ("traefik.http.routers.a.middlewares", "a, b@file", false),
+            ("traefik.http.routers.a.middleware\u{17f}", "a", false),
+            (
+                "traefik.http.services.a.loadbalancer.serversTransport",
+                "bank@file",
+                false,
+            ),
             ("caddy", ":80", false),
             ("caddy", "*.example", false),
             ("caddy", "", false),

@@ -6,6 +6,7 @@ use skep_model::{
     service::service_networks,
     team::{
         self,
+        middlewares::Middlewares,
         proxies::{self, Claim},
         quota,
     },
@@ -207,14 +208,33 @@ impl Facts {
             .find(|setting| !setting.is_contained(&claims))
         {
             return Err(team::needs_admin(&format!(
-                "this value of {}, because it can affect other stacks; a rule must name its domains",
+                "this value of {}, because it can affect other stacks; a rule must name its domains, and a router only objects of its stack",
                 setting.key
             )));
         }
+        // This includes stored labels, because a new image would receive the headers of the middleware.
+        let others = self
+            .services
+            .iter()
+            .map(Service::spec)
+            .filter(|other| other.annotations().name != spec.annotations().name);
+        if !proxies::references(spec).is_empty()
+            && let Some(foreign) = Middlewares::of(others.chain([spec])).foreign(spec).first()
+        {
+            return Err(format!(
+                "another stack has the middleware {}; define one with another name in the labels of {}",
+                foreign.name, self.stack
+            ));
+        }
         let new = &claims - &stored.map(proxies::claims).unwrap_or_default();
         let others = self.other_services().filter(|_| !new.is_empty());
+        // A stack may move its own definition to another service, although an admin has shared it.
+        let own = self.own_services().filter(|_| !new.is_empty());
+        let own = BTreeSet::from_iter(own.flat_map(|own| proxies::claims(own.spec())));
         match others
-            .flat_map(|other| proxies::claims(other.spec()))
+            .flat_map(|other| {
+                &proxies::claims(other.spec()) | &(&proxies::references(other.spec()) - &own)
+            })
             .find(|claim| new.contains(claim))
         {
             Some(Claim::Domain(domain)) => Err(format!(
