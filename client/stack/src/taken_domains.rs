@@ -1,8 +1,12 @@
-//! Finds the domains of a deploy or a rollback that another service would keep. This module does no I/O.
+//! Finds the domains of a deploy or a rollback that another service would keep, or the proxy would close. This module does no I/O.
 
 use std::collections::BTreeMap;
 
-use skep_model::https;
+use skep_model::{
+    https,
+    labels::STACK,
+    protection::{Cause, Closed, Protection},
+};
 use skep_proto::v1::ServiceSpec;
 
 use crate::{State, Step};
@@ -40,5 +44,36 @@ pub(crate) fn conflicts(state: &State, steps: &[Step], left: &[&ServiceSpec]) ->
             }
         }
     }
+    if state.has_proxy() {
+        errors.extend(closed_routes(state, steps));
+    }
     errors
+}
+
+/// Returns an error for each router of these steps that the proxy would close.
+fn closed_routes(state: &State, steps: &[Step]) -> Vec<String> {
+    let stored = state.services.iter().map(|service| service.spec());
+    let others = stored.filter(|spec| spec.annotations().labels.get(STACK) != Some(&state.stack));
+    let specs = Vec::from_iter(others.chain(steps.iter().map(|step| &step.spec)));
+    // A deployer does not see the entry points of the proxy.
+    let is_certain =
+        |cause: &Cause| *cause != Cause::EntryPoint || state.service(https::PROXY).is_some();
+    let closed = Protection::of(&specs, |_| false).closed.into_iter();
+    closed
+        .filter(|closed| {
+            is_certain(&closed.cause) && steps.iter().any(|step| step.name() == closed.service)
+        })
+        .map(
+            |Closed {
+                 service,
+                 router,
+                 cause,
+             }| {
+                format!(
+                    "{service}: the router {router} cannot protect its route: {cause}; {}",
+                    cause.remedy()
+                )
+            },
+        )
+        .collect()
 }

@@ -26,6 +26,7 @@ pub mod node_container;
 pub mod notify;
 pub mod overlay;
 pub mod placement;
+pub mod protection;
 pub mod reason;
 pub mod resource;
 pub mod rights;

@@ -10,9 +10,11 @@
 //! # Rules
 //! - The proxy needs no manager. Its configuration is a file in memory, which only a current store replaces.
 //! - An attempt is recorded before its order starts, so no crash and no new leader shortens the pause after it.
-//! - The configuration has only parsed domains, addresses and PEM, never other text that users chose.
+//! - The configuration has only parsed domains, rules, addresses and PEM, never other text that users chose.
+//! - A request that a Traefik router protects reaches no open route, also while that router is absent.
 
 mod acme;
+mod barriers;
 mod keeper;
 mod plan;
 mod publisher;

@@ -14,8 +14,9 @@ use tokio::{
 use tracing::warn;
 
 use crate::{
+    barriers::Barriers,
     routes,
-    world::{Local, Reader},
+    world::{self, Local, Reader},
 };
 
 const TICK: Duration = Duration::from_millis(500);
@@ -39,6 +40,7 @@ fn write(text: &str, is_current: bool) -> io::Result<()> {
 
 pub(crate) async fn run(local: &impl Fn() -> Option<Local>) {
     let (mut reader, mut index, mut written) = (Reader::default(), None, None::<Instant>);
+    let mut barriers = Barriers::default();
     loop {
         sleep(TICK).await;
         let age = written.map(|time| time.elapsed());
@@ -46,7 +48,13 @@ pub(crate) async fn run(local: &impl Fn() -> Option<Local>) {
             Some(local.snapshot.index()) != index || age.is_none_or(|age| age > RECHECK)
         };
         let wanted = local().filter(is_news).and_then(|local| {
-            let text = routes::configuration(&reader.read(&local.snapshot)?);
+            let world = reader.read(&local.snapshot)?;
+            let mut protection = world::protection(&local.snapshot);
+            if local.is_current {
+                protection.barriers =
+                    barriers.update(protection.barriers, Instant::now().into_std());
+            }
+            let text = routes::configuration(&world, &protection);
             Some((text, local.is_current.then(|| local.snapshot.index())))
         });
         let done = match wanted {

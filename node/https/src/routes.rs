@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use skep_model::https::ECHO_PORT;
+use skep_model::{
+    https::ECHO_PORT,
+    protection::{Barrier, Protection, domain_priority},
+};
 
 use crate::world::World;
 
@@ -13,13 +16,16 @@ pub(crate) const CHALLENGES: &str = "/.well-known/acme-challenge/";
 /// Above that of the redirection to HTTPS.
 const CHALLENGE_PRIORITY: u32 = 2_000_000;
 
+/// A service without servers, for which Traefik answers 503.
+const CLOSED: &str = "skep-closed";
+
 fn service(urls: impl IntoIterator<Item = String>) -> Value {
     let servers = Vec::from_iter(urls.into_iter().map(|url| json!({ "url": url })));
     json!({ "loadBalancer": { "servers": servers, "serversTransport": "skep" } })
 }
 
 /// Returns the file, in JSON, which is also YAML.
-pub(crate) fn configuration(world: &World) -> String {
+pub(crate) fn configuration(world: &World, protection: &Protection) -> String {
     // The health check needs this route. So a replica gets no client before it has read the file.
     let ping =
         json!({ "entryPoints": ["ping"], "rule": "Path(`/ping`)", "service": "ping@internal" });
@@ -27,11 +33,25 @@ pub(crate) fn configuration(world: &World) -> String {
     // Traefik repeats only requests of which it has sent nothing.
     let mut middlewares = BTreeMap::from([("skep-retry", json!({ "retry": { "attempts": 4 } }))]);
     for (domain, site) in &world.sites {
-        if let Some(backend) = site.backend {
+        if let Some(backend) = site.backend
+            && let Some(rule) = protection.open_rule(domain, site.stack.as_deref())
+        {
             let name = domain.as_str();
-            routers.insert(name, json!({ "rule": format!("Host(`{domain}`)"), "service": name, "middlewares": ["skep-retry"] }));
+            routers.insert(name, json!({ "rule": rule, "priority": domain_priority(domain), "service": name, "middlewares": ["skep-retry"] }));
             services.insert(name, service([format!("http://{backend}")]));
         }
+    }
+    let names =
+        Vec::from_iter((0..protection.barriers.len()).map(|number| format!("{CLOSED}-{number}")));
+    for (name, Barrier { rule, priority }) in names.iter().zip(&protection.barriers) {
+        routers.insert(
+            name,
+            json!({ "rule": rule, "priority": priority, "service": CLOSED }),
+        );
+        services.insert(
+            CLOSED,
+            json!({ "loadBalancer": { "passHostHeader": true } }),
+        );
     }
     if let Some(account) = world
         .account
@@ -86,7 +106,8 @@ pub(crate) fn configuration(world: &World) -> String {
     if !certificates.is_empty() {
         whole["tls"] = json!({ "certificates": certificates });
     }
-    format!("{whole:#}\n")
+    // Traefik expands the file as a Go template, and a path in a rule can have braces.
+    format!("{whole:#}\n").replace("{{", r"\u007b\u007b")
 }
 
 #[cfg(test)]
@@ -111,6 +132,19 @@ mod tests {
         world.add("*.wild.example", 0..2000, None);
         world.add("*.old.example", 0..500, None);
         world.add("gone.example", 900..2400, Some("ca"));
-        expect_file!["snapshots/routes.json"].assert_eq(&configuration(&world));
+        let mut spec = skep_proto::v1::ServiceSpec::default();
+        let labels = [
+            ("traefik.enable", "true"),
+            (
+                "traefik.http.routers.a.rule",
+                "Host(`a.example`) && Path(`/{{{a}}`)",
+            ),
+            ("traefik.http.routers.a.middlewares", "password"),
+        ];
+        spec.annotations_mut().labels = labels
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .into();
+        let protection = Protection::of(&[&spec], |_| false);
+        expect_file!["snapshots/routes.json"].assert_eq(&configuration(&world, &protection));
     }
 }

@@ -11,11 +11,14 @@ use skep_client::https::{Certificate, secrets::Content};
 use skep_model::{
     https::{self, Domain, PROXY, SETTINGS},
     labels::{RESTORED, STACK},
+    protection::Protection,
     resource::{self, Record},
+    rights::Rights,
+    team::middlewares::Foreign,
 };
 use skep_proto::{
     Timestamp,
-    skep::{DomainRecord, HttpsSettings},
+    skep::{DomainRecord, HttpsSettings, StackRevision, User},
     v1::{
         Cluster, Network, Node, NodeRole, Resource, Secret, Service, TaskState, node_status::State,
     },
@@ -162,6 +165,35 @@ fn records(snapshot: &Snapshot) -> BTreeMap<Domain, Entry> {
         .find(By::name_prefix(&prefix))
         .filter_map(entry)
         .collect()
+}
+
+/// Whether a deployer has added this middleware of another stack, which earlier releases have accepted.
+fn is_forbidden(snapshot: &Snapshot, foreign: &Foreign<'_>) -> bool {
+    let Some(stack) = foreign.stack().filter(|_| foreign.is_private) else {
+        return false;
+    };
+    let prefix = resource::name::<StackRevision>(&format!("{stack}/"));
+    let history = snapshot.find::<Resource>(By::name_prefix(&prefix));
+    let Some(author) = foreign.author(history.filter_map(|found| resource::read(found).ok()))
+    else {
+        return false;
+    };
+    let name = resource::name::<User>(&author);
+    let user = snapshot
+        .find::<Resource>(By::name(&name))
+        .find_map(|found| resource::read(found).ok());
+    match user {
+        Some(user) => !foreign.is_readable_by(&Rights::of_user(&author, user)),
+        // The removal of a key must not open the route. An author without a key has the form USER@HOST.
+        None => skep_model::user::check_name(&author).is_ok(),
+    }
+}
+
+/// Returns the protection that Traefik's labels ask for.
+pub(crate) fn protection(snapshot: &Snapshot) -> Protection {
+    let mut specs = Vec::from_iter(snapshot.all::<Service>().map(|service| service.spec()));
+    specs.sort_by_key(|spec| &spec.annotations().name);
+    Protection::of(&specs, |foreign| is_forbidden(snapshot, foreign))
 }
 
 impl Reader {
