@@ -26,6 +26,7 @@ mod task;
 pub(crate) mod testing;
 mod unsupported;
 mod usage;
+mod users;
 mod volume;
 
 use std::{fmt, sync::Arc};

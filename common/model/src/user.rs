@@ -1,5 +1,7 @@
 //! The records of users, and of what their stacks may have.
 
+pub mod lineage;
+
 use std::{net::SocketAddr, time::SystemTime};
 
 use skep_proto::{

@@ -4,7 +4,7 @@ use skep_model::validate;
 use skep_proto::{id, v1::*};
 use skep_store::{By, Error};
 
-use super::{ApiError, Control, filter, stored};
+use super::{ApiError, Control, filter, stored, users};
 
 pub(super) async fn get(
     control: &Control,
@@ -87,6 +87,9 @@ pub(super) async fn update(
         resource.meta_mut().version = request.resource_version;
         resource.annotations = request.annotations.or(resource.annotations);
         resource.payload = request.payload.or(resource.payload);
+        if let Some(stored) = tx.get::<Resource>(&resource.id) {
+            users::keep_issuer(stored, &mut resource);
+        }
         tx.update(resource).map_err(|error| match error {
             Error::OutOfSequence => ApiError::invalid(error.to_string()),
             error => error.into(),
@@ -102,9 +105,10 @@ pub(super) async fn remove(
     request: RemoveResourceRequest,
 ) -> Result<RemoveResourceResponse, ApiError> {
     require(&request.resource_id)?;
-    let removed = control
-        .store
-        .update(|tx| super::remove::<Resource>(tx, &request.resource_id));
+    let removed = control.store.update(|tx| {
+        users::reattribute(tx, &request.resource_id)?;
+        super::remove::<Resource>(tx, &request.resource_id)
+    });
     removed.await.map(|()| RemoveResourceResponse {})
 }
 

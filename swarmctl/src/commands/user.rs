@@ -1,6 +1,7 @@
 //! `swarmctl user` and `swarmctl login`.
 
 mod add;
+mod added;
 pub(crate) mod login;
 pub(crate) mod ls;
 mod port;
@@ -30,6 +31,9 @@ pub(crate) enum UserCommand {
 /// Remove users, and end their connections
 #[derive(Debug, Args)]
 pub(crate) struct Rm {
+    /// Also remove the users that they have added, at any depth
+    #[arg(long)]
+    revoke_added: bool,
     /// Names
     #[arg(value_name = "NAME", required = true)]
     names: Vec<String>,
@@ -57,9 +61,21 @@ fn unknown(name: &str) -> Error {
 
 impl Rm {
     async fn run(self, session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
-        let (users, mut many) = (resources::list::<User>(client).await?, Many::default());
+        let (mut users, mut many) = (added::list(client).await?, Many::default());
+        // The keys of a user who is gone already can still be revoked.
+        let is_known = |name: &&String| {
+            users.contains_key(*name)
+                || self.revoke_added
+                    && !name.is_empty()
+                    && users.values().any(|user| user.added_by == **name)
+        };
+        let known = Vec::from_iter(self.names.iter().filter(is_known).cloned());
+        if self.revoke_added {
+            added::revoke(session, client, &known).await?;
+            users = added::list(client).await?;
+        }
         for name in &self.names {
-            if users.iter().all(|(known, _)| known != name) {
+            if !known.contains(name) {
                 many.failed(unknown(name));
                 continue;
             }
@@ -68,15 +84,7 @@ impl Rm {
                 Err(error) => many.failed(error.into()),
             }
         }
-        let added = users.iter().filter(|(name, user)| {
-            self.names.contains(&user.added_by) && !self.names.contains(name)
-        });
-        let added = Vec::from_iter(added.map(|(name, _)| &**name)).join(", ");
-        if !added.is_empty() {
-            session.print_line(&format!(
-                "These users were added by a removed one, and stay: {added}"
-            ))?;
-        }
+        added::warn(session, &users, &known)?;
         many.finish(session)
     }
 }

@@ -5,7 +5,7 @@ use skep_model::{
     rights::Level,
     stack::BY_HAND,
     team,
-    user::{self, MAX_USERS},
+    user::{self, MAX_USERS, lineage},
 };
 use skep_proto::{
     Any,
@@ -186,13 +186,56 @@ impl Guard {
                 self.rights().check_new_user(&user).map_err(denied)?;
                 self.check_keys(&record.annotations().name, &user)?;
                 resource::payload(&User {
-                    added_by: author.unwrap_or_default(),
+                    added_by: self
+                        .issuer(&record, &user, author.unwrap_or_default())
+                        .await?,
                     ..user
                 })
             }
             _ => return Ok(record),
         });
         Ok(record)
+    }
+
+    /// Returns `added_by` for a user that `author` writes.
+    async fn issuer(
+        &self,
+        record: &Resource,
+        new: &User,
+        author: String,
+    ) -> Result<String, Status> {
+        if record.id.is_empty() {
+            return Ok(author);
+        }
+        let prefix = resource::name::<User>("");
+        let name_of = |record: &Resource| {
+            record
+                .annotations()
+                .name
+                .trim_start_matches(&prefix)
+                .to_owned()
+        };
+        let stored = self.stored::<User>("").await?;
+        let users = lineage::Users::from_iter(
+            stored
+                .iter()
+                .filter_map(|found| Some((name_of(found), resource::read(found).ok()?))),
+        );
+        let name = name_of(record);
+        let Some(old) = users.get(&name) else {
+            return Ok(author);
+        };
+        // Both users would seem to come from each other, and no longer from the admin who has added the first.
+        if lineage::is_rekeyed(old, new)
+            && !old.added_by.is_empty()
+            && !self.rights().is_full()
+            && lineage::descendants(&users, std::slice::from_ref(&name)).contains(&author.as_str())
+        {
+            return Err(denied(format!(
+                "{author} was added through {name}, so another admin must replace the key of {name}"
+            )));
+        }
+        Ok(lineage::added_by(&name, old, new, &author))
     }
 
     /// A key that two records have would give one user the name of the other.

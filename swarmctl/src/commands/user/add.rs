@@ -11,7 +11,7 @@ use skep_client::{
 };
 use skep_model::{
     rights::{self, Stacks},
-    user,
+    user::{self, lineage},
 };
 use skep_proto::{
     Timestamp,
@@ -19,7 +19,7 @@ use skep_proto::{
 };
 use tonic::Code;
 
-use super::{port, unknown};
+use super::{added, port, unknown};
 use crate::{Error, commands::Session, output::moment};
 
 /// The time for which an invitation is valid.
@@ -48,6 +48,9 @@ pub(crate) struct Update {
     /// Withdraw the key, and print a new invitation
     #[arg(long, conflicts_with = "pipeline")]
     invite: bool,
+    /// Remove the users that this one has added, at any depth
+    #[arg(long)]
+    revoke_added: bool,
 }
 
 #[derive(Debug, Args)]
@@ -182,6 +185,7 @@ impl Flags {
             .min_by_key(|end| end.seconds);
         let mut exists = false;
         let change = |user: &mut User| {
+            let old = user.clone();
             exists = !user.grants.is_empty();
             user.grants = self.grants(if action == Action::Widen {
                 &[]
@@ -193,7 +197,6 @@ impl Flags {
                 None if is_new => usual_end,
                 None => user.expires,
             };
-            user.added_by.clear();
             if let Some(Credential { kind, key, .. }) = &credential {
                 let (public, none) = (key.public().0.to_vec().into(), Default::default());
                 (user.key, user.invitation) = if *kind == Kind::Key {
@@ -203,6 +206,7 @@ impl Flags {
                 };
                 (user.invitation_expires, user.last_use) = (Some(after(INVITATION)), None);
             }
+            user.added_by = lineage::added_by(name, &old, user, "");
             exists != is_new && rights::check_grants(&user.grants).is_ok()
         };
         let taken = || {
@@ -262,14 +266,17 @@ impl Update {
             flags,
             whole_cluster,
             invite,
+            revoke_added,
         } = self;
         let kind = flags
             .pipeline
             .then_some(Kind::Key)
             .or(invite.then_some(Kind::Invitation));
-        if kind.is_none() && flags.role.is_none() && flags.expires.is_none() {
+        let is_changed = kind.is_some() || flags.role.is_some() || flags.expires.is_some();
+        if !is_changed && !revoke_added {
             return Err(Error::Usage(
-                "say what changes: --role, --expires, --invite or --pipeline".to_owned(),
+                "say what changes: --role, --expires, --invite, --pipeline or --revoke-added"
+                    .to_owned(),
             ));
         }
         let action = if whole_cluster {
@@ -277,7 +284,23 @@ impl Update {
         } else {
             Action::Change
         };
-        flags.apply(session, client, action, kind).await
+        let (name, roots) = (&flags.name, std::slice::from_ref(&flags.name));
+        if revoke_added && is_changed && session.greeting().is_some_and(|own| own.name == *name) {
+            return Err(Error::Usage(format!(
+                "this change ends your connection; first run `swarmctl user update {name} --revoke-added` alone"
+            )));
+        }
+        let mut users = added::list(client).await?;
+        let before = users.get(name).cloned().ok_or_else(|| unknown(name))?;
+        if is_changed {
+            flags.apply(session, client, action, kind).await?;
+        }
+        if revoke_added {
+            added::revoke(session, client, roots).await?;
+            users = added::list(client).await?;
+            users.insert(name.clone(), before);
+        }
+        added::warn(session, &users, roots)
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
 };
 
 pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
-    let mut table = Table::new(["NAME", "RIGHTS", "KEY", "EXPIRES", "LAST USE"]);
+    let mut table = Table::new(["NAME", "RIGHTS", "KEY", "EXPIRES", "LAST USE", "ADDED BY"]);
     let (now, clock) = (SystemTime::now(), jiff::Timestamp::now());
     for (name, user) in resources::list::<User>(client).await? {
         let key = PublicKey::from_bytes(&user.key).map(|key| key.to_string());
@@ -44,6 +44,7 @@ pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<()
             or(key, invitation),
             or(expires, "never"),
             or(last_use, "never"),
+            user.added_by,
         ]);
     }
     match session.format {
