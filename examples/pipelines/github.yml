@@ -35,8 +35,9 @@ jobs:
         run: swarmctl deploy --name "$PREVIEW" --prune -f compose.yaml -f compose.override.yaml -f compose.preview.yaml
         env:
           SWARM_KEY: ${{ secrets.SWARM_KEY }}
-      - name: Remove the preview
+      # The key is only a deployer, because each pull request can read it. An admin removes stopped previews.
+      - name: Stop the preview
         if: github.event.action == 'closed'
-        run: swarmctl stack rm --volumes --yes "$PREVIEW"
+        run: swarmctl stack stop "$PREVIEW"
         env:
           SWARM_KEY: ${{ secrets.SWARM_KEY }}

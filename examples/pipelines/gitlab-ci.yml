@@ -23,12 +23,13 @@ preview:
     - if: $CI_MERGE_REQUEST_IID
   environment:
     name: preview/$CI_MERGE_REQUEST_IID
-    on_stop: remove-preview
+    on_stop: stop-preview
   resource_group: preview-$CI_MERGE_REQUEST_IID
   script: swarmctl deploy --name "$PREVIEW" --prune -f compose.yaml -f compose.override.yaml -f compose.preview.yaml
 
 # GitLab runs this when the merge request is merged or closed.
-remove-preview:
+# The key is only a deployer, because each merge request can read it. An admin removes stopped previews.
+stop-preview:
   rules:
     - if: $CI_MERGE_REQUEST_IID
       when: manual
@@ -39,4 +40,4 @@ remove-preview:
   resource_group: preview-$CI_MERGE_REQUEST_IID
   variables:
     GIT_STRATEGY: none
-  script: swarmctl stack rm --volumes --yes "$PREVIEW"
+  script: swarmctl stack stop "$PREVIEW"
