@@ -27,6 +27,9 @@ use crate::{
 /// The name of the proxy's service, and that of its network.
 pub const PROXY: &str = "skep-https";
 
+/// The network that the doctor of release 0.2.0 suggests when that of the proxy is full. It isolates nothing.
+pub const UNSAFE_NETWORK: &str = "skep-https-2";
+
 /// The name of the only [`HttpsSettings`].
 pub const SETTINGS: &str = "settings";
 

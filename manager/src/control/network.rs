@@ -2,7 +2,10 @@
 
 mod status;
 
-use skep_model::validate;
+use skep_model::{
+    https::{PROXY, UNSAFE_NETWORK},
+    validate,
+};
 use skep_orchestrator::networks::{check_ipam, check_vnis, is_ingress};
 use skep_proto::{
     id,
@@ -95,6 +98,11 @@ fn create_in(tx: &mut Tx, network: Network) -> Result<Network, ApiError> {
         return Err(ApiError::AlreadyExists(format!(
             "ingress network ({}) is already present",
             present.id
+        )));
+    }
+    if network.spec().annotations().name == UNSAFE_NETWORK {
+        return Err(ApiError::invalid(format!(
+            "only the network {PROXY} isolates the stacks behind the proxy; upgrade swarmctl, and `swarmctl doctor` shows how to enlarge it"
         )));
     }
     let network = tx.create(network)?;

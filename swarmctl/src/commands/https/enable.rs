@@ -13,8 +13,8 @@ use skep_model::{
 use skep_proto::{
     skep::HttpsSettings,
     v1::{
-        CreateNetworkRequest, CreateServiceRequest, ListNodesRequest, Node, NodeRole,
-        RemoveNetworkRequest, RemoveServiceRequest, Service, UpdateServiceRequest,
+        CreateNetworkRequest, CreateServiceRequest, ListNodesRequest, NetworkAttachmentConfig,
+        Node, NodeRole, RemoveNetworkRequest, RemoveServiceRequest, Service, UpdateServiceRequest,
         node_spec::Availability, port_config::Protocol,
     },
     warnings,
@@ -30,8 +30,8 @@ use crate::{
 };
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
-/// The time in which the tasks of a removed proxy must have left its network.
-const REMOVAL: Duration = Duration::from_secs(60);
+/// The time in which the last tasks must have left the network. A rolling update replaces them one by one.
+const REMOVAL: Duration = Duration::from_secs(600);
 
 /// Run Traefik on each manager, for the services with the label skep.domain
 ///
@@ -88,6 +88,11 @@ fn server(text: &str) -> Result<String, String> {
 
 fn is_proxy(service: &Service) -> bool {
     https::is_proxy(service.spec().annotations())
+}
+
+fn is_in(service: &Service, network_id: &str) -> bool {
+    let mut networks = service.spec().task().networks.iter();
+    networks.any(|network| network.target == network_id)
 }
 
 /// Returns the number of managers that get a replica.
@@ -148,7 +153,7 @@ impl Enable {
             .nodes;
         let services = all_services(client, None).await?;
         let replicas = check(&nodes, &services).map_err(Error::Https)?;
-        let network_id = self.ensure_network(client).await?;
+        let network_id = self.ensure_network(client, &services).await?;
         let is_first = resources::get::<HttpsSettings>(client, SETTINGS)
             .await?
             .is_none();
@@ -157,7 +162,7 @@ impl Enable {
         })
         .await?;
         let service = match services.into_iter().find(is_proxy) {
-            Some(stored) => Box::pin(self.update(client, stored)).await?,
+            Some(stored) => Box::pin(self.update(client, stored, &network_id)).await?,
             None => {
                 let mut spec = proxy::service(&network_id);
                 container_mut(&mut spec)
@@ -199,39 +204,49 @@ impl Enable {
         settings.round += 1;
     }
 
-    async fn ensure_network(&self, client: &Client) -> Result<String, Error> {
+    /// Creates the network. Replaces one with another subnet, if no service uses it.
+    async fn ensure_network(&self, client: &Client, services: &[Service]) -> Result<String, Error> {
         let spec = proxy::network(self.subnet);
-        match super::network(client).await? {
-            Some(stored) if self.subnet.is_some() && stored.spec().ipam != spec.ipam => {
-                Err(Error::Usage(format!(
-                    "the network {PROXY} has another subnet; `swarmctl https disable` removes it"
-                )))
+        if let Some(stored) = super::network(client).await? {
+            if self.subnet.is_none() || stored.spec().ipam == spec.ipam {
+                return Ok(stored.id);
             }
-            Some(stored) => Ok(stored.id),
-            None => {
-                let reply = client
-                    .control()
-                    .create_network(CreateNetworkRequest { spec: Some(spec) })
-                    .await?;
-                Ok(reply
-                    .into_inner()
-                    .network
-                    .ok_or_else(|| Error::answer("no network"))?
-                    .id)
+            if services.iter().any(|service| is_in(service, &stored.id)) {
+                return Err(Error::Usage(format!(
+                    "the network {PROXY} has another subnet, and is in use; `swarmctl https disable` removes it, and `swarmctl doctor` shows how to replace a full one"
+                )));
             }
+            remove_network(client, &stored.id).await?;
         }
+        let reply = client
+            .control()
+            .create_network(CreateNetworkRequest { spec: Some(spec) })
+            .await?;
+        let network = reply.into_inner().network;
+        Ok(network.ok_or_else(|| Error::answer("no network"))?.id)
     }
 
-    /// Keeps all that an admin has changed with `service update`.
-    async fn update(&self, client: &Client, stored: Service) -> Result<Service, Error> {
-        let Some(image) = &self.image else {
+    /// Keeps all that an admin has changed with `service update`, but returns the proxy to its network.
+    async fn update(
+        &self,
+        client: &Client,
+        stored: Service,
+        network_id: &str,
+    ) -> Result<Service, Error> {
+        if self.image.is_none() && is_in(&stored, network_id) {
             return Ok(stored);
-        };
+        }
         let request = async |service: Service| {
             let mut spec = service.spec().clone();
-            container_mut(&mut spec)
-                .into_iter()
-                .for_each(|container| container.image.clone_from(image));
+            if let Some((container, image)) = container_mut(&mut spec).zip(self.image.as_ref()) {
+                container.image.clone_from(image);
+            }
+            if !is_in(&service, network_id) {
+                spec.task_mut().networks.push(NetworkAttachmentConfig {
+                    target: network_id.to_owned(),
+                    ..Default::default()
+                });
+            }
             Ok::<_, Error>(UpdateServiceRequest {
                 service_version: service.meta().version,
                 service_id: service.id,
@@ -251,13 +266,8 @@ pub(super) async fn disable(session: &mut Session<'_>, client: &Client) -> Resul
         .await?
         .into_iter()
         .partition(is_proxy);
-    let behind = others.iter().map(Service::spec).filter(|spec| {
-        spec.task()
-            .networks
-            .iter()
-            .any(|network| network.target == network_id)
-    });
-    let behind = Vec::from_iter(behind.map(|spec| &*spec.annotations().name));
+    let behind = others.iter().filter(|service| is_in(service, &network_id));
+    let behind = Vec::from_iter(behind.map(|service| &*service.spec().annotations().name));
     if !behind.is_empty() {
         return Err(Error::Https(format!(
             "these services are behind the proxy: {}; deploy them without their domains and labels of Traefik first, or run for each: swarmctl service update --label-rm skep.domain --network-rm {PROXY} SERVICE",
@@ -273,12 +283,20 @@ pub(super) async fn disable(session: &mut Session<'_>, client: &Client) -> Resul
             .await?;
     }
     resources::remove::<HttpsSettings>(client, SETTINGS).await?;
+    remove_network(client, &network_id).await?;
+    session.print_line(
+        "HTTPS is disabled. The certificates stay as secrets, for the next `https enable`.",
+    )
+}
+
+/// Removes the network as soon as its last task has left.
+async fn remove_network(client: &Client, network_id: &str) -> Result<(), Error> {
     let start = Instant::now();
     loop {
         match client
             .control()
             .remove_network(RemoveNetworkRequest {
-                network_id: network_id.clone(),
+                network_id: network_id.to_owned(),
                 ..Default::default()
             })
             .await
@@ -289,9 +307,7 @@ pub(super) async fn disable(session: &mut Session<'_>, client: &Client) -> Resul
                 sleep(Duration::from_millis(500)).await
             }
             Err(status) => return Err(status.into()),
-            Ok(_) => return session.print_line(
-                "HTTPS is disabled. The certificates stay as secrets, for the next `https enable`.",
-            ),
+            Ok(_) => return Ok(()),
         }
     }
 }
