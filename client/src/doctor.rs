@@ -3,6 +3,7 @@
 //! The module `reading` reads everything that the checks look at. The checks are functions of these facts, without any
 //! other input.
 
+mod access;
 mod advice;
 mod clocks;
 mod copies;
@@ -20,6 +21,7 @@ mod nodes;
 mod overlays;
 mod placement;
 mod process;
+mod proxy_network;
 mod reading;
 mod receivers;
 mod restarts;
@@ -100,6 +102,7 @@ fn findings(facts: &Facts) -> Vec<Diagnosis> {
     services::check(facts, &mut findings);
     deploys::check(facts, &mut findings);
     domains::check(facts, &mut findings);
+    access::check(facts, &mut findings);
     sockets::check(facts, &mut findings);
     volumes::check(facts, &mut findings);
     copies::check(facts, &mut findings);

@@ -8,6 +8,7 @@ use skep_model::{
     features::FINDINGS,
     labels::STACK,
     node::{self, has_plugin},
+    rights::Rights,
 };
 use skep_proto::{
     skep::{
@@ -49,6 +50,7 @@ pub(super) struct Facts {
     pub schedules: BTreeMap<String, ScheduleRecord>,
     /// By the names of their stacks.
     pub deploys: BTreeMap<String, Deploy>,
+    pub users: Vec<Rights>,
     pub receivers: Vec<ReceiverState>,
     /// The domains, if the cluster has the network of the proxy.
     pub sites: Vec<Site>,
@@ -80,6 +82,7 @@ impl Facts {
             images: Vec::new(),
             schedules: BTreeMap::new(),
             deploys: BTreeMap::new(),
+            users: Vec::new(),
             receivers: Vec::new(),
             sites: Vec::new(),
             clocks: BTreeMap::new(),

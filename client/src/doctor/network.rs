@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
-use skep_model::service::service_networks;
+use skep_model::{https, service::service_networks};
 use skep_proto::{
     skep::PortProbe,
     v1::{Network, NetworkAttachmentConfig, Service, node_status::State},
@@ -13,6 +13,7 @@ use super::{
     advice,
     facts::Facts,
     finding::{Diagnosis, Severity},
+    proxy_network,
     topic::Kind,
 };
 use crate::SubnetUsage;
@@ -38,6 +39,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
         findings.extend(usage.iter().filter_map(|usage| full(facts, network, usage)));
     }
     findings.extend(pools(facts));
+    findings.extend(proxy_network::check(facts, || larger_subnet(facts)));
 }
 
 fn closed(from: &str, port: &PortProbe) -> Diagnosis {
@@ -89,7 +91,10 @@ fn full(facts: &Facts, network: &Network, usage: &SubnetUsage) -> Option<Diagnos
 /// Returns the advice that replaces a network by a larger one with the same options and aliases.
 fn enlarge(facts: &Facts, network: &Network) -> String {
     let (spec, name) = (network.spec(), &network.spec().annotations().name);
-    let subnet = free_subnet(facts).map_or("SUBNET".to_owned(), |it| it.to_string());
+    let subnet = larger_subnet(facts);
+    if https::is_proxy(spec.annotations()) {
+        return proxy_network::enlarge(facts, &subnet);
+    }
     let flags = [
         (spec.attachable, " --attachable"),
         (spec.internal, " --internal"),
@@ -121,6 +126,10 @@ fn enlarge(facts: &Facts, network: &Network) -> String {
         "move its services to a larger one: {create} {name}-2{}",
         String::from_iter(moves)
     )
+}
+
+fn larger_subnet(facts: &Facts) -> String {
+    free_subnet(facts).map_or("SUBNET".to_owned(), |subnet| subnet.to_string())
 }
 
 /// Returns a large subnet that overlaps no network of the cluster and no route of a node.

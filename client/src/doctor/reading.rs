@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use jiff::Timestamp;
-use skep_model::{https::is_proxy, reason::Notice};
+use skep_model::{https::is_proxy, reason::Notice, rights::Rights};
 use skep_proto::{
     skep::{
         DescribeSurroundingsRequest, ExplainServiceRequest, ManagerSurroundings, ReadUsageRequest,
@@ -123,6 +123,10 @@ async fn read_objects(client: &Client, facts: &mut Facts) -> Result<(), Error> {
     let locks = or_none(resources::find::<StackLock>(client, Default::default()).await)?;
     let revisions = or_none(resources::find::<StackRevision>(client, Default::default()).await)?;
     facts.deploys = deploys::last(facts, &locks, &revisions);
+    let users = or_none(resources::list(client).await)?.into_iter();
+    facts.users = users
+        .map(|(name, user)| Rights::of_user(&name, user))
+        .collect();
     facts.receivers = or_none(notify::receivers(client).await)?;
     if facts
         .networks

@@ -768,3 +768,30 @@ fn a_task_that_starts_after_a_late_mount_and_a_clock_that_was_set_end_their_find
     facts.clocks.insert("n2".to_owned(), 0);
     assert_eq!(findings(&facts), []);
 }
+
+#[test]
+fn a_copy_of_the_proxy_network_is_found_and_left() {
+    let moved = |facts: &mut Facts| {
+        for name in ["skep-https", "skep-https-2"] {
+            let (mut network, usage) = network(1, 100);
+            network.id = name.to_owned();
+            network.spec_mut().annotations_mut().name = name.to_owned();
+            facts.networks.push((network, usage));
+            let attachment = NetworkAttachmentConfig {
+                target: name.to_owned(),
+                ..Default::default()
+            };
+            facts.services[0]
+                .spec_mut()
+                .task_mut()
+                .networks
+                .push(attachment);
+        }
+    };
+    check(
+        moved,
+        Severity::Critical,
+        "does not isolate",
+        "--network-rm skep-https --network-rm skep-https-2 web && swarmctl https enable",
+    );
+}

@@ -82,6 +82,8 @@ kinds! {
     BackupLate = "backup-late", "volumes", 0, "Backups are late.";
     Receiver = "receiver", "notify", 0, "A receiver does not get its messages.";
     NoNotifier = "no-notifier", "notify", 3600, "A manager would send no messages as the leader.";
+    ClosedRoute = "closed-route", "https", 40, "The protection of a Traefik router cannot work, so its route is closed.";
+    Isolation = "isolation", "services", 40, "A stack reaches a middleware, an image or the tasks of another stack.";
 }
 
 /// The subject of a finding, and its relation to others.

@@ -1,0 +1,80 @@
+//! Checks protected routes, and what stacks use of each other.
+
+use skep_model::{
+    cluster_image,
+    labels::STACK,
+    protection::{Closed, Protection},
+    rights::Rights,
+    service::container,
+    team::{images, middlewares::Middlewares},
+};
+use skep_proto::v1::{Service, ServiceSpec};
+
+use super::{
+    facts::Facts,
+    finding::{Diagnosis, Severity},
+    topic::Kind,
+};
+
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
+    let specs = Vec::from_iter(facts.services.iter().map(Service::spec));
+    if !facts.sites.is_empty() {
+        findings.extend(
+            Protection::of(&specs, |_| false)
+                .closed
+                .into_iter()
+                .map(closed),
+        );
+    }
+    let middlewares = Middlewares::of(specs.iter().copied());
+    for foreign in specs.iter().flat_map(|spec| middlewares.foreign(spec)) {
+        let (service, name) = (&foreign.user.annotations().name, &foreign.name);
+        let reader = facts.users.iter().find(|rights| foreign.leaks_to(rights));
+        findings.extend(reader.and_then(Rights::user).map(|reader| Diagnosis {
+            severity: Severity::Warning,
+            topic: Kind::Isolation.of(&format!("{service}/{name}")),
+            problem: format!("{service} uses another stack's middleware {name}"),
+            consequence: format!("The user {reader} may have read its headers and pages. If a deployer has added it, the cluster's proxy closes the route."),
+            remedy: "deploy the service with a middleware of its own stack, and replace any secret in the old one".to_owned(),
+        }));
+    }
+    findings.extend(specs.iter().filter_map(|spec| foreign_image(facts, spec)));
+}
+
+fn closed(
+    Closed {
+        service,
+        router,
+        cause,
+    }: Closed,
+) -> Diagnosis {
+    Diagnosis {
+        severity: Severity::Critical,
+        topic: Kind::ClosedRoute.of(&format!("{service}/{router}")),
+        problem: format!("the router {router} of {service} cannot protect its route: {cause}"),
+        consequence: "The proxy answers its requests with 503.".to_owned(),
+        remedy: cause.remedy().to_owned(),
+    }
+}
+
+fn foreign_image(facts: &Facts, spec: &ServiceSpec) -> Option<Diagnosis> {
+    let (service, stack) = (
+        &spec.annotations().name,
+        spec.annotations().labels.get(STACK)?,
+    );
+    let reference = &container(spec.task())?.image;
+    let image = facts
+        .images
+        .iter()
+        .find(|image| images::resolves_to(reference, image))?;
+    let is_foreign =
+        |name: &String| cluster_image::owner(name).is_some_and(|(owner, _)| owner != stack);
+    let name = image.names.first()?;
+    image.names.iter().all(is_foreign).then(|| Diagnosis {
+        severity: Severity::Warning,
+        topic: Kind::Isolation.of(service),
+        problem: format!("{service} runs another stack's image {name} by its ID"),
+        consequence: "The deployers of its stack may have read all files of that image.".to_owned(),
+        remedy: format!("replace any secret in that image, and give the service another one: swarmctl service update --image IMAGE {service}"),
+    })
+}
