@@ -1,0 +1,249 @@
+"""Passwords and allow-lists with the real Traefik, and what the key of one stack cannot reach."""
+
+import hashlib
+import http.client
+import json
+import re
+import ssl
+from base64 import b64encode
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from authority import IMAGE
+from cluster import PROBE_IMAGE, Cluster, lines_with
+from registry import HERE
+from servers import REGISTRY, Bed
+from waiting import Load, wait
+
+PASSWORD = "middlewares.password.basicauth.users=bee:{SHA}" + b64encode(hashlib.sha1(b"honey").digest()).decode()
+LOGIN = {"Authorization": "Basic " + b64encode(b"bee:honey").decode()}
+
+
+def router(name: str, rule: str, middlewares: str = "", **options: object) -> list[str]:
+    options |= {"rule": rule, "middlewares": middlewares}
+    return [f"routers.{name}.{option}={value}" for option, value in options.items() if value]
+
+
+def admin(host: str) -> str:
+    return f"Host(`{host}.example`) && PathPrefix(`/admin`)"
+
+
+class Proxy(Cluster):
+    """One server with the proxy, in a network that a test can fill."""
+
+    def __init__(self, bed: Bed) -> None:
+        super().__init__(bed, "oci", 1)
+        self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self.context.check_hostname, self.context.verify_mode = False, ssl.CERT_NONE
+
+    def enable(self) -> None:
+        self.ctl(f"https enable --detach --no-acme --image {IMAGE} --subnet 10.77.0.0/27")
+        self.ctl("service update --detach --env-add TRAEFIK_PROVIDERS_SWARM_REFRESHSECONDS=1 skep-https")
+        self.ctl("user open")
+        self.manager.run(f"cp {HERE}/mirror.py /run")
+        self.tasks("skep-https")
+
+    def ctl(self, arguments: str, key: str = "") -> str:
+        return self.manager.run(f"{key} swarmctl {arguments} 2>&1")
+
+    def key(self, arguments: str, key: str = "") -> str:
+        """Adds or updates a user, and returns the variable with the new key."""
+        return f"SWARM_KEY='{self.manager.run(f'{key} swarmctl user {arguments} --pipeline')}'"
+
+    def site(self, stack: str, domains: str, traefik: list[str], key: str = "", replicas: int = 1) -> None:
+        """Deploys mirror.py as STACK_web."""
+        labels = [f"traefik.http.{label}" for label in [*traefik, f"services.{stack}.loadbalancer.server.port=8000"]]
+        labels += ["traefik.enable=true", "skep.domain=" + ",".join(f"{name}.example" for name in domains.split())]
+        web = {
+            "image": f"{REGISTRY}/python:3-alpine",
+            "command": ["python3", "/mirror.py"],
+            "configs": ["mirror.py"],
+            "expose": ["8000"],
+            "deploy": {"labels": labels, "replicas": replicas},
+        }
+        file = {"services": {"web": web}, "configs": {"mirror.py": {"file": "mirror.py"}}}
+        self.manager.path(f"/run/{stack}.yaml").write_text(json.dumps(file))
+        self.ctl(f"deploy --detach --name {stack} -f /run/{stack}.yaml", key)
+
+    def get(self, page: str, headers: dict[str, str] | None = None) -> int:
+        """Returns the status of NAME.example/PATH for `NAME/PATH`."""
+        name, _, path = page.partition("/")
+        client = http.client.HTTPConnection(f"{name}.example")
+        connection = self.client.connect(self.manager.address, 443)
+        with self.context.wrap_socket(connection, server_hostname=client.host) as client.sock:
+            client.request("GET", f"/{path}", headers=headers or {})
+            return client.getresponse().status
+
+    def expect(self, statuses: dict[str, int], headers: dict[str, str] | None = None) -> None:
+        def compare() -> bool:
+            assert {page: self.get(page, headers) for page in statuses} == statuses
+            return True
+
+        wait("the routes", compare)
+
+
+@pytest.fixture(scope="module")
+def proxy(programs: Path) -> Iterator[Proxy]:
+    with Bed(programs) as bed:
+        proxy = Proxy(bed).start()
+        proxy.enable()
+        yield proxy
+
+
+def test_a_protected_page_never_falls_through_to_an_open_route(proxy: Proxy) -> None:
+    labels = [
+        "middlewares.office.ipallowlist.sourcerange=192.0.2.0/24",
+        *router("whole", "Host(`whole.example`)", "password"),
+        *router("public", "Host(`whole.example`) && PathPrefix(`/public`)"),
+        *router("listed", "Host(`listed.example`)", "office"),
+        *router("client", "Host(`client.example`) && ClientIP(`192.0.2.1`)"),
+        *router("path", admin("path"), "password"),
+        *router("low", admin("low"), "password", priority=1),
+        *router("typo", admin("typo"), "pasword"),
+        *router("old", "Host(`old.example`, `older.example`)", "password"),
+        *router("odd", "Host(`odd.example`) && PathRegexp(`^/admin|{{`) && !Method(`PUT`)", "password"),
+        *router("plain", "Host(`plain.example`)"),
+        *router("plain-admin", admin("plain"), "password"),
+    ]
+    locked = ["whole", "path/admin", "low/admin", "odd/admin", "plain/admin"]
+    refused = {"listed": 403, "client": 404, "typo/admin": 503, "old": 503}
+    public = dict.fromkeys(["whole/public", "path", "low", "typo", "odd", "plain"], 200)
+
+    def visit() -> None:
+        for page in [*locked, *refused]:
+            assert proxy.get(page) != 200, page
+
+    proxy.expect({"whole": 404})
+    with Load(visit, pause=0.1) as load:
+        # Traefik drops the routers while their middleware does not exist, or its service has no task.
+        proxy.site("wiki", "whole listed client path low typo old odd", labels, replicas=0)
+        proxy.expect(dict.fromkeys(locked, 503))
+        proxy.ctl("service scale --detach wiki_web=1")
+        proxy.expect(public)
+        visit()
+        proxy.site("login", "login", [PASSWORD])
+        proxy.expect(dict.fromkeys(locked, 401) | refused | public)
+        proxy.expect(dict.fromkeys(locked, 200), LOGIN)
+        proxy.ctl("service scale --detach login_web=0")
+        proxy.expect(dict.fromkeys(locked, 503) | public)
+        proxy.ctl("service update --detach --label-rm traefik.enable wiki_web")
+        proxy.expect({"listed": 503, "plain": 404, "path": 200})
+        load.advance(2)
+    assert proxy.findings("router whole of wiki_web cannot protect its route")
+    proxy.ctl("stack rm wiki login")
+
+
+def test_a_deploy_refuses_a_router_that_cannot_protect_its_route(proxy: Proxy) -> None:
+    for labels in [
+        router("a", "Host('a.example')", "password"),
+        router("a", admin("a"), "password", entrypoints="https"),
+        router("a", admin("a"), "password", priority=2) + router("b", "Host(`a.example`)", priority=1),
+    ]:
+        with pytest.raises(ChildProcessError, match="cannot protect its route"):
+            proxy.site("broken", "a", labels)
+
+
+def test_a_deployer_gets_no_middleware_of_another_stack(proxy: Proxy) -> None:
+    proxy.site("bank", "bank", ["middlewares.token.headers.customrequestheaders.X-Token=gold"])
+    key = proxy.key("add blog-ci --role deployer --stack blog")
+    borrowing = router("blog", "Host(`blog.example`)", "token")
+    for labels in [
+        borrowing,
+        router("blog", "Host(`blog.example`)", "own, token@swarm"),
+        ["middlewares.own.chain.middlewares=token"],
+    ]:
+        with pytest.raises(ChildProcessError, match="another stack has the middleware token"):
+            proxy.site("blog", "blog", labels, key)
+
+    # An admin may share it. The demotion leaves the state that an earlier release has accepted from a deployer.
+    proxy.ctl("user update blog-ci --role admin --whole-cluster")
+    proxy.site("blog", "blog", borrowing, key)
+    proxy.expect({"blog": 200})
+    proxy.ctl("user update blog-ci --role deployer --stack blog")
+    proxy.expect({"blog": 503, "bank": 200})
+    assert proxy.findings("blog_web uses another stack's middleware token")
+    with pytest.raises(ChildProcessError, match="another stack has the middleware token"):
+        proxy.ctl("service update --detach --force blog_web", key)
+    proxy.site("blog", "news", [*router("blog", "Host(`news.example`)", "own"), "middlewares.own.compress=true"], key)
+    proxy.expect({"news": 200})
+    proxy.ctl("stack rm bank blog")
+
+
+def test_a_deployer_runs_no_image_of_another_stack_by_its_id(proxy: Proxy) -> None:
+    owner, other = (proxy.key(f"add {stack}-ci --role deployer --stack {stack}") for stack in ("vault", "guest"))
+    proxy.manager.use_buildah()
+    proxy.manager.run(
+        "mkdir /run/app; cd /run/app; printf 'FROM scratch\\nCOPY . /' >Dockerfile; buildah build -t app:1"
+    )
+    proxy.ctl("image push app:1", owner)
+    digits = re.findall("sha256:([0-9a-f]{64})", proxy.ctl("image ls --format json"))[0]
+    create = "service create --detach --replicas 0 --name"
+    for image in f"sha256:{digits}", f"sha256:{digits[:6]}", digits[:12], digits[:4], f"{REGISTRY}/a@sha256:{digits}":
+        with pytest.raises(ChildProcessError, match="does not belong to the stack guest"):
+            proxy.ctl(f"{create} guest_app {image}", other)
+    proxy.ctl(f"{create} vault_app sha256:{digits}", owner)
+
+    proxy.ctl(f"{create} guest_app --label com.docker.stack.namespace=guest sha256:{digits}")
+    assert proxy.findings("guest_app runs another stack's image")
+    with pytest.raises(ChildProcessError, match="does not belong to the stack guest"):
+        proxy.ctl("service scale --detach guest_app=1", other)
+    proxy.ctl(f"service update --detach --image {PROBE_IMAGE} guest_app", other)
+    assert not proxy.findings("another stack's image")
+
+
+@pytest.mark.parametrize("change", ["rm", "update --role viewer", "update --invite"])
+def test_the_keys_that_an_admin_has_added_are_named_and_revoked_at_any_depth(proxy: Proxy, change: str) -> None:
+    team = change.split()[-1].strip("-")
+    keys = [""]
+    for number in range(1, 6):
+        keys.append(proxy.key(f"add {team}{number} --role admin --stack {team}", keys[-1]))
+    bystander = proxy.key(f"add {team}-ci --role deployer --stack {team}")
+    # None of these changes hides where a key comes from.
+    proxy.ctl(f"user update {team}2 --expires 30d")
+    proxy.ctl(f"user rm {team}3", keys[4])
+    proxy.ctl(f"user update {team}5 --expires 9d", keys[4])
+    assert lines_with(proxy.ctl(f"user {change} {team}1"), "added through", f"{team}2", f"{team}4", f"{team}5")
+    with pytest.raises(ChildProcessError, match="another admin must replace"):
+        proxy.key(f"update {team}2", keys[4])
+
+    proxy.ctl(f"user {change} {team}1 --revoke-added")
+    for key in keys[2:]:
+        with pytest.raises(ChildProcessError, match="withdrawn"):
+            proxy.ctl("stack ls", key)
+    proxy.ctl("stack ls", bystander)
+
+
+def test_the_workflows_close_a_preview_without_an_admin(proxy: Proxy) -> None:
+    key = proxy.key("add previews --role deployer --stack 'shop-pr-*'")
+    for name in "github.yml", "gitlab-ci.yml":
+        proxy.site("shop-pr-7", "preview", [], key)
+        proxy.expect({"preview": 200})
+        close = re.findall("(?:run|script): swarmctl (.*)", (HERE / "../../examples/pipelines" / name).read_text())[-1]
+        proxy.ctl(close.replace("$PREVIEW", "shop-pr-7"), key)
+        assert proxy.get("preview") != 200
+    proxy.ctl("stack rm --volumes --yes shop-pr-7")
+
+
+def test_the_remedy_for_a_full_proxy_network_keeps_domains_and_isolation(proxy: Proxy) -> None:
+    proxy.site("left", "left west", [])
+    proxy.site("right", "right", [PASSWORD, *router("right", admin("right"), "password")])
+    pages = {"left": 200, "west": 200, "right": 200, "right/admin": 401}
+    proxy.expect(pages)
+    waiting = "--replicas 30 --constraint node.labels.none==1 --update-parallelism 0"
+    proxy.ctl(f"service create --detach --name waiting --network skep-https {waiting} {PROBE_IMAGE}")
+    [remedy] = wait("the finding", lambda: proxy.findings("swarmctl", "subnet"))
+    proxy.manager.run(remedy[remedy.index("swarmctl ") :])
+
+    def has_moved() -> bool:
+        tasks = [task for name in ("skep-https", "left_web", "right_web") for task in proxy.tasks(name)]
+        return all(any(address.startswith("10.200.") for address in task.addresses.values()) for task in tasks)
+
+    wait("the new addresses", has_moved)
+    proxy.expect(pages)
+    [left], [right] = proxy.tasks("left_web"), proxy.tasks("right_web")
+    assert not any(left.reaches(address, 8000) for address in right.addresses.values())
+    assert not proxy.findings("network skep-https uses")
+    assert lines_with(proxy.ctl("deploy --detach --name left -f /run/left.yaml"), "keep", "left_web")
+    with pytest.raises(ChildProcessError, match="only the network skep-https isolates"):
+        proxy.ctl("network create skep-https-2")
