@@ -9,7 +9,7 @@ use crate::{
     context::Variables,
     context::{Context, Scope},
     dotenv,
-    problem::{Result, did_you_mean},
+    problem::{Place, Result, did_you_mean},
     tree::{Map, Node, Value},
 };
 
@@ -19,12 +19,24 @@ const MAX_SERVICES: usize = 1000;
 /// The keys under which a project declares what its services use.
 const KINDS: [&str; 4] = ["networks", "volumes", "secrets", "configs"];
 
+/// An `env_file` that leaves variables out without an error.
+#[derive(Debug)]
+pub struct Omission {
+    /// The name of the service in the Compose file.
+    pub service: String,
+    /// The unset variable that the file passes on. `None` if the whole file is optional and missing.
+    pub variable: Option<String>,
+    /// The line that names the file.
+    pub place: Place,
+}
+
 /// Returns the names of the services that no active profile selects. They are removed from the tree.
 pub(crate) fn complete(
     tree: &mut Node,
     name: &str,
     profiles: &[&str],
     scope: &Scope<'_>,
+    omissions: &mut Vec<Omission>,
     context: &mut Context<'_>,
 ) -> Result<Vec<String>> {
     tree.remove("version");
@@ -59,7 +71,7 @@ pub(crate) fn complete(
     }
     for (name, service) in tree.entries_mut("services") {
         defaults(name, service, scope)?;
-        read_variables(service, scope, context)?;
+        omissions.extend(read_variables(name, service, scope, context)?);
     }
     check_dependencies(tree, &inactive)?;
     declarations(tree, name)?;
@@ -133,7 +145,13 @@ fn defaults(name: &str, service: &mut Node, scope: &Scope<'_>) -> Result<()> {
 }
 
 /// Adds the content of `env_file` to `environment`, and that of `label_file` to `labels`.
-fn read_variables(service: &mut Node, scope: &Scope<'_>, context: &mut Context<'_>) -> Result<()> {
+fn read_variables(
+    name: &str,
+    service: &mut Node,
+    scope: &Scope<'_>,
+    context: &mut Context<'_>,
+) -> Result<Vec<Omission>> {
+    let mut omissions = Vec::new();
     let own = service.entries("environment");
     let own: Variables = own
         .filter_map(|(name, it)| Some((name.clone(), it.as_str()?.to_owned())))
@@ -142,7 +160,15 @@ fn read_variables(service: &mut Node, scope: &Scope<'_>, context: &mut Context<'
         let mut found = Variables::new();
         for file in service.items(from) {
             let path = Path::new(file.as_str().unwrap_or(file.text("path")));
+            let omission = |variable| {
+                (from == "env_file").then(|| Omission {
+                    service: name.to_owned(),
+                    variable,
+                    place: file.place.clone(),
+                })
+            };
             if file.get("required").is_some_and(Node::is_zero) && !context.exists(path) {
+                omissions.extend(omission(None));
                 continue;
             }
             let source = dotenv::Source {
@@ -150,17 +176,21 @@ fn read_variables(service: &mut Node, scope: &Scope<'_>, context: &mut Context<'
                 named_at: &file.place,
                 is_raw: file.text("format") == "raw",
             };
-            dotenv::read(&source, &[scope.variables, &own], &mut found, context)?;
+            let unset = dotenv::read(&source, &[scope.variables, &own], &mut found, context)?;
+            omissions.extend(unset.into_iter().map(Some).filter_map(omission));
         }
         for (name, value) in found {
-            let value = service.with_text(value);
+            let value = Node {
+                incomplete: context.gaps_in(&name, &value),
+                ..service.with_text(value)
+            };
             if let Some(map) = service.or_insert(to, Value::Map(Map::new())).as_map_mut() {
                 map.entry(name).or_insert(value);
             }
         }
     }
     service.remove("env_file");
-    Ok(())
+    Ok(omissions)
 }
 
 /// Fails if a service depends on a missing one, or on itself.

@@ -5,9 +5,11 @@ use std::{
     collections::BTreeSet,
     io,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use crate::{
+    expanded::Expanded,
     files::{self, Files},
     problem::{Place, Problem, Result},
 };
@@ -48,6 +50,8 @@ pub(crate) struct Context<'a> {
     /// The user's working directory. Messages name files relative to it.
     directory: &'a Path,
     pub warnings: BTreeSet<Problem>,
+    /// The variables from files whose own values use unset variables.
+    pub incomplete: BTreeMap<String, Arc<Expanded>>,
     bytes: usize,
     reads: usize,
 }
@@ -58,6 +62,7 @@ impl<'a> Context<'a> {
             files,
             directory,
             warnings: BTreeSet::new(),
+            incomplete: BTreeMap::new(),
             bytes: 0,
             reads: 0,
         }
@@ -67,6 +72,14 @@ impl<'a> Context<'a> {
         if self.warnings.len() < MAX_WARNINGS {
             self.warnings.insert(warning);
         }
+    }
+
+    /// Returns the gaps in this value of a variable.
+    pub(crate) fn gaps_in(&self, name: &str, value: &str) -> Option<Arc<Expanded>> {
+        self.incomplete
+            .get(name)
+            .filter(|found| found.text == value)
+            .cloned()
     }
 
     /// Counts memory before it is allocated.

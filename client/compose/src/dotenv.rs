@@ -5,7 +5,9 @@ use std::path::Path;
 use crate::{
     Variables,
     context::Context,
+    expanded::Expanded,
     problem::{Place, Result},
+    tree::NODE_BYTES,
     variables::expand,
 };
 
@@ -18,12 +20,15 @@ pub(crate) struct Source<'a> {
 }
 
 /// Adds the variables of a file to `found`. A value can use those of `outer`, and else earlier ones.
+///
+/// Returns the names that have no value, neither in the file nor in `outer`.
 pub(crate) fn read(
     source: &Source<'_>,
     outer: &[&Variables],
     found: &mut Variables,
     context: &mut Context<'_>,
-) -> Result<()> {
+) -> Result<Vec<String>> {
+    let mut unset = Vec::new();
     let (text, file) = context.read_text(source.path, source.named_at)?;
     let (mut rest, mut place) = (text.as_str(), file.at(1));
     while !rest.is_empty() {
@@ -48,8 +53,11 @@ pub(crate) fn read(
             }
             let sources = [outer, &[found]].concat();
             let value = match value.get(1..) {
-                None => outer.iter().find_map(|it| it.get(name)).cloned(),
-                Some(value) if source.is_raw => Some(value.to_owned()),
+                None => outer
+                    .iter()
+                    .find_map(|it| it.get(name))
+                    .map(|value| Expanded::plain(value)),
+                Some(value) if source.is_raw => Some(Expanded::plain(value)),
                 Some(value) if value.trim_start().starts_with(['"', '\'']) => {
                     let start = &rest[line.len() - value.trim_start().len()..];
                     let unclosed =
@@ -58,7 +66,7 @@ pub(crate) fn read(
                     next = after;
                     Some(match start.starts_with('"') {
                         true => expand(&value, &sources, &place, context)?,
-                        false => value,
+                        false => Expanded::plain(&value),
                     })
                 }
                 Some(value) => {
@@ -67,12 +75,23 @@ pub(crate) fn read(
                     Some(expand(value.trim_end(), &sources, &place, context)?)
                 }
             };
-            found.extend(value.map(|value| (name.to_owned(), value)));
+            match value {
+                Some(value) => {
+                    context
+                        .incomplete
+                        .extend(value.if_incomplete().map(|gaps| (name.to_owned(), gaps)));
+                    found.insert(name.to_owned(), value.text);
+                }
+                None => {
+                    context.spend(NODE_BYTES, &place)?;
+                    unset.push(name.to_owned());
+                }
+            }
         }
         place.line += rest[..rest.len() - next.len()].matches('\n').count();
         rest = next;
     }
-    Ok(())
+    Ok(unset)
 }
 
 /// Returns the value in the quotes at the start of `text`, and what follows it.

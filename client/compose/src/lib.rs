@@ -13,7 +13,9 @@ mod complete;
 mod context;
 mod convert;
 mod dotenv;
+mod expanded;
 mod files;
+mod gaps;
 mod json;
 mod load;
 mod merge;
@@ -27,9 +29,12 @@ mod tree;
 mod variables;
 mod yaml;
 
+pub use complete::Omission;
 pub use context::Variables;
 pub use convert::{Build, Chosen, Payload, PayloadKind, Source, Stack};
+pub use expanded::Expanded;
 pub use files::{Entry, Files, Owner};
+pub use gaps::{Gap, Setting};
 pub use problem::{Place, Problem};
 pub use project::{Options, Project};
 

@@ -34,7 +34,12 @@ pub(crate) fn merge(base: &mut Node, later: Node, shape: Shape) {
                 }
             }
         }
-        (_, value) => *base = Node::new(value, later.place),
+        (_, value) => {
+            *base = Node {
+                incomplete: later.incomplete,
+                ..Node::new(value, later.place)
+            }
+        }
     }
 }
 

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use skep_model::validate;
 
 use crate::{
-    Variables, complete,
+    Variables,
+    complete::{self, Omission},
     context::{Context, Scope},
     files::{self, Files},
     json, load,
@@ -52,6 +53,8 @@ pub struct Project {
     pub inactive: Vec<String>,
     /// The probable mistakes that do not stop the loading.
     pub warnings: Vec<Problem>,
+    /// The files of variables that may provide more on another machine.
+    pub omissions: Vec<Omission>,
     pub(crate) tree: Node,
     pub(crate) variables: Variables,
     pub(crate) working_directory: PathBuf,
@@ -131,12 +134,15 @@ impl Opened {
         ) {
             (Some(name), ..) => name.clone(),
             (_, Some(name), _) if !name.is_empty() => name.clone(),
-            (.., Some(name)) => simplified(&expand(
-                name.as_str().unwrap_or_default(),
-                &[&variables],
-                &name.place,
-                context,
-            )?),
+            (.., Some(name)) => simplified(
+                &expand(
+                    name.as_str().unwrap_or_default(),
+                    &[&variables],
+                    &name.place,
+                    context,
+                )?
+                .text,
+            ),
             _ => simplified(&directory.file_name().unwrap_or_default().to_string_lossy()),
         };
         if validate::name::dns(&name).is_err() {
@@ -187,11 +193,14 @@ impl Project {
             Some(list) if options.profiles.is_empty() => list.split(',').map(str::trim).collect(),
             _ => options.profiles.iter().map(String::as_str).collect(),
         };
-        let inactive = complete::complete(&mut tree, &name, &profiles, &scope, context)?;
+        let mut omissions = Vec::new();
+        let inactive =
+            complete::complete(&mut tree, &name, &profiles, &scope, &mut omissions, context)?;
         Ok(Self {
             name,
             files: paths.iter().map(|it| context.name(it)).collect(),
             inactive,
+            omissions,
             warnings: std::mem::take(&mut context.warnings).into_iter().collect(),
             tree,
             directory: scope.directory,

@@ -79,6 +79,7 @@ fn pairs(
             && let Some(text) = missing(name)
         {
             context.spend(text.len(), &value.place)?;
+            value.incomplete = context.gaps_in(name, &text);
             value.value = Value::Text(text);
         }
     }

@@ -1,8 +1,11 @@
 //! The tree of a Compose file. Each node knows its line.
 
-use std::{cell::Cell, collections::BTreeMap, time::Duration};
+use std::{cell::Cell, collections::BTreeMap, sync::Arc, time::Duration};
 
-use crate::problem::{Place, Problem};
+use crate::{
+    expanded::Expanded,
+    problem::{Place, Problem},
+};
 
 pub(crate) type Map = BTreeMap<String, Node>;
 
@@ -43,6 +46,8 @@ pub(crate) struct Node {
     pub tag: Tag,
     /// Whether the conversion to specs has used it. Each other key is reported.
     pub is_used: Cell<bool>,
+    /// The text from which this node comes, if that uses an unset variable.
+    pub incomplete: Option<Arc<Expanded>>,
 }
 
 impl Node {
@@ -56,7 +61,10 @@ impl Node {
 
     /// Returns a node on the same line.
     pub(crate) fn with(&self, value: Value) -> Self {
-        Self::new(value, self.place.clone())
+        Self {
+            incomplete: self.incomplete.clone(),
+            ..Self::new(value, self.place.clone())
+        }
     }
 
     pub(crate) fn with_text(&self, text: impl Into<String>) -> Self {

@@ -3,6 +3,7 @@
 use crate::{
     Variables,
     context::Context,
+    expanded::Expanded,
     problem::{Place, Result},
     tree::{Node, Tag, Value},
 };
@@ -19,7 +20,9 @@ pub(crate) fn interpolate(
     match &mut node.value {
         _ if node.tag == Tag::Reset => {}
         Value::Text(text) if text.contains('$') => {
-            *text = expand(text, &[variables], &node.place, context)?
+            let expanded = expand(text, &[variables], &node.place, context)?;
+            node.incomplete = expanded.if_incomplete();
+            *text = expanded.text;
         }
         Value::List(items) => {
             for item in items {
@@ -42,7 +45,7 @@ pub(crate) fn expand(
     sources: &[&Variables],
     place: &Place,
     context: &mut Context<'_>,
-) -> Result<String> {
+) -> Result<Expanded> {
     Expansion {
         sources,
         place,
@@ -58,13 +61,13 @@ struct Expansion<'a, 'b> {
 }
 
 impl Expansion<'_, '_> {
-    fn text(&mut self, mut rest: &str, level: usize) -> Result<String> {
+    fn text(&mut self, mut rest: &str, level: usize) -> Result<Expanded> {
         if level > MAX_LEVELS {
             return Err(self.place.problem(format!(
                 "more than {MAX_LEVELS} variables are inside of each other"
             )));
         }
-        let mut result = String::new();
+        let mut result = Expanded::default();
         while let Some((before, after)) = rest.split_once('$') {
             let (value, length) = if after.starts_with('{') {
                 let end = closing_brace(after);
@@ -75,21 +78,29 @@ impl Expansion<'_, '_> {
                 (self.braces(&after[1..end], level)?, end + 1)
             } else {
                 match name_length(after) {
-                    0 => ("$".to_owned(), usize::from(after.starts_with('$'))),
+                    0 => (Expanded::plain("$"), usize::from(after.starts_with('$'))),
                     length => (self.braces(&after[..length], level)?, length),
                 }
             };
-            self.context.spend(value.len(), self.place)?;
-            result.extend([before, &value]);
+            self.context.spend(value.size(), self.place)?;
+            result.push(&Expanded::plain(before));
+            result.push(&value);
             rest = &after[length..];
         }
-        Ok(result + rest)
+        result.push(&Expanded::plain(rest));
+        Ok(result)
     }
 
     /// Returns the value of what stands between `${` and `}`.
-    fn braces(&mut self, inner: &str, level: usize) -> Result<String> {
+    fn braces(&mut self, inner: &str, level: usize) -> Result<Expanded> {
         let (name, rest) = inner.split_at(name_length(inner));
         let value = self.sources.iter().find_map(|it| it.get(name));
+        let own = |context: &Context<'_>| match value {
+            Some(value) => context
+                .gaps_in(name, value)
+                .map_or_else(|| Expanded::plain(value), |found| (*found).clone()),
+            None => Expanded::gap(name),
+        };
         if rest.is_empty() && !name.is_empty() {
             if value.is_none() {
                 let text = format!(
@@ -97,18 +108,17 @@ impl Expansion<'_, '_> {
                 );
                 self.context.warn(self.place.problem(text));
             }
-            return Ok(value.cloned().unwrap_or_default());
+            return Ok(own(self.context));
         }
         let (rest, value) = match rest.strip_prefix(':') {
             Some(rest) => (rest, value.filter(|it| !it.is_empty())),
             None => (rest, value),
         };
         match (rest.split_at_checked(1).filter(|_| !name.is_empty()), value) {
-            (Some(("-" | "?", _)), Some(value)) => Ok(value.clone()),
+            (Some(("-" | "?", _)), Some(_)) | (Some(("+", _) | ("-", "")), None) => Ok(own(self.context)),
             (Some(("-", other)), None) | (Some(("+", other)), Some(_)) => self.text(other, level + 1),
-            (Some(("+", _)), None) => Ok(String::new()),
             (Some(("?", message)), None) => {
-                let message = match self.text(message, level + 1)? {
+                let message = match self.text(message, level + 1)?.text {
                     message if message.is_empty() => message,
                     message => format!(" ({message})"),
                 };

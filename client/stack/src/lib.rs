@@ -35,6 +35,7 @@ mod summary;
 mod taken_domains;
 #[cfg(test)]
 mod tests;
+pub mod unset;
 mod versions;
 mod volumes;
 mod watch;

@@ -6,6 +6,7 @@ mod copies;
 mod domains;
 mod order;
 mod rollback;
+mod unset;
 mod versions;
 mod writers;
 

@@ -1,6 +1,7 @@
 //! `swarmctl deploy` and `swarmctl stack`: their flags, builds and output. The rules are in `skep_stack`.
 
 mod builds;
+mod consent;
 mod deploy;
 mod history;
 mod limit;

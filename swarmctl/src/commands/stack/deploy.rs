@@ -9,6 +9,7 @@ use skep_stack::{Action, Event, Lock, Options, forecast, history, points, rights
 
 use super::{
     builds::Built,
+    consent::{self, Loss},
     lock::{self, with_lock},
     planner::{FileFlags, Goal, Planned, Planner},
     show,
@@ -121,6 +122,12 @@ async fn deploy(
     if let Goal::Revision(_) = goal {
         planned.name_points(session, &client).await?;
     }
+    if flags.dry_run || is_check {
+        session.print_warnings(&Vec::from_iter(planned.losses.iter().map(Loss::refusal)))?;
+    } else {
+        consent::ask(session, &planned.losses)?;
+    }
+    let accepted = std::mem::take(&mut planned.losses);
     let mut built = Built::default();
     if let Goal::Files(_, files) = goal
         && !planned.builds.is_empty()
@@ -168,6 +175,8 @@ async fn deploy(
         // Another deploy may have ended meanwhile.
         let now = planner.plan(&images, true).await?;
         rights::check(&client, stack, &now.plan, &[]).await?;
+        // A question here would block the renewal of the lock.
+        consent::refuse(&(&now.losses - &accepted))?;
         now.show(session, &planner)?;
         for position in planner.uploads.missing(&now.state, &now.plan) {
             planner

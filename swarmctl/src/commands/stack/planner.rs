@@ -13,10 +13,12 @@ use skep_proto::skep::ClusterImage;
 use skep_stack::{
     Choices, Plan, State, history, processors,
     rules::{self, Copied, Findings, Obstacle, Questions, Wishes},
+    unset,
 };
 
 use super::{
     builds::{BuildFlags, Order},
+    consent::Loss,
     uploads::Uploads,
 };
 use crate::{Error, commands::project::Disk, spec::RegistryFlags};
@@ -33,6 +35,9 @@ pub(super) struct FileFlags {
     /// Upload this mounted directory although it holds a database, or the service has changed the same files
     #[arg(long = "upload", value_name = "PATH")]
     uploads: Vec<PathBuf>,
+    /// Deploy although unset variables empty values that the services have now
+    #[arg(long)]
+    allow_unset: bool,
     #[command(flatten)]
     pub building: BuildFlags,
     /// Change only these services of the file, and what they cannot start without
@@ -57,6 +62,8 @@ pub(super) struct Planned {
     /// The warnings about the files.
     pub problems: Vec<Problem>,
     pub copied: Vec<Copied>,
+    /// The harmful effects that no flag has accepted.
+    pub losses: BTreeSet<Loss>,
 }
 
 /// Makes the plans of one command. It reads each file and asks for each image once.
@@ -97,6 +104,7 @@ impl Planner<'_> {
             builds: Vec::new(),
             problems: Vec::new(),
             copied: Vec::new(),
+            losses: BTreeSet::new(),
         })
     }
 
@@ -169,6 +177,14 @@ impl Planner<'_> {
             .only
             .iter()
             .for_each(|names| plan.limit(&state, names));
+        let mut losses = BTreeSet::new();
+        if !flags.allow_unset {
+            let emptied = unset::losses(&state, &plan, project).into_iter();
+            losses.extend(emptied.map(|problem| Loss {
+                flag: "--allow-unset",
+                text: problem.to_string(),
+            }));
+        }
         if is_final {
             plan.commit = commit(project).unwrap_or_default();
         }
@@ -179,6 +195,7 @@ impl Planner<'_> {
             builds,
             problems: wanted.warnings,
             copied,
+            losses,
         })
     }
 }
