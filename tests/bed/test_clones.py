@@ -38,3 +38,35 @@ def test_a_clone_without_dotenv_empties_no_password(project: Project) -> None:
     for consent in f"echo y | {on_terminal}", "swarmctl deploy --allow-unset":
         shell(project, f"KEY=honey swarmctl deploy; {consent}")
         assert project.shell("app", "echo $PASSWORD") == ""
+
+
+def test_a_clone_deletes_files_of_a_release_but_no_uploads(project: Project) -> None:
+    commit = "git add -A; git -c user.name=a -c user.email=a@example.com commit -qm a"
+    write(project, f"services: {{app: {{image: SHELL, volumes: [./uploads:/uploads, ./site:/site], {QUICK}}}}}")
+    for name in "uploads/may/photo", "site/index", "site/old/page":
+        project.write(name, "honey")
+    shell(project, f"git init -q; echo uploads >.gitignore; {commit}")
+    project.run("deploy")
+    shell(project, f"rm -r uploads/may site/old; echo wax >uploads/test; {commit}")
+    for flags in "", "--force", "--upload uploads", "app":
+        refusal = project.run(f"deploy {flags}", 1)
+        assert lines_with(refusal, "uploads/may/photo", "--allow-delete") and "site/old" not in refusal
+    project.run("cp app:/uploads/may uploads")
+    project.run("deploy")
+    assert project.shell("app", "ls /site; cat /uploads/may/photo").split() == ["index", "honey"]
+
+    project.run("stack rm")
+    shell(project, "rm -r uploads/may")
+    assert "uploads/may/photo" in project.run("deploy", 1)
+    project.run("deploy --allow-delete")
+    assert project.shell("app", "ls /uploads") == "test"
+
+
+def test_a_clone_empties_no_mounts(project: Project) -> None:
+    mounts = "./media:/media:ro, ./key:/key:ro, ./state:/state, ./empty:/empty:ro, ./kept:/kept"
+    write(project, f"services: {{app: {{image: SHELL, volumes: [{mounts}], {QUICK}}}}}")
+    shell(project, "mkdir media empty kept; echo honey | tee media/photo kept/photo key state")
+    project.run("deploy")
+    shell(project, "rm -r media/photo key state empty kept")
+    refused = lines_with(project.run("deploy", 1), "--allow-delete")
+    assert [line.split()[2] for line in refused] == ["key", "media", "state"]

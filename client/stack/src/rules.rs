@@ -4,6 +4,7 @@
 //! and [`complete`] applies their [`Findings`]. Only `findings.rs` does I/O.
 
 mod answers;
+mod deletions;
 mod domains;
 mod existing;
 mod findings;
@@ -24,7 +25,7 @@ use skep_proto::v1::{NodeRole, ServiceSpec};
 
 pub use self::{
     answers::{Findings, Questions},
-    wanted::{Copied, Extras, Home, Scanned, Wishes, container_mut},
+    wanted::{Copied, Deleted, Deletion, Extras, Home, Scanned, Wishes, container_mut},
 };
 pub(crate) use self::{
     images::for_rollback,
@@ -149,6 +150,7 @@ pub fn complete(
     let mut extras = Extras::default();
     domains::complete(state, stack, wishes, findings, &mut extras);
     images::complete(state, stack, wishes, findings, &mut extras);
+    extras.deletions = deletions::find(state, stack, wishes, findings);
     uploads::complete(state, stack, wishes, findings, &mut extras);
     storage::complete(state, stack, wishes, findings, &mut extras);
     sharing::complete(state, stack, &mut extras);

@@ -2,6 +2,7 @@
 
 mod builds;
 mod consent;
+mod deletions;
 mod deploy;
 mod history;
 mod limit;

@@ -8,7 +8,7 @@ use skep_compose::Stack;
 use skep_model::volume::inspection::{self, Inspection};
 use skep_proto::skep::{ListLocalVolumesRequest, deploys_client::DeploysClient};
 use tokio::time::{Instant, sleep};
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
 use super::{
     answers::{Findings, Place, Questions},
@@ -92,10 +92,12 @@ impl Findings {
         self.places = places.buffer_unordered(PARALLEL).try_collect().await?;
         let uploads = stream::iter(questions.uploads).map(|mut request| async move {
             request.overwrite &= is_final;
-            (
-                request.volume.clone(),
-                or_reason(deploys().compare_upload(request).await),
-            )
+            let volume = request.volume.clone();
+            match deploys().compare_upload(request).await {
+                // A volume has its record before a task creates it.
+                Err(status) if status.code() == Code::NotFound => (volume, Ok(Default::default())),
+                answer => (volume, or_reason(answer)),
+            }
         });
         self.uploads = uploads.buffer_unordered(PARALLEL).collect().await;
         Ok(())

@@ -1,8 +1,11 @@
 //! The input and the output of the rules, and views of the specs that they share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
-use skep_compose::Stack;
+use skep_compose::{Source, Stack};
 use skep_model::{
     compose, constraint,
     service::is_global,
@@ -75,6 +78,26 @@ pub struct Copied {
     pub deleted: Vec<String>,
 }
 
+/// Uploaded files that services have now, and that the user's machine lacks.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Deletion {
+    /// The mounted file or directory.
+    pub source: Source,
+    /// The part of it that the services lose.
+    pub deleted: Deleted,
+}
+
+/// The extent of a [`Deletion`].
+#[derive(Debug, PartialEq, Eq)]
+pub enum Deleted {
+    /// These relative paths in a volume.
+    Files(Vec<PathBuf>),
+    /// A whole file or read-only copy.
+    All,
+    /// The node of the volume has not answered.
+    Unknown,
+}
+
 /// The parts of a deploy besides its specs.
 #[derive(Debug, Default)]
 pub struct Extras {
@@ -82,6 +105,8 @@ pub struct Extras {
     pub homes: BTreeSet<Home>,
     /// The files that change in volumes.
     pub copied: Vec<Copied>,
+    /// The files that services lose.
+    pub deletions: Vec<Deletion>,
     /// The services that start their new task first, although their file does not say so.
     pub doubled: BTreeSet<String>,
     /// The warnings that a client shows before the deploy.

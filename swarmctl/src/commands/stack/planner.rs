@@ -19,6 +19,7 @@ use skep_stack::{
 use super::{
     builds::{BuildFlags, Order},
     consent::Loss,
+    deletions,
     uploads::Uploads,
 };
 use crate::{Error, commands::project::Disk, spec::RegistryFlags};
@@ -35,6 +36,9 @@ pub(super) struct FileFlags {
     /// Upload this mounted directory although it holds a database, or the service has changed the same files
     #[arg(long = "upload", value_name = "PATH")]
     uploads: Vec<PathBuf>,
+    /// Deploy although services lose uploaded files that this machine lacks and that are not in Git
+    #[arg(long)]
+    allow_delete: bool,
     /// Deploy although unset variables empty values that the services have now
     #[arg(long)]
     allow_unset: bool,
@@ -171,13 +175,16 @@ impl Planner<'_> {
         };
         let mut plan = Plan::new(&state, wanted.spec, wanted.payloads, choices)?;
         let copied = std::mem::take(&mut extras.copied);
+        let mut losses = BTreeSet::new();
+        if !flags.allow_delete {
+            losses.extend(extras.deletions.iter().filter_map(deletions::loss));
+        }
         plan.include(extras);
         plan.warnings.append(&mut warnings);
         wishes
             .only
             .iter()
             .for_each(|names| plan.limit(&state, names));
-        let mut losses = BTreeSet::new();
         if !flags.allow_unset {
             let emptied = unset::losses(&state, &plan, project).into_iter();
             losses.extend(emptied.map(|problem| Loss {

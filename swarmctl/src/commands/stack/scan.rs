@@ -199,20 +199,14 @@ impl Listing {
                 },
             );
         }
-        let is_placeholder = |name: &str| {
-            [".gitkeep", ".gitignore", ".keep"]
-                .iter()
-                .any(|end| Path::new(name).ends_with(end))
-        };
         Ok(Scanned {
             id: match self.entries.is_empty() {
                 true => String::new(),
                 false => Digest::of(&manifest.encode_to_vec()).to_string(),
             },
-            has_content: self
-                .entries
-                .iter()
-                .any(|(name, found)| !found.is_dir() && found.len() > 0 && !is_placeholder(name)),
+            has_content: self.entries.iter().any(|(name, found)| {
+                !found.is_dir() && found.len() > 0 && !is_placeholder(Path::new(name))
+            }),
             has_database: self.has_database,
             is_requested: self.is_requested,
             files: manifest.files,
@@ -252,6 +246,13 @@ impl Listing {
         file.rewind()?;
         Ok(file)
     }
+}
+
+/// Whether a file exists only so that Git keeps its directory.
+pub(super) fn is_placeholder(path: &Path) -> bool {
+    [".gitkeep", ".gitignore", ".keep"]
+        .iter()
+        .any(|name| path.ends_with(name))
 }
 
 fn is_database(path: &Path, found: &Metadata) -> io::Result<bool> {
