@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 from cluster import Cluster, lines_with
+from oracle.image import image
 from servers import Bed
-from test_daily import write
+from test_daily import IDLE, write
 from test_deploy import Project, project
 
 __all__ = ["project"]
@@ -70,3 +71,33 @@ def test_a_clone_empties_no_mounts(project: Project) -> None:
     shell(project, "rm -r media/photo key state empty kept")
     refused = lines_with(project.run("deploy", 1), "--allow-delete")
     assert [line.split()[2] for line in refused] == ["key", "media", "state"]
+
+
+def test_the_build_of_a_preview_never_reaches_production(project: Project) -> None:
+    name = image(IDLE | {"Env": ["PATH=/bin", "CODE=registry"]})
+
+    def preview(code: str) -> None:
+        project.write("Dockerfile", f"FROM {image(IDLE)}\nENV CODE={code}\n")
+        project.run("deploy --name preview -f compose.yaml -f preview.yaml")
+        assert code in project.run("exec preview_app -- env")
+        project.run("deploy --name preview -f compose.yaml -f preview.yaml --no-build --check")
+        project.run("stack rm --volumes --yes preview")
+
+    project.cluster.manager.use_buildah()
+    write(project, f"services: {{app: {{image: '{name}', {QUICK}}}}}")
+    project.write("preview.yaml", "services: {app: {build: ., cap_add: [NET_ADMIN]}}")
+    project.run("deploy")
+    preview("first")
+    assert "is up to date" in project.run("deploy")
+
+    project.run(f"image push {name}")
+    project.run("deploy")
+    preview("second")
+    assert "is up to date" in project.run("deploy")
+    assert project.shell("app", "echo $CODE") == "first"
+
+    project.run("stack rm")
+    preview("third")
+    project.run(project.run("deploy", 1).split("`")[1].removeprefix("swarmctl "))
+    project.run("deploy")
+    assert project.shell("app", "echo $CODE") == "registry"

@@ -1,6 +1,6 @@
 //! Reads the objects of a stack, and those with which it can conflict.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::TryFutureExt as _;
 use skep_client::{Client, resources};
@@ -19,7 +19,10 @@ use skep_proto::{
     },
 };
 
-use crate::Error;
+use crate::{
+    Error,
+    origins::{self, Origin},
+};
 
 /// The objects of all stacks, and the records of one. They are read at slightly different moments.
 #[derive(Debug, Default)]
@@ -38,6 +41,8 @@ pub struct State {
     pub shared: BTreeSet<String>,
     /// The images that the cluster stores, with the names that they have for the stack.
     pub images: Vec<ClusterImage>,
+    /// The origins of these images, by their IDs.
+    pub origins: BTreeMap<String, Origin>,
     /// All nodes.
     pub nodes: Vec<Node>,
     /// The records of all volumes, ordered by name.
@@ -103,7 +108,7 @@ impl State {
                 .err_into(),
             history(client, stack),
             resources::list_of_stack::<StackLock>(client, stack).err_into(),
-            resources::list::<ClusterImage>(client).err_into(),
+            origins::list(client),
             resources::list::<SharedNetwork>(client).err_into(),
         )?;
         let is_guest = |shared: &SharedNetwork| {
@@ -115,9 +120,18 @@ impl State {
             networks: networks.into_inner().networks,
             secrets: secrets.into_inner().secrets,
             configs: configs.into_inner().configs,
+            origins: images
+                .iter()
+                .map(|listed| {
+                    (
+                        cluster_image::id(&listed.image).to_owned(),
+                        listed.origin.clone(),
+                    )
+                })
+                .collect(),
             images: cluster_image::seen_by(
                 stack,
-                images.into_iter().map(|(_, image)| image).collect(),
+                images.into_iter().map(|listed| listed.image).collect(),
             ),
             shared: shared
                 .into_iter()

@@ -4,6 +4,7 @@ mod adoption;
 mod compose;
 mod copies;
 mod domains;
+mod image_names;
 mod order;
 mod rollback;
 mod unset;

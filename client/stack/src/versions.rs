@@ -15,7 +15,7 @@ use skep_proto::{
 };
 
 use crate::{
-    Error,
+    Error, image_names,
     state::{State, Stored},
 };
 
@@ -38,6 +38,15 @@ pub async fn prepare(
     )
     .await?;
     rename(state, stack, found);
+    pin_images(state, stack, images)
+}
+
+/// Makes the specs refer to the stored `images`.
+pub(crate) fn pin_images(
+    state: &State,
+    stack: &mut Stack,
+    images: &[ClusterImage],
+) -> Result<(), Error> {
     let built = BTreeSet::from_iter(stack.builds.iter().map(|build| build.image.clone()));
     let specs = stack.spec.services.iter().map(|service| service.spec());
     let mut pushed = specs.filter(|spec| {
@@ -49,6 +58,9 @@ pub async fn prepare(
     for spec in stack.specs_mut() {
         let is_built =
             container(spec.task()).is_some_and(|container| built.contains(&container.image));
+        if !is_built && image_names::keeps_registry(state, spec) {
+            continue;
+        }
         match cluster_image::pin(spec.task_mut(), images) {
             Err(missing) if !is_built => return Err(Error::mistakes(vec![missing])),
             _ => {}
@@ -62,6 +74,20 @@ pub async fn prepare(
 fn image_of_team(state: &State, spec: &ServiceSpec) -> Option<String> {
     let name = cluster_image::name(&container(spec.task())?.image)
         .filter(|name| state.has_own_image(name))?;
+    // An admin has already given the service this very image, for example by building it.
+    let running = state
+        .service(&spec.annotations().name)
+        .map(|stored| stored.spec());
+    let approved = running
+        .filter(|stored| team::check_service(stored, &state.stack).is_err())
+        .and_then(|stored| cluster_image::of_task(stored.task()));
+    if state
+        .images
+        .iter()
+        .any(|image| image.names.contains(&name) && Some(cluster_image::id(image)) == approved)
+    {
+        return None;
+    }
     let mut networks = spec
         .task()
         .networks

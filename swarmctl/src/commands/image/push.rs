@@ -10,7 +10,7 @@ use skep_proto::{
     skep::{Blob, ClusterImage},
     v1::{ListNodesRequest, Node},
 };
-use skep_stack::processors::can_join;
+use skep_stack::{origins, processors::can_join};
 
 use super::{builder::BuilderFlag, not_a_name, prepared::Prepared, transfer::push};
 use crate::{Error, commands::Session};
@@ -67,7 +67,8 @@ impl Push {
         };
         for mut image in pusher.prepare(archive, &self.source, name.map(String::as_str))? {
             self.stack.iter().for_each(|stack| image.give_to(stack));
-            push(session, &client, &image, false).await?;
+            let pushed = push(session, &client, &image, false).await?;
+            origins::record(&client, &pushed, None).await?;
             session.print_warnings(pusher.left_out(&image).as_slice())?;
         }
         Ok(())

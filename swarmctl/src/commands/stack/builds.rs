@@ -6,7 +6,7 @@ use skep_compose::Build;
 use skep_model::{cluster_image, image::without_digest, service::container};
 use skep_proto::{Timestamp, skep::ClusterImage};
 use skep_stack::{
-    State,
+    State, image_names, origins,
     processors::{Need, Target},
 };
 
@@ -236,21 +236,33 @@ pub(super) struct Built {
 
 impl Built {
     /// Pushes the new images. That moves their names, so it needs the lock of the stack. They belong to the stack if the
-    /// caller `is_limited`, or if they replace such images.
+    /// caller `is_limited`, if they replace such images, or if other stacks use their names for other images.
     pub(super) async fn push(
         mut self,
         session: &mut Session<'_>,
         client: &Client,
         state: &State,
+        orders: &[Order],
         is_limited: bool,
         is_quiet: bool,
     ) -> Result<Vec<ClusterImage>, Error> {
         for mut prepared in self.new {
             let names = prepared.image.names.clone();
+            let is_contested = |order: &&Order| {
+                cluster_image::name(&order.build.image).is_some_and(|name| names.contains(&name))
+                    && image_names::is_contested(state, &order.build)
+            };
             if is_limited || names.iter().any(|name| state.has_own_image(name)) {
+                prepared.give_to(&state.stack);
+            } else if let Some(Order { build, .. }) = orders.iter().find(is_contested) {
+                session.print_line(&format!(
+                    "Only {} gets this build of {}, because other services use that name.",
+                    state.stack, build.image
+                ))?;
                 prepared.give_to(&state.stack);
             }
             let pushed = push(session, client, &prepared, is_quiet).await?;
+            origins::record(client, &pushed, Some(&state.stack)).await?;
             self.stored.push(ClusterImage { names, ..pushed });
         }
         Ok(self.stored)

@@ -170,7 +170,14 @@ async fn deploy(
     }
     let work = async |session: &mut Session<'_>, lock: &_| {
         let images = built
-            .push(session, &client, &planned.state, is_limited, flags.quiet)
+            .push(
+                session,
+                &client,
+                &planned.state,
+                &planned.builds,
+                is_limited,
+                flags.quiet,
+            )
             .await?;
         // Another deploy may have ended meanwhile.
         let now = planner.plan(&images, true).await?;

@@ -11,7 +11,7 @@ use skep_client::Client;
 use skep_compose::{Problem, Project, Stack};
 use skep_proto::skep::ClusterImage;
 use skep_stack::{
-    Choices, Plan, State, history, processors,
+    Choices, Plan, State, history, image_names, processors,
     rules::{self, Copied, Findings, Obstacle, Questions, Wishes},
     unset,
 };
@@ -185,6 +185,8 @@ impl Planner<'_> {
             .only
             .iter()
             .for_each(|names| plan.limit(&state, names));
+        plan.warnings
+            .extend(image_names::check(&state, &plan.steps, &wanted.builds)?);
         if !flags.allow_unset {
             let emptied = unset::losses(&state, &plan, project).into_iter();
             losses.extend(emptied.map(|problem| Loss {
