@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Marks a gap in a pattern.
-const GAP: &str = "\0";
+const GAP: char = '\0';
 /// The largest product of the lengths of two texts that are aligned. It bounds the time.
 const MAX_CELLS: usize = 1 << 24;
 
@@ -29,7 +29,7 @@ impl Expanded {
     pub(crate) fn gap(variable: &str) -> Self {
         Self {
             text: String::new(),
-            pattern: GAP.to_owned(),
+            pattern: GAP.to_string(),
             unset: [variable.to_owned()].into(),
         }
     }
@@ -115,7 +115,7 @@ fn matches(pattern: &str, text: &str) -> bool {
 fn distance(pattern: &[&str], text: &[&str]) -> usize {
     let mut row = Vec::from_iter(0..=text.len());
     for token in pattern {
-        let (cost, mut diagonal) = (usize::from(*token != GAP), row[0]);
+        let (cost, mut diagonal) = (usize::from(!token.starts_with(GAP)), row[0]);
         row[0] += cost;
         for (index, other) in text.iter().enumerate() {
             let replaced = diagonal + usize::from(token != other);

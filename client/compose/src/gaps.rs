@@ -99,6 +99,12 @@ impl Project {
             let value = match &setting {
                 Setting::Variable(key) if node.is_null() => Expanded::gap(key),
                 Setting::Variable(key) | Setting::Label(key) => expanded(node).value_of(key),
+                // The short form has become a list, which is what the spec has.
+                Setting::HealthCheck if node.incomplete.is_some() => {
+                    let mut whole = Expanded::plain("CMD-SHELL ");
+                    whole.push(&expanded(node));
+                    whole
+                }
                 _ => expanded(node),
             };
             if !value.unset.is_empty() {
