@@ -31,7 +31,7 @@ def test_a_clone_without_dotenv_empties_no_password(project: Project) -> None:
     project.run("deploy")
     dotenv.unlink()
     refusal = project.run("deploy", 1)
-    assert lines_with(refusal, "PASSWORD", "KEY", "--allow-unset") and "honey" not in refusal
+    assert lines_with(refusal, "PASSWORD", "KEY", "add --allow-unset") and "honey" not in refusal
     assert "--allow-unset" in project.run("deploy --check", 5)
     on_terminal = "script --quiet --command 'swarmctl deploy' /dev/null"
     assert "Nothing was changed" in shell(project, f"echo n | {on_terminal}")
@@ -51,7 +51,7 @@ def test_a_clone_deletes_files_of_a_release_but_no_uploads(project: Project) -> 
     shell(project, f"rm -r uploads/may site/old; echo wax >uploads/test; {commit}")
     for flags in "", "--force", "--upload uploads", "app":
         refusal = project.run(f"deploy {flags}", 1)
-        assert lines_with(refusal, "uploads/may/photo", "--allow-delete") and "site/old" not in refusal
+        assert lines_with(refusal, "uploads/may/photo", "add --allow-delete") and "site/old" not in refusal
     project.run("cp app:/uploads/may uploads")
     project.run("deploy")
     assert project.shell("app", "ls /site; cat /uploads/may/photo").split() == ["index", "honey"]
@@ -69,7 +69,7 @@ def test_a_clone_empties_no_mounts(project: Project) -> None:
     shell(project, "mkdir media empty kept; echo honey | tee media/photo kept/photo key state")
     project.run("deploy")
     shell(project, "rm -r media/photo key state empty kept")
-    refused = lines_with(project.run("deploy", 1), "--allow-delete")
+    refused = lines_with(project.run("deploy", 1), "add --allow-delete")
     assert [line.split()[2] for line in refused] == ["key", "media", "state"]
 
 
