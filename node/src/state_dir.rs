@@ -14,7 +14,8 @@ use crate::member_marker;
 /// The version of everything in a state directory. A change that an older program would misread needs a new one.
 ///
 /// Version 1 has task files, and version 2 has `tasks.db`, images and volumes. Neither has stored its number.
-const FORMAT: u64 = 3;
+/// Version 4 adds standbys, uploads, the audit trail and retained logs. The late 0.2.0 release still marked it as 3.
+const FORMAT: u64 = 4;
 const FORMAT_FILE: &str = "format";
 
 /// The directories for the files that a restore writes, and for those that it replaces.

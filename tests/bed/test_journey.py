@@ -113,6 +113,8 @@ class Journey:
         self.as_admin(f"swarmctl cluster upgrade --from {self.upgrade_programs}")
         for server in self.servers:
             server.run(f"cmp /proc/{server.daemon()}/exe {self.upgrade_programs}/swarmd")
+        if self.first_programs == PREVIOUS_RELEASE:
+            assert "newer programs" in self.user.refused(f"cluster upgrade --from {PREVIOUS_RELEASE}")
 
     def bad_release(self) -> None:
         earlier = len(self.phone.messages())

@@ -179,14 +179,14 @@ async fn a_state_directory_of_a_newer_program_is_refused_and_not_changed() {
     let dir = tempfile::tempdir().unwrap();
     let state = dir.path().join("state");
     Manager::start(&state).await.stop().await;
-    assert_eq!(fs::read_to_string(state.join("format")).unwrap(), "3\n");
-    fs::write(state.join("format"), "4\n").unwrap();
+    assert_eq!(fs::read_to_string(state.join("format")).unwrap(), "4\n");
+    fs::write(state.join("format"), "5\n").unwrap();
     let before = contents(&state);
-    refused(node(&state), &["has format 4", "up to 3"]).await;
+    refused(node(&state), &["has format 5", "up to 4"]).await;
     for words in [["leave", "--force"], ["image", "ls"]] {
         let mut command = swarmd();
         command.args(words).arg("--state-dir").arg(&state);
-        refused(command, &["has format 4"]).await;
+        refused(command, &["has format 5"]).await;
     }
     assert_eq!(contents(&state), before);
 }
