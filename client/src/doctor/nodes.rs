@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use skep_model::{
     executor, features,
     machine::{Pair, Pairs},
-    node::{self, has_plugin, label},
+    node::{self, has_plugin},
     reason::Notice,
 };
 use skep_proto::v1::{Node, NodeRole, issuance_status::State as Issuance, node_status::State};
@@ -58,7 +58,7 @@ pub fn mixed_versions(all: &[Node]) -> Option<String> {
         .iter()
         .filter(|it| it.description.is_some() && !is_engine(it))
     {
-        let version = label(node, features::VERSION).unwrap_or("0.1.0");
+        let version = features::release(node);
         nodes
             .entry(version)
             .or_default()

@@ -572,6 +572,26 @@ fn an_unfinished_upgrade_is_found() {
 }
 
 #[test]
+fn two_releases_with_one_version_number_are_told_apart() {
+    let nodes = [("a", "volumes"), ("b", "volumes,compose")].map(|(name, features)| {
+        let mut node = Node::default();
+        let description = node.description.get_or_insert_default();
+        description.hostname = name.to_owned();
+        let labels = &mut description.engine.get_or_insert_default().labels;
+        labels.insert(skep_model::features::VERSION.to_owned(), "0.2.0".to_owned());
+        labels.insert(
+            skep_model::features::FEATURES.to_owned(),
+            features.to_owned(),
+        );
+        node
+    });
+    assert_eq!(
+        super::mixed_versions(&nodes).unwrap(),
+        "0.2.0 on b; early 0.2.0 on a"
+    );
+}
+
+#[test]
 fn the_nodes_of_a_version_are_named_in_order() {
     let nodes = [("c", "1"), ("b", "1"), ("a", "2")].map(|(name, version)| {
         let mut node = Node::default();

@@ -93,6 +93,15 @@ pub fn of_this_version() -> String {
     Vec::from_iter(ALL.iter().map(|feature| feature.0)).join(",")
 }
 
+/// Returns the name of the release that a Skep node runs. Two releases report 0.2.0, and only the later has [`COMPOSE`].
+pub fn release(node: &Node) -> &str {
+    match label(node, VERSION) {
+        None => "0.1.0",
+        Some("0.2.0") if lists(node, FEATURES, COMPOSE.0) == Some(false) => "early 0.2.0",
+        Some(version) => version,
+    }
+}
+
 impl Feature {
     /// Whether a node has this feature. Docker engines have none. [`Ability`](crate::ability::Ability) answers the same
     /// for its executor.

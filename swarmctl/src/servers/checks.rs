@@ -124,6 +124,13 @@ impl Findings {
             format!(
                 "it has version {installed}, whose state {swarmd} may not read; give --from newer programs"
             )
+        } else if swarmd == installed
+            // Two releases are called 0.2.0. No release drops a setting, so the one that lacks a setting is older.
+            && trial.installed_settings.iter().any(|name| !trial.settings.contains(name))
+        {
+            format!(
+                "it has a later release of {installed}, whose state this earlier one would damage; give --from newer programs"
+            )
         } else {
             return;
         };
@@ -233,6 +240,12 @@ mod tests {
             assert_eq!(check(&report), Findings::default());
         }
         check("processor=aarch64 other-processor=1").assert_error("programs for aarch64");
+        let same = "swarmd=0.2.0 swarmctl=0.2.0 installed=0.2.0";
+        assert_eq!(
+            check(&format!("{same} settings=A\tB installed-settings=A")),
+            Findings::default()
+        );
+        check(&format!("{same} settings=A installed-settings=A\tB")).assert_error("later release");
         check("failure=GLIBC_2.39").assert_error("(GLIBC_2.39)");
         check("swarmd=0.2.0 swarmctl=0.1.0").assert_error("one version");
         check("swarmd=0.9.0 swarmctl=0.9.0 installed=0.10.0").assert_error("newer programs");

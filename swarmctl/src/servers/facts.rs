@@ -66,6 +66,8 @@ pub(crate) struct Trial {
     pub settings: Vec<String>,
     /// The version of the swarmd that the unit has now. Empty if it is unknown.
     pub installed: String,
+    /// The environment variables that the installed swarmd reads.
+    pub installed_settings: Vec<String>,
     /// Whether exactly these programs run already.
     pub is_current: bool,
 }
@@ -161,6 +163,7 @@ impl Trial {
             swarmctl: report.text("swarmctl"),
             settings: report.list("settings"),
             installed: report.text("installed"),
+            installed_settings: report.list("installed-settings"),
             is_current: report.has("current"),
         }
     }

@@ -135,14 +135,18 @@ step_try() {
         $programs/$name --version >$work/version 2>&1 || { echo "failure=$(head -n 1 $work/version)" && return; }
         echo "$name=$(cut -d ' ' -f 2 $work/version)"
     done
-    echo "settings=$($programs/swarmd --help | grep -oE 'env: SWARM_[A-Z_]+' | cut -d ' ' -f 2 | tr '\n' ' ')"
+    echo "settings=$(variables_of $programs/swarmd)"
     pid=$(unit MainPID)
     installed=$(program)
     echo "installed=$("$installed" --version 2>/dev/null | cut -d ' ' -f 2)"
+    echo "installed-settings=$(variables_of "$installed" 2>/dev/null)"
     if cmp -s $programs/swarmd "/proc/$pid/exe" && cmp -s $programs/swarmctl "${installed%/*}/swarmctl"; then
         echo current=1
     fi
 }
+
+# Prints the environment variables that the swarmd at $1 reads.
+variables_of() { "$1" --help | grep -oE 'env: SWARM_[A-Z_]+' | cut -d ' ' -f 2 | tr '\n' ' '; }
 
 # Listens on the address $1 for the ports in the other arguments, such as 4789/udp. Prints those that are in use.
 step_listen() {
