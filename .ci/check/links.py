@@ -16,7 +16,7 @@ from urllib.parse import unquote
 LINK = re.compile(r"""\]\(<?([^)>\s]+) | ^\[[^]^]+\]:\s+(\S+) | \b(?:src|href)="([^"]+)" """, re.VERBOSE)
 SPAN = re.compile(r"`([^`]+)`")
 PATH = re.compile(r"(?<![^\s\"'(=])[\w.-]+(?:/[\w.-]+)+(?:#[\w-]+)?(?=/?(?:$|[\s\"'):,;]))")
-MENTION = re.compile(r"(?<![\w/.-])(?:docs/[\w/-]+\.md(?:#[\w-]+)?|\.ci/[\w/-]+(?:\.py)?)")
+MENTION = re.compile(r"(?<![\w/.-])(?:docs/[\w/-]+\.md(?:#[\w-]+)?|\.ci/[\w/-]+(?:\.py|\.bash)?)")
 # Paths in the tests of this program are dead on purpose.
 OWN_TESTS = Path(".ci/tests/test_links.py")
 
