@@ -109,6 +109,13 @@ async fn check_node_files(release: &str) {
         fs::read_to_string(state.join("worker/volumes/data/table")).unwrap(),
         "row\n"
     );
+    let is_root = rustix::process::geteuid().is_root();
+    if !skep_skip::require(
+        is_root,
+        "only root can list the images that root has stored",
+    ) {
+        return;
+    }
     let mut list = swarmd();
     list.args(["image", "ls", "--state-dir"]).arg(&state);
     let listed = output(list).await;
