@@ -283,7 +283,12 @@ async fn an_engine_leads_and_a_manager_of_ours_follows_and_leads_again() {
             .map_err(|status| status.code())
     };
     assert_eq!(create("process").await, Err(Code::PermissionDenied));
-    assert_eq!(create(fixture.lab.image()).await, Ok(()));
+    // An image that a node has under this ID could belong to another stack.
+    assert_eq!(
+        create(fixture.lab.image()).await,
+        Err(Code::PermissionDenied)
+    );
+    assert_eq!(create("web:1").await, Ok(()));
     let services = control.list_services(ListServicesRequest::default()).await;
     assert_eq!(services.unwrap().into_inner().services.len(), 1);
 
