@@ -98,6 +98,7 @@ def test_a_protected_page_never_falls_through_to_an_open_route(proxy: Proxy) -> 
         *router("public", "Host(`whole.example`) && PathPrefix(`/public`)"),
         *router("listed", "Host(`listed.example`)", "office"),
         *router("client", "Host(`client.example`) && ClientIP(`192.0.2.1`)"),
+        *router("denied", admin("denied") + " && !ClientIP(`::1`) && !(ClientIP(`0.0.0.0/0`) || Method(`PUT`))"),
         *router("path", admin("path"), "password"),
         *router("low", admin("low"), "password", priority=1),
         *router("typo", admin("typo"), "pasword"),
@@ -107,8 +108,8 @@ def test_a_protected_page_never_falls_through_to_an_open_route(proxy: Proxy) -> 
         *router("plain-admin", admin("plain"), "password"),
     ]
     locked = ["whole", "path/admin", "low/admin", "odd/admin", "plain/admin"]
-    refused = {"listed": 403, "client": 404, "typo/admin": 503, "old": 503}
-    public = dict.fromkeys(["whole/public", "path", "low", "typo", "odd", "plain"], 200)
+    refused = {"listed": 403, "client": 404, "denied/admin": 404, "typo/admin": 503, "old": 503}
+    public = dict.fromkeys(["whole/public", "denied", "path", "low", "typo", "odd", "plain"], 200)
 
     def visit() -> None:
         for page in [*locked, *refused]:
@@ -117,7 +118,7 @@ def test_a_protected_page_never_falls_through_to_an_open_route(proxy: Proxy) -> 
     proxy.expect({"whole": 404})
     with Load(visit, pause=0.1) as load:
         # Traefik drops the routers while their middleware does not exist, or its service has no task.
-        proxy.site("wiki", "whole listed client path low typo old odd", labels, replicas=0)
+        proxy.site("wiki", "whole listed client denied path low typo old odd", labels, replicas=0)
         proxy.expect(dict.fromkeys(locked, 503))
         proxy.ctl("service scale --detach wiki_web=1")
         proxy.expect(public)

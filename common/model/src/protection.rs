@@ -148,19 +148,17 @@ impl Protection {
         });
     }
 
-    /// `ClientIP` in a rule is an allow-list. Other clients must not reach the same service through its `skep.domain`.
+    /// `ClientIP` in a rule is an allow-list or a deny-list. A denied client must not reach the same service through
+    /// its `skep.domain`.
     fn add_client_filter(&mut self, router: &Router<'_>) {
         let hosts = BTreeSet::from_iter(https::domains(router.spec));
         if let Some(rule) = &router.rule
             && router.filters_clients()
             && !hosts.is_empty()
         {
-            let anyone = rule.replace(Matcher::ClientIP, |_| {
-                Rule::Call(Matcher::PathPrefix, vec!["/".to_owned()])
-            });
             self.exclude(
                 router,
-                Rule::All(vec![Rule::of_hosts(&hosts), anyone]),
+                Rule::All(vec![Rule::of_hosts(&hosts), rule.for_any_client()]),
                 hosts,
             );
         }

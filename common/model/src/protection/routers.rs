@@ -137,9 +137,7 @@ impl<'a> Router<'a> {
 
     /// Whether its rule matches only some client addresses.
     pub fn filters_clients(&self) -> bool {
-        self.rule
-            .iter()
-            .any(|rule| !rule.arguments(&[Matcher::ClientIP]).is_empty())
+        self.rule.iter().any(|rule| rule.for_any_client() != *rule)
     }
 
     /// Returns the container port of this service that gets the router's requests.

@@ -83,6 +83,27 @@ impl Rule {
         }
     }
 
+    /// Returns a rule that matches a request if this rule matches it for some client address.
+    pub fn for_any_client(&self) -> Self {
+        self.assume_client_ip(true)
+    }
+
+    /// Replaces each `ClientIP` with a constant result, which flips under a negation.
+    fn assume_client_ip(&self, is_match: bool) -> Self {
+        let each = |rules: &[Self]| {
+            Vec::from_iter(rules.iter().map(|rule| rule.assume_client_ip(is_match)))
+        };
+        let always = || Self::Call(Matcher::PathPrefix, vec!["/".to_owned()]);
+        match self {
+            Self::Call(Matcher::ClientIP, _) if is_match => always(),
+            Self::Call(Matcher::ClientIP, _) => Self::Not(Box::new(always())),
+            Self::Call(..) => self.clone(),
+            Self::Not(rule) => Self::Not(Box::new(rule.assume_client_ip(!is_match))),
+            Self::All(rules) => Self::All(each(rules)),
+            Self::Any(rules) => Self::Any(each(rules)),
+        }
+    }
+
     pub fn matches(&self, host: &Domain, path: Option<&str>) -> Match {
         let known = |is_match| {
             if is_match {

@@ -60,13 +60,27 @@ fn only_a_router_that_may_deny_takes_the_route_of_the_domain() {
         assert_eq!(open(&protection).is_some(), is_open, "{more}");
         assert_eq!(protection.barriers.is_empty(), is_open, "{more}");
     }
-    assert_eq!(
-        open(&site(
-            &format!("{HOST} && ClientIP(`::1`)"),
-            ".routers.r.middlewares="
-        )),
-        None
-    );
+}
+
+#[test]
+fn a_client_that_a_rule_denies_cannot_use_the_route_of_the_domain() {
+    let domain = "a.example".parse().unwrap();
+    for filter in [
+        "ClientIP(`::1`)",
+        "!ClientIP(`::1`)",
+        "!(ClientIP(`::1`) || ClientIP(`::2`))",
+        "ClientIP(`10.0.0.0/8`) && !ClientIP(`10.0.0.1`)",
+        "!(Method(`POST`) && !ClientIP(`::1`))",
+    ] {
+        for more in [".routers.r.middlewares=", ""] {
+            let whole = open(&site(&format!("{HOST} && {filter}"), more));
+            assert_eq!(whole, None, "{filter}");
+            let rest = open(&site(&format!("{ADMIN} && {filter}"), more)).unwrap();
+            let rest = Rule::parse(&rest).unwrap();
+            assert_eq!(rest.matches(&domain, Some("/admin")), Match::Never);
+            assert_eq!(rest.matches(&domain, Some("/shop")), Match::Always);
+        }
+    }
 }
 
 #[test]
@@ -192,6 +206,10 @@ fn only_a_router_that_denies_some_clients_can_be_bypassed() {
         (".routers.r.service=s@swarm", 1),
         (
             ".routers.r.middlewares=;.routers.r.rule=ClientIP(`10.0.0.0/8`)",
+            1,
+        ),
+        (
+            ".routers.r.middlewares=;.routers.r.rule=!ClientIP(`10.0.0.0/8`)",
             1,
         ),
         (".middlewares.m.compress=true", 0),
