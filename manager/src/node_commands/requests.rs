@@ -139,7 +139,7 @@ pub(crate) fn check_options(options: Option<&CheckpointOptions>) -> Result<(), S
     match namespaces.find(|name| *name != "network") {
         None => Ok(()),
         Some(name) => Err(Status::invalid_argument(format!(
-            "the namespace '{}' cannot be empty in a checkpoint; only 'network' can",
+            "a checkpoint cannot omit the namespace '{}'; list only 'network' as an empty namespace",
             shorten(name.clone())
         ))),
     }

@@ -96,8 +96,8 @@ fn file(kind: Kind, id: &str, name: &str, target: Option<&FileTarget>) -> Result
     let plain = |part: Component<'_>| matches!(part, Component::Normal(_));
     if path.as_os_str().is_empty() || !path.components().all(plain) {
         return Err(format!(
-            "{word} {name:?} cannot be at {path:?}: a process sees the host's own files; give a \
-             relative path, which starts at ${}",
+            "cannot mount {word} {name:?} at {path:?}, because the process executor runs tasks \
+             without a container; give a relative path, which starts at ${}",
             kind.variable()
         ));
     }
