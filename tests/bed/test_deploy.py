@@ -102,7 +102,9 @@ def test_the_shop_of_docker_is_adopted_without_a_restart_and_then_updated_withou
     assert lines_with(project.run("stack logs shop"), "shop_db.1", "ready to accept")
 
     assert "These volumes stay: shop_orders" in project.run("stack rm shop")
-    assert not project.versions() and "shop_" not in cluster.docker("network ls")
+    # Docker has created this config, so it looks like an external one.
+    assert set(project.versions()) == {"shop_nginx"}
+    assert "shop_" not in cluster.docker("network ls")
     project.run("deploy")
     assert "honey" in json.dumps(wait("the orders", lambda: shop.call(cluster.manager, "/orders")))
     project.run("stack rm shop")
@@ -259,6 +261,24 @@ def test_the_history_keeps_what_it_needs_of_the_versions(project: Project) -> No
     project.write("value", "7 ")
     assert not lines_with(project.run("deploy"), "create")
     assert project.shell("app", "cat /run/secrets/key /text") == "7 7"
+
+
+def test_the_removal_of_a_stack_keeps_a_secret_that_is_external(project: Project) -> None:
+    project.cluster.manager.run(
+        "printf honey | swarmctl secret create --label com.docker.stack.namespace=external external_password -"
+    )
+    project.write("value", "wax")
+    project.compose("""
+        services: {app: {image: IMAGE, secrets: [key, password], stop_grace_period: 0s, deploy: *quick}}
+        secrets: {key: {file: value}, password: {external: true, name: external_password}}
+    """)
+    project.run("deploy")
+    for command in "stack rm", "stack rm --volumes --yes":
+        output = project.run(command)
+        assert set(project.objects("secrets")) == {"external_password"}
+        assert "swarmctl secret rm external_password" in output
+    project.run("deploy")
+    assert project.shell("app", "cat /run/secrets/password") == "honey"
 
 
 def test_a_missing_service_goes_only_with_prune(project: Project) -> None:

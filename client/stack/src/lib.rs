@@ -49,7 +49,7 @@ pub use event::Event;
 pub use lock::Lock;
 pub use plan::{Choices, Plan, runs_in_deploy};
 pub use power::{Switch, switch};
-pub use remove::{Removal, remove, remove_services, volumes_of};
+pub use remove::{KeptPayload, Removal, remove, remove_services, volumes_of};
 pub use rollout::Options;
 pub use selection::select;
 pub use state::State;

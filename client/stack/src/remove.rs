@@ -21,6 +21,7 @@ use tonic::Code;
 use crate::{
     Error, Lock, history,
     state::{self, State, Stored},
+    versions,
 };
 
 /// The time that tasks get to stop, beyond their grace period.
@@ -32,8 +33,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Removal {
     /// The names of its volumes, which stay.
     pub volumes: BTreeSet<String>,
+    /// The secrets and configs that stay, because a deploy has not created them.
+    pub payloads: Vec<KeptPayload>,
     /// The refusals for its secrets, configs and networks.
     pub failures: Vec<Error>,
+}
+
+/// A secret or config that outlives its stack.
+#[derive(Debug)]
+pub struct KeptPayload {
+    /// Whether it is a secret or a config.
+    pub kind: PayloadKind,
+    /// Its name in the cluster.
+    pub name: String,
 }
 
 /// Removes a stack with its history, and waits until its tasks have stopped.
@@ -59,9 +71,17 @@ pub async fn remove(client: &Client, stack: &str, lock: &Lock) -> Result<Removal
     for revision in &state.history {
         history::remove(client, stack, revision).await?;
     }
-    let mut failures = Vec::new();
+    let (mut failures, mut kept) = (Vec::new(), Vec::new());
+    let removable = removable_payloads(&state);
     for stored in payloads {
-        failures.extend(payload(client, stored).await.err());
+        if removable.contains(stored.id) {
+            failures.extend(payload(client, stored).await.err());
+        } else {
+            kept.push(KeptPayload {
+                kind: stored.kind,
+                name: stored.annotations.name.clone(),
+            });
+        }
     }
     for network in networks {
         let request = RemoveNetworkRequest {
@@ -80,7 +100,28 @@ pub async fn remove(client: &Client, stack: &str, lock: &Lock) -> Result<Removal
         .into_iter()
         .map(|copy| copy.name.clone())
         .collect();
-    Ok(Removal { volumes, failures })
+    Ok(Removal {
+        volumes,
+        payloads: kept,
+        failures,
+    })
+}
+
+/// Returns the IDs of the secrets and configs that go with a stack. An external one can have the stack's label too, and
+/// the cluster may have its only copy.
+pub(crate) fn removable_payloads(state: &State) -> BTreeSet<&str> {
+    // `docker stack deploy` writes no history, and marks what it creates only with the stack's label.
+    let is_docker_stack = state.history.is_empty() && state.own_services().next().is_some();
+    let removable = if is_docker_stack {
+        Vec::from_iter(
+            state
+                .payloads()
+                .filter(|stored| state.owns(stored.annotations)),
+        )
+    } else {
+        versions::deployed(state)
+    };
+    removable.into_iter().map(|stored| stored.id).collect()
 }
 
 /// Returns the copies of the volumes that a stack has created. External volumes and directories of nodes are not among them.

@@ -264,8 +264,7 @@ pub(crate) fn references_mut(
         .collect()
 }
 
-/// Returns the secrets and configs that nothing needs. They are those that a deploy has created, and the
-/// earlier versions of them. One that a user has created for the stack stays.
+/// Returns the [`deployed`] secrets and configs that nothing needs. One that a user has created for the stack stays.
 pub(crate) fn unneeded(state: &State) -> Vec<Stored<'_>> {
     let stored = state
         .services
@@ -280,6 +279,13 @@ pub(crate) fn unneeded(state: &State) -> Vec<Stored<'_>> {
         .chain(services.flat_map(|it| &it.spec))
         .flat_map(references);
     let needed: BTreeSet<_> = all.collect();
+    let mut unneeded = deployed(state);
+    unneeded.retain(|stored| !needed.contains(&(stored.kind, &*stored.annotations.name)));
+    unneeded
+}
+
+/// Returns the secrets and configs that a deploy has created, and the earlier versions of them.
+pub(crate) fn deployed(state: &State) -> Vec<Stored<'_>> {
     let own = || {
         state
             .payloads()
@@ -297,8 +303,7 @@ pub(crate) fn unneeded(state: &State) -> Vec<Stored<'_>> {
         },
     );
     let deployed: BTreeSet<_> = deployed.collect();
-    Vec::from_iter(own().filter(|stored| {
-        let key = (stored.kind, &*stored.annotations.name);
-        deployed.contains(&key) && !needed.contains(&key)
-    }))
+    Vec::from_iter(
+        own().filter(|stored| deployed.contains(&(stored.kind, &*stored.annotations.name))),
+    )
 }

@@ -1,7 +1,10 @@
 //! The versions of secrets and configs.
 
 use super::*;
-use crate::versions::{references, unneeded};
+use crate::{
+    remove::removable_payloads,
+    versions::{references, unneeded},
+};
 
 const KINDS: [&str; 2] = ["secrets", "configs"];
 
@@ -52,6 +55,43 @@ fn a_version_goes_only_with_the_last_revision_that_has_it() {
         }
         // The service still uses the third one.
         assert_eq!(unneeded(&cluster.0).len(), 2);
+    }
+}
+
+#[test]
+fn a_stack_is_removed_without_the_secrets_and_configs_that_a_user_has_created() {
+    for kind in KINDS {
+        let mut state = deployed(kind, &["a"]).0;
+        assert_eq!(removable_payloads(&state).len(), 1, "{kind}");
+
+        let secrets = state
+            .secrets
+            .iter_mut()
+            .map(|secret| secret.spec_mut().annotations_mut());
+        let configs = state
+            .configs
+            .iter_mut()
+            .map(|config| config.spec_mut().annotations_mut());
+        for annotations in secrets.chain(configs) {
+            annotations.labels.remove(skep_model::stack::DEPLOYED);
+        }
+        assert_eq!(
+            removable_payloads(&state).len(),
+            0,
+            "an external one of {kind}"
+        );
+        state.history.clear();
+        assert_eq!(
+            removable_payloads(&state).len(),
+            1,
+            "{kind} of docker stack deploy"
+        );
+        state.services.clear();
+        assert_eq!(
+            removable_payloads(&state).len(),
+            0,
+            "{kind} at a second removal"
+        );
     }
 }
 

@@ -4,7 +4,7 @@ use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::{Client, resources};
 use skep_model::{cluster_image, rights::Level};
 use skep_proto::skep::{ClusterImage, RemoveImageRequest, RemoveLocalVolumeRequest, VolumeRecord};
-use skep_stack::{Lock, Removal, State, state};
+use skep_stack::{KeptPayload, Lock, Removal, State, state};
 
 use super::lock::with_lock;
 use crate::{
@@ -102,6 +102,7 @@ async fn remove(
 ) -> Result<(), Error> {
     let Removal {
         mut volumes,
+        payloads,
         failures,
     } = match skep_stack::remove(client, stack, lock).await {
         // An earlier command has left only the volumes.
@@ -126,6 +127,11 @@ async fn remove(
             Ok(_) => drop(volumes.remove(&copy.name)),
             Err(status) => many.failed(status.into()),
         }
+    }
+    for KeptPayload { kind, name } in payloads {
+        session.print_line(&format!(
+            "The {kind} {name} stays, because `swarmctl deploy` did not create it. `swarmctl {kind} rm {name}` deletes it."
+        ))?;
     }
     if !volumes.is_empty() {
         let names = Vec::from_iter(volumes).join(", ");
