@@ -305,7 +305,7 @@ async fn services(docker: &Docker) {
 }
 
 async fn stacks(docker: &Docker) {
-    let deploy = "stack deploy --resolve-image never --detach=true -c stack.yaml shop";
+    let deploy = "stack deploy --resolve-image never -c stack.yaml shop";
     docker.prints(deploy, "Creating service shop_web").await;
     docker.prints("stack ls", "shop").await;
     docker.prints("stack services shop", "shop_agent").await;

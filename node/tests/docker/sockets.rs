@@ -214,7 +214,7 @@ async fn a_team_deploys_its_stack_and_nothing_else() {
     let team = Docker::new(format!("unix://{}", socket.display()));
     fs::write(team.config.path().join("data"), "secret\n").unwrap();
     fs::write(team.config.path().join("stack.yaml"), STACK).unwrap();
-    let deploy = "stack deploy --resolve-image never --detach=true -c stack.yaml";
+    let deploy = "stack deploy --resolve-image never -c stack.yaml";
     team.prints(&format!("{deploy} shop"), "Creating service shop_web")
         .await;
     team.prints(&format!("{deploy} shop"), "Updating service shop_web")
