@@ -32,7 +32,7 @@ mod model;
 use std::sync::Arc;
 
 use skep_proto::v1::{Network, Node, Service, TaskState};
-use skep_store::{AnyObject, Change, Kind, Snapshot, Task};
+use skep_store::{AnyObject, By, Change, Kind, Snapshot, Task};
 
 pub use self::subnets::Routes;
 use self::{context::Context, holdings::is_using, ledger::Ledger, obstacle::Wait, queue::Queue};
@@ -185,6 +185,14 @@ impl Allocator {
                 self.ledger
                     .set_service(id, stored.map(|it| &**it), snapshot);
                 self.services.add(id);
+                // The service decides what its tasks need, so they may no longer have the obstacle of their group.
+                if self.tasks.is_any_blocked() {
+                    for task in snapshot.find::<Task>(By::service(id)) {
+                        if self.tasks.has(&task.id) {
+                            self.tasks.add(&task.id);
+                        }
+                    }
+                }
             }
             AnyObject::Node(node) if !facts::is_reconnection(change) => {
                 let stored = snapshot.get::<Node>(&node.id);

@@ -436,6 +436,34 @@ fn run(ops: &[Op], period: usize) -> Result<(), TestCaseError> {
     Ok(())
 }
 
+/// The ingress network is full. The waiting tasks of one service then stop needing it, while those of another still do.
+#[test]
+fn a_blocked_task_is_tried_again_when_its_service_changes() {
+    let service = |n, ports, replicas| Op::Service {
+        n,
+        networks: 0,
+        ports,
+        replicas,
+        is_dnsrr: false,
+    };
+    let network = |n, has_subnet| Op::Network { n, has_subnet };
+    let ops = [
+        service(0, 4, 4),
+        network(1, true),
+        network(1, false),
+        service(2, 2, 6),
+        service(1, 2, 6),
+        Op::Run(7),
+        service(0, 4, 5),
+        Op::RemoveService(2),
+        network(3, false),
+        service(2, 3, 4),
+        Op::Hurry(5),
+        network(3, false),
+    ];
+    run(&ops, 1).unwrap();
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 

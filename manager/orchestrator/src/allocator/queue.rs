@@ -34,6 +34,10 @@ impl Queue {
         self.blocked.contains_key(id) || self.due.contains(id)
     }
 
+    pub fn is_any_blocked(&self) -> bool {
+        !self.blocked.is_empty()
+    }
+
     /// Returns the obstacle of an object that waits.
     pub fn obstacle(&self, id: &str) -> Option<&Obstacle> {
         self.blocked.get(id)
