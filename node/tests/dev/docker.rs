@@ -16,6 +16,7 @@ use crate::{
 /// A stack with commonly used features. The nodes here run only processes, so the tasks of `web` keep waiting for a
 /// node with overlay networks.
 const STACK: &str = r#"
+version: '3.8'
 x-environment: &environment
   REGION: eu
 services:

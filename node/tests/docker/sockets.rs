@@ -183,6 +183,7 @@ async fn web_pages_of_one_origin_may_use_the_api() {
 
 /// A stack whose image is never pulled. The nodes of this cluster run only processes, so its tasks stay pending.
 const STACK: &str = r#"
+version: '3.8'
 services:
   web:
     image: nginx:1
@@ -228,7 +229,10 @@ async fn a_team_deploys_its_stack_and_nothing_else() {
         .await;
     team.refuses("service create -d process sleep 1", "processes of the host")
         .await;
-    team.refuses("service rm other", "not found").await;
+    // Docker 20.10 replaces the server's message with its own.
+    let (succeeded, text) = team.run("service rm other", "").await;
+    let is_unknown = text.contains("not found") || text.contains("No such service");
+    assert!(!succeeded && is_unknown, "{text}");
     team.refuses("swarm join-token worker", "limited permissions")
         .await;
     team.refuses("ps", "this socket only serves").await;
