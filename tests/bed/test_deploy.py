@@ -279,6 +279,9 @@ def test_the_removal_of_a_stack_keeps_a_secret_that_is_external(project: Project
         assert "swarmctl secret rm external_password" in output
     project.run("deploy")
     assert project.shell("app", "cat /run/secrets/password") == "honey"
+    project.run("stack rm")
+    project.run("secret rm external_password")
+    assert not project.objects("secrets")
 
 
 def test_a_missing_service_goes_only_with_prune(project: Project) -> None:
