@@ -26,7 +26,7 @@ MANUAL = Path(__file__).resolve().parents[2] / "docs/compose-keys.md"
 STEPS = [pytest.param(name, stage, id=f"{name}-{stage}") for name, case in CASES.items() for stage in case.stages()]
 # Each CI run has these cases. The others are slow tests.
 SAMPLE = {
-    *("named-volume", "image-volume", "host-directory", "written-settings", "awaited-one-shot"),
+    *("named-volume", "image-volume", "host-directory", "host-root", "written-settings", "awaited-one-shot"),
     *("names", "open-ports", "variables", "secrets-and-configs", "built-image", "refuses-volumes-from"),
 }
 assert CASES.keys() >= SAMPLE
@@ -115,7 +115,7 @@ def test_the_cases_name_only_paths_that_each_server_has_for_itself() -> None:
     files = json.dumps([it.file() for case in CASES.values() for it in (case, *case.before.values())])
     paths = re.findall(r'"(/[^":]*):/', files) + re.findall(r'"(?:source|device)": "(/[^"]*)', files)
     assert "/opt/device" in paths
-    assert [path for path in paths if not path.startswith(("/opt/", "/var/run/"))] == ["/dev/zero"]
+    assert sorted(path for path in paths if not path.startswith(("/opt/", "/var/run/"))) == ["/", "/dev/zero"]
 
 
 def test_the_manual_has_the_table_of_keys() -> None:

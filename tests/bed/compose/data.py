@@ -161,6 +161,16 @@ HOST_PATHS = {
         host="mkdir /opt/each; echo here >/opt/each/file",
         last=Stage.START,
     ),
+    "host-root": Case(
+        {"agent": mounts("/:/host:ro", deploy={"mode": "global"})},
+        [
+            everywhere("agent"),
+            sees("agent", "cat /host/opt/marker", "here"),
+            sees("agent", "grep -c ' /host .* master:' /proc/self/mountinfo", "1"),
+        ],
+        host="echo here >/opt/marker",
+        last=Stage.START,
+    ),
 }
 
 RELATIVE_PATHS = {

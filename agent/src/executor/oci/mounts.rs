@@ -125,7 +125,7 @@ fn convert(mount: &v1::Mount, volumes: &Path, own: PathBuf) -> Result<(Mount, So
             }
             let mut options = mount.bind_options.unwrap_or_default();
             // A private copy of the node's mounts would keep the root directories of ended containers in use.
-            if mount.bind_options.is_none() && volumes.starts_with(&path) {
+            if options.propagation() == Propagation::Rprivate && volumes.starts_with(&path) {
                 options.set_propagation(Propagation::Rslave);
             }
             let source = Source::Host {
@@ -386,6 +386,22 @@ mod tests {
             ..mount(Type::Bind, "/srv")
         };
         assert!(one(relative).is_err());
+    }
+
+    #[test]
+    fn a_mount_above_the_state_directory_defaults_to_rslave() {
+        for (source, asked, expected) in [
+            ("/", Propagation::Rprivate, "rslave"),
+            ("/", Propagation::Rshared, "rshared"),
+            ("/srv", Propagation::Rprivate, "rprivate"),
+        ] {
+            let mut bind = mount(Type::Bind, source);
+            bind.bind_options
+                .get_or_insert_default()
+                .set_propagation(asked);
+            let options = one(bind).unwrap().0.options().clone().unwrap();
+            assert!(options.contains(&expected.to_owned()), "{options:?}");
+        }
     }
 
     #[test]

@@ -72,14 +72,16 @@ fn bind(options: &v1::mount::BindOptions, requirements: &mut Vec<Requirement>) -
         asked.then_some(true)
     };
     MountBindOptions {
-        propagation: Some(match options.propagation() {
-            Propagation::Rprivate => Propagates::RPRIVATE,
-            Propagation::Private => Propagates::PRIVATE,
-            Propagation::Rshared => Propagates::RSHARED,
-            Propagation::Shared => Propagates::SHARED,
-            Propagation::Rslave => Propagates::RSLAVE,
-            Propagation::Slave => Propagates::SLAVE,
-        }),
+        propagation: match options.propagation() {
+            // This is also the value of a spec without a propagation. The engine defaults to it, except for a source
+            // that overlaps the engine's data directory. There, it needs `rslave`.
+            Propagation::Rprivate => None,
+            Propagation::Private => Some(Propagates::PRIVATE),
+            Propagation::Rshared => Some(Propagates::RSHARED),
+            Propagation::Shared => Some(Propagates::SHARED),
+            Propagation::Rslave => Some(Propagates::RSLAVE),
+            Propagation::Slave => Some(Propagates::SLAVE),
+        },
         non_recursive: asked(options.nonrecursive, "non-recursive bind mounts", 40),
         create_mountpoint: asked(
             options.createmountpoint,
@@ -155,6 +157,15 @@ mod tests {
             let why = convert(&[mount], &mut Vec::new()).unwrap_err();
             assert!(why.contains("\"/t\""), "{why}");
         }
+    }
+
+    #[test]
+    fn the_engine_chooses_the_default_propagation() {
+        let options = v1::mount::BindOptions {
+            createmountpoint: true,
+            ..Default::default()
+        };
+        assert_eq!(bind(&options, &mut Vec::new()).propagation, None);
     }
 
     #[test]
