@@ -13,6 +13,14 @@ use std::{
 use serde::de::DeserializeOwned;
 pub(crate) use skep_files::{create_dir, sync_dir, write, write_volatile};
 
+/// Creates a directory with its parents. Unlike the umask of the daemon, their mode lets each user enter them.
+pub(crate) fn create_dirs(path: &Path) -> io::Result<()> {
+    let missing: Vec<_> = path.ancestors().take_while(|it| !it.is_dir()).collect();
+    fs::create_dir_all(path)?;
+    let mut missing = missing.into_iter();
+    missing.try_for_each(|dir| fs::set_permissions(dir, fs::Permissions::from_mode(0o755)))
+}
+
 /// Returns the content of `path`, or `None` if there is no such file.
 ///
 /// # Errors

@@ -118,6 +118,34 @@ async fn the_settings_of_the_spec_apply_inside_the_container() {
 }
 
 #[tokio::test]
+async fn a_missing_bind_source_is_created_only_on_request() {
+    let Some(bench) = bench().await else { return };
+    let host = tempfile::tempdir().unwrap();
+    std::fs::write(host.path().join("file"), "kept\n").unwrap();
+    let bind = |name: &str, createmountpoint| v1::Mount {
+        r#type: mount::Type::Bind as i32,
+        source: host.path().join(name).display().to_string(),
+        target: format!("/{name}"),
+        bind_options: Some(mount::BindOptions {
+            createmountpoint,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let task = with(bench.shell("stat -c %a /new/below; cat /file"), |spec| {
+        spec.mounts = vec![bind("new/below", true), bind("file", true)];
+    });
+    assert_eq!(bench.output(&task).await, ["755", "kept"]);
+
+    let task = with(bench.shell("true"), |spec| {
+        spec.mounts = vec![bind("missing", false)];
+    });
+    let failure = bench.controller(&task).prepare().await.unwrap_err();
+    assert!(failure.to_string().contains("does not exist"), "{failure}");
+    assert!(!host.path().join("missing").exists());
+}
+
+#[tokio::test]
 async fn limits_apply_and_the_exit_reports_a_lack_of_memory() {
     let Some(bench) = bench().await else { return };
     // An engine can miss a kill in the first or the last moment of a container, so there are several.

@@ -1,6 +1,6 @@
 //! Adds the settings of a container that only the engine can tell.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bollard::models::{Mount, MountType};
 use skep_model::{compose, upload, volume::anonymous};
@@ -11,10 +11,16 @@ use super::{
     image,
     request::ContainerRequest,
 };
-use crate::executor::{Failure, container::LABEL_TASK};
+use crate::{
+    disk,
+    executor::{Failure, container::LABEL_TASK},
+    volumes::blocking,
+};
 
 /// The version of the engine's API that has subpaths of volumes.
 const SUBPATHS: usize = 45;
+/// The version of the engine's API that can create the source of a bind mount.
+const CREATE_MOUNTPOINT: usize = 42;
 
 fn mounts(request: &mut ContainerRequest) -> &mut Vec<Mount> {
     request
@@ -91,6 +97,37 @@ pub(super) async fn bind_subpaths(
         {
             request.requirements.remove(index);
         }
+    }
+    Ok(())
+}
+
+/// Creates the missing sources of the bind mounts that ask for it, if the engine is too old to create them.
+pub(super) async fn create_bind_sources(
+    engine: &Engine,
+    request: &mut ContainerRequest,
+) -> Result<(), Failure> {
+    if engine.api().minor_version >= CREATE_MOUNTPOINT {
+        return Ok(());
+    }
+    for mount in mounts(request) {
+        let (Some(source), Some(options)) = (&mount.source, &mut mount.bind_options) else {
+            continue;
+        };
+        let path = PathBuf::from(source);
+        // The engine refuses a relative path.
+        if options.create_mountpoint.take() != Some(true) || path.is_relative() {
+            continue;
+        }
+        let created = blocking(move || {
+            if path.exists() {
+                Ok(())
+            } else {
+                disk::create_dirs(&path)
+            }
+        });
+        created.await.map_err(|error| {
+            Failure::Fatal(format!("cannot create {source}: {}", error.message()))
+        })?;
     }
     Ok(())
 }

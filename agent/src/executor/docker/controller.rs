@@ -172,6 +172,7 @@ impl DockerController {
         }
         image::ensure(&self.engine, &request, &self.fetcher, &self.blobs).await?;
         super::completion::keep_volumes(&self.engine, &self.task, &mut request).await?;
+        super::completion::create_bind_sources(&self.engine, &mut request).await?;
         if let Some(id) = self.find().await? {
             // An earlier daemon created this container just before it stopped. It may be
             // incomplete.

@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     checkpoint::{CheckpointError, Description, Draft, Held, Saved},
+    disk,
     executor::local::{handle::ProcessHandle, logs::Pipes, record::ProcessIdentity},
 };
 
@@ -254,7 +255,7 @@ fn copy_volumes(
     all.sort();
     for (target, volume) in &all {
         let covered = rootfs::locate(&prepared.root, target)?;
-        rootfs::create_dirs(&covered)?;
+        disk::create_dirs(&covered)?;
         copy(volume, &covered)?;
     }
     Ok(())

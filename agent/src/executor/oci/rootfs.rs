@@ -10,6 +10,8 @@ use std::{
 
 use oci_spec::runtime::Mount;
 
+use crate::disk::create_dirs;
+
 /// The number of links that the kernel follows in one path.
 const MAX_LINKS: usize = 40;
 
@@ -51,14 +53,6 @@ fn join(root: &Path, path: &Path) -> PathBuf {
 /// Returns the place on the host of a path in the container. No link leads out of the root.
 pub(super) fn locate(root: &Path, path: &Path) -> io::Result<PathBuf> {
     Ok(join(root, &resolve(root, path)?))
-}
-
-/// Creates a directory with its parents. Unlike the umask of the daemon, their mode lets each user enter them.
-pub(super) fn create_dirs(path: &Path) -> io::Result<()> {
-    let missing: Vec<_> = path.ancestors().take_while(|it| !it.is_dir()).collect();
-    fs::create_dir_all(path)?;
-    let mut missing = missing.into_iter();
-    missing.try_for_each(|dir| fs::set_permissions(dir, Permissions::from_mode(0o755)))
 }
 
 /// Adds what each container of Docker has: its working directory, `/etc/mtab`, and `/.dockerenv`, by which programs

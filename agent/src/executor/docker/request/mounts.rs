@@ -83,11 +83,7 @@ fn bind(options: &v1::mount::BindOptions, requirements: &mut Vec<Requirement>) -
             Propagation::Slave => Some(Propagates::SLAVE),
         },
         non_recursive: asked(options.nonrecursive, "non-recursive bind mounts", 40),
-        create_mountpoint: asked(
-            options.createmountpoint,
-            "creating the source of a bind mount",
-            42,
-        ),
+        create_mountpoint: options.createmountpoint.then_some(true),
         read_only_non_recursive: asked(
             options.readonlynonrecursive,
             "non-recursive read-only bind mounts",
