@@ -118,6 +118,7 @@ part full engine-networks "the network with Debian's engine, and beside a stock 
 part_engine-networks() {
     build_optimised
     run env SKEP_ENGINES= .ci/check/bed target/release -q --kinds docker --ignore test_journey.py
+    run env SKEP_ENGINES= .ci/check/bed target/release -q -m slow test_domains.py -k runs_in_engines
     run .ci/check/bed target/release -q --kinds oci+oci+stock -k leave_nothing
 }
 

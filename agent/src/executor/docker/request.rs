@@ -29,7 +29,7 @@ use bollard::{
 use skep_proto::v1::{self, container_spec::Isolation, task_spec};
 
 pub(super) use self::networks::Attachment;
-use skep_model::{cluster_image, host_access::HostAccess, task::name};
+use skep_model::{cluster_image, host_access::HostAccess, https::PROXY, task::name};
 
 use crate::{
     executor::container::{
@@ -149,7 +149,7 @@ impl ContainerRequest {
             healthcheck: spec
                 .healthcheck
                 .as_ref()
-                .map(|check| health(check, &mut requirements)),
+                .map(|check| health(task, check, &mut requirements)),
             exposed_ports: some(networks.exposed),
             host_config: Some(host),
             networking_config: networks.first,
@@ -234,14 +234,19 @@ fn log_config(driver: &v1::Driver) -> HostConfigLogConfig {
 }
 
 /// Converts a health check. For absent values, the engine uses those of the image or its defaults.
-fn health(check: &v1::HealthConfig, requirements: &mut Vec<Requirement>) -> HealthConfig {
+fn health(
+    task: &v1::Task,
+    check: &v1::HealthConfig,
+    requirements: &mut Vec<Requirement>,
+) -> HealthConfig {
     let nanos = |duration: &Option<skep_proto::Duration>| {
         let duration = (*duration)?;
         let nanos = duration.seconds.saturating_mul(1_000_000_000);
         Some(nanos.saturating_add(i64::from(duration.nanos)))
     };
     let start_interval = nanos(&check.start_interval).filter(|nanos| *nanos != 0);
-    if start_interval.is_some() {
+    // Skep sets this for its HTTPS proxy only to speed up the start, so an older engine may ignore it.
+    if start_interval.is_some() && task.service_annotations().name != PROXY {
         requirements.push(Requirement {
             what: "an interval of health checks during the start",
             since: 44,

@@ -289,6 +289,18 @@ fn a_health_check_is_in_nanoseconds_and_needs_a_new_engine() {
     assert!(request.check(&api(44)).is_ok());
 }
 
+#[test]
+fn the_https_proxy_runs_on_an_engine_without_start_intervals() {
+    let request = converted(|task, spec| {
+        task.service_annotations_mut().name = PROXY.to_owned();
+        spec.healthcheck.get_or_insert_default().start_interval = Some(skep_proto::Duration {
+            seconds: 1,
+            nanos: 0,
+        });
+    });
+    assert_eq!(request.check(&api(41)), Ok(()));
+}
+
 fn attachment(name: &str, driver: &str, predefined: bool) -> v1::NetworkAttachment {
     let mut network = v1::Network {
         driver_state: Some(v1::Driver {
