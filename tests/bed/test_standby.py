@@ -180,7 +180,7 @@ def test_a_deploy_stops_if_the_standby_has_never_synced(books: Books) -> None:
     # The probe leaves its volumes empty, so there is nothing to lose yet.
     deploy("probe:1", 1)
     deploy("ledger:1", 2)
-    wait("the data", books.user.path("/var/lib/swarmd/worker/volumes/pinned_data/alive").exists)
+    wait("the data", lambda: books.ctl("exec pinned_db -- test -e /data/alive") == "")
     refusal = deploy("ledger:1", 3)
     assert not has_release(3)
     assert "needs another node" in refusal and "--no-point" in refusal
