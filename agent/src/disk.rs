@@ -13,8 +13,8 @@ use std::{
 use serde::de::DeserializeOwned;
 pub(crate) use skep_files::{create_dir, sync_dir, write, write_volatile};
 
-/// Creates a directory with its parents. Unlike the umask of the daemon, their mode lets each user enter them.
-pub(crate) fn create_dirs(path: &Path) -> io::Result<()> {
+/// Creates a directory and its missing parents with mode 0755, regardless of the umask, so that any container user can enter them.
+pub(crate) fn create_public_dirs(path: &Path) -> io::Result<()> {
     let missing: Vec<_> = path.ancestors().take_while(|it| !it.is_dir()).collect();
     fs::create_dir_all(path)?;
     let mut missing = missing.into_iter();

@@ -122,7 +122,7 @@ pub(super) async fn create_bind_sources(
             if path.exists() {
                 Ok(())
             } else {
-                disk::create_dirs(&path)
+                disk::create_public_dirs(&path)
             }
         });
         created.await.map_err(|error| {

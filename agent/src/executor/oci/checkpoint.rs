@@ -255,7 +255,7 @@ fn copy_volumes(
     all.sort();
     for (target, volume) in &all {
         let covered = rootfs::locate(&prepared.root, target)?;
-        disk::create_dirs(&covered)?;
+        disk::create_public_dirs(&covered)?;
         copy(volume, &covered)?;
     }
     Ok(())

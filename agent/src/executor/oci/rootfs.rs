@@ -10,7 +10,7 @@ use std::{
 
 use oci_spec::runtime::Mount;
 
-use crate::disk::create_dirs;
+use crate::disk::create_public_dirs;
 
 /// The number of links that the kernel follows in one path.
 const MAX_LINKS: usize = 40;
@@ -59,7 +59,7 @@ pub(super) fn locate(root: &Path, path: &Path) -> io::Result<PathBuf> {
 /// detect a container.
 pub(super) fn complete(root: &Path, dir: &Path) -> Result<(), String> {
     locate(root, dir)
-        .and_then(|it| create_dirs(&it))
+        .and_then(|it| create_public_dirs(&it))
         .map_err(|error| {
             format!(
                 "cannot create the working directory {}: {error}",
@@ -68,7 +68,7 @@ pub(super) fn complete(root: &Path, dir: &Path) -> Result<(), String> {
         })?;
     let add = || {
         let (etc, mark) = (locate(root, Path::new("/etc"))?, root.join(".dockerenv"));
-        create_dirs(&etc)?;
+        create_public_dirs(&etc)?;
         // An error means that the image has no such file.
         let _ = fs::remove_file(etc.join("mtab"));
         symlink("/proc/mounts", etc.join("mtab"))?;

@@ -161,7 +161,7 @@ fn has_entries(dir: &Path) -> bool {
 fn check_host(path: &Path, create: bool, shared: bool) -> Result<(), String> {
     let name = path.display();
     if create && !path.exists() {
-        disk::create_dirs(path).map_err(|error| format!("cannot create {name}: {error}"))?;
+        disk::create_public_dirs(path).map_err(|error| format!("cannot create {name}: {error}"))?;
     }
     // The text is that of Docker, which users search for.
     let real = path
@@ -247,7 +247,7 @@ impl Volume {
             fs::create_dir_all(self.dir.parent().unwrap_or(&self.dir))?;
             disk::write(&self.beside("~driver"), driver.as_bytes())?;
         }
-        disk::create_dirs(&self.dir)
+        disk::create_public_dirs(&self.dir)
     }
 
     /// Creates the directory of the volume if it does not exist, and stores its options.
