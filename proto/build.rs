@@ -4,6 +4,7 @@ use std::{env, fs, path::PathBuf};
 
 use prost::Message as _;
 use prost_types::{DescriptorProto, FileDescriptorSet};
+use tonic_prost_build::manual::{Builder, Method, Service};
 
 const FILES: [&str; 12] = [
     "types",
@@ -21,7 +22,7 @@ const FILES: [&str; 12] = [
 ];
 
 /// The files of our own package, with messages that SwarmKit does not have.
-const OWN_FILES: [&str; 23] = [
+const OWN_FILES: [&str; 24] = [
     "access",
     "backup",
     "checkpoint",
@@ -32,6 +33,7 @@ const OWN_FILES: [&str; 23] = [
     "forecast",
     "https",
     "image",
+    "inventory",
     "kept_logs",
     "network",
     "node",
@@ -114,7 +116,31 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "crate::Shared<crate::v1::TaskSpec>",
         )
         .compile_fds(descriptors)?;
+    generate_node_calls();
     Ok(())
+}
+
+/// Generates `NodeCalls` a second time, with the request type of `src/reply.rs`.
+fn generate_node_calls() {
+    let method = |name, route| {
+        Method::builder()
+            .name(name)
+            .route_name(route)
+            .codec_path("crate::codec::OwnCodec")
+    };
+    let listen = method("listen_calls", "ListenCalls")
+        .input_type("crate::skep::ListenCallsRequest")
+        .output_type("crate::skep::NodeCall")
+        .server_streaming();
+    let answer = method("answer_call", "AnswerCall")
+        .input_type("crate::reply::Reply")
+        .output_type("crate::skep::AnswerCallResponse");
+    let service = Service::builder()
+        .package("skep.v1")
+        .name("NodeCalls")
+        .method(listen.build())
+        .method(answer.build());
+    Builder::new().compile(&[service.build()]);
 }
 
 /// Changes the Rust type of `Task.spec` to one that tasks can share. The wire format and the descriptors in

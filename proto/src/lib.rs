@@ -14,6 +14,8 @@ mod hidden;
 pub mod id;
 pub mod known;
 pub mod placement;
+#[doc(hidden)]
+pub mod reply;
 mod shared;
 mod unknown;
 mod values;
@@ -59,6 +61,9 @@ pub const ASSIGNED: &str = "skep-assigned";
 /// Metadata key of the RPC `Watch`. If it is set, a resumed watch marks the end of the replayed changes. The marker is
 /// a message with a version and no events. SwarmKit does not know this key.
 pub const MARK_REPLAY: &str = "skep-mark-replay";
+
+/// Metadata key of the RPCs `FailOver` and `ReturnToPoint`. If it is set, they accept a recovery point with damaged files.
+pub const ALLOW_DAMAGED: &str = "skep-allow-damaged";
 
 pub use prost_types::{Any, Duration, Timestamp};
 pub use shared::Shared;
