@@ -23,17 +23,16 @@ use crate::{
     executor::{Executor, local::procfs},
     isolation::Isolation,
     kept_logs,
-    leases::{Leases, Managers},
+    leases::Managers,
     logs::Source,
     metrics::Observer,
     remotes::{self, Remote, Remotes},
     reporter::Reporter,
     session::{FIRST_PERIOD, NodeInfo, Sessions},
-    standby::Lasting,
     task::runner::RunnerContext,
     task_store::{self, TaskStore},
     usage::Meter,
-    volumes::Volumes,
+    volumes::{Volumes, storage::Storage},
     worker::{Handle, MatchingTask, Worker},
 };
 
@@ -150,7 +149,7 @@ impl Agent {
             parts.spawn(running.in_current_span());
         }
         let volumes = config.executor.volumes(&config.state_dir);
-        let volumes = volumes.map(|driver| Volumes::new(driver, &config.state_dir));
+        let volumes = volumes.map(|driver| Storage::new(driver, &config.state_dir));
         let shared = RunnerContext {
             volumes: volumes.clone(),
             executor: Arc::clone(&config.executor),
@@ -192,13 +191,8 @@ impl Agent {
             images,
         });
         let labels = watch::Sender::new(config.labels);
-        let standbys = volumes.clone().map(|volumes| Lasting {
-            leases: Leases::new(volumes.freezers().clone()),
-            rounds: Default::default(),
-            volumes,
-        });
-        if let Some(lasting) = &standbys {
-            let renewals = lasting.leases.clone().renew(Managers {
+        if let Some(storage) = &volumes {
+            let renewals = storage.leases.clone().renew(Managers {
                 tls: config.tls.clone(),
                 known: remotes.all(),
                 latest: session.clone(),
@@ -206,7 +200,6 @@ impl Agent {
             parts.spawn(stop.clone().run_until_cancelled_owned(renewals).map(drop));
         }
         let sessions = Sessions {
-            standbys,
             meter: meter.clone(),
             node: NodeInfo {
                 instance,
@@ -245,7 +238,7 @@ impl Agent {
             connected,
             executor: config.executor,
             on_stop: config.on_stop,
-            volumes,
+            volumes: volumes.map(|storage| storage.volumes),
             store,
             labels,
         })

@@ -3,17 +3,17 @@
 use std::{collections::HashMap, future::pending, sync::Arc};
 
 use skep_model::{service::container, task::short_name, volume};
-use skep_proto::skep::{
-    CallAnswer, ListenCallsRequest, NodeCall, RunningTask, node_call::Call,
-    node_calls_client::NodeCallsClient,
+use skep_proto::{
+    reply::{NodeCallsClient, Reply},
+    skep::{ListenCallsRequest, NodeCall, RunningTask, node_call::Call},
+    v1::{Task, TaskState},
 };
-use skep_proto::v1::{Task, TaskState};
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::{Code, Status, transport::Channel};
 
 use crate::{
-    access, cluster_images, error::Error, executor::Executor, kept_logs::Readers,
-    standby::Standbys, usage::Meter, volumes::transfers::Transfers, worker,
+    access, cluster_images, error::Error, executor::Executor, kept_logs::Readers, usage::Meter,
+    volumes::session::VolumeCalls, worker,
 };
 
 const CALL: &str = "calls";
@@ -31,8 +31,7 @@ pub(crate) struct Callee {
     /// The connection for streams into tasks.
     pub data: Channel,
     /// `None` if the executor has no volumes.
-    pub transfers: Option<Transfers>,
-    pub standbys: Option<Standbys>,
+    pub volumes: Option<VolumeCalls>,
     pub readers: Readers,
 }
 
@@ -72,25 +71,23 @@ async fn answer(
     callee: Arc<Callee>,
     call: NodeCall,
 ) -> Result<(), Status> {
-    let mut answer = CallAnswer {
-        id: call.id,
-        ..CallAnswer::default()
-    };
-    if let Err(status) = callee.execute(call.call, &mut answer).await {
-        (answer.code, answer.error) = (status.code().into(), status.message().to_owned());
+    let mut reply = Reply::default();
+    if let Err(status) = callee.execute(call.call, &mut reply).await {
+        (reply.answer.code, reply.answer.error) =
+            (status.code().into(), status.message().to_owned());
     }
-    client.answer_call(answer).await.map(drop)
+    reply.answer.id = call.id;
+    client.answer_call(reply).await.map(drop)
 }
 
 impl Callee {
-    async fn execute(&self, call: Option<Call>, answer: &mut CallAnswer) -> Result<(), Status> {
+    async fn execute(&self, call: Option<Call>, reply: &mut Reply) -> Result<(), Status> {
         let no_volumes = || {
             Status::failed_precondition(
                 "the node's executor has no volumes; use a node with the oci or docker executor",
             )
         };
-        let transfers = self.transfers.as_ref().ok_or_else(no_volumes);
-        let standbys = self.standbys.as_ref().ok_or_else(no_volumes);
+        let answer = &mut reply.answer;
         let (blobs, data) = (
             cluster_images::blobs(&self.meter.state_dir),
             self.data.clone(),
@@ -114,12 +111,6 @@ impl Callee {
                     },
                 );
             }
-            Some(Call::CompareUpload(request)) => {
-                answer.changes = Some(transfers?.compare(request).await?)
-            }
-            Some(Call::FindWritten(call)) => {
-                answer.written = transfers?.written(call.names).await?
-            }
             Some(Call::ListRunningTasks(_)) => answer.tasks = self.running_tasks().await,
             Some(Call::ReadUsage(request)) => {
                 answer.usage = Some(self.meter.measure(request.service_ids).await)
@@ -137,30 +128,18 @@ impl Callee {
                 .await?
             }
             Some(Call::Access(call)) => access::open(&self.worker, data, call).await?,
-            Some(Call::ListVolumes(_)) if transfers.is_err() => {}
-            Some(Call::ListVolumes(request)) => {
-                let (transfers, name) = (transfers?, request.name.clone());
-                answer.volumes = transfers.list(request).await?;
-                if !name.is_empty() && !answer.volumes.is_empty() {
-                    answer.tasks = Box::pin(transfers.foreign_writers(&name)).await;
-                }
-            }
-            Some(Call::CreateVolume(request)) => transfers?.create(request).await?,
-            Some(Call::RemoveVolume(name)) => transfers?.remove(&name).await?,
-            Some(Call::SendVolume(call)) => transfers?.send(call).await?,
-            Some(Call::StageVolume(call)) => transfers?.stage(call).await?,
-            Some(Call::SettleVolumes(call)) => transfers?.settle(call).await?,
-            Some(Call::Source(call)) => {
-                answer.standby = Some(Box::pin(standbys?.source.answer(call)).await?)
-            }
-            Some(Call::Standby(call)) => {
-                answer.standby = Some(Box::pin(standbys?.keeper.answer(call)).await?)
-            }
-            Some(Call::FenceTasks(call)) => {
-                answer.standby = Some(standbys?.fence(call.task_ids).await?)
-            }
             Some(Call::ListBlobs(_)) => answer.blobs = cluster_images::list(blobs).await?,
-            _ => {
+            Some(Call::ListVolumes(_) | Call::InspectVolumes(_)) if self.volumes.is_none() => {}
+            Some(call) => {
+                Box::pin(
+                    self.volumes
+                        .as_ref()
+                        .ok_or_else(no_volumes)?
+                        .answer(call, reply),
+                )
+                .await?
+            }
+            None => {
                 return Err(Status::unimplemented(
                     "this version of swarmd does not support the call; upgrade the node",
                 ));

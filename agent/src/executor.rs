@@ -23,6 +23,7 @@ use skep_proto::{
     skep::{DescribeImageRequest, ImageFacts},
     v1,
 };
+use skep_volumes::VolumeDriver;
 use tonic::transport::Channel;
 
 pub use self::entrance::Entrance;
@@ -30,7 +31,6 @@ use crate::{
     checkpoint::{CheckpointError, Description, Draft, Held, Saved},
     dependencies::Dependencies,
     disk,
-    volumes::driver::VolumeDriver,
 };
 pub use crate::{
     failure::Failure,

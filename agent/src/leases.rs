@@ -1,6 +1,6 @@
 //! Renews the leases of this node's tasks. This needs no session, so it finds another manager within seconds.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use futures_util::future::select_ok;
 use skep_model::volume::standby::LEASE;
@@ -9,6 +9,10 @@ use skep_proto::{
     v1,
 };
 use skep_security::{ServerName, Tls};
+use skep_volumes::{
+    blocking,
+    freezer::{Freezers, Group, uptime},
+};
 use tokio::{
     sync::{Mutex, watch},
     task::spawn_blocking,
@@ -16,16 +20,18 @@ use tokio::{
 };
 use tonic::{Status, transport::Channel};
 
-use crate::{
-    freezer::{Freezers, Group, uptime},
-    remotes::Remote,
-    volumes::blocking,
-};
+use crate::{disk, remotes::Remote};
 
 /// The pause between two renewals.
 const PERIOD: Duration = Duration::from_secs(1);
 /// The time for an answer on the last connection, and on new ones to all managers.
 const PATIENCE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(4)];
+
+/// Opens the freezers of the daemon with this state directory.
+pub(crate) fn freezers(state_dir: &Path) -> Freezers {
+    let identity = disk::identity(state_dir).unwrap_or_default();
+    Freezers::open(Path::new(skep_network::RUN_DIR).join(format!("wardens-{identity}")))
+}
 
 /// The leases of this node. Clones share them.
 #[derive(Clone)]

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::{Mutex, MutexGuard};
 use skep_proto::v1::{Task, TaskState};
+use skep_volumes::{TaskUse, Tasks};
 use tokio::sync::watch;
 
 use crate::task::desired::DesiredTask;
@@ -69,5 +70,16 @@ impl LocalTasks {
         let tasks = self.lock();
         let found = tasks.values().filter(|local| is_wanted(local));
         found.max_by_key(|local| created(&local.task)).cloned()
+    }
+}
+
+impl Tasks for LocalTasks {
+    fn all(&self) -> Vec<TaskUse> {
+        let describe = |local: &LocalTask| TaskUse {
+            task: Arc::clone(&local.task),
+            has_begun: local.has_begun,
+            has_ended: local.has_ended(),
+        };
+        self.lock().values().map(describe).collect()
     }
 }

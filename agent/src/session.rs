@@ -43,8 +43,7 @@ use crate::{
     overlays,
     remotes::{FAILED, Remote, Remotes},
     reporter::Reporter,
-    standby::{Lasting, Standbys},
-    volumes::{Volumes, transfers::Transfers},
+    volumes::{session::VolumeCalls, storage::Storage},
     worker,
 };
 
@@ -87,8 +86,7 @@ pub(crate) struct Sessions {
     pub(crate) remotes: Remotes,
     /// The checkpoints of tasks that move to this node.
     pub(crate) received: Received,
-    pub(crate) volumes: Option<Volumes>,
-    pub(crate) standbys: Option<Lasting>,
+    pub(crate) volumes: Option<Storage>,
     pub(crate) meter: crate::usage::Meter,
     pub(crate) backoff: Backoff,
     /// The ID of the last session. Empty before the first one.
@@ -267,24 +265,16 @@ impl Sessions {
             worker: self.worker.clone(),
             meter: self.meter.clone(),
             readers: Default::default(),
-            transfers: self
+            volumes: self
                 .volumes
                 .clone()
-                .map(|it| Transfers::new(it, data.clone())),
-            standbys: self.standbys.clone().map(|lasting| {
-                Standbys::new(
-                    lasting,
-                    self.worker.clone(),
-                    &self.meter.state_dir,
-                    data.clone(),
-                )
-            }),
+                .map(|storage| VolumeCalls::new(storage, self.worker.clone(), data.clone())),
             data,
         };
         self.node.executor.connected(channel);
         self.volumes
             .iter()
-            .for_each(|volumes| volumes.connected(channel));
+            .for_each(|storage| storage.uploads.fetcher.connected(channel));
         let networks = self.node.executor.networks();
         let networks = overlays::serve(networks, channel, &self.node.tls, self.latest.subscribe());
         let (latest, remotes, contact) = (&self.latest, &mut self.remotes, &self.contact);

@@ -8,7 +8,10 @@ use std::{
 
 use rustix::fs::{self, AtFlags, Mode};
 
-use crate::tree::{self, Marks, copy_tree};
+use crate::{
+    merge::copy_tree,
+    tree::{self, Marks},
+};
 
 /// The directory in the volume that receives the files. The volume can be a file system of its own, so it is inside.
 const INCOMPLETE: &CStr = c".skep-filling";

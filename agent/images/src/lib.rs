@@ -33,6 +33,7 @@ mod directory;
 mod fill;
 mod login;
 mod lookup;
+mod merge;
 mod overlay;
 mod pack;
 mod read_ahead;
@@ -42,21 +43,22 @@ mod settings;
 mod store;
 #[doc(hidden)]
 pub mod testing;
-mod tree;
 mod turns;
 mod unpack;
 mod user;
-pub mod volume;
 
 pub use fill::fill_volume;
 pub use login::Credentials;
 pub use lookup::{Published, check_login, look_up};
+pub use merge::copy_tree;
+pub use pack::pack_volume;
 pub use settings::Settings;
 pub use skep_archives::{
     Archive, Error, HealthCheck, ImageConfig, Limits, Packed, Platform, digest::Measured,
 };
 use skep_archives::{archive, compression, digest, error, json, manifest, source};
+use skep_host::tree;
 pub use store::{Blobs, Image, Removed, Root, Store, Summary};
-pub use tree::copy_tree;
 pub use turns::Turns;
+pub use unpack::unpack_volume;
 pub use user::{User, find_user};

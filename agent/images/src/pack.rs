@@ -14,6 +14,7 @@ use std::{
 };
 
 use rustix::fs::{self, FileType, Mode, OFlags, Stat};
+use skep_host::walk::{Event, Walk};
 use tar::{Builder, EntryType, Header};
 
 use crate::{
@@ -36,7 +37,7 @@ pub(crate) fn pack(
     out: impl Write,
 ) -> Result<(), Error> {
     let mut packer = Packer::new(Some(marks), out);
-    packer.directory(&directory, Path::new(""), 0)?;
+    packer.tree(directory)?;
     if is_whole {
         packer.mark(Path::new(""), b".wh..wh..opq")?;
     }
@@ -44,9 +45,9 @@ pub(crate) fn pack(
 }
 
 /// Writes the content of a volume to `out`, with devices, holes and all attributes. Sockets are left out.
-pub(crate) fn pack_volume(directory: OwnedFd, out: impl Write) -> Result<(), Error> {
+pub fn pack_volume(directory: OwnedFd, out: impl Write) -> Result<(), Error> {
     let mut packer = Packer::new(None, out);
-    packer.directory(&directory, Path::new(""), 0)?;
+    packer.tree(directory)?;
     packer.archive.finish().map_err(written)
 }
 
@@ -79,6 +80,24 @@ impl<W: Write> Packer<W> {
         }
     }
 
+    fn tree(&mut self, root: OwnedFd) -> Result<(), Error> {
+        for entry in Walk::new(root) {
+            let entry = entry.map_err(|error| Error::io("cannot read a file", error))?;
+            if self.marks.is_some() && entry.name.to_bytes().starts_with(b".wh.") {
+                return Err(invalid!(
+                    "{:?} has a name that means a deleted file in a layer; rename it",
+                    entry.path
+                ));
+            }
+            match entry.event {
+                Event::Enter => self.directory(&entry.dir, &entry.path, entry.depth)?,
+                Event::File => self.file(&entry.dir, &entry.name, &entry.path, &entry.stat)?,
+                Event::Leave | Event::Vanished => {}
+            }
+        }
+        Ok(())
+    }
+
     fn directory(&mut self, directory: &OwnedFd, path: &Path, depth: usize) -> Result<(), Error> {
         let failed = |error: io::Error| Error::io(format!("cannot read {path:?}"), error);
         if depth >= MAX_DEPTH {
@@ -100,43 +119,26 @@ impl<W: Write> Packer<W> {
         if depth > 0 && self.marks.is_some_and(|it| it.is_opaque(directory)) {
             self.mark(path, b".wh..wh..opq")?;
         }
-        for name in tree::names(directory).map_err(failed)? {
-            // A container that still runs in a copied root may have deleted the file in the meantime.
-            let Some(stat) = tree::look(directory, &name).map_err(failed)? else {
-                continue;
-            };
-            let path = path.join(OsStr::from_bytes(name.to_bytes()));
-            self.entry(directory, &name, &path, &stat, depth)?;
-        }
+
         Ok(())
     }
 
-    fn entry(
+    fn file(
         &mut self,
         parent: &OwnedFd,
         name: &CStr,
         path: &Path,
         stat: &Stat,
-        depth: usize,
     ) -> Result<(), Error> {
         let failed = |error: io::Error| Error::io(format!("cannot read {path:?}"), error);
         let is_layer = self.marks.is_some();
-        if is_layer && name.to_bytes().starts_with(b".wh.") {
-            return Err(invalid!(
-                "{path:?} has a name that means a deleted file in a layer; rename it"
-            ));
-        }
+
         if is_layer && tree::is_whiteout(stat) {
             let mark = [b".wh.", name.to_bytes()].concat();
             return self.mark(path.parent().unwrap_or(Path::new("")), &mark);
         }
         let kind = tree::kind(stat);
-        if kind == FileType::Directory {
-            return match tree::open_directory(parent, name) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                child => self.directory(&child.map_err(failed)?, path, depth + 1),
-            };
-        }
+
         if kind == FileType::Socket {
             return Ok(());
         }

@@ -11,7 +11,8 @@ use crate::{
     Error, Limits,
     compression::decompress,
     digest::Digest,
-    tree::{self, Marks},
+    merge::merge,
+    tree::Marks,
     unpack::{Origin, Rules, unpack},
 };
 
@@ -51,7 +52,7 @@ pub fn unpack_layer(
 pub fn merge_layers(layers: &[&Path], into: &Path) -> io::Result<()> {
     let into = File::open(into)?;
     for layer in layers {
-        tree::merge(File::open(layer)?.as_fd(), into.as_fd(), marks())?;
+        merge(File::open(layer)?.as_fd(), into.as_fd(), marks())?;
     }
     Ok(())
 }

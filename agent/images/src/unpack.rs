@@ -486,3 +486,23 @@ impl Layer<'_> {
         Ok(())
     }
 }
+
+/// Unpacks the tar archive of a volume into an empty directory.
+pub fn unpack_volume(archive: &mut impl Read, directory: OwnedFd) -> Result<(), Error> {
+    /// The largest number of files in an archive. Only the disk limits their size.
+    const MAX_FILES: u64 = 100_000_000;
+    let rules = Rules {
+        origin: Origin::Volume,
+        marks: match rustix::process::geteuid().is_root() {
+            true => Marks::Trusted,
+            false => Marks::User,
+        },
+        limits: &Limits {
+            unpacked_bytes: u64::MAX,
+            files: MAX_FILES,
+            ..Limits::default()
+        },
+        check: &|| Ok(()),
+    };
+    unpack(archive, directory, &[], &rules).map(drop)
+}

@@ -1,7 +1,7 @@
 use std::{fs, path::Path};
 
 use super::*;
-use crate::disk::small::Disk;
+use crate::small_disk::Disk;
 
 fn put(key: &str, value: &str) -> Change {
     (key.to_owned(), Some(value.as_bytes().to_vec()))

@@ -31,15 +31,18 @@ use futures_util::{
     stream::BoxStream,
 };
 use skep_network::Networks;
-use skep_proto::skep::{DescribeImageRequest, ImageFacts};
-use skep_proto::v1;
+use skep_proto::{
+    skep::{DescribeImageRequest, ImageFacts},
+    v1,
+};
+use skep_volumes::VolumeDriver;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
 
 use self::{controller::DockerController, leftovers::Leftovers, monitor::Monitor};
 pub use self::{engine::Engine, membership::Membership, plugin::Plugin};
 use super::{Controller, Executor, Failure, LogLine, TaskContext, conditions::Conditions, space};
-use crate::{cluster_images::Fetcher, overlays, volumes::VolumeDriver};
+use crate::{cluster_images::Fetcher, overlays};
 
 /// The default address of a Docker engine.
 pub const DEFAULT_HOST: &str = "unix:///var/run/docker.sock";

@@ -8,7 +8,6 @@ pub(crate) mod exec;
 pub(crate) mod handle;
 pub(crate) mod health;
 pub(crate) mod health_check;
-pub(crate) mod launcher;
 pub(crate) mod limits;
 pub(crate) mod logs;
 pub(crate) mod probe;
@@ -22,6 +21,7 @@ use std::{io, os::fd::BorrowedFd, time::Duration};
 
 use futures_util::future::BoxFuture;
 use rustix::process::{Pid, Signal};
+pub(crate) use skep_host::launcher;
 use skep_proto::{
     skep::ExecRequest,
     v1::{self, TaskState},

@@ -42,8 +42,11 @@ use rustix::process::geteuid;
 use skep_images::Store;
 use skep_model::{ability, executor};
 use skep_network::Networks;
-use skep_proto::skep::{DescribeImageRequest, ImageFacts};
-use skep_proto::v1::{self, task_spec};
+use skep_proto::{
+    skep::{DescribeImageRequest, ImageFacts},
+    v1::{self, task_spec},
+};
+use skep_volumes::VolumeDriver;
 
 pub(crate) use self::leftovers::{end_leftovers, has_container};
 use self::{
@@ -67,7 +70,7 @@ use super::{
     process::ProcessExecutor,
     space,
 };
-use crate::{overlays, volumes::VolumeDriver};
+use crate::overlays;
 
 /// How long an image stays after its last use, however full the disk is. The next task of its service may need it.
 const IMAGE_GRACE: Duration = Duration::from_secs(20);

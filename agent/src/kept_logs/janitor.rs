@@ -8,6 +8,7 @@ use std::{
 };
 
 use jiff::Timestamp;
+use skep_host::space::lacking;
 use skep_model::labels::LOG_SPACE;
 use skep_proto::v1::SessionMessage;
 use tokio::{
@@ -17,10 +18,7 @@ use tokio::{
 };
 
 use super::retention::{self, Fate, Sized};
-use crate::executor::{
-    local::logs::shelf::{self, ADDED},
-    space,
-};
+use crate::executor::local::logs::shelf::{self, ADDED};
 
 const DEFAULT_SPACE: u64 = 1 << 30;
 /// The time between two looks at the disk, and between two listings while there is room.
@@ -51,7 +49,7 @@ pub(crate) async fn tidy(
             continue;
         }
         let swept = spawn_blocking(move || {
-            (is_due || retention::space(used, limit, space::lacking(&root)) < used)
+            (is_due || retention::space(used, limit, lacking(&root)) < used)
                 .then(|| sweep(&root, limit))
         });
         let Ok(Some(swept)) = swept.await else {
@@ -70,7 +68,7 @@ pub(super) fn sweep(root: &Path, limit: u64) -> io::Result<u64> {
         part,
     }));
     let mut used: u64 = parts.iter().map(|sized| sized.bytes).sum();
-    let space = retention::space(used, limit, space::lacking(root));
+    let space = retention::space(used, limit, lacking(root));
     for (Sized { part, bytes }, fate) in
         retention::plan(&parts, space, Timestamp::now().as_second())
     {

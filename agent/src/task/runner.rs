@@ -38,7 +38,7 @@ use crate::{
     task::errors::EXECUTOR_ERRORS,
     task_sockets,
     task_store::TaskStore,
-    volumes::{Volumes, uploads, usage::Use},
+    volumes::{storage::Storage, uploads, usage::Use},
 };
 
 /// The pause before a step is retried after a temporary failure.
@@ -52,7 +52,7 @@ pub(crate) struct RunnerContext {
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) dependencies: Dependencies,
     pub(crate) node: Arc<skep_model::template::Node>,
-    pub(crate) volumes: Option<Volumes>,
+    pub(crate) volumes: Option<Storage>,
 }
 
 /// The origin of a task.

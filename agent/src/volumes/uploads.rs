@@ -17,13 +17,12 @@ use skep_proto::{
     skep::UploadManifest,
     v1::{Mount, Task, mount::Type, task_spec::Runtime},
 };
-use tonic::{Code, Status};
-
-use super::{
-    VolumeDriver,
-    driver::blocking,
+use skep_volumes::{
+    Volumes, beside, blocking, content,
     uploaded::{Base, Uploaded},
 };
+use tonic::{Code, Status};
+
 use crate::{cluster_images::Fetcher, disk, executor::container::files, failure::Failure};
 
 /// Returns the directory with the read-only copies of the task that has the directory `dir`.
@@ -70,11 +69,11 @@ pub(crate) fn bind_copies(mut task: Arc<Task>, dir: &Path) -> Arc<Task> {
 }
 
 /// The uploads of a node.
-pub(super) struct Uploads {
-    pub driver: Arc<dyn VolumeDriver>,
+pub(crate) struct Uploads {
+    pub volumes: Volumes,
     pub fetcher: Fetcher,
     pub blobs: Blobs,
-    /// By the name of the volume.
+    /// By task ID.
     pub turns: Turns,
 }
 
@@ -143,7 +142,7 @@ impl Uploads {
         blocking(move || {
             let _turn = turn;
             disk::create_dir(dir.parent().unwrap_or(&dir))?;
-            let new = Uploaded(super::beside(&dir, disk::UNFINISHED));
+            let new = Uploaded(beside(&dir, disk::UNFINISHED));
             disk::build_dir(&dir, |_| {
                 fetched.unpack(&blobs, &new.0)?;
                 inner.iter().try_for_each(|inner| inner.create(&new))
@@ -156,7 +155,7 @@ impl Uploads {
     pub async fn fill(&self, mount: &Mount, upload: Upload) -> Result<(), Status> {
         let name = &mount.source;
         skep_model::volume::check_name(name).map_err(Status::invalid_argument)?;
-        let turn = self.turns.of(name.clone()).lock_owned().await;
+        let turn = self.volumes.upload_lock(name).lock_owned().await;
         let mut labels = mount.volume_options.clone().unwrap_or_default().labels;
         labels.retain(|label, _| !label.starts_with("skep."));
         let new = NodeVolume {
@@ -164,7 +163,7 @@ impl Uploads {
             labels,
             ..NodeVolume::default()
         };
-        self.driver.create(new).await?;
+        self.volumes.driver().create(new).await?;
         let path = self.path(name).await?;
         let volume = Uploaded(path.clone());
         let base = blocking(move || volume.base()).await?;
@@ -193,7 +192,7 @@ impl Uploads {
 
     /// Returns the directory of a volume.
     pub async fn path(&self, name: &str) -> Result<PathBuf, Status> {
-        let found = self.driver.list(name.to_owned()).await?.pop();
+        let found = self.volumes.driver().list(name.to_owned()).await?.pop();
         let found = found.filter(NodeVolume::is_local).map(|volume| volume.path);
         found.ok_or_else(|| Status::not_found(format!("this node has no local volume {name}")))
     }
@@ -211,7 +210,7 @@ impl Fetched {
         // This deletes a damaged blob, so the next attempt fetches it again.
         blobs.get(&self.archive, &mut io::sink()).map_err(failed)?;
         let archive = io::BufReader::new(blobs.open(&self.archive).map_err(failed)?);
-        skep_images::volume::import(dir, archive).map_err(failed)
+        content::import(dir, archive).map_err(failed)
     }
 }
 

@@ -3,27 +3,19 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use skep_model::{
-    compose,
-    labels::START_EMPTY,
-    template,
+    compose, template,
     upload::{self, Mode, Upload},
     volume::{self, Mounted, Sharing, directory, writers},
 };
 use skep_proto::v1::{Task, TaskState, mount::Type};
+use skep_volumes::{blocking, freezer::Freezers, uploaded::Uploaded};
 use tokio::{sync::watch, task::spawn_blocking, time::timeout};
 use tonic::Status;
 
-use super::{
-    Volumes, blocking,
-    copy::{self, LocalCopy},
-    heritage,
-    known::Witness,
-    uploaded::Uploaded,
-};
+use super::{entrance::between_pauses, heritage, storage::Storage};
 use crate::{
     disk,
     executor::{Entrance, Failure, Patience, Rest},
-    freezer::Freezers,
     local_tasks::{LocalTask, LocalTasks, created},
     task::desired::DesiredTask,
 };
@@ -36,7 +28,7 @@ const BEGUN: &str = "begun";
 
 /// The use of volumes by one task. It ends when this is dropped.
 pub(crate) struct Use {
-    volumes: Volumes,
+    storage: Storage,
     task: Arc<Task>,
     /// The directory of the task.
     dir: PathBuf,
@@ -49,7 +41,7 @@ fn temporary(status: Status) -> Failure {
 impl Use {
     /// Registers a task.
     pub(crate) fn new(
-        volumes: &Volumes,
+        storage: &Storage,
         desired: &watch::Receiver<DesiredTask>,
         state: &watch::Receiver<TaskState>,
         node: &template::Node,
@@ -65,13 +57,13 @@ impl Use {
             has_begun: status.runtime_status.is_some()
                 || status.state() >= TaskState::Starting && dir.join(BEGUN).exists(),
         };
-        volumes.tasks.lock().insert(task.id.clone(), local);
-        let volumes = volumes.clone();
-        Some(Self { volumes, task, dir })
+        storage.tasks.lock().insert(task.id.clone(), local);
+        let storage = storage.clone();
+        Some(Self { storage, task, dir })
     }
 
     pub(crate) fn tasks(&self) -> &LocalTasks {
-        &self.volumes.tasks
+        &self.storage.tasks
     }
 
     /// Returns the volumes and directories whose data the task needs.
@@ -96,41 +88,20 @@ impl Use {
                 let _ = blocking(move || std::fs::create_dir_all(path)).await;
             }
         }
-        self.volumes.uploads.provide(&self.task, &self.dir).await
+        self.storage.uploads.provide(&self.task, &self.dir).await
     }
 
     /// Remembers the volumes of a task that was prepared.
     pub(crate) async fn remember(&self) {
         for mounted in self.mounted() {
-            self.volumes.remember(&mounted.name).await;
+            self.storage.volumes.remember(&mounted.name).await;
         }
     }
 
     /// Remembers the volumes of a task that ran under the last daemon, even if they are missing now.
     pub(crate) async fn remember_earlier(&self) {
         for Mounted { name, .. } in self.mounted() {
-            let known = Arc::clone(&self.volumes.known);
-            if known.has(&name) {
-                continue;
-            }
-            let Ok(mut found) = self.volumes.list(&name).await else {
-                continue;
-            };
-            let Some(found) = found.pop() else {
-                let missing =
-                    move || known.change(|known| drop(known.insert(name, Witness::default())));
-                let _ = spawn_blocking(missing).await;
-                continue;
-            };
-            // Older versions forgot host directories at each connection.
-            let copy = LocalCopy::at(found.path.clone());
-            if found.is_local()
-                && spawn_blocking(move || copy.has_files())
-                    .await
-                    .unwrap_or(false)
-            {
-                self.volumes.remember(&name).await;
-            }
+            self.storage.volumes.remember_earlier(name).await;
         }
     }
 
@@ -148,7 +119,7 @@ impl Use {
         }
         self.check_predecessors()?;
         if compose::follows(self.task.spec()) {
-            heritage::inherit(&self.volumes, &self.task)
+            heritage::inherit(&self.storage, &self.task)
                 .await
                 .map_err(temporary)?;
         }
@@ -166,6 +137,7 @@ impl Use {
     async fn check_foreign_writers(&self) -> Result<(), Failure> {
         for name in writers::guarded(&self.task) {
             let others = self
+                .storage
                 .volumes
                 .foreign_writers(&name)
                 .await
@@ -199,7 +171,7 @@ impl Use {
 
     /// Checks that the volumes have the content that the task must get.
     async fn check_content(&self) -> Result<(), Failure> {
-        let mut installed = self.volumes.installed.subscribe();
+        let mut installed = self.storage.volumes.installations();
         while let Err(why) = self.compare().await {
             if timeout(INSTALLATION, installed.changed()).await.is_err() {
                 return Err(temporary(why));
@@ -210,24 +182,10 @@ impl Use {
 
     async fn compare(&self) -> Result<(), Status> {
         for mounted in self.mounted() {
-            let (wanted, name) = (volume::generation(&self.task, &mounted.name), mounted.name);
-            let found = self.volumes.list(&name).await?.pop();
-            let is_external = found.as_ref().is_some_and(|found| !found.is_local());
-            let copy = found
-                .filter(|_| !is_external)
-                .map(|found| LocalCopy::at(found.path));
-            let may_be_new = is_external
-                || START_EMPTY.get(&self.task.service_annotations().labels) == Some(true);
-            if !may_be_new {
-                self.volumes.check_present(&name, copy.clone()).await?;
-            }
-            let problem = blocking(move || copy::problem(copy.as_ref(), wanted)).await?;
-            if let Some(problem) = problem {
-                return Err(Status::failed_precondition(format!(
-                    "the copy of the volume {name} on this node {problem}; see `swarmctl volume inspect {name}`, and choose a copy \
-                     with `swarmctl volume use`"
-                )));
-            }
+            self.storage
+                .volumes
+                .admit(&self.task, &mounted.name)
+                .await?;
         }
         Ok(())
     }
@@ -267,7 +225,7 @@ impl Use {
             match () {
                 () if !volume::holds_data(mount) => {}
                 () if is_uploaded => {
-                    uploaded.extend(self.volumes.uploads.path(&mount.source).await.map(Uploaded))
+                    uploaded.extend(self.storage.uploads.path(&mount.source).await.map(Uploaded))
                 }
                 () => return Patience::new(|| true),
             }
@@ -277,13 +235,13 @@ impl Use {
 
     /// Returns the times at which the task is frozen.
     pub(crate) fn rest(&self) -> Rest {
-        let (freezers, id) = (self.volumes.freezers.clone(), self.task.id.clone());
+        let (freezers, id) = (self.storage.freezers.clone(), self.task.id.clone());
         Rest::new(move |since| freezers.has_rested_since(&id, since))
     }
 
     /// Returns an entrance whose commands do not start while the task is frozen for a point.
     pub(crate) fn between_pauses(&self, entrance: Entrance) -> Entrance {
-        self.volumes.freezers.between_pauses(entrance)
+        between_pauses(&self.storage.freezers, entrance)
     }
 
     /// Kills the task if its lease has ended. This must come before each attempt to stop it.
@@ -298,7 +256,7 @@ impl Use {
 
     async fn with_freezers(&self, work: fn(&Freezers, &str)) {
         if volume::has_local(self.task.spec()) {
-            let (freezers, id) = (self.volumes.freezers.clone(), self.task.id.clone());
+            let (freezers, id) = (self.storage.freezers.clone(), self.task.id.clone());
             let _ = spawn_blocking(move || work(&freezers, &id)).await;
         }
     }
@@ -325,7 +283,7 @@ impl Use {
             for (mount, upload) in
                 upload::of_task(older.task.spec()).filter(|(mount, _)| mount.source == own.source)
             {
-                result = result.and(self.volumes.uploads.fill(mount, upload).await);
+                result = result.and(self.storage.uploads.fill(mount, upload).await);
             }
         }
         if let Err(status) = result {
@@ -341,7 +299,7 @@ impl Use {
     pub(crate) async fn bequeath(&self) -> Result<(), String> {
         let later = self.tasks().newest(|other| other.shares_slot(&self.task));
         match later.filter(|heir| !heir.has_begun && !compose::follows(self.task.spec())) {
-            Some(heir) => heritage::inherit(&self.volumes, &heir.task)
+            Some(heir) => heritage::inherit(&self.storage, &heir.task)
                 .await
                 .map_err(|status| status.message().to_owned()),
             None => Ok(()),
@@ -351,6 +309,6 @@ impl Use {
 
 impl Drop for Use {
     fn drop(&mut self) {
-        self.volumes.tasks.lock().remove(&self.task.id);
+        self.storage.tasks.lock().remove(&self.task.id);
     }
 }

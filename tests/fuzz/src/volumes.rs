@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use skep_images::volume::{Sender, receive};
+use skep_volumes::content::{Sender, receive};
 
 /// Fills a volume, or the earlier copy of it. Its link leads to the directory beside it.
 fn fill(volume: &Path) {

@@ -11,9 +11,9 @@ use crate::{
     Error,
     directory::{Use, delete, read_use},
     error::invalid,
+    merge::merge,
     overlay,
     pack::{open, pack},
-    tree,
     unpack::{Origin, Rules, unpack},
 };
 
@@ -91,7 +91,7 @@ impl Inner {
                 } else {
                     let root = File::open(new.join("root"))?;
                     for layer in lower.iter().rev().chain([&upper]) {
-                        tree::merge(layer.as_fd(), root.as_fd(), marks)?;
+                        merge(layer.as_fd(), root.as_fd(), marks)?;
                     }
                     delete(&new.join("upper"))?;
                 }

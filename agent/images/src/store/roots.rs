@@ -15,6 +15,7 @@ use crate::{
     Error,
     directory::{Use, delete, list, read_use},
     error::invalid,
+    merge::merge,
     overlay, tree,
 };
 
@@ -124,7 +125,7 @@ impl Inner {
                 // An image can have no layers.
                 root.set_permissions(fs::Permissions::from_mode(0o755))?;
                 for layer in layers {
-                    tree::merge(files(layer)?.as_fd(), root.as_fd(), marks)?;
+                    merge(files(layer)?.as_fd(), root.as_fd(), marks)?;
                 }
                 Ok(())
             }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use bollard::models::{Mount, MountType};
 use skep_model::{compose, upload, volume::anonymous};
 use skep_proto::v1::Task;
+use skep_volumes::blocking;
 
 use super::{
     engine::{Engine, found},
@@ -14,7 +15,6 @@ use super::{
 use crate::{
     disk,
     executor::{Failure, container::LABEL_TASK},
-    volumes::blocking,
 };
 
 /// The version of the engine's API that has subpaths of volumes.

@@ -12,16 +12,14 @@ use bollard::{
 use futures_util::future::{BoxFuture, FutureExt as _};
 use skep_model::volume::NodeVolume;
 use skep_proto::v1::Task;
+use skep_volumes::{VolumeDriver, Writer};
 use tonic::Status;
 
 use super::{
     engine::{Engine, failure, found},
     writers,
 };
-use crate::{
-    executor::{Failure, container::LABEL_TASK},
-    volumes::{VolumeDriver, Writer},
-};
+use crate::executor::{Failure, container::LABEL_TASK};
 
 /// The label of the volumes that an engine has named itself.
 const ANONYMOUS: &str = "com.docker.volume.anonymous";

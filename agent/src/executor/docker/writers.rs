@@ -12,15 +12,12 @@ use bollard::{
     query_parameters::ListContainersOptionsBuilder,
 };
 use skep_model::volume::{directory, inspection::ForeignContainer};
+use skep_volumes::{Writer, blocking};
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::engine::{Engine, failure};
-use crate::{
-    executor::container::LABEL_TASK,
-    host_paths,
-    volumes::{Writer, blocking},
-};
+use crate::{executor::container::LABEL_TASK, host_paths};
 
 /// The label with the name of a container's Compose project.
 const LABEL_PROJECT: &str = "com.docker.compose.project";

@@ -28,6 +28,7 @@ use rustix::{
     fs::{Mode, OFlags, ResolveFlags, StatVfsMountFlags, openat2, statvfs},
     io::Errno,
 };
+use skep_volumes::beside;
 
 pub(super) use self::{
     driver::Directories,
@@ -38,7 +39,7 @@ pub(super) use self::{
     upgrade::{Resident, Residents},
 };
 use super::rootfs;
-use crate::{disk, volumes::beside};
+use crate::disk;
 
 const MAX_FILE: u64 = 1 << 20;
 

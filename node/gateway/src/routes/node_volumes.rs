@@ -219,7 +219,7 @@ pub async fn prune(
             && volumes.tasks(&volume.name).is_empty()
         {
             let size = tokio::task::spawn_blocking(move || {
-                skep_images::volume::size(&volume.path, deadline)
+                skep_volumes::content::size(&volume.path, deadline)
             })
             .await;
             if remove(&shared, &*volumes, &volume.name).await.is_ok() {

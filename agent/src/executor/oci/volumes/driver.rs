@@ -14,6 +14,7 @@ use skep_model::{
     volume::{NodeVolume, directory::is_directory, is_name},
 };
 use skep_proto::v1::Task;
+use skep_volumes::{STAGED, VolumeDriver, Writer, blocking};
 use tonic::Status;
 
 use super::{Driver, MAX_FILE, Options, Volume, lock};
@@ -23,7 +24,6 @@ use crate::{
         docker::writers,
         oci::{host::Host, rootfs::clean},
     },
-    volumes::{STAGED, VolumeDriver, Writer, blocking},
 };
 
 /// The value that a list shows for a damaged file.

@@ -6,7 +6,6 @@
 use std::{
     fs::{self, File, Metadata},
     io::{self, ErrorKind},
-    iter,
     os::{
         fd::{AsFd as _, AsRawFd as _},
         unix::fs::MetadataExt as _,
@@ -15,10 +14,12 @@ use std::{
     time::SystemTime,
 };
 
+use skep_host::walk::Walk;
 use skep_model::{executor::HIDDEN_VOLUME, labels::Labels, volume::is_name};
+use skep_volumes::beside;
 
 use super::{has_entries, lock, nested::open_dir};
-use crate::{disk, volumes::beside};
+use crate::disk;
 
 /// The part of a volume's name that marks it as data that tasks no longer see.
 const HIDDEN: &str = ".hidden-by-upgrade-";
@@ -166,17 +167,13 @@ fn discard(dir: &Path) -> io::Result<()> {
 
 /// Returns a directory and everything below it. Follows no link.
 fn walk(dir: &Path) -> impl Iterator<Item = io::Result<(PathBuf, Metadata)>> {
-    let mut rest = vec![dir.to_owned()];
-    iter::from_fn(move || {
-        let path = rest.pop()?;
-        Some(fs::symlink_metadata(&path).and_then(|found| {
-            if found.is_dir() {
-                for entry in fs::read_dir(&path)? {
-                    rest.push(entry?.path());
-                }
-            }
-            Ok((path, found))
-        }))
+    let (walk, error) = match Walk::open(dir) {
+        Ok(walk) => (Some(walk), None),
+        Err(error) => (None, Some(Err(error))),
+    };
+    walk.into_iter().flatten().chain(error).map(|entry| {
+        let path = dir.join(entry?.path);
+        fs::symlink_metadata(&path).map(|found| (path, found))
     })
 }
 

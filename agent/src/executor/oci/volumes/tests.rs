@@ -4,7 +4,7 @@ use std::{
 };
 
 use super::*;
-use crate::disk::small::Disk;
+use crate::small_disk::Disk;
 
 fn create(volume: &Path, filled_from: &str, root: &Path) {
     try_create(volume, filled_from, root).unwrap();

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use skep_images::Store;
 use skep_model::{service::container, task, volume};
 use skep_proto::v1::{self, TaskState, mount::Type};
+use skep_volumes::{Known, has_generation};
 use tokio::runtime::Handle;
 
 use super::{
@@ -22,10 +23,7 @@ use super::{
     nested::Nested,
     volumes_dir,
 };
-use crate::{
-    executor::{TaskContext, oci::has_container},
-    volumes::{Known, has_generation},
-};
+use crate::executor::{TaskContext, oci::has_container};
 
 /// The file among the anonymous volumes of a task which says that none of them covers data.
 const SETTLED: &str = "settled";

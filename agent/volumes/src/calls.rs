@@ -1,0 +1,82 @@
+//! Answers the leader's calls about volumes and standbys.
+
+use std::fmt;
+
+use skep_proto::{reply::Reply, skep::node_call::Call};
+use tonic::Status;
+
+use crate::{
+    session::Session,
+    standby::{Keeper, Source, Standbys},
+    transfers::Transfers,
+    volumes::Volumes,
+};
+
+/// The operations in which this node takes part during one session.
+pub struct Calls<S> {
+    transfers: Transfers<S>,
+    source: Source<S>,
+    keeper: Keeper<S>,
+}
+
+impl<S: Session> Calls<S> {
+    /// Begins a session, and deletes the temporary copies of earlier ones.
+    pub fn new(volumes: Volumes, standbys: Standbys, session: S) -> Self {
+        let Standbys { places, rounds } = standbys;
+        places.clean();
+        Self {
+            transfers: Transfers::new(volumes.clone(), session.clone()),
+            keeper: Keeper {
+                volumes: volumes.clone(),
+                session: session.clone(),
+                places: places.clone(),
+            },
+            source: Source {
+                volumes,
+                rounds,
+                session,
+                places,
+            },
+        }
+    }
+
+    /// Executes a call, and writes its result to `reply`.
+    ///
+    /// # Errors
+    /// The code is `Unimplemented` for a call that this crate does not know.
+    pub async fn answer(&self, call: Call, reply: &mut Reply) -> Result<(), Status> {
+        let (transfers, answer) = (&self.transfers, &mut reply.answer);
+        match call {
+            Call::CompareUpload(request) => {
+                answer.changes = Some(transfers.compare(request).await?)
+            }
+            Call::FindWritten(call) => answer.written = transfers.written(call.names).await?,
+            Call::ListVolumes(request) => {
+                let name = request.name.clone();
+                answer.volumes = transfers.list(request).await?;
+                if !name.is_empty() && !answer.volumes.is_empty() {
+                    answer.tasks = Box::pin(transfers.foreign_writers(&name)).await;
+                }
+            }
+            Call::CreateVolume(request) => transfers.create(request).await?,
+            Call::RemoveVolume(name) => transfers.remove(&name).await?,
+            Call::SendVolume(call) => transfers.send(call).await?,
+            Call::StageVolume(call) => transfers.stage(call).await?,
+            Call::SettleVolumes(call) => transfers.settle(call).await?,
+            Call::Source(call) => answer.standby = Some(Box::pin(self.source.answer(call)).await?),
+            Call::Standby(call) => answer.standby = Some(Box::pin(self.keeper.answer(call)).await?),
+            _ => {
+                return Err(Status::unimplemented(
+                    "this version of swarmd does not support the call; upgrade the node",
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<S> fmt::Debug for Calls<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Calls").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,47 @@
+//! The content of volumes: archives, and copies on other nodes. Everything here blocks.
+//!
+//! Owners, modes, times, links, devices, extended attributes and holes are kept. No link is ever followed.
+
+mod archive;
+mod duplicate;
+mod pages;
+mod receiver;
+mod record;
+mod sender;
+#[cfg(test)]
+mod standby_tests;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::HashSet, path::Path, time::Instant};
+
+use skep_host::walk::{Event, Walk};
+
+pub use self::{
+    archive::{export, import},
+    duplicate::{Twin, duplicate},
+    pages::describe,
+    receiver::receive,
+    sender::Sender,
+};
+
+/// The greatest depth of a directory. Each level needs an open file.
+const MAX_DEPTH: usize = 256;
+/// The unit of `st_blocks` in bytes.
+const STAT_BLOCK: u64 = 512;
+
+/// Returns the bytes that a directory uses on its disk. `None` if it cannot be read before the deadline.
+pub fn size(directory: &Path, deadline: Instant) -> Option<u64> {
+    let (mut sum, mut linked) = (0, HashSet::new());
+    for entry in Walk::open(directory).ok()? {
+        let entry = entry
+            .ok()
+            .filter(|entry| entry.depth <= MAX_DEPTH && Instant::now() < deadline)?;
+        if entry.event == Event::File
+            && (entry.stat.st_nlink == 1 || linked.insert(entry.stat.st_ino))
+        {
+            sum += u64::try_from(entry.stat.st_blocks).unwrap_or(0) * STAT_BLOCK;
+        }
+    }
+    Some(sum)
+}

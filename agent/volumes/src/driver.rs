@@ -1,0 +1,80 @@
+//! The operations on volumes that each executor provides.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use futures_util::future::BoxFuture;
+use skep_model::volume::{NodeVolume, inspection::ForeignContainer};
+use skep_proto::v1::Task;
+use tokio::task::spawn_blocking;
+use tonic::Status;
+
+/// A running container of a Docker engine that has a writable mount.
+#[derive(Debug)]
+pub struct Writer {
+    /// The ID of its task, which can be one of another cluster.
+    pub task_id: Option<String>,
+    /// Its description.
+    pub container: ForeignContainer,
+}
+
+/// Finds, creates and removes the volumes of an executor. Their directories must be reachable for the daemon.
+pub trait VolumeDriver: Send + Sync + 'static {
+    /// Returns the volume with this name, or all that have a name if it is empty.
+    fn list(&self, name: String) -> BoxFuture<'_, Result<Vec<NodeVolume>, Status>>;
+
+    /// Creates a volume unless it exists. Its path and time do not matter.
+    fn create(&self, volume: NodeVolume) -> BoxFuture<'_, Result<(), Status>>;
+
+    /// Deletes a volume that no task uses.
+    fn remove(&self, name: String) -> BoxFuture<'_, Result<(), Status>>;
+
+    /// Returns the name of a container that runs with the volume, if the executor can have other containers than tasks.
+    fn container_on(&self, name: String) -> BoxFuture<'_, Result<Option<String>, Status>> {
+        let _ = name;
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Returns the containers of this host's Docker engine that can write to a volume or a host directory.
+    fn writers<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<Writer>, Status>>;
+
+    /// Returns the directory of the anonymous volume that a task has or had at `target`.
+    fn anonymous<'a>(
+        &'a self,
+        task: &'a Task,
+        target: &'a str,
+    ) -> BoxFuture<'a, Result<Option<PathBuf>, Status>> {
+        let _ = (task, target);
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Returns the state directory, in which the node remembers its volumes. Without one, a restart forgets them.
+    fn state_dir(&self) -> Option<&Path> {
+        None
+    }
+
+    /// Returns a directory that only disappears with the disk of the volume in `dir`, or by [`Self::remove`].
+    fn witness<'a>(&self, dir: &'a Path) -> &'a Path {
+        dir
+    }
+}
+
+/// Runs work on the disk.
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, Status> {
+    let done = spawn_blocking(work).await;
+    done.map_err(io::Error::from).flatten().map_err(status)
+}
+
+pub(crate) fn status(error: io::Error) -> Status {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Status::resource_exhausted(
+            format!("{error}; free up space on the disk, or choose another node"),
+        ),
+        io::ErrorKind::InvalidInput => Status::invalid_argument(error.to_string()),
+        _ => Status::internal(error.to_string()),
+    }
+}

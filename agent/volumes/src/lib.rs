@@ -1,0 +1,33 @@
+//! A node's data: its copies of volumes, the standbys that it keeps for other nodes, and the fencing of tasks.
+//!
+//! [`Volumes`] lasts as long as the daemon. [`Calls`] answers the leader during one session. The agent provides
+//! everything else through three traits: [`VolumeDriver`], [`Tasks`] and [`Session`].
+//!
+//! # Rules
+//! - A task gets a volume only if it has the generation that the scheduler has named, and is not stale.
+//! - A task waits while a volume that this node has had is missing, unless a command has removed it.
+//! - New content is staged beside a volume, and replaces it only after the cluster has recorded that.
+
+mod calls;
+pub mod content;
+mod copy;
+mod driver;
+pub mod freezer;
+mod host_directory;
+mod known;
+mod originals;
+mod session;
+mod standby;
+mod transfers;
+pub mod uploaded;
+mod volumes;
+
+pub use self::{
+    calls::Calls,
+    copy::{STAGED, beside, has_generation, replace},
+    driver::{VolumeDriver, Writer, blocking},
+    known::Known,
+    session::{Pause, Session},
+    standby::Standbys,
+    volumes::{TaskUse, Tasks, Volumes},
+};

@@ -1,0 +1,82 @@
+//! The volumes of this node as the original or the target of a standby.
+
+use std::{collections::BTreeMap, fs, path::PathBuf};
+
+use skep_model::volume::{self, NodeVolume};
+use tonic::Status;
+
+use crate::{
+    copy::{self, LocalCopy},
+    driver::blocking,
+    volumes::Volumes,
+};
+
+/// The number of characters of a name that stay in that of its earlier content.
+const MAX_STEM: usize = 200;
+
+impl Volumes {
+    /// Returns the directory of a volume, if it has this generation and its data is there.
+    pub(crate) async fn original(&self, name: &str, generation: u64) -> Result<PathBuf, Status> {
+        let copy = LocalCopy::at(self.find_local(name).await?);
+        self.check_present(name, Some(copy.clone())).await?;
+        let dir = copy.dir.clone();
+        let problem = blocking(move || match copy::has_generation(&copy.dir, generation)? {
+            true => copy::problem(Some(&copy), generation),
+            false => Ok(Some("is not the one that the cluster expects".to_owned())),
+        });
+        problem.await?.map_or(Ok(dir), |problem| {
+            Err(Status::failed_precondition(format!(
+                "the copy of the volume {name} {problem}; see `swarmctl volume inspect {name}`"
+            )))
+        })
+    }
+
+    async fn find_local(&self, name: &str) -> Result<PathBuf, Status> {
+        let found = Some(self.find(name).await?).filter(NodeVolume::is_local);
+        let external = || {
+            Status::failed_precondition(format!(
+                "the volume {name} has a plugin or options, so Skep cannot copy its data"
+            ))
+        };
+        found.map(|volume| volume.path).ok_or_else(external)
+    }
+
+    /// Returns the IDs of the tasks that have begun to write to one of these volumes, and whether each still may.
+    pub(crate) fn writers(&self, names: &[String]) -> BTreeMap<String, bool> {
+        let tasks = self.tasks.all();
+        let writers = tasks.iter().filter(|local| {
+            let mut mounts = volume::named(local.task.spec());
+            local.has_begun && mounts.any(|mount| !mount.readonly && names.contains(&mount.source))
+        });
+        writers
+            .map(|local| (local.task.id.clone(), !local.has_ended))
+            .collect()
+    }
+
+    /// Moves the content of a volume to a new one whose name ends with `aside`, because a failover must not delete it.
+    /// Returns the directory that is staged under this ID.
+    pub(crate) async fn make_way(
+        &self,
+        name: &str,
+        aside: &str,
+        staging_id: &str,
+    ) -> Result<PathBuf, Status> {
+        let copy = LocalCopy::at(self.find_local(name).await?);
+        let (staged, dir) = (copy.staged(staging_id), copy.dir.clone());
+        if blocking(move || Ok(copy.is_empty())).await? {
+            return Ok(staged);
+        }
+        self.check_unused(name).await?;
+        let name = format!("{name:.MAX_STEM$}{aside}");
+        let to = self
+            .create(NodeVolume {
+                name,
+                ..NodeVolume::default()
+            })
+            .await?
+            .path;
+        let id = staging_id.to_owned();
+        blocking(move || copy::replace(&dir, &to, &id).and_then(|()| fs::create_dir(&dir))).await?;
+        Ok(staged)
+    }
+}

@@ -1,0 +1,287 @@
+//! The named volumes and the host directories of this node.
+
+use std::{collections::BTreeSet, fmt, sync::Arc};
+
+use skep_images::Turns;
+use skep_model::{
+    labels::START_EMPTY,
+    volume::{self, NodeVolume, directory::is_directory, inspection::ForeignContainer},
+};
+use skep_proto::v1::Task;
+use tokio::{sync::watch, task::spawn_blocking};
+use tonic::Status;
+
+use crate::{
+    copy::{self, LocalCopy, STAGED, beside},
+    driver::{VolumeDriver, blocking},
+    host_directory,
+    known::{Known, Witness},
+};
+
+/// Lists the tasks of this node.
+pub trait Tasks: Send + Sync + 'static {
+    /// Returns all tasks, also those that have ended.
+    fn all(&self) -> Vec<TaskUse>;
+}
+
+/// A task, as far as it matters to its volumes.
+#[derive(Clone, Debug)]
+pub struct TaskUse {
+    /// The task, with its templates expanded.
+    pub task: Arc<Task>,
+    /// Whether its process may have been started.
+    pub has_begun: bool,
+    /// Whether it can no longer run.
+    pub has_ended: bool,
+}
+
+/// The volumes of a node. Clones share them.
+#[derive(Clone)]
+pub struct Volumes {
+    driver: Arc<dyn VolumeDriver>,
+    pub(crate) tasks: Arc<dyn Tasks>,
+    /// Changes when content was installed.
+    pub(crate) installed: Arc<watch::Sender<()>>,
+    pub(crate) known: Arc<Known>,
+    upload_locks: Arc<Turns>,
+}
+
+fn has(local: &TaskUse, name: &str) -> bool {
+    volume::named(local.task.spec()).any(|mount| mount.source == name)
+}
+
+impl Volumes {
+    /// Opens the volumes of an executor.
+    pub fn new(driver: Arc<dyn VolumeDriver>, tasks: Arc<dyn Tasks>) -> Self {
+        let volumes = Self {
+            known: Arc::new(Known::open(driver.state_dir())),
+            driver,
+            tasks,
+            installed: Arc::default(),
+            upload_locks: Arc::default(),
+        };
+        let all = volumes.clone();
+        tokio::spawn(async move { all.remember("").await });
+        volumes
+    }
+
+    /// Returns the executor's driver.
+    pub fn driver(&self) -> &dyn VolumeDriver {
+        &*self.driver
+    }
+
+    /// Returns the lock that is held while a volume and its upload manifest may disagree.
+    pub fn upload_lock(&self, name: &str) -> Arc<tokio::sync::Mutex<()>> {
+        self.upload_locks.of(name.to_owned())
+    }
+
+    /// Returns a receiver that is notified when content was installed.
+    pub fn installations(&self) -> watch::Receiver<()> {
+        self.installed.subscribe()
+    }
+
+    /// Checks that a volume has the content that a task must get.
+    ///
+    /// # Errors
+    /// Says why the task must wait.
+    pub async fn admit(&self, task: &Task, name: &str) -> Result<(), Status> {
+        let (wanted, found) = (volume::generation(task, name), self.list(name).await?.pop());
+        let is_external = found.as_ref().is_some_and(|found| !found.is_local());
+        let copy = found
+            .filter(|_| !is_external)
+            .map(|found| LocalCopy::at(found.path));
+        let may_be_new =
+            is_external || START_EMPTY.get(&task.service_annotations().labels) == Some(true);
+        if !may_be_new {
+            self.check_present(name, copy.clone()).await?;
+        }
+        match blocking(move || copy::problem(copy.as_ref(), wanted)).await? {
+            None => Ok(()),
+            Some(problem) => Err(Status::failed_precondition(format!(
+                "the copy of the volume {name} on this node {problem}; see `swarmctl volume inspect {name}`, and choose a copy \
+                 with `swarmctl volume use`"
+            ))),
+        }
+    }
+
+    /// Remembers a volume of a task that ran under the last daemon, even if it is missing now.
+    pub async fn remember_earlier(&self, name: String) {
+        let known = Arc::clone(&self.known);
+        if known.has(&name) {
+            return;
+        }
+        let Ok(mut found) = self.list(&name).await else {
+            return;
+        };
+        let Some(found) = found.pop() else {
+            let missing =
+                move || known.change(|known| drop(known.insert(name, Witness::default())));
+            let _ = spawn_blocking(missing).await;
+            return;
+        };
+        // Older versions forgot host directories at each connection.
+        let copy = LocalCopy::at(found.path.clone());
+        if found.is_local()
+            && spawn_blocking(move || copy.has_files())
+                .await
+                .unwrap_or(false)
+        {
+            self.remember(&name).await;
+        }
+    }
+
+    /// Remembers a volume that a task has got. With an empty name, adds those of earlier versions.
+    pub async fn remember(&self, name: &str) {
+        let (found, volumes, is_all) = (self.list(name).await, self.clone(), name.is_empty());
+        let found = found.into_iter().flatten().filter(NodeVolume::is_local);
+        let _ = spawn_blocking(move || {
+            volumes.known.change(|known| {
+                for NodeVolume { name, path, .. } in found {
+                    let witness = if is_directory(&name) {
+                        &path
+                    } else {
+                        volumes.driver.witness(&path)
+                    };
+                    if !(is_all && known.contains_key(&name))
+                        && let Ok(witness) = Witness::of(witness)
+                    {
+                        known.insert(name, witness);
+                    }
+                }
+            });
+        })
+        .await;
+    }
+
+    /// Stops waiting for the disk of a volume.
+    pub async fn forget(&self, name: &str) {
+        let (known, name) = (Arc::clone(&self.known), name.to_owned());
+        let _ = spawn_blocking(move || known.change(|known| drop(known.remove(&name)))).await;
+    }
+
+    /// Returns the volume with this name, or all if it is empty.
+    ///
+    /// # Errors
+    /// Fails if the disk or the engine cannot be read.
+    pub async fn list(&self, name: &str) -> Result<Vec<NodeVolume>, Status> {
+        if is_directory(name) {
+            let name = name.to_owned();
+            return blocking(move || Ok(Vec::from_iter(host_directory::describe(name)))).await;
+        }
+        match name.is_empty() || volume::is_name(name) {
+            true => self.driver.list(name.to_owned()).await,
+            false => Ok(Vec::new()),
+        }
+    }
+
+    pub(crate) async fn find(&self, name: &str) -> Result<NodeVolume, Status> {
+        volume::check_name(name).map_err(Status::invalid_argument)?;
+        let found = self.list(name).await?.pop();
+        found.ok_or_else(|| Status::not_found(format!("get {name}: no such volume")))
+    }
+
+    /// Creates a volume unless it exists, and returns it.
+    ///
+    /// # Errors
+    /// Fails if its name, driver or options are invalid.
+    pub async fn create(&self, volume: NodeVolume) -> Result<NodeVolume, Status> {
+        let name = volume.name.clone();
+        volume::check_name(&name).map_err(Status::invalid_argument)?;
+        self.driver.create(volume).await?;
+        self.find(&name).await
+    }
+
+    /// Returns the IDs of the tasks on this node that have a volume, also of those that have ended.
+    pub fn tasks(&self, name: &str) -> Vec<String> {
+        let users = self.tasks.all();
+        users
+            .iter()
+            .filter(|local| has(local, name))
+            .map(|it| it.task.id.clone())
+            .collect()
+    }
+
+    /// Deletes a volume with its data.
+    ///
+    /// # Errors
+    /// Fails if it does not exist or is in use.
+    pub async fn remove(&self, name: &str) -> Result<NodeVolume, Status> {
+        let found = self.find(name).await?;
+        self.check_unused(name).await?;
+        if found.is_local() && beside(&found.path, STAGED).exists() {
+            return Err(Status::failed_precondition(format!(
+                "the volume {name} is receiving data"
+            )));
+        }
+        self.driver.remove(name.to_owned()).await?;
+        self.forget(name).await;
+        let copy = LocalCopy::at(found.path.clone());
+        blocking(move || copy.forget_upload()).await?;
+        Ok(found)
+    }
+
+    /// Fails if this node has had the volume, and its data is missing now.
+    pub(crate) async fn check_present(
+        &self,
+        name: &str,
+        copy: Option<LocalCopy>,
+    ) -> Result<(), Status> {
+        let (known, own) = (Arc::clone(&self.known), name.to_owned());
+        let find = move || {
+            Ok(known
+                .get(&own)
+                .filter(|witness| witness.misses(copy.as_ref())))
+        };
+        let Some(Witness { path, .. }) = blocking(find).await? else {
+            return Ok(());
+        };
+        let place = match path.as_os_str().is_empty() {
+            true => "the volumes".into(),
+            false => path.to_string_lossy(),
+        };
+        let means = if is_directory(name) {
+            "your own tools"
+        } else {
+            "`swarmctl volume import`"
+        };
+        Err(Status::failed_precondition(format!(
+            "the data of the volume {name} is missing on this node; mount the disk of {place}, restore the data with \
+             {means}, or start empty with `swarmctl volume use {name} --empty --node NODE`"
+        )))
+    }
+
+    /// Returns the containers that can write to a volume or directory, and are not tasks of this node.
+    pub async fn foreign_writers(&self, name: &str) -> Result<Vec<ForeignContainer>, Status> {
+        // Tasks come and go while the engine answers.
+        let mut own =
+            BTreeSet::from_iter(self.tasks.all().iter().map(|local| local.task.id.clone()));
+        let mut writers = self.driver.writers(name).await?;
+        own.extend(self.tasks.all().iter().map(|local| local.task.id.clone()));
+        writers.retain(|writer| writer.task_id.as_ref().is_none_or(|id| !own.contains(id)));
+        Ok(writers.into_iter().map(|writer| writer.container).collect())
+    }
+
+    pub(crate) async fn check_unused(&self, name: &str) -> Result<(), Status> {
+        let task = self
+            .tasks
+            .all()
+            .iter()
+            .find(|local| has(local, name) && !local.has_ended)
+            .map(|it| skep_model::task::name(&it.task));
+        let user = match task {
+            None => self.driver.container_on(name.to_owned()).await?,
+            task => task,
+        };
+        user.map_or(Ok(()), |user| {
+            Err(Status::failed_precondition(format!(
+                "the volume {name} is in use by {user}; stop it first"
+            )))
+        })
+    }
+}
+
+impl fmt::Debug for Volumes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Volumes").finish_non_exhaustive()
+    }
+}
