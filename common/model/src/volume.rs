@@ -3,9 +3,13 @@
 //! A volume is local if it has a name, the driver `local` and no options. Everything else may be shared storage.
 //! Under the rules of Compose, a [`directory`] of the host counts as a local volume too.
 
+pub mod account;
 pub mod anonymous;
 pub mod directory;
+pub mod history;
 pub mod inspection;
+pub mod role;
+pub mod split;
 pub mod standby;
 pub mod writers;
 
@@ -32,6 +36,8 @@ use crate::{
 /// The start of the labels of a task that have the generations of its volumes. Generation 0 has no label.
 pub const GENERATION: &str = "skep.generation.";
 
+/// The first bytes of an archive from `swarmctl cluster export`. It contains the archives of volumes.
+pub const CLUSTER_EXPORT: &str = "skep-export.json/00000000";
 /// The longest name in bytes. It is the limit of a directory's name.
 const MAX_NAME: usize = 255;
 

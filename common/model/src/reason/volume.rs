@@ -4,6 +4,8 @@ use std::fmt;
 
 use skep_proto::skep::{LocalVolume, VolumeRecord};
 
+use crate::volume::role::Role;
+
 /// The operation during which no task may use a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Hold {
@@ -80,7 +82,7 @@ impl CopyState {
             (Some(record), Some(stored)) if stored.generation < record.generation => Self::Older,
             (Some(_), None) if copy.answered => Self::Missing,
             _ if copy.users.is_empty() => Self::Unused,
-            (Some(record), _) if record.unwritten => Self::Unwritten,
+            (Some(record), _) if Role::of(record) == Role::Uploaded => Self::Unwritten,
             _ => Self::InUse,
         }
     }

@@ -1,5 +1,6 @@
 //! The settings of a standby copy, and the times on which the leader and the nodes must agree.
 
+pub mod point_kind;
 pub mod retention;
 
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use humantime::format_duration;
 use skep_proto::{
     Timestamp,
-    skep::{BackupRecord, StandbyPoint, StandbyRecord},
+    skep::{BackupRecord, DamagedFile, StandbyPoint, StandbyRecord},
     v1::ServiceSpec,
 };
 
@@ -19,6 +20,8 @@ use crate::{
 
 /// The time for which a task with an automatic failover may run after its node has asked a confirmed leader.
 pub const LEASE: Duration = Duration::from_secs(25);
+/// The label of a task that must get a lease before it starts.
+pub const NEEDS_LEASE: &str = "skep.lease";
 /// The time that a leader waits beyond a lease. In it, the node notices the end and freezes the task.
 pub const MARGIN: Duration = Duration::from_secs(2);
 /// The number of managers that an automatic failover needs. With fewer, the loss of one would freeze the tasks.
@@ -160,6 +163,18 @@ pub fn age(point: &StandbyPoint, now: Timestamp) -> Duration {
 pub fn pause_of(point: &StandbyPoint) -> Duration {
     let pause = point.pause.and_then(|pause| pause.try_into().ok());
     pause.unwrap_or_default()
+}
+
+/// Says which file is damaged.
+pub fn describe_damage(file: &DamagedFile) -> String {
+    match &*String::from_utf8_lossy(&file.path) {
+        "" => format!("files of {} are missing", file.volume),
+        path => format!(
+            "{:?} in {} differs from its checksum",
+            format!("/{path:.300}"),
+            file.volume
+        ),
+    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,19 @@
+//! The account of a cluster's data: which copies exist, which is the newest, and what a step would lose.
+//!
+//! It is a pure function of an [`Inventory`](skep_proto::skep::Inventory), which has the records and what the nodes have found on their disks.
+//! The leader and all clients ask it, so they cannot disagree.
+
+mod choice;
+mod copies;
+mod loss;
+#[cfg(test)]
+mod tests;
+
+pub use self::{
+    choice::Mismatch,
+    copies::{Account, Fault, Newest},
+    loss::{Divergence, Loss, Step},
+};
+
+/// The part of a volume's name that marks it as a stale copy which a failover has renamed.
+pub const BEFORE_FAILOVER: &str = ".before-failover-";

@@ -1,0 +1,108 @@
+//! Decides which volumes change together when the user chooses another copy.
+
+use std::fmt;
+
+use skep_proto::skep::{LocalVolume, inventory_node::State};
+
+use super::copies::Account;
+use crate::volume::{
+    directory::is_directory,
+    role::{Cause, Role},
+};
+
+/// A volume of which a node has no copy from the same moment as the chosen one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mismatch {
+    chosen: String,
+    other: String,
+    node: String,
+}
+
+impl fmt::Display for Mismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            chosen,
+            other,
+            node,
+        } = self;
+        write!(
+            f,
+            "{chosen} belongs with {other}, and {node} has no copy of {other} from the same moment; first restore it with \
+             `swarmctl volume import {other} FILE --node {node}`, or start it empty with `swarmctl volume use {other} --empty --node {node}`"
+        )
+    }
+}
+
+impl Account {
+    /// Returns the other copies on a node that tasks must get together with its copy of a volume.
+    ///
+    /// Host directories are never among them, because only the user knows what they contain.
+    ///
+    /// # Errors
+    /// Fails if the tasks would get volumes from different moments.
+    pub fn chosen_with(&self, name: &str, node_id: &str) -> Result<Vec<&LocalVolume>, Mismatch> {
+        if is_directory(name) || self.node_state(node_id) != Some(State::Answered) {
+            return Ok(Vec::new());
+        }
+        let is_used = self
+            .siblings(name)
+            .chain(self.primary(name))
+            .any(|copy| !copy.users.is_empty());
+        let (chosen, mut others) = (self.copy(name, node_id), Vec::new());
+        for primary in self
+            .siblings(name)
+            .filter(|primary| !is_directory(&primary.name))
+        {
+            let there = self
+                .copy(&primary.name, node_id)
+                .filter(|copy| copy.stored.is_some());
+            if primary.node_id == node_id {
+                // An empty one may be the mount point of a missing disk, for which its tasks must keep waiting.
+                others.extend(there.filter(|copy| has_files(copy)));
+                continue;
+            }
+            let matches = |copy: &&LocalVolume| {
+                (copy.record.is_some() || has_files(copy) || !has_files(primary))
+                    && chosen.is_none_or(|chosen| self.is_same_moment(chosen, copy))
+            };
+            let is_optional = is_used && primary.users.is_empty()
+                || primary.record.as_ref().map(Role::of) == Some(Role::Uploaded);
+            match there.filter(matches) {
+                Some(copy) => others.push(copy),
+                None if is_optional => {}
+                None => {
+                    return Err(Mismatch {
+                        chosen: name.to_owned(),
+                        other: primary.name.clone(),
+                        node: self.node_name(node_id).to_owned(),
+                    });
+                }
+            }
+        }
+        Ok(others)
+    }
+
+    /// Whether two copies on one node were last used together, as far as their records and descriptions tell.
+    fn is_same_moment(&self, chosen: &LocalVolume, other: &LocalVolume) -> bool {
+        let move_id = |copy| Some(&self.report(copy)?.history.as_ref()?.seal.as_ref()?.move_id);
+        match [chosen, other].map(|copy| copy.record.as_ref().map(Role::of)) {
+            [
+                Some(Role::Stale(Cause::Move)),
+                Some(Role::Stale(Cause::Move)),
+            ] => move_id(chosen)
+                .zip(move_id(other))
+                .is_none_or(|(one, other)| one == other),
+            [
+                Some(Role::Primary | Role::Uploaded),
+                Some(Role::Stale(Cause::Move)),
+            ] => false,
+            // An earlier command has replaced only the other volume, so the tasks have not run since.
+            [Some(Role::Primary | Role::Uploaded), _] => true,
+            [one, other] => one == other,
+        }
+    }
+}
+
+fn has_files(copy: &LocalVolume) -> bool {
+    copy.stored.as_ref().is_some_and(|stored| !stored.empty)
+}

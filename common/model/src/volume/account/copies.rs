@@ -1,0 +1,211 @@
+//! Finds the copies of a volume, and the newest among them.
+
+use std::ops::Deref;
+
+use skep_proto::skep::{
+    Inventory, LocalVolume, PointSource, Standby, StandbyReport, VolumeGroup, VolumeReport,
+    inventory_node::State,
+};
+
+use crate::volume::history::{self, Relation};
+
+/// An inventory, with the questions that it answers.
+#[derive(Clone, Debug, Default)]
+pub struct Account(pub Inventory);
+
+impl Deref for Account {
+    type Target = Inventory;
+
+    fn deref(&self) -> &Inventory {
+        &self.0
+    }
+}
+
+/// The reason why a primary may not have the newest data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// Its node has not answered.
+    Unreachable,
+    /// It has no record, or its node does not find it.
+    Missing,
+    /// It has no file, unlike its standby.
+    Emptied,
+    /// Its disk has another generation than its record.
+    WrongGeneration,
+    /// Its history lacks syncs that a standby has received.
+    Behind,
+}
+
+/// The copy with the newest data that the cluster can get.
+#[derive(Clone, Copy, Debug)]
+pub enum Newest<'a> {
+    /// The primary is intact.
+    Primary(&'a LocalVolume),
+    /// The primary has this fault, and a standby has a recovery point.
+    Standby(&'a Standby, Fault),
+    /// The primary has this fault, and no standby can replace it.
+    Nowhere(Fault),
+}
+
+impl Account {
+    /// Returns the copies of a volume on all nodes, without its standbys.
+    pub fn copies<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a LocalVolume> {
+        self.volumes.iter().filter(move |copy| copy.name == name)
+    }
+
+    /// Returns the copy on a node.
+    pub fn copy(&self, name: &str, node_id: &str) -> Option<&LocalVolume> {
+        self.copies(name).find(|copy| copy.node_id == node_id)
+    }
+
+    /// Returns the copy that a command means if it names no node.
+    pub fn primary(&self, name: &str) -> Option<&LocalVolume> {
+        self.copies(name).find(|copy| copy.main)
+    }
+
+    /// Returns the standbys of a volume that have a node.
+    pub fn standbys_of<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Standby> {
+        self.standbys.iter().filter(move |standby| {
+            !standby.id.is_empty() && standby.volumes.iter().any(|own| own == name)
+        })
+    }
+
+    /// Returns the group of a volume's primary.
+    pub fn group(&self, name: &str) -> Option<&VolumeGroup> {
+        self.groups
+            .iter()
+            .find(|group| group.members.iter().any(|member| member.name == name))
+    }
+
+    /// Returns the primaries of the other volumes and directories that belong with a volume.
+    pub fn siblings<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a LocalVolume> {
+        let members = self
+            .group(name)
+            .into_iter()
+            .flat_map(|group| &group.members);
+        members
+            .filter(move |member| member.name != name)
+            .filter_map(|member| self.primary(&member.name))
+    }
+
+    /// Returns the report of a copy. An older node sends none.
+    pub fn report(&self, copy: &LocalVolume) -> Option<&VolumeReport> {
+        self.volume_reports
+            .iter()
+            .find(|report| report.name == copy.name && report.node_id == copy.node_id)
+    }
+
+    /// Returns the report of a standby. An older node sends none.
+    pub fn standby_report(&self, standby: &Standby) -> Option<&StandbyReport> {
+        self.standby_reports
+            .iter()
+            .find(|report| report.standby_id == standby.id)
+    }
+
+    /// Returns the name of a node, or its ID if it has left.
+    pub fn node_name<'a>(&'a self, id: &'a str) -> &'a str {
+        self.nodes
+            .iter()
+            .find(|node| node.id == id)
+            .map_or(id, |node| &node.name)
+    }
+
+    /// Returns whether a node has answered, or why not. `None` if it has left, or was not asked.
+    pub fn node_state(&self, id: &str) -> Option<State> {
+        self.nodes
+            .iter()
+            .find(|node| node.id == id)
+            .map(|node| node.state())
+    }
+
+    /// Returns the copy with the newest data of a volume.
+    pub fn newest(&self, name: &str) -> Newest<'_> {
+        let fault = match self
+            .primary(name)
+            .map(|primary| (primary, self.fault(primary)))
+        {
+            Some((primary, None)) => return Newest::Primary(primary),
+            Some((_, Some(fault))) => fault,
+            None => Fault::Missing,
+        };
+        self.best_standby(name)
+            .map_or(Newest::Nowhere(fault), |standby| {
+                Newest::Standby(standby, fault)
+            })
+    }
+
+    /// Returns the standby to which a volume would fail over now.
+    pub fn best_standby(&self, name: &str) -> Option<&Standby> {
+        let usable = self.standbys_of(name).filter(|standby| {
+            standby.answered && standby.point.is_some() && standby.node_id != standby.source_node_id
+        });
+        usable.max_by_key(|standby| {
+            let time = standby
+                .point
+                .as_ref()
+                .and_then(|point| point.time)
+                .unwrap_or_default();
+            let is_ahead = standby
+                .volumes
+                .iter()
+                .filter_map(|name| self.primary(name))
+                .any(|primary| self.is_behind(primary, standby));
+            (is_ahead, time.seconds, time.nanos)
+        })
+    }
+
+    /// Checks a copy that tasks use against its disk and its standbys.
+    pub fn fault(&self, copy: &LocalVolume) -> Option<Fault> {
+        let Some(stored) = &copy.stored else {
+            return Some(if copy.answered {
+                Fault::Missing
+            } else {
+                Fault::Unreachable
+            });
+        };
+        let generation = copy.record.as_ref().map_or(0, |record| record.generation);
+        let standbys = || {
+            self.standbys_of(&copy.name)
+                .filter(|standby| standby.source_node_id == copy.node_id)
+        };
+        if stored.outdated || stored.generation != generation {
+            Some(Fault::WrongGeneration)
+        } else if standbys().any(|standby| self.is_behind(copy, standby)) {
+            Some(Fault::Behind)
+        } else {
+            (stored.empty && standbys().any(|standby| self.has_files(standby, &copy.name)))
+                .then_some(Fault::Emptied)
+        }
+    }
+
+    fn source(&self, name: &str) -> Option<&PointSource> {
+        self.group(name)?
+            .members
+            .iter()
+            .find(|member| member.name == name)
+    }
+
+    fn is_behind(&self, primary: &LocalVolume, standby: &Standby) -> bool {
+        let compare = || {
+            let history = self.report(primary)?.history.as_ref();
+            Some(history::compare(
+                self.source(&primary.name)?,
+                history,
+                standby.point.as_ref()?,
+                self.standby_report(standby)?,
+            ))
+        };
+        compare() == Some(Relation::Behind)
+    }
+
+    fn has_files(&self, standby: &Standby, name: &String) -> bool {
+        let mut sources = standby.point.iter().flat_map(|point| &point.sources);
+        standby.answered
+            && sources.any(|source| source.name == *name)
+            && match self.standby_report(standby) {
+                Some(report) => !report.empty.contains(name),
+                // A sync fails if the primary is empty and the standby is not.
+                None => !standby.error.is_empty(),
+            }
+    }
+}

@@ -1,0 +1,156 @@
+//! Compares the histories that copies have on their disks.
+//!
+//! A primary counts its syncs to each standby, and the standby stores the counts with the data. A primary whose disk was
+//! restored from a snapshot has a lower count than its standby. No sync raises that count, because no sync is allowed.
+
+use std::fmt;
+
+use skep_proto::skep::{CopyHistory, PointSource, StandbyPoint, StandbyReport, SyncCount};
+
+/// The number of standbys that a history remembers. A standby that it has forgotten counts as newer.
+const MAX_STANDBYS: usize = 32;
+
+fn count(history: &CopyHistory, standby_id: &str) -> u64 {
+    let found = history
+        .syncs
+        .iter()
+        .find(|sync| sync.standby_id == standby_id);
+    found.map_or(0, |sync| sync.count)
+}
+
+/// Adds a sync to a history.
+pub fn count_sync(history: &mut CopyHistory, standby_id: &str) {
+    let count = count(history, standby_id).saturating_add(1);
+    history.syncs.retain(|sync| sync.standby_id != standby_id);
+    history.syncs.push(SyncCount {
+        standby_id: standby_id.to_owned(),
+        count,
+    });
+    history
+        .syncs
+        .drain(..history.syncs.len().saturating_sub(MAX_STANDBYS));
+}
+
+/// The relation of a copy to the newest recovery point of a standby.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Relation {
+    /// The copy has developed from the recovery point, or the standby has no history to compare.
+    Continues,
+    /// The copy may lack data of the recovery point: a command has replaced it, or it has lost its description.
+    Unrelated,
+    /// The copy lacks data of the recovery point, although the records say that it continues it.
+    Behind,
+}
+
+/// Compares the copy that the records call `source`, and that has this history, with a standby.
+pub fn compare(
+    source: &PointSource,
+    history: Option<&CopyHistory>,
+    point: &StandbyPoint,
+    standby: &StandbyReport,
+) -> Relation {
+    let theirs = standby
+        .histories
+        .iter()
+        .find(|theirs| theirs.volume == source.name);
+    let needed = theirs.map_or(0, |theirs| count(theirs, &standby.standby_id));
+    match history.map(|history| count(history, &standby.standby_id)) {
+        own if own.unwrap_or(0) >= needed => Relation::Continues,
+        Some(_) if point.sources.contains(source) => Relation::Behind,
+        _ => Relation::Unrelated,
+    }
+}
+
+/// A primary that is [behind](Relation::Behind) its standby. Both stay until the user chooses one.
+#[derive(Clone, Copy, Debug)]
+pub struct Conflict<'a> {
+    /// The name of the volume.
+    pub volume: &'a str,
+    /// The name of the primary's node.
+    pub node: &'a str,
+}
+
+impl Conflict<'_> {
+    /// Returns the two commands between which the user must choose.
+    pub fn remedy(self) -> String {
+        let Self { volume, node } = self;
+        format!(
+            "continue on the standby with `swarmctl volume failover {volume}`, or keep the primary with `swarmctl volume use {volume} --node {node}`"
+        )
+    }
+}
+
+impl fmt::Display for Conflict<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { volume, node } = self;
+        write!(
+            f,
+            "the volume {volume} on {node} lacks writes that its standby has, as after a restore of its disk"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(syncs: &str) -> CopyHistory {
+        let mut history = CopyHistory::default();
+        syncs
+            .chars()
+            .for_each(|id| count_sync(&mut history, &id.to_string()));
+        history
+    }
+
+    #[test]
+    fn only_a_copy_with_all_syncs_of_a_standby_continues_it() {
+        let point = StandbyPoint {
+            sources: vec![PointSource::default()],
+            ..Default::default()
+        };
+        let report = StandbyReport {
+            standby_id: "a".into(),
+            histories: vec![after("aa")],
+            ..Default::default()
+        };
+        for (generation, syncs, expected) in [
+            (0, Some("aa"), Relation::Continues),
+            (1, Some("aaab"), Relation::Continues),
+            (0, Some("a"), Relation::Behind),
+            (0, Some("abbbb"), Relation::Behind),
+            (0, Some("ccc"), Relation::Behind),
+            (1, Some("a"), Relation::Unrelated),
+            (0, None, Relation::Unrelated),
+        ] {
+            let (source, history) = (
+                PointSource {
+                    generation,
+                    ..Default::default()
+                },
+                syncs.map(after),
+            );
+            assert_eq!(
+                compare(&source, history.as_ref(), &point, &report),
+                expected,
+                "{syncs:?}"
+            );
+            assert_eq!(
+                compare(&source, history.as_ref(), &point, &StandbyReport::default()),
+                Relation::Continues
+            );
+        }
+    }
+
+    #[test]
+    fn a_history_forgets_the_oldest_standbys() {
+        let history = after(&String::from_iter('A'..='z'));
+        assert_eq!(
+            (
+                history.syncs.len(),
+                count(&history, "A"),
+                count(&history, "z")
+            ),
+            (MAX_STANDBYS, 0, 1)
+        );
+    }
+}
