@@ -1,6 +1,11 @@
 //! Renews the leases of this node's tasks. This needs no session, so it finds another manager within seconds.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use futures_util::future::select_ok;
 use skep_model::volume::standby::LEASE;
@@ -38,7 +43,9 @@ pub(crate) fn freezers(state_dir: &Path) -> Freezers {
 pub(crate) struct Leases {
     freezers: Freezers,
     /// Locked from a request until its answer is applied. Otherwise an old release could end a new lease.
-    turn: Arc<Mutex<()>>,
+    /// It has the last connection that has answered.
+    turn: Arc<Mutex<Option<Channel>>>,
+    managers: Arc<OnceLock<Managers>>,
 }
 
 /// The managers that a node can ask.
@@ -52,7 +59,11 @@ pub(crate) struct Managers {
 impl Leases {
     pub fn new(freezers: Freezers) -> Self {
         let turn = Arc::default();
-        Self { freezers, turn }
+        Self {
+            freezers,
+            turn,
+            managers: Arc::default(),
+        }
     }
 
     /// Gives tasks their first lease. Returns their IDs.
@@ -71,17 +82,54 @@ impl Leases {
         .await
     }
 
+    /// Gets the lease of a task whose container is about to start, unless the leader says that it needs none.
+    pub async fn acquire(&self, task_id: String, container_id: String) -> Result<(), Status> {
+        let refused = || {
+            Status::unavailable(
+                "the task waits for its failover lease, which only a leader with a quorum can grant",
+            )
+        };
+        let managers = self.managers.get().ok_or_else(refused)?;
+        // Tasks that wait for an unreachable leader must not queue up before the renewals.
+        let mut turn = timeout(PERIOD, Arc::clone(&self.turn).lock_owned())
+            .await
+            .map_err(|_| refused())?;
+        let (request, sent) = (
+            RenewLeasesRequest {
+                task_ids: vec![task_id.clone()],
+            },
+            uptime(),
+        );
+        let answer = managers
+            .ask(&request, &mut turn)
+            .await
+            .ok_or_else(refused)?;
+        if !answer.granted.contains(&task_id) {
+            return answer
+                .released
+                .contains(&task_id)
+                .then_some(())
+                .ok_or_else(refused);
+        }
+        let freezers = self.freezers.clone();
+        blocking(move || {
+            let _turn = turn;
+            freezers.lease_before_start(&task_id, container_id, sent + LEASE)
+        })
+        .await
+    }
+
     /// Runs for ever.
     pub async fn renew(self, managers: Managers) {
-        let mut channel = None;
+        let managers = self.managers.get_or_init(|| managers);
         loop {
-            self.renew_once(&managers, &mut channel).await;
+            self.renew_once(managers).await;
             sleep(PERIOD).await;
         }
     }
 
-    async fn renew_once(&self, managers: &Managers, channel: &mut Option<Channel>) {
-        let (_turn, freezers) = (self.turn.lock().await, self.freezers.clone());
+    async fn renew_once(&self, managers: &Managers) {
+        let (mut channel, freezers) = (self.turn.lock().await, self.freezers.clone());
         if !freezers.has_leases() {
             *channel = None;
             return;
@@ -93,7 +141,7 @@ impl Leases {
             return;
         }
         let (request, sent) = (RenewLeasesRequest { task_ids }, uptime());
-        let Some(answer) = managers.ask(&request, channel).await else {
+        let Some(answer) = managers.ask(&request, &mut channel).await else {
             return;
         };
         let freezers = self.freezers.clone();

@@ -28,6 +28,11 @@ pub(crate) trait Inside: Send + Sync {
     /// Returns the first process of the task. Its files, network and counters are those of the task.
     fn process(&self) -> BoxFuture<'_, Result<MainProcess, String>>;
 
+    /// Returns the ID of the prepared container, if it differs from that of its task.
+    fn container_id(&self) -> BoxFuture<'_, Result<Option<String>, String>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// Starts a command with the user, the environment and the limits of the task. The future must not be dropped.
     fn exec(&self, request: ExecRequest) -> BoxFuture<'_, Result<RunningCommand, String>>;
 }

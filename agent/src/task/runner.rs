@@ -390,6 +390,7 @@ impl Runner {
             ));
         }
         if let Some(volumes) = &self.volumes {
+            Box::pin(volumes.lease(self.entrance.get())).await?;
             volumes.begin().await?;
             controller.set_patience(volumes.patience().await);
         }

@@ -27,6 +27,10 @@ impl Inside for BetweenPauses {
         self.inner.0.process()
     }
 
+    fn container_id(&self) -> BoxFuture<'_, Result<Option<String>, String>> {
+        self.inner.0.container_id()
+    }
+
     fn exec(&self, request: ExecRequest) -> BoxFuture<'_, Result<RunningCommand, String>> {
         async move {
             let turn = self.turn.read().await;

@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use skep_model::{
     compose, template,
     upload::{self, Mode, Upload},
-    volume::{self, Mounted, Sharing, directory, writers},
+    volume::{self, Mounted, Sharing, directory, standby::NEEDS_LEASE, writers},
 };
 use skep_proto::v1::{Task, TaskState, mount::Type};
 use skep_volumes::{blocking, freezer::Freezers, uploaded::Uploaded};
@@ -91,7 +91,7 @@ impl Use {
         self.storage.uploads.provide(&self.task, &self.dir).await
     }
 
-    /// Remembers the volumes of a task that was prepared.
+    /// Remembers the volumes of a task that was prepared or started.
     pub(crate) async fn remember(&self) {
         for mounted in self.mounted() {
             self.storage.volumes.remember(&mounted.name).await;
@@ -132,6 +132,26 @@ impl Use {
             let _ = blocking(move || disk::write_volatile(&path, b"")).await;
         }
         Ok(())
+    }
+
+    /// Gets the lease without which the leader does not expect the task to run.
+    pub(crate) async fn lease(&self, entrance: Option<&Entrance>) -> Result<(), Failure> {
+        let Some(entrance) =
+            entrance.filter(|_| self.task.annotations().labels.contains_key(NEEDS_LEASE))
+        else {
+            return Ok(());
+        };
+        let id = &self.task.id;
+        let container_id = entrance
+            .0
+            .container_id()
+            .await
+            .map_err(Failure::Temporary)?;
+        self.storage
+            .leases
+            .acquire(id.clone(), container_id.unwrap_or_else(|| id.clone()))
+            .await
+            .map_err(temporary)
     }
 
     async fn check_foreign_writers(&self) -> Result<(), Failure> {

@@ -92,6 +92,7 @@ impl Freezers {
         let (lease, pause) = (None, None);
         let new = group.cloned().map(|group| Orders {
             group,
+            starting: None,
             lease,
             pause,
         });
@@ -99,7 +100,11 @@ impl Freezers {
             return Ok(());
         };
         let mut orders = before.clone();
+        if let Some(group) = group.filter(|group| group.exists()) {
+            (orders.group, orders.starting) = (group.clone(), None);
+        }
         edit(&mut orders);
+        orders.locate();
         disk::create_dir(&dir)?;
         // `has_rested_since` waits for this lock, so it cannot see the end of a pause without the time of the thaw.
         let mut thawed = self.thawed.lock();
@@ -120,11 +125,11 @@ impl Freezers {
             reap(warden);
             return disk::remove_dir(&dir);
         }
-        let has_group = orders.group.exists();
+        let has_task = orders.has_task(uptime());
         let watched = tasks
             .entry(id.to_owned())
             .or_insert(Watched { orders, warden });
-        if has_group && let Some(new) = warden::ensure(&dir)? {
+        if has_task && let Some(new) = warden::ensure(&dir)? {
             reap(watched.warden.replace(new));
         }
         Ok(())
@@ -195,6 +200,18 @@ impl Freezers {
         })
     }
 
+    /// Gives a task a lease until `end`, and a warden, before its container starts.
+    pub fn lease_before_start(
+        &self,
+        id: &str,
+        container_id: String,
+        end: Duration,
+    ) -> io::Result<()> {
+        self.change(id, Some(&Group::default()), |orders| {
+            (orders.starting, orders.lease) = (Some(container_id), Some(end))
+        })
+    }
+
     /// Whether any task may have a lease. This does not block.
     pub fn has_leases(&self) -> bool {
         self.tasks.try_lock().is_none_or(|tasks| !tasks.is_empty())
@@ -224,8 +241,11 @@ impl Freezers {
             .lock()
             .get(id)
             .map(|watched| watched.orders.clone());
-        if let Some(orders) = orders.filter(|orders| orders.is_expired(uptime())) {
-            orders.group.kill();
+        if let Some(mut orders) = orders.filter(|orders| orders.is_expired(uptime())) {
+            orders.locate();
+            if orders.group.exists() {
+                orders.group.kill();
+            }
             self.renew(id, None);
         }
     }

@@ -192,6 +192,10 @@ impl Inside for EngineEntrance {
         self.find().boxed()
     }
 
+    fn container_id(&self) -> BoxFuture<'_, Result<Option<String>, String>> {
+        self.container().map(|id| id.map(Some)).boxed()
+    }
+
     fn exec(&self, request: ExecRequest) -> BoxFuture<'_, Result<RunningCommand, String>> {
         self.start(request).boxed()
     }

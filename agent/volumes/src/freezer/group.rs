@@ -6,13 +6,16 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use skep_host::cgroup::{ROOT, directory, kill_all};
+use skep_host::{
+    cgroup::{ROOT, directory, kill_all},
+    walk::{Event, Walk},
+};
 
 /// The file of version 1. Version 2 has `cgroup.freeze` and `cgroup.events` instead.
 const STATE: &str = "freezer.state";
 
-/// A control group with a freezer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A control group with a freezer. The default is one that never exists.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group(pub(super) PathBuf);
 
 impl Group {
@@ -28,6 +31,19 @@ impl Group {
         };
         let found = dirs.into_iter().find(has_freezer).map(Self);
         found.ok_or_else(|| io::Error::other("its control group has no freezer; that needs Linux 5.2, or the controller `freezer`"))
+    }
+
+    /// Searches for the group of a container whose process is not known. A runtime creates it before the process starts.
+    pub(super) fn find(container_id: &str) -> Option<Self> {
+        let root = [Path::new(ROOT).join("freezer"), ROOT.into()]
+            .into_iter()
+            .find(|dir| dir.is_dir())?;
+        let scope = format!("-{container_id}.scope");
+        let found = Walk::open(&root).ok()?.flatten().find(|entry| {
+            let name = entry.name.to_string_lossy();
+            entry.event == Event::Enter && (name == container_id || name.ends_with(&scope))
+        });
+        Some(Self(root.join(found?.path)))
     }
 
     pub(super) fn exists(&self) -> bool {

@@ -21,6 +21,8 @@ use super::group::Group;
 
 /// The longest time between two looks at the orders. It is below the shortest pause.
 const TICK: Duration = Duration::from_millis(100);
+/// The time after the end of a lease for which a slow runtime may still start the container.
+const START_TIMEOUT: Duration = Duration::from_secs(600);
 const ORDERS: &str = "orders.json";
 const MAX_FILE: u64 = 8192;
 
@@ -35,6 +37,9 @@ pub fn uptime() -> Duration {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Orders {
     pub group: Group,
+    /// The ID of a container that is about to start. Its group is not known yet.
+    #[serde(default)]
+    pub starting: Option<String>,
     /// The task must not run after this time.
     pub lease: Option<Duration>,
     /// The daemon has frozen the task, which must run again at this time.
@@ -54,6 +59,19 @@ impl Orders {
 
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         disk::write_volatile(&dir.join(ORDERS), &serde_json::to_vec(self)?)
+    }
+
+    /// Looks for the group of a starting container.
+    pub fn locate(&mut self) {
+        if let Some(group) = self.starting.as_deref().and_then(Group::find) {
+            (self.group, self.starting) = (group, None);
+        }
+    }
+
+    /// Whether the task has processes, or may still get some.
+    pub fn has_task(&self, now: Duration) -> bool {
+        self.group.exists()
+            || self.starting.is_some() && !self.is_expired(now.saturating_sub(START_TIMEOUT))
     }
 
     pub fn is_expired(&self, now: Duration) -> bool {
@@ -128,16 +146,28 @@ pub fn warden() -> ExitCode {
 #[expect(clippy::disallowed_methods, reason = "this process has no other work")]
 fn watch(dir: &Path) -> io::Result<()> {
     let (mut known, mut last) = (Orders::read(dir)?, None);
-    let group = known.as_ref().ok_or(io::ErrorKind::NotFound)?.group.clone();
-    while let Some(orders) = known.as_ref().filter(|orders| orders.group.exists()) {
+    let mut group = Group::default();
+    while let Some(orders) = known.as_mut().filter(|orders| orders.has_task(uptime())) {
         let action = orders.action(uptime(), last);
+        if action.is_some() {
+            orders.locate();
+        }
+        group.clone_from(&orders.group);
         // The next look repeats a failed action.
-        if action.is_none_or(|action| orders.group.set(action == Action::Freeze).is_ok()) {
+        if action.is_none_or(|action| group.exists() && group.set(action == Action::Freeze).is_ok())
+        {
             last = action.or(last);
         }
         std::thread::sleep(orders.next_look(uptime()));
         // Orders that cannot be read at the moment still hold.
         known = Orders::read(dir).unwrap_or(known);
+        // A dead daemon never stores the group that was found here, which must stay frozen.
+        if let Some(orders) = known
+            .as_mut()
+            .filter(|orders| orders.starting.is_some() && group.exists())
+        {
+            (orders.group, orders.starting) = (group.clone(), None);
+        }
     }
     // The daemon may have released the task just before the last freeze.
     match last == Some(Action::Freeze) && group.exists() {
@@ -152,6 +182,7 @@ mod tests {
 
     fn orders(group: &Path, lease: Option<u64>, pause: Option<u64>) -> Orders {
         Orders {
+            starting: None,
             group: Group(group.to_owned()),
             lease: lease.map(Duration::from_millis),
             pause: pause.map(Duration::from_millis),
@@ -183,5 +214,13 @@ mod tests {
             |lease, pause| orders(Path::new(""), lease, pause).next_look(Duration::from_millis(10));
         assert_eq!(next(Some(500), Some(30)).as_millis(), 20);
         assert_eq!(next(Some(5), None), TICK);
+    }
+
+    #[test]
+    fn a_warden_waits_for_a_starting_container_beyond_its_lease() {
+        let mut orders = orders(Path::new(""), Some(1), None);
+        assert!(!orders.has_task(Duration::ZERO));
+        orders.starting = Some("container".to_owned());
+        assert!(orders.has_task(START_TIMEOUT) && !orders.has_task(2 * START_TIMEOUT));
     }
 }
