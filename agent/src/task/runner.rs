@@ -394,7 +394,12 @@ impl Runner {
             volumes.begin().await?;
             controller.set_patience(volumes.patience().await);
         }
-        controller.start().await
+        controller.start().await?;
+        if let Some(volumes) = &self.volumes {
+            // A Docker engine creates a missing host directory only now.
+            volumes.remember().await;
+        }
+        Ok(())
     }
 
     /// Waits for the end of the task. Returns `None` if the task whose network it shares has ended first.
