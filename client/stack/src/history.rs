@@ -203,11 +203,8 @@ pub(crate) async fn write(
     Ok(())
 }
 
-pub(crate) async fn remove(
-    client: &Client,
-    stack: &str,
-    revision: &StackRevision,
-) -> Result<(), Error> {
+/// Removes a revision of a stack.
+pub async fn remove(client: &Client, stack: &str, revision: &StackRevision) -> Result<(), Error> {
     Ok(resources::remove::<StackRevision>(client, &format!("{stack}/{}", revision.number)).await?)
 }
 

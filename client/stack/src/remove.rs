@@ -10,16 +10,18 @@ use skep_model::{
     team::is_volume_of,
     volume::{self, anonymous},
 };
-use skep_proto::skep::VolumeRecord;
-use skep_proto::v1::{
-    ListNodesRequest, RemoveConfigRequest, RemoveNetworkRequest, RemoveSecretRequest,
-    RemoveServiceRequest, Service, TaskState, node_status,
+use skep_proto::{
+    skep::{StackRevision, VolumeRecord},
+    v1::{
+        ListNodesRequest, RemoveConfigRequest, RemoveNetworkRequest, RemoveSecretRequest,
+        RemoveServiceRequest, Service, TaskState, node_status,
+    },
 };
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::{
-    Error, Lock, history,
+    Error, Lock,
     state::{self, State, Stored},
     versions,
 };
@@ -37,6 +39,8 @@ pub struct Removal {
     pub payloads: Vec<KeptPayload>,
     /// The refusals for its secrets, configs and networks.
     pub failures: Vec<Error>,
+    /// Its revisions. The caller removes them last, because they tell a repeated command which volumes the stack had.
+    pub history: Vec<StackRevision>,
 }
 
 /// A secret or config that outlives its stack.
@@ -48,7 +52,7 @@ pub struct KeptPayload {
     pub name: String,
 }
 
-/// Removes a stack with its history, and waits until its tasks have stopped.
+/// Removes a stack except for its history, and waits until its tasks have stopped.
 ///
 /// # Errors
 /// Also fails if the stack has no objects.
@@ -68,9 +72,7 @@ pub async fn remove(client: &Client, stack: &str, lock: &Lock) -> Result<Removal
     }
     remove_services(client, &own).await?;
     lock.renew().await?;
-    for revision in &state.history {
-        history::remove(client, stack, revision).await?;
-    }
+
     let (mut failures, mut kept) = (Vec::new(), Vec::new());
     let removable = removable_payloads(&state);
     for stored in payloads {
@@ -104,6 +106,7 @@ pub async fn remove(client: &Client, stack: &str, lock: &Lock) -> Result<Removal
         volumes,
         payloads: kept,
         failures,
+        history: state.history,
     })
 }
 

@@ -3,7 +3,10 @@
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::{Client, resources};
 use skep_model::{cluster_image, rights::Level};
-use skep_proto::skep::{ClusterImage, RemoveImageRequest, RemoveLocalVolumeRequest, VolumeRecord};
+use skep_proto::{
+    skep::{ClusterImage, RemoveImageRequest, RemoveLocalVolumeRequest, VolumeRecord},
+    v1::ListNodesRequest,
+};
 use skep_stack::{KeptPayload, Lock, Removal, State, state};
 
 use super::lock::with_lock;
@@ -104,6 +107,7 @@ async fn remove(
         mut volumes,
         payloads,
         failures,
+        mut history,
     } = match skep_stack::remove(client, stack, lock).await {
         // An earlier command has left only the volumes.
         Err(skep_stack::Error::Refused(_))
@@ -117,16 +121,30 @@ async fn remove(
     failures
         .into_iter()
         .for_each(|error| many.failed(error.into()));
+    let nodes = client
+        .control()
+        .list_nodes(ListNodesRequest::default())
+        .await?
+        .into_inner()
+        .nodes;
     for copy in doomed {
         let request = RemoveLocalVolumeRequest {
             name: copy.name.clone(),
             node_id: copy.node_id.clone(),
-            force: false,
+            // A node that has left can never delete its copy.
+            force: nodes.iter().all(|node| node.id != copy.node_id),
         };
         match client.local_volumes().remove_local_volume(request).await {
             Ok(_) => drop(volumes.remove(&copy.name)),
-            Err(status) => many.failed(status.into()),
+            Err(status) => {
+                many.failed(status.into());
+                // The revisions stay for the next attempt.
+                history.clear();
+            }
         }
+    }
+    for revision in &history {
+        skep_stack::history::remove(client, stack, revision).await?;
     }
     for KeptPayload { kind, name } in payloads {
         session.print_line(&format!(
