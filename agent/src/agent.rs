@@ -198,6 +198,8 @@ impl Agent {
                 latest: session.clone(),
             });
             parts.spawn(stop.clone().run_until_cancelled_owned(renewals).map(drop));
+            let scrubs = storage.standbys.clone().scrub();
+            parts.spawn(stop.clone().run_until_cancelled_owned(scrubs).map(drop));
         }
         let sessions = Sessions {
             meter: meter.clone(),

@@ -25,10 +25,13 @@ mod tests;
 
 use std::{any::Any, collections::HashSet, sync::Arc};
 
-use skep_proto::skep::{
-    CallAnswer, CheckpointChunk, CheckpointProgress, ListenCommandsRequest, NodeCall, NodeCommand,
-    ReceiveCheckpointRequest, ReportCommandRequest, ReportCommandResponse, SendCheckpointResponse,
-    node_commands_server::NodeCommands,
+use skep_proto::{
+    reply::Reply,
+    skep::{
+        CheckpointChunk, CheckpointProgress, ListenCommandsRequest, NodeCall, NodeCommand,
+        ReceiveCheckpointRequest, ReportCommandRequest, ReportCommandResponse,
+        SendCheckpointResponse, node_commands_server::NodeCommands,
+    },
 };
 use tokio::sync::{oneshot, watch};
 use tonic::{Request, Response, Status, Streaming, async_trait};
@@ -55,7 +58,7 @@ pub(crate) type Answers = Messages<CheckpointProgress>;
 #[derive(Default)]
 pub(crate) struct Channel {
     pub commands: Queues<NodeCommand, watch::Sender<Reported>>,
-    calls: Queues<NodeCall, oneshot::Sender<CallAnswer>>,
+    calls: Queues<NodeCall, oneshot::Sender<Reply>>,
     pipes: Pipes,
     /// The tasks and volumes that a call changes at the moment.
     pub reserved: HashSet<String>,

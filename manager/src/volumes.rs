@@ -1,21 +1,24 @@
-//! The service `LocalVolumes`. The decisions are in [`skep_orchestrator::volumes`].
+//! The services `LocalVolumes` and `VolumeCopies`. The decisions are in [`skep_orchestrator::volumes`].
 
 mod archives;
 mod exports;
 mod inventory;
+mod lifecycle;
 mod moving;
 mod operation;
 pub(crate) mod standbys;
 mod unwritten;
 
 use futures_util::StreamExt as _;
-use skep_model::volume::{check_name, directory::is_directory};
+use skep_model::volume::{account::Account, check_name, directory::is_directory};
 use skep_orchestrator::volumes;
 use skep_proto::skep::{
     BindLocalVolumesRequest, BindLocalVolumesResponse, CheckpointChunk, CreateLocalVolumeRequest,
-    ExportLocalVolumeRequest, ImportLocalVolumeRequest, ListLocalVolumesRequest,
-    ListLocalVolumesResponse, LocalVolumeResponse, MoveLocalVolumeRequest, MoveLocalVolumeResponse,
-    RemoveLocalVolumeRequest, UseLocalVolumeRequest, local_volumes_server::LocalVolumes,
+    ExportLocalVolumeRequest, GetInventoryRequest, ImportLocalVolumeRequest, Inventory,
+    InventoryDepth, ListLocalVolumesRequest, ListLocalVolumesResponse, LocalVolumeResponse,
+    MoveLocalVolumeRequest, MoveLocalVolumeResponse, RemoveLocalVolumeRequest, RemovePointRequest,
+    RemovePointResponse, UseLocalVolumeRequest, local_volumes_server::LocalVolumes,
+    volume_copies_server::VolumeCopies,
 };
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
@@ -24,6 +27,9 @@ pub(crate) use self::{
     unwritten::watch_unwritten,
 };
 use crate::{broker::Messages, node_commands::CommandBroker};
+
+/// The largest number of names in a request for an inventory.
+const MAX_NAMES: usize = 1000;
 
 fn check(name: &str) -> Result<(), Status> {
     if is_directory(name) {
@@ -59,7 +65,8 @@ impl LocalVolumes for CommandBroker {
         if !request.name.is_empty() {
             check_recorded(&request.name)?;
         }
-        Ok(inventory::list(&self.term()?, request).await)
+        let volumes = inventory::list(&self.term()?, request).await;
+        Ok(Response::new(ListLocalVolumesResponse { volumes }))
     }
 
     async fn create_local_volume(
@@ -67,7 +74,7 @@ impl LocalVolumes for CommandBroker {
         request: Request<CreateLocalVolumeRequest>,
     ) -> Result<Response<LocalVolumeResponse>, Status> {
         check_recorded(&request.get_ref().name)?;
-        inventory::create(&self.term()?, request.into_inner())
+        lifecycle::create(&self.term()?, request.into_inner())
             .await
             .map(on)
     }
@@ -77,7 +84,7 @@ impl LocalVolumes for CommandBroker {
         request: Request<RemoveLocalVolumeRequest>,
     ) -> Result<Response<LocalVolumeResponse>, Status> {
         check_recorded(&request.get_ref().name)?;
-        inventory::remove(&self.term()?, request.into_inner())
+        lifecycle::remove(&self.term()?, request.into_inner())
             .await
             .map(on)
     }
@@ -144,5 +151,51 @@ impl LocalVolumes for CommandBroker {
         archives::import(&self.term()?, first, requests.boxed())
             .await
             .map(on)
+    }
+}
+
+#[async_trait]
+impl VolumeCopies for CommandBroker {
+    async fn get_inventory(
+        &self,
+        request: Request<GetInventoryRequest>,
+    ) -> Result<Response<Inventory>, Status> {
+        let (term, request) = (self.term()?, request.into_inner());
+        if request.names.len() > MAX_NAMES {
+            return Err(Status::invalid_argument(format!(
+                "name at most {MAX_NAMES} volumes, or none for all"
+            )));
+        }
+        request
+            .names
+            .iter()
+            .try_for_each(|name| check_recorded(name))?;
+        let depth = InventoryDepth::try_from(request.depth).map_err(|_| {
+            Status::invalid_argument(
+                "this leader does not know the depth of the inventory; upgrade it",
+            )
+        })?;
+        let query = inventory::Query {
+            names: &request.names,
+            depth,
+            node_ids: &[],
+        };
+        let Account(inventory) = match depth {
+            InventoryDepth::Estimate => query.run(&term).await,
+            _ => query.with_standbys(&term).await,
+        };
+        Ok(Response::new(inventory))
+    }
+
+    async fn remove_point(
+        &self,
+        request: Request<RemovePointRequest>,
+    ) -> Result<Response<RemovePointResponse>, Status> {
+        let RemovePointRequest {
+            standby_id,
+            point_id,
+        } = request.into_inner();
+        standbys::points::remove(&self.term()?, &standby_id, &point_id).await?;
+        Ok(Response::new(RemovePointResponse {}))
     }
 }

@@ -17,10 +17,7 @@ use skep_proto::{
     skep::UploadManifest,
     v1::{Mount, Task, mount::Type, task_spec::Runtime},
 };
-use skep_volumes::{
-    Volumes, beside, blocking, content,
-    uploaded::{Base, Uploaded},
-};
+use skep_volumes::{Base, Volumes, beside, blocking, content, uploaded::Uploaded};
 use tonic::{Code, Status};
 
 use crate::{cluster_images::Fetcher, disk, executor::container::files, failure::Failure};
@@ -210,7 +207,7 @@ impl Fetched {
         // This deletes a damaged blob, so the next attempt fetches it again.
         blobs.get(&self.archive, &mut io::sink()).map_err(failed)?;
         let archive = io::BufReader::new(blobs.open(&self.archive).map_err(failed)?);
-        content::import(dir, archive).map_err(failed)
+        content::import(dir, archive).map(drop).map_err(failed)
     }
 }
 

@@ -166,7 +166,7 @@ impl Use {
                 .iter()
                 .find(|other| writers::excludes(other, &self.task, &name))
             {
-                return Err(Failure::Temporary(other.refusal(&name)));
+                return Err(Failure::Temporary(writers::refusal(other, &name)));
             }
         }
         Ok(())

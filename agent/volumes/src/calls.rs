@@ -6,6 +6,7 @@ use skep_proto::{reply::Reply, skep::node_call::Call};
 use tonic::Status;
 
 use crate::{
+    inspection::Inspector,
     session::Session,
     standby::{Keeper, Source, Standbys},
     transfers::Transfers,
@@ -14,6 +15,7 @@ use crate::{
 
 /// The operations in which this node takes part during one session.
 pub struct Calls<S> {
+    inspector: Inspector,
     transfers: Transfers<S>,
     source: Source<S>,
     keeper: Keeper<S>,
@@ -25,6 +27,7 @@ impl<S: Session> Calls<S> {
         let Standbys { places, rounds } = standbys;
         places.clean();
         Self {
+            inspector: Inspector::new(volumes.clone()),
             transfers: Transfers::new(volumes.clone(), session.clone()),
             keeper: Keeper {
                 volumes: volumes.clone(),
@@ -51,20 +54,21 @@ impl<S: Session> Calls<S> {
                 answer.changes = Some(transfers.compare(request).await?)
             }
             Call::FindWritten(call) => answer.written = transfers.written(call.names).await?,
-            Call::ListVolumes(request) => {
-                let name = request.name.clone();
-                answer.volumes = transfers.list(request).await?;
-                if !name.is_empty() && !answer.volumes.is_empty() {
-                    answer.tasks = Box::pin(transfers.foreign_writers(&name)).await;
-                }
+            Call::ListVolumes(request) => answer.volumes = self.inspector.list(request).await?,
+            Call::InspectVolumes(request) => {
+                Box::pin(self.inspector.inspect(request, reply)).await?
             }
             Call::CreateVolume(request) => transfers.create(request).await?,
             Call::RemoveVolume(name) => transfers.remove(&name).await?,
             Call::SendVolume(call) => transfers.send(call).await?,
             Call::StageVolume(call) => transfers.stage(call).await?,
             Call::SettleVolumes(call) => transfers.settle(call).await?,
-            Call::Source(call) => answer.standby = Some(Box::pin(self.source.answer(call)).await?),
-            Call::Standby(call) => answer.standby = Some(Box::pin(self.keeper.answer(call)).await?),
+            Call::Source(call) => {
+                answer.standby = Some(Box::pin(self.source.answer(call, &mut reply.reports)).await?)
+            }
+            Call::Standby(call) => {
+                answer.standby = Some(Box::pin(self.keeper.answer(call, &mut reply.reports)).await?)
+            }
             _ => {
                 return Err(Status::unimplemented(
                     "this version of swarmd does not support the call; upgrade the node",

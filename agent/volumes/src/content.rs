@@ -3,6 +3,7 @@
 //! Owners, modes, times, links, devices, extended attributes and holes are kept. No link is ever followed.
 
 mod archive;
+mod checksums;
 mod duplicate;
 mod pages;
 mod receiver;
@@ -19,9 +20,10 @@ use skep_host::walk::{Event, Walk};
 
 pub use self::{
     archive::{export, import},
+    checksums::{Checksums, Verifier, fingerprint},
     duplicate::{Twin, duplicate},
     pages::describe,
-    receiver::receive,
+    receiver::{patch, receive},
     sender::Sender,
 };
 

@@ -3,7 +3,7 @@
 //! ```text
 //! DIR             the content
 //! DIR~state       its generation, and whether it is outdated; absent for generation 0
-//! DIR~upload      the manifest of its last upload, if it has had one
+//! DIR~history     its description, with `DIR~upload`; staged content has one too
 //! DIR~staged/ID   the next content, locked while it is written; an empty file means that the content stays
 //! ```
 
@@ -24,20 +24,15 @@ use skep_host::{
 };
 use skep_proto::skep::VolumeRecord;
 
+use crate::description::{Description, beside, remove_file};
+
 /// The suffix of the directory with the staged content of a volume.
 pub const STAGED: &str = "~staged";
-pub(crate) const UPLOAD: &str = "~upload";
+
 const STATE: &str = "~state";
 const MAX_STATE: u64 = 4096;
 /// The number of directories above which a tree counts as data, even without a file.
 const MAX_MOUNT_POINTS: usize = 64;
-
-/// Returns the path of a file that belongs to the volume with this directory. No volume has `~` in its name.
-pub fn beside(dir: &Path, suffix: &str) -> PathBuf {
-    let mut path = dir.as_os_str().to_owned();
-    path.push(suffix);
-    path.into()
-}
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct State {
@@ -110,26 +105,12 @@ impl LocalCopy {
 
     /// Deletes the state of a volume that was removed.
     pub fn forget(&self) -> io::Result<()> {
-        self.remove(STATE)
+        remove_file(&beside(&self.dir, STATE))
     }
 
-    /// Forgets which files the volume has had from an upload.
-    pub fn forget_upload(&self) -> io::Result<()> {
-        self.remove(UPLOAD)
-    }
-
-    fn remove(&self, suffix: &str) -> io::Result<()> {
-        match fs::remove_file(beside(&self.dir, suffix)) {
-            Err(error)
-                if !matches!(
-                    error.kind(),
-                    ErrorKind::NotFound | ErrorKind::InvalidFilename
-                ) =>
-            {
-                Err(error)
-            }
-            _ => Ok(()),
-        }
+    /// Deletes the description of content that is gone.
+    pub fn forget_description(&self) -> io::Result<()> {
+        Description::default().store(&self.dir, disk::write)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -208,7 +189,7 @@ impl LocalCopy {
                 outdated: false,
             })?;
             if staged.is_dir() {
-                self.forget_upload()?;
+                Description::load(&staged)?.store(&self.dir, disk::write)?;
                 if self.dir.exists() {
                     fs::rename(
                         &self.dir,
@@ -240,7 +221,13 @@ impl LocalCopy {
         };
         for entry in entries {
             let entry = entry?;
-            if is_active(&entry.file_name().to_string_lossy()) {
+            if entry
+                .file_name()
+                .to_string_lossy()
+                .split('~')
+                .next()
+                .is_some_and(&is_active)
+            {
                 continue;
             }
             if entry.file_type()?.is_dir() {

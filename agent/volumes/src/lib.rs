@@ -11,9 +11,11 @@
 mod calls;
 pub mod content;
 mod copy;
+mod description;
 mod driver;
 pub mod freezer;
 mod host_directory;
+mod inspection;
 mod known;
 mod originals;
 mod session;
@@ -24,7 +26,8 @@ mod volumes;
 
 pub use self::{
     calls::Calls,
-    copy::{STAGED, beside, has_generation, replace},
+    copy::{STAGED, has_generation, replace},
+    description::{Base, Description, beside},
     driver::{VolumeDriver, Writer, blocking},
     known::Known,
     session::{Pause, Session},

@@ -2,11 +2,13 @@
 
 use std::{collections::BTreeMap, fs, path::PathBuf};
 
+use skep_host::disk;
 use skep_model::volume::{self, NodeVolume};
 use tonic::Status;
 
 use crate::{
     copy::{self, LocalCopy},
+    description::Description,
     driver::blocking,
     volumes::Volumes,
 };
@@ -76,7 +78,12 @@ impl Volumes {
             .await?
             .path;
         let id = staging_id.to_owned();
-        blocking(move || copy::replace(&dir, &to, &id).and_then(|()| fs::create_dir(&dir))).await?;
+        blocking(move || {
+            Description::load(&dir)?.store(&to, disk::write)?;
+            copy::replace(&dir, &to, &id)?;
+            fs::create_dir(&dir)
+        })
+        .await?;
         Ok(staged)
     }
 }

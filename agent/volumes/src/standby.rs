@@ -8,6 +8,7 @@ mod keeper;
 mod places;
 mod room;
 mod round;
+mod scrub;
 mod source;
 mod store;
 
@@ -30,6 +31,11 @@ impl Standbys {
             places: Places::new(state_dir),
             rounds: Rounds::default(),
         }
+    }
+
+    /// Verifies the standbys regularly. Runs for ever.
+    pub async fn scrub(self) {
+        scrub::run(self.places).await;
     }
 }
 

@@ -4,38 +4,30 @@ use std::{
     collections::{HashMap, HashSet},
     io,
     sync::Arc,
-    time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
-use skep_model::volume::{NodeVolume, directory::is_directory, inspection::ForeignContainer};
+use skep_host::disk;
+use skep_model::volume::{NodeVolume, directory::is_directory};
 use skep_proto::{
     id,
     skep::{
-        CompareUploadRequest, CreateLocalVolumeRequest, ListLocalVolumesRequest, RunningTask,
-        SendVolumeCall, SettleVolumesCall, StageVolumeCall, StoredVolume, UploadChanges,
-        VolumeContent,
+        CompareUploadRequest, CreateLocalVolumeRequest, Seal, SendVolumeCall, SettleVolumesCall,
+        StageVolumeCall, UploadChanges, VolumeContent,
     },
 };
-use tokio::time::timeout;
 
 use tonic::{Code, Status};
 
 use crate::{
     content::{self, Sender},
     copy::LocalCopy,
+    description::{Description, change_history},
     driver::{blocking, status},
     session::Session,
     uploaded::Uploaded,
     volumes::Volumes,
 };
-
-/// The time in which the sizes of all listed volumes are counted.
-const COUNTING: Duration = Duration::from_secs(5);
-/// The time in which an engine must list the containers on a volume. The leader waits for this and [`COUNTING`].
-const ENGINE_TIMEOUT: Duration = Duration::from_millis(2500);
-/// The largest number of volumes in an answer. More would not fit into a message.
-const MAX_LISTED: usize = 5000;
 
 /// The operations on volumes in which this node takes part.
 pub(crate) struct Transfers<S> {
@@ -58,54 +50,6 @@ impl<S: Session> Transfers<S> {
             senders: Mutex::default(),
             index: Arc::default(),
         }
-    }
-
-    pub async fn list(
-        &self,
-        request: ListLocalVolumesRequest,
-    ) -> Result<Vec<StoredVolume>, Status> {
-        let mut found = self.volumes.list(&request.name).await?;
-        if request.name.is_empty() {
-            let known = Arc::clone(&self.volumes.known);
-            for path in blocking(move || Ok(known.directories())).await? {
-                found.extend(self.volumes.list(&path).await?);
-            }
-        }
-        let found = found.into_iter().take(MAX_LISTED);
-        let deadline = Instant::now() + COUNTING;
-        let describe = move |volume: NodeVolume| {
-            let (external, copy) = (!volume.is_local(), LocalCopy::at(volume.path));
-            let state = copy.state().unwrap_or_default();
-            // A bind mount of a single file needs the file beforehand, on each node.
-            let is_placeholder = || {
-                copy.dir
-                    .metadata()
-                    .is_ok_and(|file| file.is_file() && file.len() == 0)
-            };
-            StoredVolume {
-                name: volume.name,
-                path: copy.dir.display().to_string(),
-                driver: volume.driver,
-                external,
-                size: (request.sizes && !external)
-                    .then(|| content::size(&copy.dir, deadline))
-                    .flatten(),
-                generation: state.generation,
-                outdated: state.outdated,
-                empty: !external && (copy.is_empty() || is_placeholder()),
-            }
-        };
-        blocking(move || Ok(found.map(describe).collect())).await
-    }
-
-    /// Lists the foreign containers on a volume. A failure must not hide the volume, and each task checks again.
-    pub async fn foreign_writers(&self, name: &str) -> Vec<RunningTask> {
-        let found = timeout(ENGINE_TIMEOUT, self.volumes.foreign_writers(name)).await;
-        let found = found.ok().and_then(Result::ok).unwrap_or_default();
-        found
-            .into_iter()
-            .map(ForeignContainer::into_answer)
-            .collect()
     }
 
     pub async fn create(&self, request: CreateLocalVolumeRequest) -> Result<(), Status> {
@@ -175,16 +119,27 @@ impl<S: Session> Transfers<S> {
         if matches!(form, VolumeContent::LastChanges | VolumeContent::Archive) {
             self.volumes.check_unused(&call.name).await?;
         }
-        let key = (call.staging_id, call.name);
+        let key = (call.staging_id.clone(), call.name.clone());
         let mut sender = self.senders.lock().remove(&key).unwrap_or_default();
         let sent = self.session.upload(call.transfer_id, move |out| {
             match form {
                 VolumeContent::Archive | VolumeContent::LiveArchive => {
-                    content::export(&dir, out).map_err(of_content)?
+                    let description = Description::load(&dir).map_err(status)?;
+                    content::export(&dir, &description, out).map_err(of_content)?;
                 }
-                _ => sender
-                    .send(&dir, form == VolumeContent::LastChanges, out)
-                    .map_err(status)?,
+                VolumeContent::LastChanges => {
+                    sender.send(&dir, true, &mut *out).map_err(status)?;
+                    Description::load(&dir)
+                        .and_then(|description| description.send(&mut *out))
+                        .and_then(|()| out.flush())
+                        .map_err(status)?;
+                    let seal = Seal {
+                        move_id: call.staging_id,
+                        fingerprint: sender.fingerprint().to_le_bytes().to_vec().into(),
+                    };
+                    change_history(&call.name, &dir, |history| history.seal = Some(seal));
+                }
+                _ => sender.send(&dir, false, out).map_err(status)?,
             }
             Ok(sender)
         });
@@ -224,10 +179,13 @@ impl<S: Session> Transfers<S> {
         }
         let receive = move |input: &mut dyn io::Read| {
             let _lock = lock;
-            match form {
-                VolumeContent::Archive => content::import(&dir, input).map_err(of_content),
-                _ => content::receive(&dir, input).map_err(status),
-            }
+            let description = match form {
+                VolumeContent::Archive => content::import(&dir, input).map_err(of_content)?,
+                _ => content::receive(&dir, &mut *input)
+                    .and_then(|()| Description::receive(input))
+                    .map_err(status)?,
+            };
+            description.store(&dir, disk::write).map_err(status)
         };
         self.session.download(call.transfer_id, receive).await
     }

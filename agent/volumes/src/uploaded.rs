@@ -26,28 +26,10 @@ use skep_images::Measured;
 use skep_model::upload::{self, DIRECTORY, Files};
 use skep_proto::skep::{UploadChanges, UploadedFile};
 
-use crate::copy::{UPLOAD, beside};
+use crate::description::{self, Base, UPLOAD, beside};
 
-const MAX_BASE: u64 = 16 << 20;
 /// The number of entries above which a directory is not watched, and counts as written.
 const MAX_WATCHED: usize = 1000;
-
-/// The last upload of a volume.
-#[derive(Clone, prost::Message)]
-pub struct Base {
-    /// The ID of the upload.
-    #[prost(string)]
-    pub id: String,
-    /// Its manifest.
-    #[prost(btree_map = "string, message")]
-    pub files: Files,
-    /// Whether the volume takes no further uploads.
-    #[prost(bool)]
-    pub is_data: bool,
-    /// Whether it had been written to before this was stored.
-    #[prost(bool)]
-    pub is_written: bool,
-}
 
 /// The directory of such a volume.
 #[derive(Debug)]
@@ -62,8 +44,7 @@ struct Place {
 impl Uploaded {
     /// Returns its last upload.
     pub fn base(&self) -> io::Result<Option<Base>> {
-        let bytes = disk::read(&beside(&self.0, UPLOAD), MAX_BASE)?;
-        Ok(bytes.and_then(|bytes| Base::decode(&*bytes).ok()))
+        description::upload(&self.0)
     }
 
     fn store(&self, base: &Base) -> io::Result<()> {
@@ -94,7 +75,7 @@ impl Uploaded {
         unpack: impl Fn(&Path) -> io::Result<()>,
     ) -> io::Result<()> {
         let Some(base) = self.base()? else {
-            // A volume with files has moved here, or was restored.
+            // An older version has moved a volume with files here, or it is from another program's archive.
             new.is_written = fs::read_dir(&self.0)?.next().is_some();
             if !new.is_written && !new.id.is_empty() {
                 let unfinished = beside(&self.0, disk::UNFINISHED);

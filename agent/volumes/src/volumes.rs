@@ -2,17 +2,19 @@
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
+use parking_lot::Mutex;
 use skep_images::Turns;
 use skep_model::{
-    labels::START_EMPTY,
-    volume::{self, NodeVolume, directory::is_directory, inspection::ForeignContainer},
+    labels::{STANDBY, START_EMPTY},
+    volume::{self, NodeVolume, directory::is_directory},
 };
-use skep_proto::v1::Task;
+use skep_proto::{skep::ForeignContainer, v1::Task};
 use tokio::{sync::watch, task::spawn_blocking};
 use tonic::Status;
 
 use crate::{
-    copy::{self, LocalCopy, STAGED, beside},
+    copy::{self, LocalCopy, STAGED},
+    description::{beside, change_history},
     driver::{VolumeDriver, blocking},
     host_directory,
     known::{Known, Witness},
@@ -44,6 +46,8 @@ pub struct Volumes {
     pub(crate) installed: Arc<watch::Sender<()>>,
     pub(crate) known: Arc<Known>,
     upload_locks: Arc<Turns>,
+    /// The volumes with a standby that a task is about to create.
+    creating: Arc<Mutex<BTreeSet<String>>>,
 }
 
 fn has(local: &TaskUse, name: &str) -> bool {
@@ -59,6 +63,7 @@ impl Volumes {
             tasks,
             installed: Arc::default(),
             upload_locks: Arc::default(),
+            creating: Arc::default(),
         };
         let all = volumes.clone();
         tokio::spawn(async move { all.remember("").await });
@@ -94,6 +99,14 @@ impl Volumes {
             is_external || START_EMPTY.get(&task.service_annotations().labels) == Some(true);
         if !may_be_new {
             self.check_present(name, copy.clone()).await?;
+        }
+        if copy.is_none()
+            && !is_external
+            && wanted == 0
+            && !is_directory(name)
+            && STANDBY.get(&task.service_annotations().labels).is_some()
+        {
+            self.creating.lock().insert(name.to_owned());
         }
         match blocking(move || copy::problem(copy.as_ref(), wanted)).await? {
             None => Ok(()),
@@ -137,6 +150,10 @@ impl Volumes {
         let _ = spawn_blocking(move || {
             volumes.known.change(|known| {
                 for NodeVolume { name, path, .. } in found {
+                    // An empty history shows that this volume does not continue the data of an existing standby.
+                    if volumes.creating.lock().remove(&name) {
+                        change_history(&name, &path, |_| ());
+                    }
                     let witness = if is_directory(&name) {
                         &path
                     } else {
@@ -216,7 +233,7 @@ impl Volumes {
         self.driver.remove(name.to_owned()).await?;
         self.forget(name).await;
         let copy = LocalCopy::at(found.path.clone());
-        blocking(move || copy.forget_upload()).await?;
+        blocking(move || copy.forget_description()).await?;
         Ok(found)
     }
 

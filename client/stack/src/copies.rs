@@ -2,7 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use skep_model::volume::{self, starts_empty, writers};
+use skep_model::volume::{
+    self,
+    role::Role,
+    standby::point_kind::{DEPLOY, FIRST_DEPLOY},
+    starts_empty, writers,
+};
 use skep_proto::{
     Timestamp,
     skep::{LocalVolume, StackRevision, Standby, StandbyPoint, VolumeRecord},
@@ -33,14 +38,14 @@ pub struct Wanted<'a> {
 /// The time tells a revision from one of an earlier stack with the same name, whose points may still exist.
 fn note(stack: &str, revision: Option<&StackRevision>) -> String {
     let Some(revision) = revision else {
-        return format!("before the first deploy of {stack:.100}");
+        return format!("{FIRST_DEPLOY}{stack:.100}");
     };
     let time = Timestamp {
         nanos: 0,
         ..revision.time.unwrap_or_default()
     };
     format!(
-        "at the end of revision {} of {stack:.100}, deployed {time}",
+        "{DEPLOY}{} of {stack:.100}, deployed {time}",
         revision.number
     )
 }
@@ -158,7 +163,7 @@ pub fn single(plan: &Plan) -> BTreeSet<String> {
 pub fn data(specs: &[&ServiceSpec], records: &[VolumeRecord]) -> BTreeSet<String> {
     let written = records
         .iter()
-        .filter(|copy| !copy.outdated && !copy.unwritten);
+        .filter(|copy| Role::of(copy) == Role::Primary);
     let mut names = BTreeSet::new();
     for spec in specs.iter().filter(|spec| !starts_empty(spec)) {
         let service = &spec.annotations().name;

@@ -67,6 +67,8 @@ pub const HTTPS: Feature = Feature("https");
 
 /// As a leader, the node runs [images for several processors](crate::cluster_image::parts).
 pub const PROCESSORS: Feature = Feature("processors");
+/// The node gets the [lease](crate::volume::standby::NEEDS_LEASE) of a task before it starts the task.
+pub const EARLY_LEASES: Feature = Feature("early-leases");
 
 /// The features of this version.
 pub const ALL: &[Feature] = &[
@@ -86,6 +88,7 @@ pub const ALL: &[Feature] = &[
     USERS,
     HTTPS,
     PROCESSORS,
+    EARLY_LEASES,
 ];
 
 /// Returns the value of [`FEATURES`] for this version.

@@ -7,7 +7,6 @@ pub mod account;
 pub mod anonymous;
 pub mod directory;
 pub mod history;
-pub mod inspection;
 pub mod role;
 pub mod split;
 pub mod standby;

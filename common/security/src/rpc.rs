@@ -319,6 +319,10 @@ static RPCS: &[(&str, &[Rpc])] = {
         rpc("ExportLocalVolume",     Managers, LeaderForSocket, ServerStream, Change, Checked).with_data(),
         rpc("ImportLocalVolume",     Managers, LeaderForSocket, ClientStream, Change, Checked).with_data(),
     ]),
+    ("skep.v1.VolumeCopies", &[
+        rpc("GetInventory",          Managers, LeaderForSocket, Unary,        Other,  Checked),
+        rpc("RemovePoint",           Managers, LeaderForSocket, Unary,        Change, Checked),
+    ]),
     ("skep.v1.Standbys", &[
         rpc("ListStandbys",          Managers, LeaderForSocket, Unary,        Other,  Checked),
         rpc("TakePoint",             Managers, LeaderForSocket, Unary,        Change, Checked),

@@ -41,6 +41,7 @@ pub(super) use self::{
     resources::Free,
     single::{Choice, assign, choose, spreads_evenly, would_leave_for},
 };
+use crate::standbys::require_lease;
 use skep_model::{machine, placement::Strategy, reason, volume};
 
 use super::facts;
@@ -389,6 +390,7 @@ impl Scheduler {
         assigned.assigned_generic_resources = resources;
         plan.together(|plan| {
             if self.ledger.record(view.snapshot, &mut assigned, plan) {
+                require_lease(view.snapshot, &mut assigned);
                 plan.update(assigned);
                 self.sides.assign(&task, &node);
                 self.assigned.push((task, NodeId::of(&node).clone()));

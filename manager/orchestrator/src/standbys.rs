@@ -13,10 +13,12 @@ mod membership;
 mod pace;
 mod protected;
 pub(crate) mod records;
+mod sync;
 
+pub(crate) use self::failover::require_lease;
 pub use self::{
     failover::{Duty, check_loss, tidy},
-    leases::Leases,
+    leases::{Leases, needs_lease},
     membership::{last_copy_on, rediscover},
     pace::Pace,
     protected::{Protected, protected, sources},
@@ -24,4 +26,5 @@ pub use self::{
         Standby, adopt, all, cleared, discard, discard_orphans, find, forget, note_empty,
         note_point, promote, retire,
     },
+    sync::{Behind, Seen, SyncPlan},
 };

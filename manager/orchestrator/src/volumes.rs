@@ -12,6 +12,7 @@
 mod changes;
 mod group;
 mod ledger;
+pub mod moves;
 mod site;
 mod users;
 
@@ -21,15 +22,20 @@ use skep_model::{
     resource::{self, Record},
     volume::{self, Mounted, record_name},
 };
-use skep_proto::{skep::VolumeRecord, v1::Resource};
+use skep_proto::{
+    skep::{PointSource, VolumeRecord},
+    v1::Resource,
+};
 use skep_store::{By, Snapshot, Task};
+
+pub use skep_model::volume::role::Cause;
 
 pub use self::{
     changes::{
-        Cause, Move, Switch, adopt, bind, check_managers, condemn, forget, hold, mark_written,
-        plan_move, release, switch,
+        Move, Switch, adopt, bind, check_managers, condemn, forget, hold, mark_written, plan_move,
+        release, switch,
     },
-    group::Group,
+    group::{Group, groups},
     users::Users,
 };
 pub(crate) use self::{
@@ -90,6 +96,15 @@ impl Recorded {
         self.stored
             .check_writable()
             .map_err(|refusal| refusal.to_string())
+    }
+
+    /// Returns the identity of its content, by which a recovery point names it.
+    pub fn source(&self) -> PointSource {
+        PointSource {
+            name: self.name.clone(),
+            generation: self.generation,
+            record_id: self.id().to_owned(),
+        }
     }
 
     /// Whether no task may use this copy.

@@ -4,6 +4,7 @@
 use std::{path::Path, sync::Arc};
 
 use skep_proto::{
+    reply::NodeCallsServer,
     skep::{
         audit_server::AuditServer, backups_server::BackupsServer,
         checkpoints_server::CheckpointsServer, deploys_server::DeploysServer,
@@ -11,12 +12,12 @@ use skep_proto::{
         forecast_server::ForecastServer, images_server::ImagesServer, jobs_server::JobsServer,
         kept_logs_server::KeptLogsServer, leadership_server::LeadershipServer,
         leases_server::LeasesServer, local_volumes_server::LocalVolumesServer,
-        node_calls_server::NodeCallsServer, node_commands_server::NodeCommandsServer,
-        node_server::NodeServer, overlays_server::OverlaysServer,
-        raft_status_server::RaftStatusServer, rights_server::RightsServer,
-        standbys_server::StandbysServer, surroundings_server::SurroundingsServer,
-        takeover_server::TakeoverServer, task_access_server::TaskAccessServer,
-        usage_history_server::UsageHistoryServer, usage_server::UsageServer,
+        node_commands_server::NodeCommandsServer, node_server::NodeServer,
+        overlays_server::OverlaysServer, raft_status_server::RaftStatusServer,
+        rights_server::RightsServer, standbys_server::StandbysServer,
+        surroundings_server::SurroundingsServer, takeover_server::TakeoverServer,
+        task_access_server::TaskAccessServer, usage_history_server::UsageHistoryServer,
+        usage_server::UsageServer, volume_copies_server::VolumeCopiesServer,
     },
     v1::{
         ca_server::CaServer, control_server::ControlServer, dispatcher_server::DispatcherServer,
@@ -116,6 +117,7 @@ impl Apis {
                 TaskAccessServer::new(command_broker.clone())
                     .max_decoding_message_size(crate::task_access::MAX_FRAME),
             )
+            .add_service(VolumeCopiesServer::new(command_broker.clone()))
             .add_service(StandbysServer::new(command_broker.clone()))
             .add_service(LeasesServer::new(command_broker.clone()))
             .add_service(ExportsServer::new(command_broker.clone()))

@@ -7,10 +7,8 @@ use skep_model::{
     volume::{directory::is_directory, is_name},
 };
 use skep_proto::{
-    skep::{
-        AnswerCallResponse, CallAnswer, ListenCallsRequest, NodeCall, node_call::Call,
-        node_calls_server::NodeCalls,
-    },
+    reply::{NodeCalls, Reply},
+    skep::{AnswerCallResponse, CallAnswer, ListenCallsRequest, NodeCall, node_call::Call},
     v1::{Node, node_status::State},
 };
 use skep_store::Kind;
@@ -43,6 +41,15 @@ impl Term {
         node_id: &str,
         call: Call,
     ) -> Result<CallAnswer, Status> {
+        Ok(self.call_with_reports(node_id, call).await?.answer)
+    }
+
+    /// Like [`Self::call`], with the reports that newer nodes add.
+    pub(crate) async fn call_with_reports(
+        self: &Arc<Self>,
+        node_id: &str,
+        call: Call,
+    ) -> Result<Reply, Status> {
         let node = self.node(node_id)?;
         let named = NamedNode::of(&node);
         let absent = || match VOLUMES.is_on(&node) {
@@ -54,7 +61,10 @@ impl Term {
         let (answer, mut answered) = oneshot::channel();
         let id = self.state.lock().calls.send(&named, call, answer, absent)?;
         let _open = self.guard(move |state| state.calls.cancel(&node.id, &id));
-        let mut answer = loop {
+        let Reply {
+            mut answer,
+            mut reports,
+        } = loop {
             match self.run(timeout(LOOK, &mut answered)).await? {
                 Ok(answer) => break answer.map_err(|_| named.disconnected())?,
                 Err(_) if self.node(node_id)?.status().state() == State::Down => {
@@ -72,7 +82,10 @@ impl Term {
         answer
             .volumes
             .retain(|stored| is_name(&stored.name) || is_directory(&stored.name));
-        Ok(answer)
+        for report in &mut reports.volumes {
+            node_id.clone_into(&mut report.node_id);
+        }
+        Ok(Reply { answer, reports })
     }
 }
 
@@ -99,14 +112,14 @@ impl NodeCalls for CallService {
 
     async fn answer_call(
         &self,
-        request: Request<CallAnswer>,
+        request: Request<Reply>,
     ) -> Result<Response<AnswerCallResponse>, Status> {
         let (term, (node_id, _)) = (self.broker.term()?, caller(&request)?);
-        let answer = request.into_inner();
-        let waiting = term.state.lock().calls.end(&node_id, &answer.id);
+        let reply = request.into_inner();
+        let waiting = term.state.lock().calls.end(&node_id, &reply.answer.id);
         // A call that was cancelled needs no answer.
         if let Some(waiting) = waiting {
-            let _ = waiting.send(answer);
+            let _ = waiting.send(reply);
         }
         Ok(Response::new(AnswerCallResponse {}))
     }

@@ -1,12 +1,15 @@
 //! Relays bytes from one node to another, because the nodes cannot always reach each other.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::watch;
 use tonic::Status;
 
 use super::{Term, pipes::Pipe};
+
+/// The time for which a transfer may make no progress. It includes the time in which a node writes to its disk.
+pub(crate) const STALLED: Duration = Duration::from_secs(10 * 60);
 
 /// A pipe from one node, joined to a pipe to another. Dropping it ends the streams of both nodes.
 pub(crate) struct Transfer {

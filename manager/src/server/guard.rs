@@ -202,7 +202,8 @@ impl Guard {
             "CreateImage" => unary!(create_image),
             "RemoveImage" => unary!(remove_image),
             "DescribeImage" => unary!(describe_image),
-            "ListLocalVolumes" => unary!(list_local_volumes, identity),
+            "ListLocalVolumes" => unary!(list_local_volumes),
+            "GetInventory" => unary!(get_inventory),
             "ListStandbys" => unary!(list_standbys),
             "EnterTask" => {
                 let method = service_fn(|request| Box::pin(self.enter_task(request)));

@@ -3,21 +3,22 @@
 use std::{future::ready, sync::Arc};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use skep_model::{features::VOLUMES, reason::Hold};
+use skep_model::{features::VOLUMES, reason::Hold, volume::directory::is_directory};
 use skep_orchestrator::volumes::{self, Cause, Switch, Users};
 use skep_proto::skep::{
-    CheckpointChunk, ExportLocalVolumeRequest, ImportLocalVolumeRequest, SendVolumeCall,
-    UseLocalVolumeRequest, VolumeContent, node_call::Call,
+    CheckpointChunk, ExportLocalVolumeRequest, ImportLocalVolumeRequest, InventoryDepth,
+    SendVolumeCall, UseLocalVolumeRequest, VolumeContent, inventory_node::State, node_call::Call,
 };
 use tokio::{sync::mpsc, time::timeout};
 use tonic::Status;
 
-use super::{moving::STALLED, operation::Operation};
+use super::{inventory::Query, operation::Operation};
 use crate::{
     broker::Messages,
     node_commands::{
         Term,
         pipes::{MAX_CHUNK, Pipe, both},
+        relay::STALLED,
     },
 };
 
@@ -88,8 +89,8 @@ pub(super) async fn export(
     Ok(chunks.chain(end).boxed())
 }
 
-/// Begins to replace the content of a volume. The node is that of its main copy if the ID is empty.
-async fn begin(term: &Arc<Term>, name: &str, node_id: &str) -> Result<(Operation, Switch), Status> {
+/// Returns the switch that replaces the content of a volume. The node is that of its main copy if the ID is empty.
+fn replacement(term: &Term, name: &str, node_id: &str) -> Result<Switch, Status> {
     let snapshot = term.store.snapshot();
     volumes::check_writable(&snapshot, name).map_err(Status::failed_precondition)?;
     let main = match Users::of(&snapshot).main(name) {
@@ -114,31 +115,22 @@ async fn begin(term: &Arc<Term>, name: &str, node_id: &str) -> Result<(Operation
     if switch.from.is_some() {
         volumes::check_managers(&snapshot).map_err(Status::failed_precondition)?;
     }
-    let operation = Operation::begin(
-        term,
-        vec![name.to_owned()],
-        &switch.nodes().collect::<Vec<_>>(),
-    )
-    .await?;
-    Ok((operation, switch))
+    Ok(switch)
 }
 
 async fn finish(
     operation: Operation,
-    mut switch: Switch,
+    mut switches: Vec<Switch>,
     is_staged: bool,
-) -> Result<String, Status> {
+) -> Result<(), Status> {
     if is_staged {
-        switch.stored = operation
-            .find(&switch.to, &switch.name, false)
-            .await?
-            .map_or(0, |it| it.generation);
+        for switch in &mut switches {
+            let stored = operation.find(&switch.to, &switch.name, false).await?;
+            switch.stored = stored.map_or(0, |stored| stored.generation);
+        }
     }
     operation.stop_tasks(&Hold::Replacement).await?;
-    operation
-        .switch(std::slice::from_ref(&switch), is_staged)
-        .await?;
-    Ok(switch.to)
+    operation.switch(&switches, is_staged).await
 }
 
 pub(super) async fn import(
@@ -146,7 +138,9 @@ pub(super) async fn import(
     first: ImportLocalVolumeRequest,
     rest: Messages<ImportLocalVolumeRequest>,
 ) -> Result<String, Status> {
-    let (operation, switch) = begin(term, &first.name, &first.node_id).await?;
+    let switch = replacement(term, &first.name, &first.node_id)?;
+    let switches = vec![switch.clone()];
+    let operation = Operation::of_switches(term, &switches).await?;
     let chunks = stream::once(ready(Ok(first)))
         .chain(rest)
         .map(|request| match request?.data {
@@ -164,27 +158,61 @@ pub(super) async fn import(
         operation.stage(&switch.name, VolumeContent::Archive, &pipe.id, 0),
     )
     .await?;
-    finish(operation, switch, true).await
+    finish(operation, switches, true).await.map(|()| switch.to)
 }
 
 pub(super) async fn choose(
     term: &Arc<Term>,
     request: UseLocalVolumeRequest,
 ) -> Result<String, Status> {
-    let (operation, switch) = begin(term, &request.name, &request.node_id).await?;
+    let switch = replacement(term, &request.name, &request.node_id)?;
+    let mut switches = vec![switch.clone()];
+    if !request.empty {
+        for name in chosen_with(term, &switch).await? {
+            switches.push(replacement(term, &name, &switch.to)?);
+        }
+    }
+    let operation = Operation::of_switches(term, &switches).await?;
     let has_copy = volumes::copy_on(&term.store.snapshot(), &switch.name, &switch.to).is_some();
     // For a stock engine, the record is all that changes. So only a volume that it lacks can be empty there.
     let is_staged = VOLUMES.is_on(&*term.node(&switch.to)?) || request.empty && has_copy;
     // The files in a directory of the host are the user's.
-    let is_staged = is_staged && !skep_model::volume::directory::is_directory(&switch.name);
+    let is_staged = is_staged && !is_directory(&switch.name);
     if is_staged {
         let content = if request.empty {
             VolumeContent::NoContent
         } else {
             VolumeContent::PresentContent
         };
-        term.call(&switch.to, operation.stage(&switch.name, content, "", 0))
-            .await?;
+        for switch in &switches {
+            term.call(&switch.to, operation.stage(&switch.name, content, "", 0))
+                .await?;
+        }
     }
-    finish(operation, switch, is_staged).await
+    finish(operation, switches, is_staged)
+        .await
+        .map(|()| switch.to)
+}
+
+/// Returns the names of the other volumes that must switch to the same node.
+async fn chosen_with(term: &Arc<Term>, switch: &Switch) -> Result<Vec<String>, Status> {
+    let (name, to) = (&switch.name, &*switch.to);
+    let query = Query {
+        names: std::slice::from_ref(name),
+        depth: InventoryDepth::Describe,
+        node_ids: &[to],
+    };
+    let account = query.run(term).await;
+    let is_silent =
+        account.node_state(to) != Some(State::Answered) && VOLUMES.is_on(&*term.node(to)?);
+    if is_silent && !is_directory(name) {
+        return Err(Status::unavailable(format!(
+            "node {} is not connected, or cannot list its volumes",
+            account.node_name(to)
+        )));
+    }
+    let others = account
+        .chosen_with(name, to)
+        .map_err(|mismatch| Status::failed_precondition(mismatch.to_string()))?;
+    Ok(others.iter().map(|copy| copy.name.clone()).collect())
 }

@@ -29,15 +29,13 @@ use skep_store::By;
 use tokio::{sync::mpsc, time::timeout};
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{
-    moving::STALLED,
-    standbys::{Ends, pipe},
-};
+use super::standbys::{Ends, pipe};
 use crate::{
     broker::Messages,
     node_commands::{
         CommandBroker, Term,
         pipes::{Pipe, both},
+        relay::STALLED,
     },
 };
 

@@ -1,203 +1,274 @@
-//! Lists, creates and removes volumes.
+//! Asks the nodes for their copies, and joins the answers with the records.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::{StreamExt as _, stream};
-use skep_model::{
-    features::VOLUMES,
-    volume::inspection::{self, ForeignContainer, Inspection},
-};
-use skep_orchestrator::{
-    standbys,
-    volumes::{self, Users},
-};
+use skep_model::{features::VOLUMES, node, volume::account::Account};
+use skep_orchestrator::volumes::{self, Recorded, Users};
 use skep_proto::{
+    reply::Reply,
     skep::{
-        CallAnswer, CreateLocalVolumeRequest, ListLocalVolumesRequest, ListLocalVolumesResponse,
-        LocalVolume, RemoveLocalVolumeRequest, VolumeRecord, node_call::Call,
+        GetInventoryRequest, Inventory, InventoryDepth, InventoryNode, ListLocalVolumesRequest,
+        LocalVolume, VolumeRecord, inventory_node::State, node_call::Call,
     },
-    v1::{Node, node_status::State},
+    v1::{Node, node_status},
 };
 use skep_store::Snapshot;
 use tokio::time::timeout;
-use tonic::{Code, Response, Status, metadata::MetadataValue};
+use tonic::{Code, Status};
 
-use super::operation::Operation;
-use crate::{
-    commit::commit,
-    node_commands::{PARALLEL, Term},
-};
+use super::standbys::list::{Listed, list as list_standbys};
+use crate::node_commands::{PARALLEL, Term, relay::STALLED};
 
-/// The time in which a node must list its volumes.
-const LIST_TIMEOUT: Duration = Duration::from_secs(8);
+/// The replies by the IDs of their nodes.
+type Replies = BTreeMap<String, Reply>;
 
-pub(super) async fn list(
-    term: &Arc<Term>,
-    request: ListLocalVolumesRequest,
-) -> Response<ListLocalVolumesResponse> {
+/// Returns the time in which a node must reply.
+fn time_limit(depth: InventoryDepth) -> Duration {
+    match depth {
+        InventoryDepth::Estimate => Duration::from_millis(500),
+        InventoryDepth::Describe => Duration::from_secs(4),
+        InventoryDepth::Search | InventoryDepth::Measure => Duration::from_secs(8),
+        InventoryDepth::Verify => STALLED,
+    }
+}
+
+/// Answers `ListLocalVolumes`.
+pub(super) async fn list(term: &Arc<Term>, request: ListLocalVolumesRequest) -> Vec<LocalVolume> {
     let is_wanted = |id: &str| request.node_id.is_empty() || request.node_id == id;
-    let asked: Vec<String> = term
-        .store
-        .snapshot()
-        .all::<Node>()
-        .map(|it| it.id.clone())
-        .filter(|id| is_wanted(id))
-        .collect();
-    let answers = stream::iter(asked).map(|node_id| {
-        let (term, call) = (term.clone(), Call::ListVolumes(request.clone()));
+    let asked = Vec::from_iter(
+        term.store
+            .snapshot()
+            .all::<Node>()
+            .map(|node| node.id.clone())
+            .filter(|id| is_wanted(id)),
+    );
+    let replies = ask(
+        term,
+        asked,
+        &Call::ListVolumes(request.clone()),
+        time_limit(InventoryDepth::Measure),
+    )
+    .await;
+    let snapshot = term.store.snapshot();
+    let mut records = volumes::copies(&snapshot, &request.name);
+    records.retain(|copy| is_wanted(&copy.node_id));
+    join(&Users::of(&snapshot), &records, &replies)
+}
+
+/// The extent of an inventory.
+pub(super) struct Query<'a> {
+    /// These volumes with their groups, or all if it is empty.
+    pub names: &'a [String],
+    pub depth: InventoryDepth,
+    /// Only these nodes are asked, unless it is empty.
+    pub node_ids: &'a [&'a str],
+}
+
+impl Query<'_> {
+    /// Asks the standbys, and then the other nodes. In the opposite order, a sync in between would look like a conflict.
+    pub async fn with_standbys(self, term: &Arc<Term>) -> Account {
+        let Listed { standbys, reports } = list_standbys(term, self.names).await;
+        let Account(mut inventory) = self.run(term).await;
+        let snapshot = term.store.snapshot();
+        for standby in &standbys {
+            if inventory
+                .nodes
+                .iter()
+                .all(|node| node.id != standby.node_id)
+            {
+                inventory
+                    .nodes
+                    .extend(describe(&snapshot, &standby.node_id, standby.answered));
+            }
+        }
+        Account(Inventory {
+            standbys,
+            standby_reports: reports,
+            ..inventory
+        })
+    }
+
+    /// Returns the account without any standby.
+    pub async fn run(self, term: &Arc<Term>) -> Account {
+        let names = self.all_names(&term.store.snapshot());
+        let asked = self.nodes(&term.store.snapshot(), &names);
+        let call = Call::InspectVolumes(GetInventoryRequest {
+            names: names.clone(),
+            depth: self.depth.into(),
+        });
+        // An operation needs the nodes that it names, so it waits for a slow one.
+        let limit = if self.node_ids.is_empty() {
+            time_limit(self.depth)
+        } else {
+            STALLED
+        };
+        let before = generations(&records(&term.store.snapshot(), &names));
+        let replies = ask(term, asked.clone(), &call, limit).await;
+        let snapshot = term.store.snapshot();
+        let users = Users::of(&snapshot);
+        let records = records(&snapshot, &names);
+        let (mut volumes, after) = (join(&users, &records, &replies), generations(&records));
+        for copy in &mut volumes {
+            // The answer may be about the content that a switch has replaced meanwhile.
+            let key = (copy.name.clone(), copy.node_id.clone());
+            if after
+                .get(&key)
+                .is_some_and(|generation| *generation > 0 && before.get(&key) != Some(generation))
+            {
+                (copy.stored, copy.answered) = (None, false);
+            }
+        }
+        Account(Inventory {
+            volumes,
+            groups: volumes::groups(&snapshot, &users, self.names),
+            nodes: asked
+                .iter()
+                .filter_map(|id| describe(&snapshot, id, replies.contains_key(id)))
+                .collect(),
+            volume_reports: replies
+                .into_values()
+                .flat_map(|reply| reply.reports.volumes)
+                .collect(),
+            ..Inventory::default()
+        })
+    }
+
+    fn all_names(&self, snapshot: &Snapshot) -> Vec<String> {
+        if self.names.is_empty() {
+            return Vec::new();
+        }
+        let groups = volumes::groups(snapshot, &Users::of(snapshot), self.names);
+        let members = groups
+            .into_iter()
+            .flat_map(|group| group.members)
+            .map(|member| member.name);
+        BTreeSet::from_iter(members.chain(self.names.to_vec()))
+            .into_iter()
+            .collect()
+    }
+
+    fn nodes(&self, snapshot: &Snapshot, names: &[String]) -> Vec<String> {
+        let records = records(snapshot, names).into_iter();
+        let ids: BTreeSet<String> = match (self.node_ids, self.depth) {
+            ([_, ..], _) => self.node_ids.iter().map(ToString::to_string).collect(),
+            ([], InventoryDepth::Estimate) => records
+                .filter(|copy| !copy.outdated)
+                .map(|copy| copy.node_id.clone())
+                .collect(),
+            ([], InventoryDepth::Describe) => records.map(|copy| copy.node_id.clone()).collect(),
+            ([], _) => snapshot.all::<Node>().map(|node| node.id.clone()).collect(),
+        };
+        ids.into_iter().collect()
+    }
+}
+
+fn records(snapshot: &Snapshot, names: &[String]) -> Vec<Recorded> {
+    match names {
+        [] => volumes::copies(snapshot, ""),
+        names => names
+            .iter()
+            .flat_map(|name| volumes::copies(snapshot, name))
+            .collect(),
+    }
+}
+
+/// Returns the generations by volume and node.
+fn generations(records: &[Recorded]) -> BTreeMap<(String, String), u64> {
+    records
+        .iter()
+        .map(|copy| ((copy.name.clone(), copy.node_id.clone()), copy.generation))
+        .collect()
+}
+
+fn describe(snapshot: &Snapshot, id: &str, has_answered: bool) -> Option<InventoryNode> {
+    let node = snapshot.get::<Node>(id)?;
+    let state = match node.status().state() {
+        _ if has_answered => State::Answered,
+        node_status::State::Down => State::Down,
+        _ if VOLUMES.is_on(node) => State::Unreachable,
+        _ => State::Unsupported,
+    };
+    Some(InventoryNode {
+        id: id.to_owned(),
+        name: node::name(node).to_owned(),
+        state: state.into(),
+    })
+}
+
+async fn ask(term: &Arc<Term>, node_ids: Vec<String>, call: &Call, limit: Duration) -> Replies {
+    let replies = stream::iter(node_ids).map(|node_id| {
+        let (term, call) = (term.clone(), call.clone());
         async move {
-            let found = timeout(LIST_TIMEOUT, term.call(&node_id, call)).await;
-            Some((node_id, found.ok()?.ok()?))
+            let reply = timeout(limit, ask_node(&term, &node_id, call)).await;
+            Some((node_id, reply.ok()?.ok()?))
         }
     });
-    let answers: Vec<_> = answers.buffer_unordered(PARALLEL).collect().await;
-    let answers: BTreeMap<_, _> = answers.into_iter().flatten().collect();
-    let (snapshot, mut all) = (term.store.snapshot(), BTreeMap::new());
-    let (users, mut mains) = (Users::of(&snapshot), BTreeMap::new());
+    let replies: Vec<_> = replies.buffer_unordered(PARALLEL).collect().await;
+    replies.into_iter().flatten().collect()
+}
+
+/// An older node lists its volumes without reports.
+async fn ask_node(term: &Arc<Term>, node_id: &str, call: Call) -> Result<Reply, Status> {
+    let mut request = match (term.call_with_reports(node_id, call.clone()).await, call) {
+        (Err(status), Call::InspectVolumes(request)) if status.code() == Code::Unimplemented => {
+            request
+        }
+        (reply, _) => return reply,
+    };
+    let (sizes, mut reply) = (request.depth() >= InventoryDepth::Measure, Reply::default());
+    if request.names.is_empty() {
+        request.names.push(String::new());
+    }
+    for name in request.names {
+        let list = Call::ListVolumes(ListLocalVolumesRequest {
+            name,
+            node_id: String::new(),
+            sizes,
+        });
+        reply
+            .answer
+            .volumes
+            .extend(term.call(node_id, list).await?.volumes);
+    }
+    Ok(reply)
+}
+
+fn join(users: &Users<'_>, records: &[Recorded], replies: &Replies) -> Vec<LocalVolume> {
+    let (mut all, mut mains) = (BTreeMap::new(), BTreeMap::new());
     let new = |name: &str, node_id: &str| LocalVolume {
         name: name.to_owned(),
         node_id: node_id.to_owned(),
-        answered: answers.contains_key(node_id),
+        answered: replies.contains_key(node_id),
         ..LocalVolume::default()
     };
-    for copy in volumes::copies(&snapshot, &request.name)
-        .iter()
-        .filter(|it| is_wanted(&it.node_id))
-    {
+    for copy in records {
         let main = mains
-            .entry(copy.name.clone())
+            .entry(&copy.name)
             .or_insert_with(|| users.main(&copy.name).ok().flatten());
         let volume = LocalVolume {
             record: Some(VolumeRecord::clone(copy)),
-            main: main.as_ref().is_some_and(|it| it.node_id == copy.node_id),
+            main: main
+                .as_ref()
+                .is_some_and(|main| main.node_id == copy.node_id),
             ..new(&copy.name, &copy.node_id)
         };
-        all.insert((copy.name.clone(), copy.node_id.clone()), volume);
+        all.insert((&copy.name, &copy.node_id), volume);
     }
-    for (node_id, found) in &answers {
-        for stored in &found.volumes {
-            let entry = all.entry((stored.name.clone(), node_id.clone()));
-            entry.or_insert_with(|| new(&stored.name, node_id)).stored = Some(stored.clone());
+    for (node_id, reply) in replies {
+        for stored in &reply.answer.volumes {
+            all.entry((&stored.name, node_id))
+                .or_insert_with(|| new(&stored.name, node_id))
+                .stored = Some(stored.clone());
         }
     }
     for volume in all.values_mut() {
-        let is_external = volume.stored.as_ref().is_some_and(|it| it.external);
+        let is_external = volume.stored.as_ref().is_some_and(|stored| stored.external);
         volume.users = users.services(&volume.name, &volume.node_id, is_external);
     }
-    let volumes = all.into_values().collect();
-    let mut response = Response::new(ListLocalVolumesResponse { volumes });
-    if !request.name.is_empty() && request.node_id.is_empty() {
-        let value = MetadataValue::from_bytes(&inspect(&snapshot, answers).into_bytes());
-        response.metadata_mut().insert_bin(inspection::KEY, value);
-    }
-    response
-}
-
-fn inspect(snapshot: &Snapshot, mut answers: BTreeMap<String, CallAnswer>) -> Inspection {
-    let mut inspection = Inspection::default();
-    for node in snapshot.all::<Node>() {
-        if let Some(answer) = answers.remove(&node.id) {
-            let entries = answer.tasks.into_iter();
-            inspection
-                .writers
-                .extend(entries.map(|entry| ForeignContainer::from_answer(&node.id, entry)));
-        } else if VOLUMES.is_on(node) && node.status().state() != State::Down {
-            inspection.unreachable.push(node.id.clone());
-        }
-    }
-    inspection
-}
-
-pub(super) async fn create(
-    term: &Arc<Term>,
-    request: CreateLocalVolumeRequest,
-) -> Result<String, Status> {
-    let (name, node) = (request.name.clone(), term.node(&request.node_id)?);
-    let operation = Operation::begin(term, vec![name.clone()], &[]).await?;
-    let mut generation = 0;
-    if request.options.is_empty() {
-        volumes::adopt(&term.store.snapshot(), &name, &node.id, 0)
-            .map_err(Status::already_exists)?;
-    }
-    // A stock engine creates the volume for its first task.
-    if VOLUMES.is_on(&node) || !request.options.is_empty() || !request.labels.is_empty() {
-        term.call(&node.id, Call::CreateVolume(request)).await?;
-        match operation
-            .find(&node.id, &name, false)
-            .await?
-            .unwrap_or_default()
-        {
-            stored if stored.external => return Ok(node.id.clone()),
-            stored if stored.outdated => {
-                return Err(Status::failed_precondition(format!(
-                    "the node has a stale copy of {name}; use it with `swarmctl volume use`, or remove it"
-                )));
-            }
-            stored => generation = stored.generation,
-        }
-    }
-    commit(
-        &term.store,
-        || true,
-        |snapshot| volumes::adopt(snapshot, &name, &node.id, generation),
-    )
-    .await?;
-    Ok(node.id.clone())
-}
-
-pub(super) async fn remove(
-    term: &Arc<Term>,
-    request: RemoveLocalVolumeRequest,
-) -> Result<String, Status> {
-    let RemoveLocalVolumeRequest {
-        name,
-        node_id,
-        force,
-    } = request;
-    if node_id.is_empty() {
-        return Err(Status::invalid_argument(
-            "name the node whose copy is to be removed",
-        ));
-    }
-    let operation = Operation::begin(term, vec![name.clone()], &[]).await?;
-    let is_external = match operation.find(&node_id, &name, false).await {
-        Ok(stored) => stored.is_some_and(|it| it.external),
-        // The removal reports a node that does not answer.
-        Err(_) => false,
-    };
-    commit(
-        &term.store,
-        || true,
-        |snapshot| volumes::condemn(snapshot, &name, &node_id, is_external),
-    )
-    .await?;
-    let is_recorded = volumes::copy_on(&term.store.snapshot(), &name, &node_id).is_some();
-    let removed = term.call(&node_id, Call::RemoveVolume(name.clone())).await;
-    // If the data was lost or out of reach, its standby may be the only copy.
-    let is_deleted = removed.is_ok();
-    match removed {
-        Ok(_) => {}
-        Err(error) if !is_recorded => return Err(error),
-        Err(error) if force || error.code() == Code::NotFound => {}
-        Err(error) => {
-            let text = format!(
-                "{}; --force forgets the volume and leaves its data there",
-                error.message()
-            );
-            return Err(Status::new(error.code(), text));
-        }
-    }
-    commit(
-        &term.store,
-        || true,
-        |snapshot| {
-            let mut plan = volumes::forget(snapshot, &name, &node_id);
-            if is_deleted && is_recorded {
-                standbys::discard_orphans(snapshot, &name, &node_id, &mut plan)?;
-            }
-            Ok(plan)
-        },
-    )
-    .await?;
-    Ok(node_id)
+    all.into_values().collect()
 }

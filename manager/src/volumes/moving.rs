@@ -7,36 +7,33 @@ use skep_model::{
     node,
     reason::Hold,
     service::is_global,
-    volume::{is_ancestor, standby::is_worth_another_pass},
+    volume::{account::Account, standby::is_worth_another_pass},
 };
-use skep_orchestrator::volumes::{self, Cause, Move, Switch};
+use skep_orchestrator::volumes::{self, Move, Switch, moves::Problem};
 use skep_proto::{
     skep::{
-        CheckpointProgress, CheckpointResult, CreateLocalVolumeRequest, MoveLocalVolumeRequest,
-        MoveLocalVolumeResponse, SendVolumeCall, VolumeContent, node_call::Call,
+        CheckpointProgress, CheckpointResult, CreateLocalVolumeRequest, InventoryDepth,
+        MoveLocalVolumeRequest, MoveLocalVolumeResponse, SendVolumeCall, VolumeContent,
+        node_call::Call,
     },
     v1::{Service, TaskState},
 };
-use skep_store::{
-    By, Task, {Kind, Route},
-};
+use skep_store::{By, Kind, Route, Task};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
 
-use super::operation::Operation;
+use super::{inventory::Query, operation::Operation};
 use crate::{
     broker::Messages,
     node_commands::{
         Term,
         pipes::both,
         progress::{self, Steps},
-        relay::Transfer,
+        relay::{STALLED, Transfer},
     },
     time,
 };
 
-/// The time for which a transfer may make no progress. It includes the time in which a node writes to its disk.
-pub(super) const STALLED: Duration = Duration::from_secs(10 * 60);
 /// The time in which the tasks must run on the new node.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -82,12 +79,29 @@ async fn run(
     planned: Move,
     steps: Steps,
 ) -> Result<CheckpointResult, Status> {
-    let (term, mut switches) = (operation.term.clone(), Vec::new());
+    let (term, node_ids) = (operation.term.clone(), [&*planned.from, &*planned.to.id]);
+    let query = |depth| Query {
+        names: &planned.names,
+        depth,
+        node_ids: &node_ids,
+    };
     steps.show("asking the nodes");
+    let account = query(InventoryDepth::Verify).with_standbys(&term).await;
+    check(&planned, &account)?;
     let mut sizes = Vec::new();
     for name in &planned.names {
-        sizes.push(check_source(&operation, &planned, name).await?);
-        check_target(&operation, &planned, name).await?;
+        let source = account
+            .copy(name, &planned.from)
+            .and_then(|copy| copy.stored.as_ref());
+        if source.is_none() {
+            let request = CreateLocalVolumeRequest {
+                name: name.clone(),
+                ..Default::default()
+            };
+            term.call(&planned.from, Call::CreateVolume(request))
+                .await?;
+        }
+        sizes.push(source.and_then(|stored| stored.size).unwrap_or(0));
     }
     let mut passes = Vec::new();
     while is_worth_another_pass(&passes) {
@@ -109,6 +123,14 @@ async fn run(
             .await?;
         }
         passes.push(sent);
+    }
+    // Another program may have written to a stale copy during the transfer. Reading it must not prolong the downtime.
+    if account
+        .volumes
+        .iter()
+        .any(|copy| copy.node_id == planned.to.id)
+    {
+        check(&planned, &query(InventoryDepth::Verify).run(&term).await)?;
     }
     steps.show("stopping the tasks");
     let snapshot = term.store.snapshot();
@@ -142,9 +164,8 @@ async fn run(
             &steps,
         )
         .await?;
-        // A container that is no task may have written there during the transfer.
-        switches.push(check_target(&operation, &planned, name).await?);
     }
+    let switches = check(&planned, &query(InventoryDepth::Describe).run(&term).await)?;
     steps.show("switching to the new node");
     operation.switch(&switches, true).await?;
     steps.show("starting the tasks");
@@ -160,53 +181,13 @@ async fn run(
     })
 }
 
-/// Checks that the old node has the right data. Returns its size.
-async fn check_source(operation: &Operation, planned: &Move, name: &str) -> Result<u64, Status> {
-    let snapshot = operation.term.store.snapshot();
-    let generation = volumes::copy_on(&snapshot, name, &planned.from).map_or(0, |it| it.generation);
-    let source = operation.find(&planned.from, name, true).await?;
-    if source.as_ref().map_or(generation > 0, |it| {
-        it.outdated || it.generation != generation
-    }) {
-        let text = format!(
-            "the node has a different copy of {name} than the cluster expects; see `swarmctl volume inspect {name}`"
-        );
-        return Err(Status::failed_precondition(text));
-    }
-    if source.is_none() {
-        // No task has got far enough to create it.
-        let request = CreateLocalVolumeRequest {
-            name: name.to_owned(),
-            ..Default::default()
-        };
-        operation
-            .term
-            .call(&planned.from, Call::CreateVolume(request))
-            .await?;
-    }
-    Ok(source.and_then(|it| it.size).unwrap_or(0))
-}
-
-/// Checks that the new node loses no data. Returns the switch to it.
-async fn check_target(operation: &Operation, planned: &Move, name: &str) -> Result<Switch, Status> {
-    let target = operation.find(&planned.to.id, name, false).await?;
-    let (snapshot, to) = (operation.term.store.snapshot(), node::name(&planned.to));
-    let record = |node_id| volumes::copy_on(&snapshot, name, node_id);
-    let records = record(&planned.to.id).zip(record(&planned.from));
-    if target.as_ref().is_some_and(|stored| !stored.empty)
-        && !records.is_some_and(|(old, present)| is_ancestor(&old, target.as_ref(), &present))
-    {
-        return Err(Status::failed_precondition(format!(
-            "{to} has other data in a volume {name}; remove it with `swarmctl volume rm {name} --node {to}`"
-        )));
-    }
-    Ok(Switch {
-        name: name.to_owned(),
-        from: Some(planned.from.clone()),
-        to: planned.to.id.clone(),
-        stored: target.map_or(0, |it| it.generation),
-        cause: Cause::Move,
-    })
+fn check(planned: &Move, account: &Account) -> Result<Vec<Switch>, Status> {
+    planned
+        .check(account)
+        .map_err(|refusal| match refusal.problem {
+            Problem::Unreachable => Status::unavailable(refusal.to_string()),
+            _ => Status::failed_precondition(refusal.to_string()),
+        })
 }
 
 /// Relays one pass, and returns its size.

@@ -5,7 +5,7 @@
 //!
 //! A node that receives the record of a host directory stops waiting for its disk. So only a switch to that node sends one.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use skep_model::{reason::Hold, volume::directory::is_directory};
@@ -22,9 +22,7 @@ use skep_proto::{
     },
     v1::{Node, node_status::State},
 };
-use skep_store::{
-    Snapshot, Store, {Kind, Route},
-};
+use skep_store::{Kind, Route, Snapshot, Store};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
 use tracing::warn;
@@ -174,6 +172,13 @@ impl Operation {
                 .collect(),
             reservations,
         })
+    }
+
+    /// Begins the operation on the volumes and nodes of these switches.
+    pub async fn of_switches(term: &Arc<Term>, switches: &[Switch]) -> Result<Self, Status> {
+        let names = BTreeSet::from_iter(switches.iter().map(|switch| switch.name.clone()));
+        let nodes = Vec::from_iter(BTreeSet::from_iter(switches.iter().flat_map(Switch::nodes)));
+        Self::begin(term, Vec::from_iter(names), &nodes).await
     }
 
     /// Asks a node for a volume.

@@ -4,9 +4,9 @@ mod calls;
 mod discovery;
 mod failover;
 mod keeper;
-mod list;
+pub(super) mod list;
 mod metrics;
-mod points;
+pub(super) mod points;
 mod round;
 mod state;
 mod upkeep;
@@ -20,7 +20,7 @@ use skep_proto::skep::{
 use tonic::{Request, Response, Status, async_trait};
 
 pub(super) use self::calls::{Ends, pipe};
-use self::state::Memory;
+use self::{calls::Damage, state::Memory};
 pub(crate) use self::{calls::list_all, keeper::keep_standbys, metrics::sample};
 use crate::{commit::commit, dispatcher::caller, node_commands::CommandBroker};
 
@@ -33,7 +33,9 @@ impl Standbys for CommandBroker {
         &self,
         request: Request<ListStandbysRequest>,
     ) -> Result<Response<ListStandbysResponse>, Status> {
-        let standbys = list::list(&self.term()?, &request.into_inner().volume).await;
+        let names =
+            Vec::from_iter(Some(request.into_inner().volume).filter(|name| !name.is_empty()));
+        let standbys = list::list(&self.term()?, &names).await.standbys;
         Ok(Response::new(ListStandbysResponse { standbys }))
     }
 
@@ -55,8 +57,8 @@ impl Standbys for CommandBroker {
         &self,
         request: Request<FailOverRequest>,
     ) -> Result<Response<StandbyPoint>, Status> {
-        let id = request.into_inner().standby_id;
-        failover::by_hand(&self.term()?, &id)
+        let (damage, id) = (Damage::of(&request), request.into_inner().standby_id);
+        failover::by_hand(&self.term()?, &id, damage)
             .await
             .map(Response::new)
     }
@@ -65,11 +67,12 @@ impl Standbys for CommandBroker {
         &self,
         request: Request<ReturnToPointRequest>,
     ) -> Result<Response<StandbyPoint>, Status> {
+        let damage = Damage::of(&request);
         let ReturnToPointRequest {
             standby_id,
             point_id,
         } = request.into_inner();
-        points::revert(&self.term()?, &standby_id, &point_id)
+        points::revert(&self.term()?, &standby_id, &point_id, damage)
             .await
             .map(Response::new)
     }

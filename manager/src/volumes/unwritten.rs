@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
+use skep_model::volume::role::Role;
 use skep_orchestrator::volumes;
 use skep_proto::skep::{FindWrittenCall, node_call::Call};
 use tokio::time::{sleep, timeout};
@@ -25,7 +26,7 @@ pub(crate) async fn watch_unwritten(broker: CommandBroker) {
         let copies = volumes::copies(&term.store.snapshot(), "");
         for copy in copies
             .iter()
-            .filter(|copy| copy.unwritten && !copy.outdated)
+            .filter(|copy| Role::of(copy) == Role::Uploaded)
         {
             let names = by_node.entry(copy.node_id.clone()).or_default();
             names.push(copy.name.clone());

@@ -11,7 +11,8 @@ use bollard::{
     models::{ContainerSummary, MountPoint},
     query_parameters::ListContainersOptionsBuilder,
 };
-use skep_model::volume::{directory, inspection::ForeignContainer};
+use skep_model::volume::directory;
+use skep_proto::skep::ForeignContainer;
 use skep_volumes::{Writer, blocking};
 use tokio::time::timeout;
 use tonic::Status;

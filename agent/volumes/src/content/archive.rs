@@ -9,6 +9,9 @@ use std::{
 
 use skep_archives::error::invalid;
 use skep_images::{Error, pack_volume, unpack_volume};
+use skep_model::volume::CLUSTER_EXPORT;
+
+use crate::description::Description;
 
 /// The start of a block after the end of an archive. Its checksum follows, because tar has none for the content of
 /// files. Other programs ignore the block.
@@ -83,27 +86,35 @@ fn read_up_to(archive: impl Read, limit: u64) -> Result<Vec<u8>, Error> {
     Ok(bytes)
 }
 
-/// Writes a directory as a tar archive.
+/// Writes a directory as a tar archive, followed by its description.
 ///
 /// # Errors
 /// Fails if a file cannot be read, or `out` cannot be written.
-pub fn export(directory: &Path, out: impl Write) -> Result<(), Error> {
+pub fn export(directory: &Path, description: &Description, out: impl Write) -> Result<(), Error> {
     let mut out = Summed(out, crc32fast::Hasher::new());
     let unwritten = |error| Error::io("cannot be written", error);
     out.write_all(&head()).map_err(unwritten)?;
     pack_volume(open(directory)?, &mut out)?;
-    out.0.write_all(&out.trailer()).map_err(unwritten)
+    let mut end = out.trailer();
+    description.send(&mut end).map_err(unwritten)?;
+    end.resize(end.len().next_multiple_of(BLOCK), 0);
+    out.0.write_all(&end).map_err(unwritten)
 }
 
-/// Unpacks a tar archive into an empty directory, durably.
+/// Unpacks a tar archive into an empty directory, durably. Returns its description.
 ///
 /// # Errors
 /// [`Error::Invalid`] if the archive is damaged or incomplete, or has a path that leads out of the directory.
-pub fn import(directory: &Path, mut archive: impl Read) -> Result<(), Error> {
+pub fn import(directory: &Path, mut archive: impl Read) -> Result<Description, Error> {
     let start = read_up_to(&mut archive, 2 * BLOCK as u64)?;
     if COMPRESSED.iter().any(|it| start.starts_with(it)) {
         return Err(invalid!(
             "the archive is compressed; unpack it into a pipe, for example with zcat"
+        ));
+    }
+    if start.starts_with(CLUSTER_EXPORT.as_bytes()) {
+        return Err(invalid!(
+            "the archive is an export of a whole cluster; upgrade swarmctl, whose `volume import` then takes one volume from it"
         ));
     }
     if start.iter().all(|byte| *byte == 0) {
@@ -125,5 +136,8 @@ pub fn import(directory: &Path, mut archive: impl Read) -> Result<(), Error> {
             "the archive is damaged: its checksum is wrong or missing, or data follows its end"
         ));
     }
-    rustix::fs::syncfs(root).map_err(|error| Error::io("cannot write the files to the disk", error))
+    rustix::fs::syncfs(root)
+        .map_err(|error| Error::io("cannot write the files to the disk", error))?;
+    Description::receive(rest.get(BLOCK..).unwrap_or_default())
+        .map_err(|error| invalid!("the archive is damaged: {error}"))
 }

@@ -117,10 +117,14 @@ fn describe_file(
 ) -> io::Result<()> {
     let (mut pages, mut offset) = (Pages::default(), 0);
     while let Some((start, end)) = tree::next_data(file, offset, size)? {
-        each_page(file, start..end, PAGE, buffer, |offset, bytes| {
+        let read = each_page(file, start..end, PAGE, buffer, |offset, bytes| {
             pages.push(offset / PAGE, hash(offset, bytes));
             Ok(())
-        })?;
+        });
+        // Without hashes, the sender replaces the unreadable file.
+        if read.is_err() {
+            return Ok(());
+        }
         offset = end;
     }
     for Block { number, hashes } in pages.0 {

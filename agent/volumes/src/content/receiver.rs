@@ -1,6 +1,7 @@
 //! Applies a pass of a [`Sender`](super::Sender) to a directory that only this process uses.
 //!
-//! Each piece of a new or changed file is read back and compared with the hash of the sender, also if it was not sent.
+//! A move reads each piece of a new or changed file back, and compares it with the sender's hash. A standby only
+//! stores these hashes as [`Checksums`], which a scrub verifies later.
 
 use std::{
     collections::HashSet,
@@ -18,18 +19,24 @@ use rustix::fs::{
     self, AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid,
     XattrFlags,
 };
-use skep_host::tree;
+use skep_host::{tree, walk::at};
 
 use super::{
     MAX_DEPTH,
-    pages::{PAGE, each_page},
-    record::{PIECE, Record, Step, hash, unexpected, within},
+    checksums::{Checksum, Checksums},
+    record::{PIECE, Record, Step, hash, unexpected},
 };
 
 struct Pass<R> {
     input: R,
     root: OwnedFd,
     buffer: Vec<u8>,
+    /// The path of the current entry.
+    path: PathBuf,
+    /// The checksums after the previous pass. `None` in a move.
+    before: Option<Checksums>,
+    /// `None` in a move, and if the checksum of an unchanged file is unknown.
+    after: Option<Checksums>,
 }
 
 /// Receives a pass, and makes it durable. For the first one, the directory must be empty.
@@ -37,17 +44,45 @@ struct Pass<R> {
 /// # Errors
 /// Fails if the stream is incomplete, the disk is full, or the copy differs from the original.
 pub fn receive(directory: &Path, input: impl Read) -> io::Result<()> {
-    let root = OwnedFd::from(File::open(directory)?);
-    let mut pass = Pass {
-        input,
-        root: root.try_clone()?,
-        buffer: vec![0; PIECE as usize],
-    };
-    pass.directory(&root, 0)?;
-    Ok(fs::syncfs(root)?)
+    Ok(fs::syncfs(Pass::run(directory, input, None)?.root)?)
+}
+
+/// Applies a pass to a standby, not durably. Returns the new checksums, unless `before` lacks that of an unchanged file.
+///
+/// # Errors
+/// Fails if the stream is damaged, the disk is full, or an unchanged file is missing.
+pub fn patch(
+    directory: &Path,
+    input: impl Read,
+    before: Checksums,
+) -> io::Result<Option<Checksums>> {
+    Ok(Pass::run(directory, input, Some(before))?.after)
 }
 
 impl<R: Read> Pass<R> {
+    fn run(directory: &Path, input: R, before: Option<Checksums>) -> io::Result<Self> {
+        let root = OwnedFd::from(File::open(directory)?);
+        let mut pass = Self {
+            input,
+            root: root.try_clone()?,
+            buffer: vec![0; PIECE as usize],
+            path: PathBuf::new(),
+            after: before.is_some().then(Checksums::default),
+            before,
+        };
+        pass.directory(&root, 0)
+            .map_err(|error| at(&pass.path)(error))?;
+        Ok(pass)
+    }
+
+    /// Stores the checksum of the current entry.
+    fn note(&mut self, checksum: Option<Checksum>) {
+        match (&mut self.after, checksum) {
+            (Some(after), Some(checksum)) => after.insert(&self.path, checksum),
+            _ => self.after = None,
+        }
+    }
+
     fn directory(&mut self, directory: &OwnedFd, depth: usize) -> io::Result<()> {
         let mut unnamed: HashSet<CString> = tree::names(directory)?.into_iter().collect();
         loop {
@@ -63,8 +98,9 @@ impl<R: Read> Pass<R> {
                 true => tree::look(directory, &name)?,
                 false => None,
             };
-            let added = self.entry(directory, &name, present, (step, &record), depth);
-            added.map_err(within(&record.name))?;
+            self.path.push(OsStr::from_bytes(&record.name));
+            self.entry(directory, &name, present, (step, &record), depth)?;
+            self.path.pop();
         }
     }
 
@@ -103,6 +139,12 @@ impl<R: Read> Pass<R> {
                 if had == Some(kind)
                     && (kind != FileType::RegularFile || size == Some(record.size)) =>
             {
+                self.note(
+                    self.before
+                        .as_ref()
+                        .and_then(|before| before.get(&self.path))
+                        .cloned(),
+                );
                 Ok(())
             }
             Step::Create => self.file(&open(OFlags::CREATE | OFlags::EXCL)?, 0),
@@ -110,7 +152,16 @@ impl<R: Read> Pass<R> {
                 self.file(&open(OFlags::empty())?, size.unwrap_or(0))
             }
             Step::Keep | Step::Patch => Err(differs()),
-            Step::Link => tree::link(&self.root, &link_target(record)?, parent.as_fd(), name),
+            Step::Link => {
+                let target = link_target(record)?;
+                self.note(
+                    self.after
+                        .as_ref()
+                        .and_then(|after| after.get(&target))
+                        .cloned(),
+                );
+                tree::link(&self.root, &target, parent.as_fd(), name)
+            }
             Step::Node => {
                 let (mode, flags) = (Mode::from_raw_mode(record.mode), AtFlags::SYMLINK_NOFOLLOW);
                 match (kind, &record.path[..]) {
@@ -122,7 +173,12 @@ impl<R: Read> Pass<R> {
                 }
                 let (uid, gid) = owner(record)?;
                 fs::chownat(parent, name, uid, gid, flags)?;
-                Ok(fs::utimensat(parent, name, &times(record)?, flags)?)
+                fs::utimensat(parent, name, &times(record)?, flags)?;
+                let mut checksum =
+                    Checksum::default().with_metadata(&fs::statat(parent, name, flags)?);
+                checksum.content = hash(0, &record.path.concat()) as u64;
+                self.note(Some(checksum));
+                Ok(())
             }
             _ => Err(unexpected()),
         }
@@ -130,46 +186,41 @@ impl<R: Read> Pass<R> {
 
     /// Receives the pieces of a file that had `size` bytes before.
     fn file(&mut self, file: &File, size: u64) -> io::Result<()> {
-        let mut end = 0;
+        let (mut end, mut checksum, is_move) = (0, Checksum::default(), self.before.is_none());
         loop {
             let (step, record) = Record::read(&mut self.input)?;
             match step {
                 Step::Data | Step::Known if record.size <= PIECE && record.offset >= end => {}
-                Step::Same if record.offset >= end => {}
+                Step::Same if !is_move && record.offset >= end => {}
                 Step::Close => {
                     punch(file, end, size)?;
                     if record.size != end.max(size) {
                         file.set_len(record.size)?;
                     }
-                    return describe(file, &record);
+                    describe(file, &record)?;
+                    if !is_move {
+                        self.note(Some(checksum.with_metadata(&fs::fstat(file)?)));
+                    }
+                    return Ok(());
                 }
                 _ => return Err(unexpected()),
             }
             punch(file, end, record.offset.min(size))?;
             end = record.offset.saturating_add(record.size);
+            let expected = u128::from_le_bytes(record.hash.try_into().map_err(|_| unexpected())?);
+            checksum.add(record.offset..end, expected);
+            if step == Step::Same {
+                continue;
+            }
+            let bytes = &mut self.buffer[..record.size as usize];
             if step == Step::Data {
-                let bytes = &mut self.buffer[..record.size as usize];
                 self.input.read_exact(bytes)?;
                 file.write_all_at(bytes, record.offset)?;
             }
-            let mut found = 0;
-            if step == Step::Same {
-                each_page(
-                    file,
-                    record.offset..end,
-                    PAGE,
-                    &mut self.buffer,
-                    |offset, bytes| {
-                        found ^= hash(offset, bytes);
-                        Ok(())
-                    },
-                )?;
-            } else {
-                let bytes = &mut self.buffer[..record.size as usize];
+            if is_move {
                 file.read_exact_at(bytes, record.offset)?;
-                found = hash(record.offset, bytes);
             }
-            if record.hash != found.to_le_bytes() {
+            if hash(record.offset, bytes) != expected {
                 return Err(differs());
             }
         }

@@ -153,12 +153,3 @@ pub(super) fn unexpected() -> io::Error {
          both nodes",
     )
 }
-
-/// Adds the name of an entry to an error, so that the message has the whole path at the end.
-pub(super) fn within(name: &[u8]) -> impl Fn(io::Error) -> io::Error {
-    move |error| {
-        let (name, text) = (String::from_utf8_lossy(name), error.to_string());
-        let separator = if text.starts_with('/') { "" } else { ": " };
-        io::Error::new(error.kind(), format!("/{name}{separator}{text}"))
-    }
-}

@@ -22,6 +22,7 @@ use skep_host::{
 
 use super::{
     MAX_DEPTH,
+    checksums::fingerprint_of,
     pages::{self, PAGE, Pages, each_page},
     record::{PIECE, Record, Step, hash},
 };
@@ -48,6 +49,7 @@ pub struct Sender {
     pieces: HashMap<u128, Pages>,
     /// Whether the receiver is a standby. Then pages are small, and passes go on after the last one of a round.
     is_for_standby: bool,
+    fingerprint: u128,
 }
 
 struct Pass<W> {
@@ -86,6 +88,11 @@ impl Sender {
         })
     }
 
+    /// Returns the [fingerprint](super::fingerprint) that the tree had in the last pass.
+    pub fn fingerprint(&self) -> u128 {
+        self.fingerprint
+    }
+
     /// Sends a pass. Nobody may change the tree during the last one. After an error, the receiver must start anew.
     ///
     /// # Errors
@@ -119,6 +126,7 @@ impl Sender {
 impl<W: Write> Pass<W> {
     fn step(&mut self, entry: &Entry) -> io::Result<()> {
         self.path.clone_from(&entry.path);
+        self.after.fingerprint ^= fingerprint_of(entry);
         match entry.event {
             Event::Enter if entry.depth == 0 => Ok(()),
             Event::Enter if entry.depth >= MAX_DEPTH => Err(io::Error::other(format!(

@@ -8,11 +8,35 @@ use proptest::prelude::*;
 use tempfile::tempdir;
 
 use super::{
-    Sender, Twin, describe, duplicate,
+    Checksums, Sender, Twin, Verifier, describe, duplicate, fingerprint,
     pages::PAGE,
-    receive,
-    tests::{assert_same, changes, make_change, noise, pass, sample, state},
+    patch,
+    tests::{assert_same, changes, make_change, noise, sample, state},
 };
+
+fn pass(sender: &mut Sender, from: &Path, to: &Path, is_last: bool) -> u64 {
+    let mut stream = Vec::new();
+    sender.send(from, is_last, &mut stream).unwrap();
+    patch(to, &*stream, Checksums::default()).unwrap();
+    stream.len() as u64
+}
+
+fn sync(sender: &mut Sender, from: &Path, to: &Path) -> Checksums {
+    let mut stream = Vec::new();
+    sender.send(from, true, &mut stream).unwrap();
+    assert_eq!(sender.fingerprint(), fingerprint(from).unwrap());
+    patch(to, &*stream, Checksums::default()).unwrap().unwrap()
+}
+
+fn damaged(copy: &Path, checksums: &Checksums) -> Vec<String> {
+    let paths = Verifier::new(|_| true)
+        .verify(copy, checksums, |_| true)
+        .unwrap();
+    paths
+        .iter()
+        .map(|path| path.display().to_string())
+        .collect()
+}
 
 fn relearn(copy: &Path) -> (Sender, u64) {
     let mut description = Vec::new();
@@ -52,20 +76,28 @@ fn a_scattered_change_sends_its_pages_also_after_the_hashes_were_lost() {
 #[test]
 fn damage_on_the_standby_is_found_and_repaired() {
     let (from, to, mut sender) = (sample(), tempdir().unwrap(), Sender::for_standby());
-    pass(&mut sender, from.path(), to.path(), true);
+    let table = File::create(from.path().join("table")).unwrap();
+    table.write_all_at(&noise(40 * PAGE), 40 * PAGE).unwrap();
+    let checksums = sync(&mut sender, from.path(), to.path());
+    assert!(damaged(to.path(), &checksums).is_empty());
     let copy = File::options()
         .write(true)
-        .open(to.path().join("deep/large"));
-    copy.unwrap().write_all_at(b"damage", 3 * PAGE).unwrap();
-    let mut stream = Vec::new();
-    sender.send(from.path(), true, &mut stream).unwrap();
-    let error = receive(to.path(), &*stream).unwrap_err().to_string();
-    assert!(
-        error.starts_with("/deep/large: the copy differs"),
-        "{error}"
-    );
-    pass(&mut relearn(to.path()).0, from.path(), to.path(), true);
+        .open(to.path().join("table"))
+        .unwrap();
+    for (page, outlives_a_sync) in [(3, false), (43, true)] {
+        copy.write_all_at(b"damage", page * PAGE).unwrap();
+        assert_eq!(damaged(to.path(), &checksums), ["table"]);
+        let later = sync(&mut sender, from.path(), to.path());
+        assert_eq!(
+            damaged(to.path(), &later).len(),
+            usize::from(outlives_a_sync)
+        );
+    }
+    let checksums = sync(&mut relearn(to.path()).0, from.path(), to.path());
+    assert!(damaged(to.path(), &checksums).is_empty());
     assert_same(from.path(), to.path());
+    fs::rename(to.path().join("table"), to.path().join("other")).unwrap();
+    assert_eq!(damaged(to.path(), &checksums), ["other", ""]);
 }
 
 #[test]
@@ -114,8 +146,9 @@ proptest! {
             let mut stream = Vec::new();
             sender.send(from.path(), true, &mut stream).unwrap();
             let cut = stream.len().min((stream.len() as f64 * share) as usize);
-            prop_assert_eq!(receive(to.path(), &stream[..cut]).is_ok(), cut == stream.len());
-            receive(to.path(), &*stream).unwrap();
+            prop_assert_eq!(patch(to.path(), &stream[..cut], Checksums::default()).is_ok(), cut == stream.len());
+            let checksums = patch(to.path(), &*stream, Checksums::default()).unwrap().unwrap();
+            prop_assert!(damaged(to.path(), &checksums).is_empty());
             prop_assert_eq!(state(from.path()), state(to.path()));
         }
     }

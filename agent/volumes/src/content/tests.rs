@@ -248,7 +248,7 @@ proptest! {
 
 fn exported(from: &Path) -> Vec<u8> {
     let mut archive = Vec::new();
-    export(from, &mut archive).unwrap();
+    export(from, &Default::default(), &mut archive).unwrap();
     archive
 }
 

@@ -4,7 +4,9 @@ use std::io;
 
 use skep_host::disk;
 use skep_model::volume::check_name;
-use skep_proto::skep::{PromotePoint, StandbyAnswer, StandbyCall, VolumePipe, standby_call::Step};
+use skep_proto::skep::{
+    CallReports, PromotePoint, StandbyAnswer, StandbyCall, VolumePipe, standby_call::Step,
+};
 use tonic::Status;
 
 use super::{
@@ -31,7 +33,11 @@ fn checked(pipe: VolumePipe) -> Result<(String, String), Status> {
 }
 
 impl<S: Session> Keeper<S> {
-    pub async fn answer(&self, call: StandbyCall) -> Result<StandbyAnswer, Status> {
+    pub async fn answer(
+        &self,
+        call: StandbyCall,
+        reports: &mut CallReports,
+    ) -> Result<StandbyAnswer, Status> {
         if call.standby_id.is_empty() {
             return self.list_all().await;
         }
@@ -42,6 +48,7 @@ impl<S: Session> Keeper<S> {
             _ => check_id(call.round_id)?,
         };
         let own = dir.clone();
+        let needs_report = matches!(step, Step::List(_) | Step::Begin(_) | Step::Verify(_));
         match step {
             Step::List(_) => {}
             Step::Begin(_) => {
@@ -88,7 +95,12 @@ impl<S: Session> Keeper<S> {
                 let (volume, transfer_id) = checked(pipe)?;
                 let export = move |out: &mut dyn io::Write| {
                     let store = Store::lock(own)?;
-                    content::export(&store.content(&id, &volume)?, out).map_err(io::Error::other)
+                    content::export(
+                        &store.content(&id, &volume)?,
+                        &store.description(&id, &volume)?,
+                        out,
+                    )
+                    .map_err(io::Error::other)
                 };
                 self.session.write(transfer_id, export).await?;
             }
@@ -101,7 +113,18 @@ impl<S: Session> Keeper<S> {
                 })
                 .await?;
             }
+            Step::Verify(budget) => {
+                blocking(move || {
+                    Store::lock(own)?.verify(&id, budget.try_into().unwrap_or_default())
+                })
+                .await?
+            }
+            Step::RemovePoint(_) => blocking(move || Store::lock(own)?.remove_point(&id)).await?,
             _ => return Err(unknown_step()),
+        }
+        if needs_report {
+            let dir = dir.clone();
+            reports.standby = Some(blocking(move || store::integrity::report(&dir)).await?);
         }
         blocking(move || {
             Ok(StandbyAnswer {

@@ -9,11 +9,21 @@ use std::{
 };
 
 use rustix::fs::{Mode, OFlags};
-use skep_model::{labels::PAUSE, volume::standby::is_worth_another_pass};
-use skep_proto::skep::{CommitPoint, PointSource, StandbyPoint};
+use skep_model::{
+    labels::PAUSE,
+    volume::{
+        history::count_sync,
+        standby::{TEMPORARY, is_worth_another_pass},
+    },
+};
+use skep_proto::skep::{CommitPoint, PointSource, StandbyPoint, VolumeReport};
 
 use super::{room::Bounded, store::Store};
-use crate::{content::Sender, session::Pause};
+use crate::{
+    content::Sender,
+    description::{self, Description},
+    session::Pause,
+};
 
 const BUFFER: usize = 128 << 10;
 
@@ -86,6 +96,18 @@ impl Round {
         Ok(names)
     }
 
+    /// Returns the histories of the volumes.
+    pub fn reports(&self) -> io::Result<Vec<VolumeReport>> {
+        let report = |(name, volume): (&String, &Volume)| {
+            Ok(VolumeReport {
+                name: name.clone(),
+                history: description::history(&volume.dir)?,
+                ..VolumeReport::default()
+            })
+        };
+        self.volumes.iter().map(report).collect()
+    }
+
     pub fn learn(&mut self, name: &str, description: impl Read) -> io::Result<()> {
         let volume = self.volume(name)?;
         // The old hashes go first, so that the memory does not hold both.
@@ -140,6 +162,24 @@ impl Round {
             empty,
             ..CommitPoint::default()
         })
+    }
+
+    /// Counts this sync in the history of each volume, and adds the descriptions to the last passes.
+    ///
+    /// This follows the freeze, so a disk that has the new count also has the data of the recovery point.
+    pub fn append_descriptions(&mut self, standby_id: &str) -> io::Result<()> {
+        for source in self.sources.clone() {
+            let volume = self.volume(&source.name)?;
+            if !standby_id.starts_with(TEMPORARY) {
+                description::change_history(&source.name, &volume.dir, |history| {
+                    history.record_id = source.record_id;
+                    count_sync(history, standby_id);
+                });
+            }
+            Description::load(&volume.dir)?
+                .send(volume.spool.as_ref().ok_or(io::ErrorKind::NotFound)?)?;
+        }
+        Ok(())
     }
 
     /// Returns the last pass of a volume. Its space is free when the file is closed.

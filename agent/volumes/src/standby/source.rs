@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use skep_host::disk;
 use skep_model::volume::standby::check_pause;
 use skep_proto::skep::{
-    CommitPoint, PointSource, SourceCall, StandbyAnswer, StandbyPoint, source_call::Step,
+    CallReports, CommitPoint, PointSource, SourceCall, StandbyAnswer, StandbyPoint,
+    source_call::Step,
 };
 use tonic::Status;
 
@@ -41,7 +42,11 @@ pub(crate) struct Source<S> {
 }
 
 impl<S: Session> Source<S> {
-    pub async fn answer(&self, call: SourceCall) -> Result<StandbyAnswer, Status> {
+    pub async fn answer(
+        &self,
+        call: SourceCall,
+        reports: &mut CallReports,
+    ) -> Result<StandbyAnswer, Status> {
         let (standby_id, mut answer) = (check_id(call.standby_id)?, StandbyAnswer::default());
         let (round_id, step) = (
             check_id(call.round_id)?,
@@ -57,9 +62,9 @@ impl<S: Session> Source<S> {
                     id,
                     ..Default::default()
                 });
-                let (round, empty) =
-                    blocking(move || round.empty().map(|empty| (round, empty))).await?;
-                answer.empty = empty;
+                let (empty, volumes, round) =
+                    blocking(move || Ok((round.empty()?, round.reports()?, round))).await?;
+                (answer.empty, reports.volumes) = (empty, volumes);
                 round
             }
             (step, Some(round)) if round.id == round_id => {
@@ -120,7 +125,7 @@ impl<S: Session> Source<S> {
                 self.session.write(pipe.transfer_id, send).await
             }
             Step::Freeze(budget) => {
-                let (round, commit) = self.freeze(round, budget).await?;
+                let (round, commit) = self.freeze(standby_id, round, budget).await?;
                 (answer.point, answer.empty) = (commit.point, commit.empty);
                 Ok(round)
             }
@@ -133,7 +138,7 @@ impl<S: Session> Source<S> {
                     round.copy_changes(&store).map(|()| (round, store))
                 })
                 .await?;
-                let (mut round, commit) = self.freeze(round, budget).await?;
+                let (mut round, commit) = self.freeze(standby_id, round, budget).await?;
                 answer.point.clone_from(&commit.point);
                 blocking(move || {
                     for source in round.sources.clone() {
@@ -163,12 +168,17 @@ impl<S: Session> Source<S> {
 
     async fn freeze(
         &self,
+        standby_id: &str,
         mut round: Round,
         budget: skep_proto::Duration,
     ) -> Result<(Round, CommitPoint), Status> {
         let budget = Duration::try_from(budget).unwrap_or_default();
         check_pause(budget).map_err(Status::invalid_argument)?;
         let names = Vec::from_iter(round.sources.iter().map(|source| source.name.clone()));
+        let mut uploads = Vec::new();
+        for name in &names {
+            uploads.push(self.volumes.upload_lock(name).lock_owned().await);
+        }
         let writers = self.volumes.writers(&names);
         let active = writers
             .iter()
@@ -176,8 +186,11 @@ impl<S: Session> Source<S> {
             .map(|(id, _)| id.clone());
         let active = Vec::from_iter(active);
         let (pause, spools) = (self.session.pause(active).await?, self.places.spools());
+        let standby_id = standby_id.to_owned();
         let (round, commit) = blocking(move || {
+            let _uploads = uploads;
             let commit = round.freeze(pause, budget, &spools)?;
+            round.append_descriptions(&standby_id)?;
             Ok((round, commit))
         })
         .await?;

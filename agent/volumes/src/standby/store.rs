@@ -3,6 +3,7 @@
 //! ```text
 //! point                   the newest point; absent until the first round is complete
 //! tree/VOLUME             its content, which passes patch in place
+//! about                   its description and checksums; each kept point has a copy
 //! incoming/ROUND/N        the passes of a round, each after a line with its volume
 //! committed/N, point      a complete round that is not applied yet
 //! points/ID/point, tree   the points that it keeps
@@ -12,6 +13,8 @@
 //! - A round counts after one rename, to `committed`. Only then does the tree change, and a crash repeats the present pass.
 //! - Kept points share unchanged files with each other, and never with the tree.
 
+mod about;
+pub(super) mod integrity;
 mod listing;
 #[cfg(test)]
 mod tests;
@@ -19,23 +22,33 @@ mod tests;
 use std::{
     fs::{self, File},
     io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Read, Write},
-    os::unix::fs::MetadataExt as _,
+    os::{fd::AsFd as _, unix::fs::MetadataExt as _},
     path::{Path, PathBuf},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use prost::Message as _;
 use skep_host::disk;
-use skep_model::volume::standby::retention;
-use skep_proto::skep::{CommitPoint, StandbyPoint};
+use skep_model::volume::standby::{
+    point_kind::{self, PointKind},
+    retention,
+};
+use skep_proto::skep::{CommitPoint, DamagedFile, StandbyPoint};
 
-pub(super) use self::listing::{empty, entries, kept, newest};
-use self::listing::{may_have_files, read_point};
+pub(super) use self::listing::{empty, entries, kept, newest, point_dirs};
+use self::{
+    about::About,
+    listing::{may_have_files, read_point},
+};
 use super::room::{self, Bounded};
-use crate::content::{self, Twin};
+use crate::{
+    content::{self, Twin},
+    description::Description,
+};
 
 const POINT: &str = "point";
 const TREE: &str = "tree";
+const ABOUT: &str = "about";
 const INCOMING: &str = "incoming";
 const COMMITTED: &str = "committed";
 const POINTS: &str = "points";
@@ -126,7 +139,8 @@ impl Store {
             let has_volume =
                 |point: StandbyPoint| point.sources.iter().any(|source| source.name == volume);
             if !newest(&self.dir)?.is_some_and(has_volume) {
-                return content::receive(
+                return About::open(&self.dir)?.receive(
+                    volume,
                     &self.tree(volume)?,
                     BufReader::with_capacity(BUFFER, &mut pass),
                 );
@@ -169,6 +183,9 @@ impl Store {
         fs::rename(round, self.at(&[COMMITTED]))?;
         disk::sync_dir(&self.dir)?;
         self.apply()?;
+        if !integrity::known_damage(&self.dir)?.is_empty() {
+            integrity::confirm(&self.dir, &[], || false)?;
+        }
         if !point.note.is_empty() {
             self.keep(&point)?;
         }
@@ -205,7 +222,7 @@ impl Store {
             .iter()
             .any(|source| !next.sources.contains(source));
         if was_emptied || was_replaced {
-            retention::LAST.clone_into(&mut point.note);
+            point_kind::LAST.clone_into(&mut point.note);
             self.keep(&point).map_err(|error| {
                 let text = format!(
                     "the standby must first keep its data from {}, but {error}; free up space, or delete that data \
@@ -231,6 +248,7 @@ impl Store {
             return disk::remove_dir(&committed);
         };
         let point = StandbyPoint::decode(&*bytes)?;
+        let about = About::open(&self.dir)?;
         for pass in entries(&committed)?
             .into_iter()
             .filter(|path| !path.ends_with(POINT))
@@ -240,7 +258,7 @@ impl Store {
                 String::new(),
             );
             input.read_line(&mut volume)?;
-            content::receive(&self.tree(volume.trim_end())?, input)?;
+            about.receive(volume.trim_end(), &self.tree(volume.trim_end())?, input)?;
             fs::remove_file(pass)?;
             disk::sync_dir(&committed)?;
         }
@@ -253,6 +271,7 @@ impl Store {
                 disk::remove_dir(&tree)?;
             }
         }
+        about.assign(&point.id)?;
         fs::rename(committed.join(POINT), self.at(&[POINT]))?;
         fs::remove_dir(committed)?;
         disk::sync_dir(&self.dir)
@@ -273,14 +292,20 @@ impl Store {
     fn keep_if_there_is_room(&self, point: &StandbyPoint, factor: u64) -> io::Result<()> {
         let (tree, dir) = (self.at(&[TREE]), self.at(&[POINTS, &point.id]));
         if let Some(kept) = read_point(&dir)? {
-            let noted = if kept.note.is_empty() { point } else { &kept };
+            // A snapshot by hand stays one. Otherwise the stronger reason counts.
+            let noted = if PointKind::of(&kept) < PointKind::of(point) {
+                point
+            } else {
+                &kept
+            };
             return disk::write(&dir.join(POINT), &noted.encode_to_vec());
         }
-        let size = content::size(&tree, Instant::now() + std::time::Duration::from_secs(600));
+        let size = content::size(&tree, Instant::now() + Duration::from_secs(600));
         room::check(&self.dir, size.unwrap_or(0).saturating_mul(factor))?;
         let last = kept(&self.dir)?
             .first()
-            .map(|last| self.at(&[POINTS, &last.id]));
+            .map(|last| self.at(&[POINTS, &last.id]))
+            .filter(|last| integrity::known_damage(last).is_ok_and(|files| files.is_empty()));
         let since = last
             .as_ref()
             .and_then(|last| Some(last.join(BEGUN).metadata().ok()?.mtime()));
@@ -299,6 +324,13 @@ impl Store {
         disk::build_dir(&dir, |_| {
             fs::write(new.join(BEGUN), "")?;
             fs::write(new.join(POINT), point.encode_to_vec())?;
+            if About::of(&self.dir)?.is_some() {
+                fs::create_dir(new.join(ABOUT))?;
+                skep_images::copy_tree(
+                    File::open(self.at(&[ABOUT]))?.as_fd(),
+                    File::open(new.join(ABOUT))?.as_fd(),
+                )?;
+            }
             fs::create_dir(new.join(TREE))?;
             content::duplicate(&tree, &new.join(TREE), twin)
         })
@@ -324,11 +356,59 @@ impl Store {
 
     /// Returns the directory with the content of a volume at a point. It stays as it is while this lock is held.
     pub fn content(&self, point_id: &str, volume: &str) -> io::Result<PathBuf> {
-        let dir = match read_point(&self.at(&[POINTS, point_id]))? {
-            Some(_) => self.at(&[POINTS, point_id, TREE, volume]),
-            None => self.newest_tree(point_id)?.join(volume),
-        };
+        let dir = self.point_dir(point_id)?.join(TREE).join(volume);
         Some(dir).filter(|dir| dir.is_dir()).ok_or_else(gone)
+    }
+
+    /// Returns the description of a volume at a point.
+    pub fn description(&self, point_id: &str, volume: &str) -> io::Result<Description> {
+        About::of(&self.point_dir(point_id)?)?.map_or(Ok(Description::default()), |about| {
+            about.description(volume)
+        })
+    }
+
+    /// The newest point can be a kept one too. Its tree comes first, because a failover uses that.
+    fn point_dir(&self, point_id: &str) -> io::Result<PathBuf> {
+        let kept = self.at(&[POINTS, point_id]);
+        if read_point(&kept)?.is_some()
+            && newest(&self.dir)?.is_none_or(|point| point.id != point_id)
+        {
+            return Ok(kept);
+        }
+        self.newest_tree(point_id).map(|_| self.dir.clone())
+    }
+
+    /// Compares a point with its checksums. After `budget`, it reads only files that look changed.
+    pub fn verify(&self, point_id: &str, budget: Duration) -> io::Result<()> {
+        let began = Instant::now();
+        self.examine(&self.point_dir(point_id)?, &[], || began.elapsed() < budget)
+    }
+
+    /// Stores which files of the point in `dir` are damaged, and repairs a kept point where the newest one can.
+    pub fn examine(
+        &self,
+        dir: &Path,
+        suspects: &[DamagedFile],
+        has_time: impl Fn() -> bool,
+    ) -> io::Result<()> {
+        if dir == self.dir {
+            self.apply()?;
+        }
+        let damaged = integrity::confirm(dir, suspects, has_time)?;
+        if damaged.is_empty() {
+            return Ok(());
+        }
+        tracing::warn!(dir = %dir.display(), files = damaged.len(), "a recovery point differs from its checksums");
+        match dir == self.dir {
+            true => Ok(()),
+            false => integrity::repair(dir, &self.dir, &damaged),
+        }
+    }
+
+    /// Deletes a kept point.
+    pub fn remove_point(&self, point_id: &str) -> io::Result<()> {
+        read_point(&self.at(&[POINTS, point_id]))?.ok_or_else(gone)?;
+        self.drop_point(point_id)
     }
 
     fn newest_tree(&self, point_id: &str) -> io::Result<PathBuf> {
@@ -341,6 +421,7 @@ impl Store {
     pub fn promote(&self, point_id: &str, volume: &str, to: &Path) -> io::Result<()> {
         disk::remove_dir(&self.at(&[INCOMING]))?;
         let directory = &self.newest_tree(point_id)?.join(volume);
+        self.description(point_id, volume)?.store(to, disk::write)?;
         content::duplicate(
             directory,
             to,
@@ -359,7 +440,7 @@ impl Store {
         {
             fs::remove_file(point)?;
         }
-        for name in [INCOMING, COMMITTED, TREE] {
+        for name in [INCOMING, COMMITTED, TREE, ABOUT] {
             disk::remove_dir(&self.at(&[name]))?;
         }
         // A promoted tree shares its files with the volumes, so it must not return after a power cut.

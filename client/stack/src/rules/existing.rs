@@ -9,16 +9,17 @@ use skep_model::{
     service::{container, is_global},
     volume::{
         self,
+        account::Account,
         directory::{self, is_directory},
         starts_empty, writers,
     },
 };
-use skep_proto::{skep::LocalVolume, v1::ServiceSpec};
-
-use super::{
-    answers::Place,
-    wanted::{Extras, Home, allows, data, first_task, is_spread},
+use skep_proto::{
+    skep::{LocalVolume, inventory_node},
+    v1::ServiceSpec,
 };
+
+use super::wanted::{Extras, Home, allows, data, first_task, is_spread};
 use crate::State;
 
 /// The directories in which each node has equivalent files, such as certificates.
@@ -58,29 +59,41 @@ impl User<'_> {
 pub(super) struct Existing<'a> {
     pub state: &'a State,
     pub name: &'a str,
-    pub place: &'a Place,
+    pub account: &'a Account,
 }
 
 impl Existing<'_> {
     /// Refuses a second writer before anything changes. Its task would wait, and start as soon as the container restarts.
     pub fn check_writers(&self, users: &[User<'_>], extras: &mut Extras) {
-        let Self { state, name, place } = *self;
+        let Self {
+            state,
+            name,
+            account,
+        } = *self;
         for user in users {
             let task = first_task(user.spec);
             if !writers::guarded(&task).contains(name) {
                 continue;
             }
             let home = state.home(name).filter(|_| !is_global(user.spec));
-            for other in &place.inspection.writers {
+            for report in account
+                .volume_reports
+                .iter()
+                .filter(|report| report.name == name)
+            {
                 let may_meet = home.map_or_else(
-                    || self.may_run(&[*user], &other.node_id),
-                    |id| id == other.node_id,
+                    || self.may_run(&[*user], &report.node_id),
+                    |id| id == report.node_id,
                 );
-                if may_meet && writers::excludes(other, &task, name) {
-                    let node = state.node_name(&other.node_id);
+                for other in report
+                    .writers
+                    .iter()
+                    .filter(|other| may_meet && writers::excludes(other, &task, name))
+                {
+                    let node = state.node_name(&report.node_id);
                     extras
                         .errors
-                        .push(format!("on {node}, {}", other.refusal(name)));
+                        .push(format!("on {node}, {}", writers::refusal(other, name)));
                 }
             }
         }
@@ -88,7 +101,11 @@ impl Existing<'_> {
 
     /// Chooses the node whose copy the services get. The data has no record yet.
     pub fn locate(&self, mut users: Vec<User<'_>>, extras: &mut Extras) {
-        let Self { state, name, place } = *self;
+        let Self {
+            state,
+            name,
+            account,
+        } = *self;
         users.retain(|user| {
             !is_global(user.spec) && data(user.spec).iter().any(|mounted| mounted.name == name)
         });
@@ -101,7 +118,7 @@ impl Existing<'_> {
             .nodes
             .iter()
             .all(|node| Ability::Compose.is_on(node) || !Ability::VolumeOptions.is_on(node));
-        if place.copies.is_empty() && is_known && is_external {
+        if account.copies(name).next().is_none() && is_known && is_external {
             return extras.errors.push(format!(
                 "the external volume {name} does not exist on any node that answers; create it with `swarmctl volume create {name} --node NODE`"
             ));
@@ -121,7 +138,7 @@ impl Existing<'_> {
                 });
             }
             _ if (is_installed || !needs_one_copy)
-                && place.copies.iter().filter(|copy| is_filled(copy)).count()
+                && account.copies(name).filter(|copy| is_filled(copy)).count()
                     == state.nodes.len() => {}
             ref several => {
                 let mut nodes =
@@ -141,7 +158,11 @@ impl Existing<'_> {
 
     /// Returns the best copies. An empty one counts only if the user has prepared it, and on no other node.
     fn candidates(&self, users: &[User<'_>], is_prepared: bool) -> Vec<&LocalVolume> {
-        let mut copies = Vec::from_iter(self.place.copies.iter().filter(|copy| !is_stale(copy)));
+        let mut copies = Vec::from_iter(
+            self.account
+                .copies(self.name)
+                .filter(|copy| !is_stale(copy)),
+        );
         if let Some(used) = copies.iter().find(|copy| self.is_in_use(users, copy)) {
             return vec![*used];
         }
@@ -175,7 +196,11 @@ impl Existing<'_> {
 
     /// Names the nodes that may have the data of a service that is about to start empty.
     fn check_answers(&self, users: &[User<'_>], extras: &mut Extras) {
-        let Self { state, name, place } = *self;
+        let Self {
+            state,
+            name,
+            account,
+        } = *self;
         for id in state
             .nodes
             .iter()
@@ -183,7 +208,7 @@ impl Existing<'_> {
             .filter(|id| self.may_run(users, id))
         {
             let node = state.node_name(id);
-            if place.inspection.unreachable.contains(id) {
+            if account.node_state(id) == Some(inventory_node::State::Unreachable) {
                 extras.errors.push(format!(
                     "{node} does not answer, and may have data in {name}; deploy again later, or start empty on another node with `swarmctl volume create {name} --node NODE`"
                 ));

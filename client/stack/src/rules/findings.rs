@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use skep_client::Client;
+use futures_util::{StreamExt as _, stream};
+use skep_client::{Client, inventory};
 use skep_compose::Stack;
-use skep_model::volume::inspection::{self, Inspection};
-use skep_proto::skep::{ListLocalVolumesRequest, deploys_client::DeploysClient};
+use skep_model::volume::account::Account;
+use skep_proto::skep::{InventoryDepth, deploys_client::DeploysClient, inventory_node};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Response, Status};
 
 use super::{
-    answers::{Findings, Place, Questions},
+    answers::{Findings, Questions},
     domains, images, storage, uploads,
     wanted::Wishes,
 };
@@ -43,21 +43,20 @@ fn or_reason<T>(answer: Result<Response<T>, Status>) -> Result<T, String> {
         .map_err(|status| status.message().to_owned())
 }
 
-async fn inspect(client: &Client, name: &str) -> Result<Place, Status> {
+async fn search(client: &Client, names: Vec<String>) -> Result<Account, Error> {
+    if names.is_empty() {
+        return Ok(Account::default());
+    }
     let deadline = Instant::now() + RECONNECT_TIMEOUT;
     loop {
-        let request = ListLocalVolumesRequest {
-            name: name.to_owned(),
-            ..Default::default()
-        };
-        let found = client.local_volumes().list_local_volumes(request).await?;
-        let value = found.metadata().get_bin(inspection::KEY);
-        let inspection = value
-            .and_then(|value| Inspection::from_bytes(&value.to_bytes().ok()?))
-            .unwrap_or_default();
-        if inspection.unreachable.is_empty() || Instant::now() >= deadline {
-            let copies = found.into_inner().volumes;
-            return Ok(Place { copies, inspection });
+        let found = inventory::read(client, names.clone(), InventoryDepth::Search).await?;
+        if found
+            .nodes
+            .iter()
+            .all(|node| node.state() != inventory_node::State::Unreachable)
+            || Instant::now() >= deadline
+        {
+            return Ok(Account(found));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -87,9 +86,7 @@ impl Findings {
         });
         self.images
             .extend(images.buffer_unordered(PARALLEL).collect::<Vec<_>>().await);
-        let places = stream::iter(questions.places)
-            .map(|name| async move { inspect(client, &name).await.map(|place| (name, place)) });
-        self.places = places.buffer_unordered(PARALLEL).try_collect().await?;
+        self.account = search(client, Vec::from_iter(questions.places)).await?;
         let uploads = stream::iter(questions.uploads).map(|mut request| async move {
             request.overwrite &= is_final;
             let volume = request.volume.clone();

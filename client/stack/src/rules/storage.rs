@@ -72,21 +72,22 @@ pub(super) fn complete(
         keep_anonymous(state, spec, &tasks, extras);
     }
     for (name, mut users) in grouped(users) {
-        let Some(place) = findings.places.get(&name) else {
-            continue;
-        };
+        let account = &findings.account;
         users.retain(|user| wishes.includes(&user.spec.annotations().name));
         let existing = Existing {
             state,
             name: &name,
-            place,
+            account,
         };
         existing.check_writers(&users, extras);
         if state.copies(&name).next().is_some() {
             continue;
         }
-        let mut stored = place.copies.iter().flat_map(|copy| &copy.stored);
-        if stored.any(|stored| stored.external) {
+        let is_external = account
+            .copies(&name)
+            .flat_map(|copy| &copy.stored)
+            .any(|stored| stored.external);
+        if is_external {
             shared.extend(directory::is_directory(&name).then_some(name));
         } else {
             existing.locate(users, extras);

@@ -6,10 +6,12 @@ use skep_model::{
     labels::{NEAR, TOGETHER},
     service::container,
     upload::{self, Mode},
-    volume::inspection::{ForeignContainer, Inspection},
 };
 use skep_proto::{
-    skep::{ImageFacts, LocalVolume, StoredVolume, UploadChanges, VolumeRecord},
+    skep::{
+        ForeignContainer, ImageFacts, Inventory, InventoryNode, LocalVolume, StoredVolume,
+        UploadChanges, VolumeRecord, VolumeReport, inventory_node,
+    },
     v1::{Node, NodeRole, ServiceSpec, node_status::State as NodeState},
 };
 
@@ -43,7 +45,7 @@ pub(super) struct World {
     holders: &'static [&'static str],
     /// The volumes that are on another node instead.
     holder_of: BTreeMap<&'static str, &'static str>,
-    inspection: Inspection,
+    inventory: Inventory,
     changes: UploadChanges,
 }
 
@@ -56,7 +58,7 @@ impl Cluster {
         self
     }
 
-    fn record(&mut self, name: &str, node_id: &str) {
+    pub(super) fn record(&mut self, name: &str, node_id: &str) {
         let (name, node_id) = (name.to_owned(), node_id.to_owned());
         self.0.volumes.push(VolumeRecord {
             name,
@@ -92,11 +94,18 @@ impl Cluster {
             ..Default::default()
         };
         let copies = Vec::from_iter(world.holders.iter().map(copy));
+        findings.account.0 = world.inventory.clone();
         for name in questions.places {
             let own = world.holder_of.get(&*name).map(|id| vec![copy(id)]);
-            let place = findings.places.entry(name).or_default();
-            place.copies = own.unwrap_or_else(|| copies.clone());
-            place.inspection = world.inspection.clone();
+            let found = own.unwrap_or_else(|| copies.clone()).into_iter();
+            findings
+                .account
+                .0
+                .volumes
+                .extend(found.map(|copy| LocalVolume {
+                    name: name.clone(),
+                    ..copy
+                }));
         }
         let uploads = questions.uploads.into_iter();
         findings
@@ -428,11 +437,20 @@ fn a_first_deploy_runs_on_the_only_copy_or_names_all_candidates() {
 #[test]
 fn a_first_deploy_stops_for_an_unreachable_node_and_for_a_foreign_writer() {
     let mut world = World::default();
-    world.inspection.unreachable.push("n2".to_owned());
+    world.inventory.nodes.push(InventoryNode {
+        id: "n2".to_owned(),
+        state: inventory_node::State::Unreachable.into(),
+        ..Default::default()
+    });
     assert!(placed("own:/a", "", &world).contains("n2 does not answer"));
-    world.inspection.writers.push(ForeignContainer {
-        node_id: "n2".to_owned(),
+    let container = ForeignContainer {
         name: "shop-app-1".to_owned(),
+        ..Default::default()
+    };
+    world.inventory.volume_reports.push(VolumeReport {
+        name: "shop_own".to_owned(),
+        node_id: "n2".to_owned(),
+        writers: vec![container],
         ..Default::default()
     });
     assert!(placed("own:/a", "", &world).contains("on n2, the container shop-app-1"));

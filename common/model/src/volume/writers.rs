@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use skep_proto::v1::Task;
+use skep_proto::{skep::ForeignContainer, v1::Task};
 
-use super::{
-    Mounted, directory::is_directory, inspection::ForeignContainer, named, named_of_task, of_task,
-};
+use super::{Mounted, directory::is_directory, named, named_of_task, of_task};
 use crate::{
     compose,
     image::Reference,
@@ -63,6 +61,22 @@ pub fn excludes(other: &ForeignContainer, task: &Task, name: &str) -> bool {
         .zip(application(&other.image))
         .is_none_or(|(own, theirs)| own == theirs);
     is_same_project || compose::follows(task.spec()) && (is_private || may_be_same)
+}
+
+/// Returns the command that stops a container for good.
+pub fn stop_command(other: &ForeignContainer) -> String {
+    match &*other.project {
+        "" => format!("docker stop {}", other.name),
+        project => format!("docker compose -p {project} down"),
+    }
+}
+
+/// Explains why a task does not start on a volume beside a container.
+pub fn refusal(other: &ForeignContainer, volume: &str) -> String {
+    let (name, command) = (&other.name, stop_command(other));
+    format!(
+        "the container {name} writes to {volume} already, and two writers destroy most databases; stop it on that node with `{command}`"
+    )
 }
 
 /// Returns the last part of an image's name, which is the same in each registry. `None` for an ID.

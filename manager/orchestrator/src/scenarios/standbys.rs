@@ -11,6 +11,7 @@ use skep_proto::{
     skep::{Blob, StandbyPoint, standby_record::State},
     v1::{Node, NodeRole, Service, node_spec::Availability, node_status},
 };
+use skep_store::Task;
 
 use super::{
     SECOND,
@@ -95,9 +96,10 @@ fn with_lease() -> (World, Vec<String>) {
 
 fn tidy(world: &mut World) {
     let snapshot = world.snapshot();
+    let granted = Vec::from_iter(snapshot.all::<Task>().map(|task| task.id.clone()));
     commit(
         world,
-        standbys::tidy(&snapshot, &standbys::protected(&snapshot)),
+        standbys::tidy(&snapshot, &standbys::protected(&snapshot), &granted),
     );
 }
 
@@ -442,4 +444,52 @@ fn a_server_that_rejoins_brings_back_only_the_standbys_of_current_primaries() {
     let found = report(&mut world, &point).unwrap();
     assert_eq!(found.state(), State::Replaced);
     assert_eq!(found.emptied, ["data", "wal"]);
+}
+
+/// Replaces the task that has a lease, and returns the ID of its successor.
+fn restart(world: &mut World) -> Vec<String> {
+    world.change::<Service>(SERVICE, |service| {
+        service.spec_mut().task_mut().force_update += 1;
+        service.spec_version.get_or_insert_default().index += 1;
+    });
+    world.pass(30 * SECOND);
+    let Duty::Fence(ids) = duty(world) else {
+        panic!("{:?}", duty(world))
+    };
+    ids
+}
+
+#[test]
+fn a_task_that_has_just_started_does_not_prevent_a_failover() {
+    let (mut world, _) = with_lease();
+    let ids = restart(&mut world);
+    tidy(&mut world);
+    let answer = Leases::default().renew(&world.snapshot(), "n0", ids.clone(), Duration::ZERO);
+    assert_eq!(answer.granted, ids);
+    lose(&mut world, "n0");
+    assert_eq!(duty(&world), Duty::FailOver(ids));
+}
+
+#[test]
+fn a_task_that_was_released_from_its_first_lease_no_longer_counts_as_fenced() {
+    let (mut world, _) = with_lease();
+    let ids = restart(&mut world);
+    label(&mut world, labels::FAILOVER.name, None);
+    tidy(&mut world);
+    let answer = Leases::default().renew(&world.snapshot(), "n0", ids.clone(), Duration::ZERO);
+    assert_eq!(answer.released, ids);
+    label(&mut world, labels::FAILOVER.name, Some("2m"));
+    lose(&mut world, "n0");
+    assert!(is_impossible(&world, "no lease"), "{:?}", duty(&world));
+}
+
+#[test]
+fn the_volumes_of_a_removed_service_still_move_together() {
+    let mut world = with_standby();
+    let mut plan = Plan::default();
+    plan.remove(world.snapshot().get::<Service>(SERVICE).unwrap());
+    commit(&mut world, plan);
+    world.pass(30 * SECOND);
+    let planned = volumes::plan_move(&world.snapshot(), "wal", ("", "n1"), world.now(), |_| None);
+    assert_eq!(planned.unwrap().names, ["data", "wal"]);
 }

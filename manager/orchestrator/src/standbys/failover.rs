@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use skep_model::volume::standby::{MANAGERS, age};
+use skep_model::{
+    features::EARLY_LEASES,
+    volume::standby::{MANAGERS, NEEDS_LEASE, age},
+};
 use skep_proto::{
     skep::{PointSource, StandbyPoint},
     v1::{Node, NodeRole, TaskState},
@@ -11,7 +14,9 @@ use skep_store::{By, Snapshot, Task};
 
 use super::{
     Protected,
-    records::{Standby, all, change},
+    leases::needs_lease,
+    protected::protected,
+    records::{Standby, all, change, overlaps},
 };
 use crate::{
     facts::{is_down, is_on_node, state},
@@ -85,17 +90,20 @@ impl Protected {
             Some(Err(why)) => return Duty::Impossible(why),
             Some(Ok(standby)) => standby,
         };
-        let writers = self.writers(snapshot);
-        let (fenced, free): (Vec<&Task>, Vec<&Task>) =
-            writers.partition(|task| standby.fenced_task_ids.contains(&task.id));
+        let is_recorded = |task: &Task| standby.fenced_task_ids.contains(&task.id);
         if !is_down(
             snapshot
                 .get::<Node>(&self.group.node_id)
                 .map(|node| &**node),
         ) {
-            let started = free
-                .iter()
-                .filter(|task| state(task) >= TaskState::Starting);
+            let started = self.writers(snapshot).filter(|task| {
+                let first = if needs_lease(task) {
+                    TaskState::Running
+                } else {
+                    TaskState::Starting
+                };
+                !is_recorded(task) && state(task) >= first
+            });
             let ids = Vec::from_iter(started.map(|task| task.id.clone()));
             return if ids.is_empty() {
                 Duty::Nothing
@@ -103,11 +111,15 @@ impl Protected {
                 Duty::Fence(ids)
             };
         }
+        let is_obeyed = has_early_leases(snapshot, &self.group.node_id);
+        let (fenced, free): (Vec<&Task>, Vec<&Task>) = self
+            .writers(snapshot)
+            .partition(|task| is_recorded(task) || is_obeyed && needs_lease(task));
         let impossible = |why: &str| Duty::Impossible(why.to_owned());
         match () {
             () if !free.is_empty() => impossible("a task had no lease yet, so it may still write"),
             // A reboot must not lose the writes since the last point.
-            () if fenced.is_empty() => impossible(
+            () if fenced.iter().all(|task| state(task) < TaskState::Starting) => impossible(
                 "the tasks were stopped cleanly, so their node should return with all data",
             ),
             () if !self.group.fits(snapshot, &standby.node_id, now) => {
@@ -134,9 +146,46 @@ impl Protected {
     }
 }
 
+/// Whether a node and each possible leader know the label [`NEEDS_LEASE`].
+fn has_early_leases(snapshot: &Snapshot, node_id: &str) -> bool {
+    let mut involved = snapshot
+        .all::<Node>()
+        .filter(|node| node.role() == NodeRole::Manager || node.id == node_id);
+    involved.all(|node| EARLY_LEASES.is_on(node))
+}
+
+/// Makes a task that is being assigned wait for a lease, if its volumes can fail over automatically.
+pub(crate) fn require_lease(snapshot: &Snapshot, task: &mut Task) {
+    let written = volumes::mounted(snapshot, task)
+        .into_iter()
+        .filter(|volume| !volume.is_readonly);
+    let written = Vec::from_iter(written.map(|volume| volume.name));
+    let fails_over = |volumes: &Protected| {
+        volumes.group.node_id == task.node_id
+            && matches!(volumes.successor(snapshot), Some(Ok(standby)) if overlaps(&standby, &written))
+    };
+    // Finding the groups reads all tasks, so the cheap checks come first.
+    let has_standby = !written.is_empty()
+        && all(snapshot)
+            .iter()
+            .any(|standby| overlaps(standby, &written));
+    if has_standby
+        && has_early_leases(snapshot, &task.node_id)
+        && protected(snapshot).iter().any(fails_over)
+    {
+        task.annotations_mut()
+            .labels
+            .insert(NEEDS_LEASE.to_owned(), true.to_string());
+    } else if needs_lease(task) {
+        task.annotations_mut().labels.remove(NEEDS_LEASE);
+    }
+}
+
 /// Forgets the standbys of nodes that have left, and the leases that no protected volumes need.
-pub fn tidy(snapshot: &Snapshot, protected: &[Protected]) -> Plan {
-    let mut plan = Plan::default();
+///
+/// `granted` has the IDs of the tasks whose leases this leader has renewed.
+pub fn tidy(snapshot: &Snapshot, protected: &[Protected], granted: &[String]) -> Plan {
+    let (mut plan, mut unneeded) = (Plan::default(), granted.to_vec());
     for standby in all(snapshot) {
         if snapshot.get::<Node>(&standby.node_id).is_none() {
             plan.remove(standby.resource());
@@ -151,6 +200,14 @@ pub fn tidy(snapshot: &Snapshot, protected: &[Protected]) -> Plan {
         let _ = change(&mut plan, &standby, |record| {
             record.fenced_task_ids.retain(|id| wanted.contains(id));
         });
+        unneeded.retain(|id| !wanted.contains(id));
+    }
+    for task in unneeded.iter().filter_map(|id| snapshot.get::<Task>(id)) {
+        if needs_lease(task) && is_on_node(task) {
+            let mut task = Task::clone(task);
+            task.annotations_mut().labels.remove(NEEDS_LEASE);
+            plan.update(task);
+        }
     }
     plan
 }

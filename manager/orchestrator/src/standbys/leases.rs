@@ -5,12 +5,17 @@ use std::{
     time::Duration,
 };
 
-use skep_model::volume::standby::{LEASE, MARGIN};
+use skep_model::volume::standby::{LEASE, MARGIN, NEEDS_LEASE};
 use skep_proto::skep::RenewLeasesResponse;
 use skep_store::{Snapshot, Task};
 
 use super::records;
 use crate::{restored, volumes};
+
+/// Whether a task cannot start without a lease. No leader releases it from that lease while it has this label.
+pub fn needs_lease(task: &Task) -> bool {
+    task.annotations().labels.contains_key(NEEDS_LEASE)
+}
 
 /// The leases of one term, by the IDs of their tasks. An earlier leader may have granted any lease just before it.
 #[derive(Debug, Default)]
@@ -51,7 +56,10 @@ impl Leases {
             if !is_current || self.revoked.contains(&id) {
                 continue;
             }
-            if is_recorded || self.offered.contains(&id) {
+            let is_required = snapshot
+                .get::<Task>(&id)
+                .is_some_and(|task| needs_lease(task));
+            if is_recorded || is_required || self.offered.contains(&id) {
                 self.granted.insert(id.clone(), now);
                 answer.granted.push(id);
             } else {
@@ -59,6 +67,11 @@ impl Leases {
             }
         }
         answer
+    }
+
+    /// Returns the IDs of the tasks that have got a lease in this term.
+    pub fn granted(&self) -> Vec<String> {
+        self.granted.keys().cloned().collect()
     }
 
     /// Notes that a node is about to give these tasks their first lease.

@@ -2,13 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use skep_model::{features::STANDBYS, labels::SHARED, node, volume::standby::Protection};
+use skep_model::{
+    features::STANDBYS,
+    labels::SHARED,
+    node,
+    volume::{directory::is_directory, standby::Protection},
+};
 use skep_proto::{
     id,
     skep::{PointSource, StandbyRecord, standby_record::State},
     v1::{Node, NodeRole, Service},
 };
-use skep_store::Snapshot;
+use skep_store::{By, Snapshot};
 
 use super::records::{self, Standby, change, overlaps};
 use crate::{
@@ -28,6 +33,8 @@ pub struct Protected {
     pub protection: Protection,
     /// The names of these services.
     pub services: Vec<String>,
+    /// The group with its sidecars. A node that can run them too is preferred.
+    whole: Group,
 }
 
 /// Returns all such volumes. This is fast if there are none.
@@ -44,7 +51,7 @@ pub fn protected(snapshot: &Snapshot) -> Vec<Protected> {
     for copy in users.own_copies(|service| wishes.contains_key(service)) {
         if all
             .iter()
-            .any(|known| known.group.names.contains(&copy.name))
+            .any(|known| known.whole.names.contains(&copy.name))
         {
             continue;
         }
@@ -57,7 +64,8 @@ pub fn protected(snapshot: &Snapshot) -> Vec<Protected> {
             .unzip();
         let protection = settings.into_iter().reduce(Protection::and);
         all.extend(protection.map(|protection| Protected {
-            group,
+            group: group.essential(&services),
+            whole: group,
             protection,
             services,
         }));
@@ -71,11 +79,7 @@ pub fn sources(snapshot: &Snapshot, names: &[String], node_id: &str) -> Vec<Poin
         .iter()
         .filter_map(|name| volumes::copy_on(snapshot, name, node_id));
     let current = copies.filter(|copy| !copy.outdated);
-    Vec::from_iter(current.map(|copy| PointSource {
-        name: copy.name.clone(),
-        generation: copy.generation,
-        record_id: copy.id().to_owned(),
-    }))
+    Vec::from_iter(current.map(|copy| copy.source()))
 }
 
 impl Protected {
@@ -92,7 +96,16 @@ impl Protected {
 
     /// Checks that the cluster can copy these volumes.
     pub(super) fn check(&self, snapshot: &Snapshot) -> Result<(), String> {
-        if let Some(path) = self.group.directory() {
+        let asking = self
+            .services
+            .iter()
+            .flat_map(|name| snapshot.find::<Service>(By::name(name)));
+        let mut mounted = asking
+            .flat_map(|service| volumes::of_service(service))
+            .map(|mounted| mounted.name);
+        if let Some(path) =
+            mounted.find(|name| is_directory(name) && self.whole.names.contains(name))
+        {
             return Err(format!(
                 "{path} is a host directory, which cannot have a standby; use a volume, or name it in the label \
                  {SHARED} if all nodes have it"
@@ -130,7 +143,7 @@ impl Protected {
             standby.node_id != group.node_id && snapshot.get::<Node>(&standby.node_id).is_some()
         });
         let has_copy = |node: &Node| !sources(snapshot, &group.names, &node.id).is_empty();
-        let choose = || {
+        let choose_for = |group: &Group| {
             group.choose(
                 snapshot,
                 "",
@@ -142,6 +155,7 @@ impl Protected {
                 },
             )
         };
+        let choose = || choose_for(&self.whole).or_else(|_| choose_for(group));
         let node_id = match (present, is_lost) {
             (Some(present), false) => present.node_id.clone(),
             (Some(present), true) => {

@@ -8,10 +8,15 @@ use std::{
 use skep_model::{
     features::VOLUMES,
     reason::Hold,
-    volume::{GENERATION, directory::is_directory, is_ancestor},
+    volume::{
+        GENERATION,
+        directory::is_directory,
+        is_ancestor,
+        role::{self, Cause},
+        split,
+    },
 };
 use skep_proto::{
-    Timestamp,
     skep::{StoredVolume, VolumeRecord},
     v1::{Node, NodeRole, Service},
 };
@@ -49,17 +54,6 @@ pub struct Switch {
     pub stored: u64,
     /// The origin of the new content.
     pub cause: Cause,
-}
-
-/// The origin of new content.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
-    /// It is the content of the copy that becomes outdated.
-    Move,
-    /// It is an archive, another copy, or nothing. The earlier copies have data that it lacks.
-    Replacement,
-    /// It is a point from this time, and no user has asked for it.
-    Failover(Timestamp),
 }
 
 impl Switch {
@@ -123,7 +117,12 @@ pub fn plan_move(
              {path} --node NODE`"
         ));
     }
-    let names = group.names.clone();
+    check_moments(snapshot, &group)?;
+    let former = group
+        .former(snapshot, &users)
+        .into_iter()
+        .filter(|name| !is_directory(name));
+    let names = Vec::from_iter(BTreeSet::from_iter(former.chain(group.names.clone())));
     names
         .iter()
         .try_for_each(|name| check_writable(snapshot, name))?;
@@ -134,6 +133,31 @@ pub fn plan_move(
     };
     let to = group.choose(snapshot, to, now, has_own, obstacle)?;
     Ok(Move { names, from, to })
+}
+
+/// Checks that a move would not bring a group to one of its volumes that has got other data.
+fn check_moments(snapshot: &Snapshot, group: &Group) -> Result<(), String> {
+    for replaced in &group.apart {
+        let records = Vec::from_iter(
+            copies(snapshot, &replaced.name)
+                .iter()
+                .map(|copy| VolumeRecord::clone(copy)),
+        );
+        let mut own = group
+            .names
+            .iter()
+            .filter_map(|name| copy_on(snapshot, name, &group.node_id));
+        if let Some(kept) = own.find(|kept| split::has_left(replaced, kept, &records)) {
+            let remedy = split::remedy(replaced, &kept, &records, |id| {
+                node_name(snapshot, id).to_owned()
+            });
+            return Err(format!(
+                "it belongs with {}, which has data from another moment; {remedy}",
+                replaced.name
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Whether a move between these nodes would replace a copy that is no ancestor of the moved one.
@@ -230,11 +254,7 @@ pub fn switch(snapshot: &Snapshot, switches: &[Switch], staging_id: &str) -> Res
             lineage: lineage.to_owned(),
             ..VolumeRecord::default()
         };
-        let abandoned_after = match switch.cause {
-            Cause::Failover(time) => Some(time),
-            Cause::Move | Cause::Replacement => None,
-        };
-        supersede(&mut plan, from, to, record, abandoned_after);
+        supersede(&mut plan, from, to, record, switch.cause);
     }
     Ok(plan)
 }
@@ -246,7 +266,7 @@ fn supersede(
     from: Option<&Recorded>,
     to: Option<&Recorded>,
     mut record: VolumeRecord,
-    abandoned_after: Option<Timestamp>,
+    cause: Cause,
 ) {
     for old in from.iter().chain(&to) {
         old.services
@@ -256,20 +276,13 @@ fn supersede(
             .iter()
             .for_each(|it| include(&mut record.earlier_service_ids, it));
     }
-    let lineage = record.lineage.clone();
+    let successor = record.clone();
     match to {
         Some(to) => _ = to.change(plan, |stored| *stored = record),
         None => create(plan, &record, from.and_then(|copy| copy.stored.stack())),
     }
     if let Some(from) = from {
-        from.change(plan, |record| {
-            record.outdated = true;
-            record.lineage = lineage;
-            record.abandoned_after = abandoned_after;
-            record.hold.clear();
-            record.services.clear();
-            record.earlier_service_ids.clear();
-        });
+        from.change(plan, |record| role::retire(record, cause, &successor));
     }
 }
 
@@ -293,7 +306,7 @@ pub(crate) fn follow(snapshot: &Snapshot, newer: &[(&String, &StoredVolume)]) ->
             from.as_ref(),
             copy_on(snapshot, &volume.name, node_id).as_ref(),
             record,
-            None,
+            Cause::Replacement,
         );
     }
     plan

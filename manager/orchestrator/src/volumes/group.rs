@@ -1,12 +1,21 @@
 //! The volumes that must be on one node, because the same tasks use them.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use skep_model::{reason::no_node, volume::directory::is_directory};
-use skep_proto::v1::{Node, Service};
-use skep_store::{Snapshot, Task};
+use skep_model::{
+    reason::no_node,
+    volume::{self, Scope, directory::is_directory},
+};
+use skep_proto::{
+    skep::VolumeGroup,
+    v1::{Node, Service},
+};
+use skep_store::{By, Snapshot, Task};
 
-use super::{Recorded, Users, copy_on};
+use super::{Recorded, Users, copies, copy_on, of_service};
 use crate::{
     facts::is_live,
     ids::NodeId,
@@ -23,6 +32,8 @@ pub struct Group {
     pub node_id: String,
     /// The names of the services that use them and can move.
     pub services: BTreeSet<String>,
+    /// The primaries on other nodes that the same tasks need. Those tasks wait.
+    pub apart: Vec<Recorded>,
     /// The tasks that another node would get with them.
     tasks: Vec<Task>,
 }
@@ -36,6 +47,7 @@ impl Group {
             Vec::<&Arc<Task>>::new(),
         );
         let (mut waiting, mut services) = (vec![first], BTreeSet::new());
+        let mut apart = Vec::new();
         while let Some(copy) = waiting.pop() {
             let found = users.on(&copy).filter(|user| user.can_move);
             let found = Vec::from_iter(found.map(|user| user.task.clone()));
@@ -43,6 +55,9 @@ impl Group {
             for user in users.all().filter(|user| is_found(&user.task)) {
                 let other =
                     copy_on(snapshot, &user.volume.name, &node_id).filter(|other| !other.outdated);
+                if other.is_none() {
+                    apart.extend(users.main(&user.volume.name).ok().flatten());
+                }
                 waiting.extend(other.filter(|other| names.insert(other.name.clone())));
                 services.insert(user.task.service_annotations().name.clone());
                 if is_live(&user.task) && !tasks.iter().any(|task| Arc::ptr_eq(task, &user.task)) {
@@ -54,8 +69,55 @@ impl Group {
             names: names.into_iter().collect(),
             node_id,
             services,
+            apart,
             tasks: tasks.iter().map(|task| successor(snapshot, task)).collect(),
         }
+    }
+
+    /// Returns the unused volumes on its node that were the data of the same services. A rollback or a new deploy needs them.
+    pub fn former(&self, snapshot: &Snapshot, users: &Users<'_>) -> Vec<String> {
+        let is_single = |name: &String| {
+            let mut services = snapshot.find::<Service>(By::name(name));
+            services.all(|service| {
+                volume::is_single(service.spec())
+                    || of_service(service)
+                        .iter()
+                        .all(|mounted| mounted.scope == Scope::Service)
+            })
+        };
+        let own = self
+            .names
+            .iter()
+            .filter_map(|name| copy_on(snapshot, name, &self.node_id));
+        let mut owners =
+            BTreeSet::from_iter(own.flat_map(|copy| copy.services.clone()).filter(is_single));
+        let mut unused = Vec::from_iter(
+            users
+                .unused()
+                .iter()
+                .filter(|copy| copy.node_id == self.node_id && !self.names.contains(&copy.name)),
+        );
+        let mut former = Vec::new();
+        while let Some(index) = unused
+            .iter()
+            .position(|copy| copy.services.iter().any(|name| owners.contains(name)))
+        {
+            let copy = unused.swap_remove(index);
+            owners.extend(copy.services.iter().filter(|name| is_single(name)).cloned());
+            former.push(copy.name.clone());
+        }
+        former
+    }
+
+    /// Returns the part that a standby must take over: the volumes, and the tasks of these services.
+    pub(crate) fn essential(&self, services: &[String]) -> Self {
+        let mut part = self.clone();
+        if !part.names.iter().all(|name| is_directory(name)) {
+            part.names.retain(|name| !is_directory(name));
+        }
+        part.tasks
+            .retain(|task| services.contains(&task.service_annotations().name));
+        part
     }
 
     /// Returns a directory of the host among the names. Skep copies none.
@@ -111,4 +173,33 @@ fn successor(snapshot: &Snapshot, task: &Task) -> Task {
         }
     }
     task.clone()
+}
+
+/// Returns the groups of these volumes, or of all if there are no names. They include former volumes, and those that are apart.
+pub fn groups(snapshot: &Snapshot, users: &Users<'_>, names: &[String]) -> Vec<VolumeGroup> {
+    let mut waiting = match names {
+        [] => BTreeSet::from_iter(copies(snapshot, "").iter().map(|copy| copy.name.clone())),
+        names => names.iter().cloned().collect(),
+    };
+    let mut groups = Vec::new();
+    while let Some(name) = waiting.pop_first() {
+        let Ok(Some(primary)) = users.main(&name) else {
+            continue;
+        };
+        let group = Group::of(snapshot, users, primary);
+        let own = [group.names.clone(), group.former(snapshot, users)].concat();
+        let own = own
+            .iter()
+            .filter_map(|name| copy_on(snapshot, name, &group.node_id));
+        let members = BTreeMap::from_iter(
+            own.chain(group.apart)
+                .map(|copy| (copy.name.clone(), copy.source())),
+        );
+        members.keys().for_each(|name| _ = waiting.remove(name));
+        groups.push(VolumeGroup {
+            node_id: group.node_id,
+            members: members.into_values().collect(),
+        });
+    }
+    groups
 }

@@ -6,7 +6,7 @@ use skep_model::{
     node,
     reason::{Hold, Obstacle, Waiting},
     service::is_global,
-    volume::{self, Mounted, Sharing, starts_empty},
+    volume::{self, Mounted, Sharing, role::Role, starts_empty},
 };
 use skep_proto::v1::{Node, Service};
 use skep_store::{By, Snapshot, Task};
@@ -171,7 +171,8 @@ fn anchor(
     let at_last = current().find(|it| last.is_some_and(|last| last.node_id == it.node_id));
     // Another node can make the same copy of an upload. All its users must then agree on the new one.
     let is_replaceable = |copy: &&Recorded| {
-        copy.unwritten && is_down(snapshot.get::<Node>(&copy.node_id).map(|node| &**node))
+        Role::of(copy) == Role::Uploaded
+            && is_down(snapshot.get::<Node>(&copy.node_id).map(|node| &**node))
     };
     let at_last = at_last.filter(|copy| !is_replaceable(copy));
     let current = || current().filter(|copy| !is_replaceable(copy));
@@ -211,7 +212,7 @@ pub(crate) fn has_written(snapshot: &Snapshot, service: &Service) -> bool {
     let volumes = of_service(service).into_iter();
     let uploaded = volumes.filter(|mounted| mounted.is_uploaded && !mounted.is_readonly);
     let mut copies = uploaded.flat_map(|mounted| copies(snapshot, &mounted.name));
-    copies.any(|copy| !copy.unwritten && !copy.services.is_empty())
+    copies.any(|copy| Role::of(&copy) == Role::Primary && !copy.services.is_empty())
 }
 
 /// Returns the copy that a service had as its only replica, if its node is still in the cluster.

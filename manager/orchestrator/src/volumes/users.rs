@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use skep_model::{
@@ -21,7 +21,7 @@ use super::{
     site::{model, node_name},
 };
 use crate::{
-    facts::{is_live, is_on_node, node_of},
+    facts::{is_down, is_live, is_on_node, node_of},
     ids::ServiceId,
 };
 
@@ -45,6 +45,7 @@ pub struct Users<'a> {
     by_volume: BTreeMap<String, Vec<User>>,
     /// The names of the services that mount each volume, with any driver and on any node.
     mounting: BTreeMap<String, BTreeSet<String>>,
+    unused: OnceLock<Vec<Recorded>>,
 }
 
 impl<'a> Users<'a> {
@@ -54,7 +55,12 @@ impl<'a> Users<'a> {
             |spec: &TaskSpec| volume::named(spec).next().is_some() || compose::follows(spec);
         let tasks = snapshot
             .all::<Task>()
-            .filter(|it| is_live(it) || is_on_node(it));
+            .filter(|it| is_live(it) || is_on_node(it))
+            // The task of a removed service stays in the store while its node is down.
+            .filter(|task| {
+                ServiceId::of_task(task).find(snapshot).is_some()
+                    || !is_down(node_of(snapshot, task))
+            });
         let mut tasks: Vec<Arc<Task>> = tasks.filter(|it| has_named(it.spec())).cloned().collect();
         let busy: HashSet<String> = tasks
             .iter()
@@ -99,6 +105,7 @@ impl<'a> Users<'a> {
             snapshot,
             by_volume,
             mounting,
+            unused: OnceLock::new(),
         }
     }
 
@@ -115,6 +122,15 @@ impl<'a> Users<'a> {
                 true => is_on_node(&user.task) && user.task.node_id == copy.node_id,
                 false => user.node_id.as_ref().is_none_or(|id| *id == copy.node_id),
             })
+    }
+
+    /// Returns the present copies of the volumes that no service mounts.
+    pub(super) fn unused(&self) -> &[Recorded] {
+        self.unused.get_or_init(|| {
+            let mut all = copies(self.snapshot, "");
+            all.retain(|copy| !copy.outdated && !self.by_volume.contains_key(&copy.name));
+            all
+        })
     }
 
     /// Returns the present copies that are the data of the services whose names `is_wanted` accepts.

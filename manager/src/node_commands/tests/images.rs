@@ -1,8 +1,11 @@
 //! Pushes of images while a new leader waits for its nodes.
 
-use skep_proto::skep::{
-    Blob, CallAnswer, ClusterImage, CreateImageRequest, ListenCallsRequest, PlanImageRequest,
-    images_server::Images as _, node_calls_server::NodeCalls as _,
+use skep_proto::{
+    reply::NodeCalls as _,
+    skep::{
+        Blob, CallAnswer, ClusterImage, CreateImageRequest, ListenCallsRequest, PlanImageRequest,
+        images_server::Images as _,
+    },
 };
 use tonic::{Request, Status};
 
@@ -44,7 +47,10 @@ async fn create(world: &World, image: ClusterImage) -> Result<ClusterImage, Stat
             id: next(&mut calls).await.id,
             ..Default::default()
         };
-        service.answer_call(from(&node_id, answer)).await.unwrap();
+        service
+            .answer_call(from(&node_id, answer.into()))
+            .await
+            .unwrap();
     };
     let request = Request::new(CreateImageRequest {
         image: Some(image),

@@ -9,7 +9,10 @@ use skep_model::{
 };
 use skep_orchestrator::standbys;
 use skep_proto::{
-    skep::{local_volumes_client::LocalVolumesClient, standbys_client::StandbysClient, *},
+    skep::{
+        local_volumes_client::LocalVolumesClient, standbys_client::StandbysClient,
+        volume_copies_client::VolumeCopiesClient, *,
+    },
     v1::Service,
 };
 use skep_store::Snapshot;
@@ -76,6 +79,10 @@ impl Guard {
                 Admin,
                 Standby(decode::<RemoveStandbyRequest>(first)?.standby_id),
             ),
+            "RemovePoint" => (
+                Admin,
+                Standby(decode::<RemovePointRequest>(first)?.standby_id),
+            ),
             _ => return self.require(Admin, None),
         };
         self.require_any(level)?;
@@ -115,7 +122,7 @@ impl Guard {
     pub(super) async fn list_local_volumes(
         &self,
         request: ListLocalVolumesRequest,
-    ) -> Result<tonic::Response<ListLocalVolumesResponse>, Status> {
+    ) -> Result<ListLocalVolumesResponse, Status> {
         // A read-only socket sees the records. Asking all nodes is work that it has never been able to cause.
         if self.rights().user().is_none() {
             self.require(Level::Admin, None)?;
@@ -123,16 +130,15 @@ impl Guard {
         if !request.name.is_empty()
             && !self.sees_volume(&self.shared.store.snapshot(), &request.name)
         {
-            return Ok(ListLocalVolumesResponse::default().into());
+            return Ok(ListLocalVolumesResponse::default());
         }
         let mut client =
             LocalVolumesClient::new(self.inner.clone()).max_decoding_message_size(usize::MAX);
         let (mut found, snapshot) = (
-            client.list_local_volumes(request).await?,
+            client.list_local_volumes(request).await?.into_inner(),
             self.shared.store.snapshot(),
         );
         found
-            .get_mut()
             .volumes
             .retain(|volume| self.sees_volume(&snapshot, &volume.name));
         Ok(found)
@@ -148,12 +154,58 @@ impl Guard {
             client.list_standbys(request).await?.into_inner(),
             self.shared.store.snapshot(),
         );
-        found.standbys.retain(|standby| {
-            self.sees_all()
-                || standby
-                    .volumes
-                    .iter()
-                    .any(|name| self.sees_volume(&snapshot, name))
+        found
+            .standbys
+            .retain(|standby| self.sees_standby(&snapshot, standby));
+        Ok(found)
+    }
+
+    fn sees_standby(&self, snapshot: &Snapshot, standby: &Standby) -> bool {
+        self.sees_all()
+            || standby
+                .volumes
+                .iter()
+                .any(|name| self.sees_volume(snapshot, name))
+    }
+
+    pub(super) async fn get_inventory(
+        &self,
+        mut request: GetInventoryRequest,
+    ) -> Result<Inventory, Status> {
+        if self.rights().user().is_none() {
+            self.require(Level::Admin, None)?;
+        }
+        if request.depth() == InventoryDepth::Verify {
+            self.require_any(Level::Admin)?;
+        }
+        let is_named = !request.names.is_empty();
+        request
+            .names
+            .retain(|name| self.sees_volume(&self.shared.store.snapshot(), name));
+        if is_named && request.names.is_empty() {
+            return Ok(Inventory::default());
+        }
+        let mut client =
+            VolumeCopiesClient::new(self.inner.clone()).max_decoding_message_size(usize::MAX);
+        let mut found = client.get_inventory(request).await?.into_inner();
+        let snapshot = self.shared.store.snapshot();
+        let sees = |name: &String| self.sees_volume(&snapshot, name);
+        found.volumes.retain(|copy| sees(&copy.name));
+        found.volume_reports.retain(|report| sees(&report.name));
+        found
+            .standbys
+            .retain(|standby| self.sees_standby(&snapshot, standby));
+        found.standby_reports.retain_mut(|report| {
+            report.histories.retain(|history| sees(&history.volume));
+            report.damaged.retain(|file| sees(&file.volume));
+            found
+                .standbys
+                .iter()
+                .any(|standby| standby.id == report.standby_id)
+        });
+        found.groups.retain_mut(|group| {
+            group.members.retain(|member| sees(&member.name));
+            !group.members.is_empty()
         });
         Ok(found)
     }

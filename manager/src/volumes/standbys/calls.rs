@@ -2,25 +2,44 @@
 
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
-use skep_model::volume::is_name;
+use skep_model::volume::{is_name, standby::describe_damage};
+use skep_orchestrator::standbys::Seen;
 use skep_proto::{
-    id,
+    ALLOW_DAMAGED, id,
+    reply::Reply,
     skep::{
-        NoArguments, SourceCall, StandbyAnswer, StandbyCall, StandbyPoint, StandbyRecord,
-        VolumePipe, node_call::Call, source_call, standby_call::Step,
+        NoArguments, SourceCall, StandbyCall, StandbyPoint, StandbyRecord, VolumePipe,
+        node_call::Call, source_call, standby_call::Step,
     },
 };
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Request, Status};
 
 use super::state::Memory;
-use crate::{
-    node_commands::{Term, pipes::both, relay::Transfer},
-    volumes::moving::STALLED,
+use crate::node_commands::{
+    Term,
+    pipes::both,
+    relay::{STALLED, Transfer},
 };
 
 /// The time in which a node must name its points.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Whether a recovery point with damaged files may become the live data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Damage {
+    Refused,
+    Allowed,
+}
+
+impl Damage {
+    pub fn of<T>(request: &Request<T>) -> Self {
+        match request.metadata().contains_key(ALLOW_DAMAGED) {
+            true => Self::Allowed,
+            false => Self::Refused,
+        }
+    }
+}
 
 /// The addresses of the calls of one round, or about one point.
 pub(in crate::volumes) struct Ends<'a> {
@@ -54,19 +73,47 @@ impl Ends<'_> {
         })
     }
 
-    pub async fn ask(&self, node_id: &str, call: Call) -> Result<StandbyAnswer, Status> {
-        let mut answer = self
-            .term
-            .call(node_id, call)
-            .await?
-            .standby
-            .unwrap_or_default();
+    pub async fn ask(&self, node_id: &str, call: Call) -> Result<Seen, Status> {
+        let Reply {
+            answer,
+            mut reports,
+        } = self.term.call_with_reports(node_id, call).await?;
+        let mut answer = answer.standby.unwrap_or_default();
+        if let Some(report) = &mut reports.standby {
+            self.standby_id.clone_into(&mut report.standby_id);
+            report.damaged.retain(|file| {
+                is_name(&file.volume) && (file.point_id.is_empty() || id::is_valid(&file.point_id))
+            });
+        }
         answer.point.take_if(|point| !is_plain(point));
         answer.kept.retain(is_plain);
         answer
             .all
             .retain(|id, point| id::is_valid(id) && is_plain(point));
-        Ok(answer)
+        Ok(Seen {
+            answer,
+            standby: reports.standby,
+            volumes: reports.volumes,
+        })
+    }
+
+    /// Has a standby compare the point with its checksums, before it becomes the live data.
+    pub(super) async fn verify(
+        &self,
+        node_id: &str,
+        budget: Duration,
+        damage: Damage,
+    ) -> Result<(), Status> {
+        if damage == Damage::Allowed {
+            return Ok(());
+        }
+        let verify = self.standby(Step::Verify(budget.try_into().unwrap_or_default()));
+        let seen = match self.ask(node_id, verify).await {
+            // An older node has no checksums.
+            Err(status) if status.code() == Code::Unimplemented => return Ok(()),
+            seen => seen?,
+        };
+        refuse_damage(&seen, self.round_id)
     }
 
     /// Joins the pipes of two calls, which get their IDs. Returns the number of bytes.
@@ -100,7 +147,7 @@ fn is_plain(point: &StandbyPoint) -> bool {
     id::is_valid(&point.id) && point.sources.iter().all(|source| is_name(&source.name))
 }
 
-async fn list(term: &Arc<Term>, node_id: &str, standby_id: &str) -> Result<StandbyAnswer, Status> {
+async fn list(term: &Arc<Term>, node_id: &str, standby_id: &str) -> Result<Seen, Status> {
     let ends = Ends {
         term,
         standby_id,
@@ -115,18 +162,15 @@ async fn list(term: &Arc<Term>, node_id: &str, standby_id: &str) -> Result<Stand
 }
 
 /// Asks the node of a standby for its points.
-pub(super) async fn points(
-    term: &Arc<Term>,
-    standby: &StandbyRecord,
-) -> Result<StandbyAnswer, Status> {
-    let answer = list(term, &standby.node_id, &standby.id).await?;
+pub(super) async fn points(term: &Arc<Term>, standby: &StandbyRecord) -> Result<Seen, Status> {
+    let seen = list(term, &standby.node_id, &standby.id).await?;
     Memory::with(term, |memory| {
         // A round may have ended since the answer.
         if !memory.of(&standby.id).is_current {
-            memory.of(&standby.id).note(answer.point.clone());
+            memory.of(&standby.id).note(seen.answer.point.clone());
         }
     });
-    Ok(answer)
+    Ok(seen)
 }
 
 /// Asks a node for the newest point of each of its standbys.
@@ -134,5 +178,12 @@ pub(crate) async fn list_all(
     term: &Arc<Term>,
     node_id: &str,
 ) -> Result<BTreeMap<String, StandbyPoint>, Status> {
-    list(term, node_id, "").await.map(|answer| answer.all)
+    list(term, node_id, "").await.map(|seen| seen.answer.all)
+}
+
+/// Fails if a standby has found damage in one of its points.
+pub(super) fn refuse_damage(seen: &Seen, point_id: &str) -> Result<(), Status> {
+    seen.damage(point_id).map_or(Ok(()), |file| Err(Status::failed_precondition(format!(
+                "the recovery point is damaged: {}; wait for the primary, restore a backup, or run the command by hand \
+                 with --allow-damaged", describe_damage(file)))))
 }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skep_model::reason::Hold;
+use skep_model::{reason::Hold, volume::account::BEFORE_FAILOVER};
 use skep_orchestrator::{
     standbys::{self, Duty, Protected, Standby, check_loss},
     volumes::{self, Cause, Switch, Users},
@@ -14,10 +14,13 @@ use tonic::Status;
 use tracing::warn;
 
 use super::{
-    calls::{self, Ends},
+    calls::{self, Damage, Ends},
     state::Memory,
 };
 use crate::{node_commands::Term, time, volumes::operation::Operation};
+
+/// The time for which a failover reads the standby. The last scrub vouches for the remaining files.
+const VERIFICATION: Duration = Duration::from_secs(5);
 
 /// Keeps tasks from getting a lease until it is dropped.
 struct Revocation {
@@ -67,6 +70,7 @@ impl Promotion {
         standby: &Standby,
         point: &StandbyPoint,
         cause: Cause,
+        damage: Damage,
     ) -> Result<Self, Status> {
         let (to, mut switches) = (&standby.node_id, Vec::new());
         let snapshot = term.store.snapshot();
@@ -91,11 +95,13 @@ impl Promotion {
             });
         }
         drop(snapshot);
-        let mut nodes = Vec::from_iter(switches.iter().flat_map(Switch::nodes));
-        nodes.sort_unstable();
-        nodes.dedup();
-        let names = Vec::from_iter(switches.iter().map(|switch| switch.name.clone()));
-        let operation = Operation::begin(term, names, &nodes).await?;
+        let ends = Ends {
+            term,
+            standby_id: &standby.id,
+            round_id: &point.id,
+        };
+        ends.verify(to, VERIFICATION, damage).await?;
+        let operation = Operation::of_switches(term, &switches).await?;
         for switch in &mut switches {
             term.call(
                 to,
@@ -109,13 +115,9 @@ impl Promotion {
         }
         let promote = Step::Promote(PromotePoint {
             staging_id: operation.id.clone(),
-            aside: format!(".before-failover-{:.6}", operation.id),
+            aside: format!("{BEFORE_FAILOVER}{:.6}", operation.id),
         });
-        let ends = Ends {
-            term,
-            standby_id: &standby.id,
-            round_id: &point.id,
-        };
+
         ends.ask(to, ends.standby(promote)).await?;
         let standby_id = standby.id.clone();
         Ok(Self {
@@ -151,18 +153,29 @@ impl Promotion {
     }
 }
 
-pub(super) async fn by_hand(term: &Arc<Term>, standby_id: &str) -> Result<StandbyPoint, Status> {
+pub(super) async fn by_hand(
+    term: &Arc<Term>,
+    standby_id: &str,
+    damage: Damage,
+) -> Result<StandbyPoint, Status> {
     let find = || standbys::find(&term.store.snapshot(), standby_id).map_err(Status::not_found);
     let turn = Memory::take_turn(term, &find()?.id).await?;
     let standby = find()?;
-    let point = calls::points(term, &standby).await?.point;
+    let point = calls::points(term, &standby).await?.answer.point;
     let point = point
         .ok_or_else(|| Status::failed_precondition("the standby has no recovery point yet"))?;
-    let promotion = Box::pin(Promotion::stage(term, &standby, &point, Cause::Replacement)).await?;
+    let promotion = Box::pin(Promotion::stage(
+        term,
+        &standby,
+        &point,
+        Cause::Replacement,
+        damage,
+    ))
+    .await?;
     promotion.operation.stop_tasks(&Hold::Replacement).await?;
     // The user has said that the node is off. Where leases can prove that no task runs, they do.
     let snapshot = term.store.snapshot();
-    let mut leased = Vec::from_iter(
+    let recorded = Vec::from_iter(
         standbys::all(&snapshot)
             .iter()
             .flat_map(|any| any.fenced_task_ids.clone()),
@@ -173,7 +186,10 @@ pub(super) async fn by_hand(term: &Arc<Term>, standby_id: &str) -> Result<Standb
         .filter_map(|switch| Some((&switch.name, switch.from.as_ref()?)));
     let tasks =
         Vec::from_iter(from.flat_map(|(name, from)| volumes::tasks_on(&snapshot, name, from)));
-    leased.retain(|id| tasks.iter().any(|task| task.id == *id));
+    let leased = tasks
+        .iter()
+        .filter(|task| standbys::needs_lease(task) || recorded.contains(&task.id));
+    let leased = Vec::from_iter(leased.map(|task| task.id.clone()));
     let (revocation, left) = Revocation::begin(term, leased);
     term.run(sleep(left)).await?;
     // No round may patch the files of the standby before the transaction has ended.
@@ -199,7 +215,11 @@ pub(super) async fn unaided(
         return Ok(());
     };
     let turn = Memory::take_turn(term, &standby.id).await?;
-    let point = calls::points(term, &standby).await?.point;
+    let seen = calls::points(term, &standby).await?;
+    let point = seen.answer.point.clone();
+    point
+        .iter()
+        .try_for_each(|point| calls::refuse_damage(&seen, &point.id))?;
     let (revocation, _) = Revocation::begin(term, task_ids.clone());
     let Some(since) = since_the_end() else {
         return Ok(());
@@ -231,6 +251,7 @@ pub(super) async fn unaided(
         &standby,
         &point,
         Cause::Failover(taken),
+        Damage::Refused,
     ))
     .await?;
     is_still_due(&term.store.snapshot()).map_err(Status::aborted)?;

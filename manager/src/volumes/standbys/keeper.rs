@@ -8,7 +8,7 @@ use skep_orchestrator::{
     standbys::{self, Duty, Pace, Protected},
 };
 use skep_proto::skep::{FenceTasksCall, node_call::Call};
-use skep_store::Snapshot;
+use skep_store::{Snapshot, Task};
 use tokio::{
     sync::{Semaphore, watch},
     time::{sleep, timeout},
@@ -249,7 +249,18 @@ async fn guard(term: &Arc<Term>, latest: &watch::Receiver<Protected>) {
         let result = match duty {
             Duty::Nothing => Ok(()),
             Duty::Impossible(why) => Err(Status::failed_precondition(why)),
-            Duty::Fence(task_ids) => fence(term, &protected, task_ids).await,
+            Duty::Fence(task_ids) => {
+                let is_leased = |id: &String| {
+                    term.store
+                        .snapshot()
+                        .get::<Task>(id)
+                        .is_none_or(|task| standbys::needs_lease(task))
+                };
+                let are_leased = task_ids.iter().all(is_leased);
+                // The call fails if a task has just ended. That matters only if it has started without a lease.
+                let fenced = fence(term, &protected, task_ids).await;
+                if are_leased { Ok(()) } else { fenced }
+            }
             Duty::FailOver(task_ids) => {
                 Box::pin(failover::unaided(term, &protected, task_ids)).await
             }

@@ -6,7 +6,7 @@ use futures_util::{StreamExt as _, stream};
 use skep_model::{labels::STANDBY, volume::standby::Protection};
 use skep_orchestrator::{standbys, volumes::Users};
 use skep_proto::{
-    skep::{Standby, StandbyRecord, standby_record::State},
+    skep::{Standby, StandbyRecord, StandbyReport, standby_record::State},
     v1::{Node, Service, TaskState, node_status},
 };
 use skep_store::{By, Snapshot, Task};
@@ -89,10 +89,18 @@ fn unbound<'a>(snapshot: &'a Snapshot, all: &'a [Standby]) -> impl Iterator<Item
     })
 }
 
-/// Returns the standbys of a volume, or all if its name is empty, with the points that their nodes have.
-pub(super) async fn list(term: &Arc<Term>, volume: &str) -> Vec<Standby> {
+/// Standbys, with the reports of their nodes.
+pub(in crate::volumes) struct Listed {
+    pub standbys: Vec<Standby>,
+    pub reports: Vec<StandbyReport>,
+}
+
+/// Returns the standbys of some volumes, or all if there are no names, with the points that their nodes have.
+pub(in crate::volumes) async fn list(term: &Arc<Term>, names: &[String]) -> Listed {
     let mut all = remembered(term);
-    all.retain(|standby| volume.is_empty() || standby.volumes.iter().any(|name| name == volume));
+    all.retain(|standby| {
+        names.is_empty() || standby.volumes.iter().any(|name| names.contains(name))
+    });
     let asked = stream::iter(all).map(|mut standby| {
         let term = term.clone();
         async move {
@@ -101,19 +109,24 @@ pub(super) async fn list(term: &Arc<Term>, volume: &str) -> Vec<Standby> {
                 node_id: standby.node_id.clone(),
                 ..Default::default()
             };
+            let mut report = None;
             if !record.id.is_empty() {
                 match calls::points(&term, &record).await {
-                    Ok(answer) => {
+                    Ok(seen) => {
                         (standby.point, standby.kept, standby.answered) =
-                            (answer.point, answer.kept, true)
+                            (seen.answer.point, seen.answer.kept, true);
+                        report = seen.standby;
                     }
                     Err(status) => status.message().clone_into(&mut standby.error),
                 }
             }
-            standby
+            (standby, report)
         }
     });
-    let mut all: Vec<Standby> = asked.buffered(PARALLEL).collect().await;
+    let (mut all, reports): (Vec<Standby>, Vec<_>) = asked.buffered(PARALLEL).unzip().await;
     all.sort_by(|one, other| (&one.volumes, one.replaced).cmp(&(&other.volumes, other.replaced)));
-    all
+    Listed {
+        standbys: all,
+        reports: reports.into_iter().flatten().collect(),
+    }
 }

@@ -2,21 +2,34 @@
 
 use std::sync::Arc;
 
-use skep_model::{labels::STANDBY, reason::Hold, volume::standby::DEFAULT_PAUSE};
+use skep_model::{
+    labels::STANDBY,
+    reason::Hold,
+    volume::standby::{
+        DEFAULT_PAUSE,
+        point_kind::{PointKind, REVERT},
+        retention::MAX_MANUAL,
+    },
+};
 use skep_orchestrator::{
     standbys,
     volumes::{self, Cause, Switch, Users},
 };
-use skep_proto::skep::{StandbyPoint, VolumeContent, standby_call::Step, standby_record::State};
+use skep_proto::skep::{
+    NoArguments, StandbyPoint, VolumeContent, standby_call::Step, standby_record::State,
+};
 use tonic::Status;
 
 use super::{
-    calls::{self, Ends, pipe},
+    calls::{self, Damage, Ends, pipe},
     keeper,
     round::Round,
     state::Memory,
 };
-use crate::{node_commands::Term, volumes::operation::Operation};
+use crate::{
+    node_commands::{Term, relay::STALLED},
+    volumes::operation::Operation,
+};
 
 pub(super) async fn take(
     term: &Arc<Term>,
@@ -50,6 +63,19 @@ pub(super) async fn take(
             "the standby copy of the volume is being reconfigured; try again",
         ));
     }
+    if PointKind::of_note(&note) == PointKind::Manual {
+        let kept = calls::points(term, &standby).await?.answer.kept;
+        if kept
+            .iter()
+            .filter(|point| PointKind::of(point) == PointKind::Manual)
+            .count()
+            >= MAX_MANUAL
+        {
+            return Err(Status::resource_exhausted(format!(
+                "the standby has {MAX_MANUAL} snapshots; remove one with `swarmctl volume rm --point POINT {volume}`"
+            )));
+        }
+    }
     let round = Round {
         standby: &standby,
         source: &protected.group.node_id,
@@ -59,11 +85,33 @@ pub(super) async fn take(
     Box::pin(round.run(term)).await
 }
 
+pub(in crate::volumes) async fn remove(
+    term: &Arc<Term>,
+    standby_id: &str,
+    point_id: &str,
+) -> Result<(), Status> {
+    let standby = standbys::find(&term.store.snapshot(), standby_id).map_err(Status::not_found)?;
+    // A revert to this point must finish first.
+    let _turn = Memory::await_turn(term, standby_id).await?;
+    let ends = Ends {
+        term,
+        standby_id,
+        round_id: point_id,
+    };
+    ends.ask(
+        &standby.node_id,
+        ends.standby(Step::RemovePoint(NoArguments {})),
+    )
+    .await
+    .map(drop)
+}
+
 /// Returns the point that has the replaced content. It is empty if the volumes were.
 pub(super) async fn revert(
     term: &Arc<Term>,
     standby_id: &str,
     point_id: &str,
+    damage: Damage,
 ) -> Result<StandbyPoint, Status> {
     let find = || standbys::find(&term.store.snapshot(), standby_id).map_err(Status::not_found);
     // A round for another standby of these volumes would end ours on the node of the original. Two returns cannot block
@@ -81,7 +129,7 @@ pub(super) async fn revert(
         turns.push(Memory::take_turn(term, &standby.id).await?);
     }
     let standby = find()?;
-    let listed = calls::points(term, &standby).await?;
+    let listed = calls::points(term, &standby).await?.answer;
     let point = listed
         .point
         .into_iter()
@@ -100,6 +148,7 @@ pub(super) async fn revert(
         standby_id,
         round_id: point_id,
     };
+    ends.verify(&standby.node_id, STALLED, damage).await?;
     for name in &names {
         let export = |id| ends.standby(Step::Export(pipe(name, id)));
         let stage = |id: String| operation.stage(name, VolumeContent::Archive, &id, 0);
@@ -126,7 +175,7 @@ pub(super) async fn revert(
         standby: &standby,
         source: &node_id,
         pause: DEFAULT_PAUSE,
-        note: format!("before the return to {point_id:.12}"),
+        note: format!("{REVERT}{point_id:.12}"),
     };
     let unkept = |status: Status| {
         let text = format!(

@@ -2,8 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skep_model::volume::standby::is_worth_another_pass;
-use skep_orchestrator::standbys;
+use skep_model::{
+    node,
+    volume::{history::Conflict, standby::is_worth_another_pass},
+};
+use skep_orchestrator::{standbys, standbys::Behind};
 use skep_proto::{
     id,
     skep::{
@@ -51,20 +54,27 @@ impl Round<'_> {
         let opened = ends.ask(source, ends.source(open)).await?;
         // A database that starts again fills an empty volume, maybe before this round or a later one reaches the standby.
         commit_if_needed(&term.store, |snapshot| {
-            standbys::note_empty(snapshot, &opened.empty)
+            standbys::note_empty(snapshot, &opened.answer.empty)
         })
         .await?;
         let last = ends
             .ask(keeper, ends.standby(AtStandby::Begin(NoArguments {})))
-            .await?
-            .point;
-        Memory::with(term, |memory| memory.of(ends.standby_id).note(last.clone()));
+            .await?;
+        Memory::with(term, |memory| {
+            memory.of(ends.standby_id).note(last.answer.point.clone())
+        });
+        let node = term.node(source)?;
+        let plan = last
+            .plan_sync(&opened, &sources)
+            .map_err(|Behind(volume)| {
+                let conflict = Conflict {
+                    volume: &volume,
+                    node: node::name(&node),
+                };
+                Status::failed_precondition(format!("{conflict}; {}", conflict.remedy()))
+            })?;
         let mut sent = 0;
-        if opened
-            .point
-            .zip(last)
-            .is_none_or(|(known, last)| known.id != last.id)
-        {
+        if plan.compares_all {
             for volume in sources.iter().map(|source| &*source.name) {
                 let describe = |id| ends.standby(AtStandby::Describe(pipe(volume, id)));
                 let learn = |id| ends.source(AtSource::Learn(pipe(volume, id)));
@@ -87,7 +97,8 @@ impl Round<'_> {
         let (time, budget) = (time::now(), self.pause.try_into().unwrap_or_default());
         let frozen = ends
             .ask(source, ends.source(AtSource::Freeze(budget)))
-            .await?;
+            .await?
+            .answer;
         commit_if_needed(&term.store, |snapshot| {
             standbys::note_empty(snapshot, &frozen.empty)
         })
@@ -108,7 +119,7 @@ impl Round<'_> {
         let commit = AtStandby::Commit(CommitPoint {
             point: Some(point.clone()),
             empty: frozen.empty.clone(),
-            emptied: record.emptied.clone(),
+            emptied: [record.emptied.clone(), plan.unrelated].concat(),
         });
         ends.ask(keeper, ends.standby(commit)).await?;
         Memory::with(term, |memory| {

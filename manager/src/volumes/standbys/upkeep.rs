@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use skep_model::volume::standby::retention::is_needed;
 use skep_orchestrator::standbys::{self, Protected, Standby};
 use skep_proto::skep::{NoArguments, standby_call::Step, standby_record::State};
 use skep_store::Snapshot;
@@ -70,14 +69,21 @@ where
 }
 
 async fn tidy(term: &Term, all: &[Protected]) -> Result<(), Status> {
+    let granted = Memory::with(term, |memory| memory.leases.granted());
     // A commit costs a round of Raft, even if it is empty.
-    if standbys::tidy(&term.store.snapshot(), all)
+    if standbys::tidy(&term.store.snapshot(), all, &granted)
         .writes
         .is_empty()
     {
         return Ok(());
     }
-    let anew = |snapshot: &Snapshot| Ok(standbys::tidy(snapshot, &standbys::protected(snapshot)));
+    let anew = |snapshot: &Snapshot| {
+        Ok(standbys::tidy(
+            snapshot,
+            &standbys::protected(snapshot),
+            &granted,
+        ))
+    };
     commit(&term.store, || true, anew).await
 }
 
@@ -100,9 +106,7 @@ async fn retire(term: &Arc<Term>, all: &[Protected], standby: Standby) -> Result
         // The round for that point may have found a volume empty since `standby` was read.
         let record =
             standbys::find(&term.store.snapshot(), &standby.id).map_err(Status::aborted)?;
-        if newer.point.is_none_or(|point| point.sources != sources)
-            || is_needed(&own, &record.emptied, &newer.kept, time::now().into())
-        {
+        if !own.is_surpassed(&newer, &sources, &record.emptied, time::now().into()) {
             return Ok(());
         }
     }

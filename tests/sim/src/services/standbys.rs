@@ -306,7 +306,7 @@ impl Standbys {
         }
         let mut upkeep = [
             volumes::release(&snapshot, ""),
-            standbys::tidy(&snapshot, &all),
+            standbys::tidy(&snapshot, &all, &leader.leases.granted()),
         ]
         .into_iter();
         if let Some(plan) = upkeep.find(|plan| !plan.writes.is_empty()) {

@@ -199,6 +199,7 @@ fn rows(cluster: &Cluster, of: &Stack) -> Vec<(&'static str, Level, Scope, Vec<u
         ListVolumes         Viewer   Any    ListVolumesRequest {}
         ListLocalVolumes    Viewer   Any    ListLocalVolumesRequest {}
         ListStandbys        Viewer   Any    ListStandbysRequest {}
+        GetInventory        Viewer   Any    GetInventoryRequest {}
         ReadUsage           Viewer   Any    ReadUsageRequest {}
         ReadUsageHistory    Viewer   Object ReadUsageHistoryRequest { service_ids: [id.to_owned()] }
         SubscribeLogs       Viewer   Object SubscribeLogsRequest { selector: LogSelector { service_ids: vec![id.to_owned()], ..Default::default() } }
@@ -236,6 +237,7 @@ fn rows(cluster: &Cluster, of: &Stack) -> Vec<(&'static str, Level, Scope, Vec<u
         RemoveLocalVolume   Admin    Object RemoveLocalVolumeRequest { name: volume }
         FailOver            Admin    Object FailOverRequest { standby_id: &of.standby }
         ReturnToPoint       Admin    Object ReturnToPointRequest { standby_id: &of.standby }
+        RemovePoint         Admin    Object RemovePointRequest { standby_id: &of.standby }
         RemoveStandby       Admin    Object RemoveStandbyRequest { standby_id: &of.standby }
         RemoveService       Admin    Object RemoveServiceRequest { service_id: id }
         RemoveNetwork       Admin    Object RemoveNetworkRequest { network_id: &of.network }

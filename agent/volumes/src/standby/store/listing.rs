@@ -69,3 +69,11 @@ pub(in crate::standby) fn empty(dir: &Path) -> io::Result<Vec<String>> {
     let names = trees.iter().filter_map(|tree| tree.file_name()?.to_str());
     Ok(names.map(str::to_owned).collect())
 }
+
+/// Returns the directory of the newest point, and then those of the kept ones.
+pub(in crate::standby) fn point_dirs(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let kept = kept(dir)?
+        .into_iter()
+        .map(|point| dir.join(POINTS).join(point.id));
+    Ok([dir.to_owned()].into_iter().chain(kept).collect())
+}

@@ -316,3 +316,79 @@ fn points_that_cannot_be_read_are_not_listed_as_none() {
     }
     assert_eq!(kept(dir).unwrap().len(), 1);
 }
+
+/// Changes a file as a failing disk would, without a new modification time.
+fn corrupt(path: &Path) {
+    let modified = path.metadata().unwrap().modified().unwrap();
+    fs::write(path, "FIRST").unwrap();
+    File::open(path).unwrap().set_modified(modified).unwrap();
+}
+
+fn scrubbed(pair: &Pair) -> Vec<String> {
+    crate::standby::scrub::scrub(pair.standby.path(), |_| true).unwrap();
+    let damaged = integrity::report(pair.standby.path()).unwrap().damaged;
+    damaged
+        .iter()
+        .map(|file| format!("{}:{}", file.point_id, file.volume))
+        .collect()
+}
+
+#[test]
+fn a_scrub_finds_silent_damage_and_a_sync_repairs_the_kept_points_too() {
+    let mut pair = Pair::new();
+    assert!(scrubbed(&pair).is_empty());
+    corrupt(&pair.standby.path().join("tree/data/file"));
+    pair.store().tidy().unwrap();
+    assert_eq!(scrubbed(&pair), [":data", "p1:data"]);
+    let commit = pair.stored("");
+    pair.store().commit("p2", &commit).unwrap();
+    assert!(
+        integrity::known_damage(pair.standby.path())
+            .unwrap()
+            .is_empty()
+    );
+    assert!(scrubbed(&pair).is_empty());
+    assert_eq!(pair.texts("p1"), ["first"; 2]);
+}
+
+#[test]
+fn a_kept_point_is_not_repaired_with_newer_content() {
+    let mut pair = Pair::new();
+    pair.store().tidy().unwrap();
+    pair.write("later");
+    let commit = pair.stored("");
+    pair.store().commit("p2", &commit).unwrap();
+    corrupt(&pair.standby.path().join("points/p1/tree/wal/file"));
+    assert_eq!(scrubbed(&pair), ["p1:wal"]);
+    assert_eq!(pair.texts("p1"), ["first", "FIRST"]);
+}
+
+#[test]
+fn a_check_without_time_still_reads_an_edited_file() {
+    let pair = Pair::new();
+    let path = pair.standby.path().join("tree/wal/file");
+    corrupt(&path);
+    File::open(path)
+        .unwrap()
+        .set_modified(std::time::UNIX_EPOCH)
+        .unwrap();
+    pair.store().verify("p1", Duration::ZERO).unwrap();
+    assert_eq!(
+        integrity::known_damage(pair.standby.path()).unwrap().len(),
+        1
+    );
+}
+
+#[test]
+fn checksums_do_not_count_after_an_older_version_has_synced() {
+    let pair = Pair::new();
+    let dir = pair.standby.path();
+    let point = StandbyPoint {
+        id: "p9".into(),
+        ..newest(dir).unwrap().unwrap()
+    };
+    fs::write(dir.join("tree/data/file"), "by the older version").unwrap();
+    fs::write(dir.join(POINT), point.encode_to_vec()).unwrap();
+    assert!(scrubbed(&pair).is_empty());
+    assert!(integrity::report(dir).unwrap().lacks_checksums);
+}

@@ -7,15 +7,22 @@ use skep_proto::{
     skep::{StandbyAnswer, StandbyPoint},
 };
 
-use super::age;
+use super::{
+    age,
+    point_kind::{LAST, PointKind},
+};
 
 /// The time between two regular points.
 const REGULAR: Duration = Duration::from_secs(8 * 3600);
-/// The number of regular points that stay, and of those with a note.
+/// The number of regular points that stay, and of each other kind that expires.
 const FEW: usize = 3;
 /// More points with a note stay for this time, so that repeating a failed deploy does not push out the good one.
 const RECENT: Duration = Duration::from_secs(24 * 3600);
 const MANY: usize = 10;
+/// The time for which deploys do not push out a point with replaced data.
+const MONTH: Duration = Duration::from_secs(30 * 24 * 3600);
+/// The number of manual snapshots of one standby. They never expire, and their list must fit into a message.
+pub const MAX_MANUAL: usize = 1000;
 
 /// Whether a new point should be kept as a regular one.
 pub fn is_due(kept: &[StandbyPoint], now: Timestamp) -> bool {
@@ -24,17 +31,31 @@ pub fn is_due(kept: &[StandbyPoint], now: Timestamp) -> bool {
         .any(|point| point.note.is_empty() && age(point, now) < REGULAR)
 }
 
-/// Returns the points that go.
+/// Returns the points that go. Manual snapshots never do.
 pub fn surplus(kept: &[StandbyPoint], now: Timestamp) -> Vec<&StandbyPoint> {
-    let (regular, noted): (Vec<_>, Vec<_>) = kept.iter().partition(|point| point.note.is_empty());
-    let noted = noted.into_iter().enumerate().skip(FEW);
-    let old = noted.filter(|(rank, point)| *rank >= MANY || age(point, now) > RECENT);
-    let regular = regular.into_iter().skip(FEW);
-    regular.chain(old.map(|(_, point)| point)).collect()
+    let expires = |(index, point): &(usize, &StandbyPoint)| {
+        let newer = |kind| {
+            kept[..*index]
+                .iter()
+                .filter(|other| PointKind::of(other) == kind)
+                .count()
+        };
+        let (kind, age) = (PointKind::of(point), age(point, now));
+        match kind {
+            PointKind::Manual => false,
+            PointKind::Regular => newer(kind) >= FEW,
+            PointKind::Replaced if age > MONTH => newer(kind) + newer(PointKind::Deploy) >= FEW,
+            PointKind::Replaced | PointKind::Deploy => {
+                newer(kind) >= if age > RECENT { FEW } else { MANY }
+            }
+        }
+    };
+    kept.iter()
+        .enumerate()
+        .filter(expires)
+        .map(|(_, point)| point)
+        .collect()
 }
-
-/// The note of a point that the next one does not continue.
-pub const LAST: &str = "before a volume was moved, replaced or emptied";
 
 /// Whether an earlier standby has a point with a note that would stay if its successor had it. Its newest point counts as
 /// one if that has files of an `emptied` volume.
@@ -61,6 +82,7 @@ pub fn is_needed(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::volume::standby::point_kind::DEPLOY;
 
     const NOW: Timestamp = Timestamp {
         seconds: 1_000_000,
@@ -74,7 +96,7 @@ mod tests {
                 seconds: NOW.seconds - hours * 3600,
                 nanos: 0,
             }),
-            note: note.to_owned(),
+            note: if note == "n" { DEPLOY } else { note }.to_owned(),
             ..Default::default()
         }))
     }
@@ -115,7 +137,7 @@ mod tests {
     #[test]
     fn an_earlier_standby_with_the_last_data_of_an_emptied_volume_stays() {
         let earlier = StandbyAnswer {
-            point: points("", [500]).pop(),
+            point: points("", [800]).pop(),
             empty: vec!["unused".into()],
             ..Default::default()
         };
@@ -131,5 +153,16 @@ mod tests {
     fn a_point_with_a_note_does_not_delay_a_regular_one() {
         assert!(is_due(&[points("n", [0]), points("", [8])].concat(), NOW));
         assert!(!is_due(&points("", [7]), NOW));
+    }
+
+    #[test]
+    fn deploys_push_out_neither_a_manual_snapshot_nor_recently_replaced_data() {
+        let kept = [
+            points("n", 0..10),
+            points(LAST, [100, 800]),
+            points("by hand", 900..920),
+        ]
+        .concat();
+        assert_eq!(surplus(&kept, NOW), [&kept[11]]);
     }
 }

@@ -1,0 +1,228 @@
+//! Reports what this node has on its disks, whatever the cluster has recorded.
+
+use std::{
+    collections::HashMap,
+    io,
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures_util::{StreamExt as _, future::join_all, stream};
+use parking_lot::Mutex;
+use skep_model::volume::{NodeVolume, directory::is_directory, writers};
+use skep_proto::{
+    reply::Reply,
+    skep::{
+        ForeignContainer, GetInventoryRequest, InventoryDepth, ListLocalVolumesRequest,
+        StoredVolume, VolumeReport,
+    },
+};
+use tokio::time::{timeout, timeout_at};
+use tonic::Status;
+
+use crate::{content, copy::LocalCopy, description, driver::blocking, volumes::Volumes};
+
+/// The time in which the sizes of all listed volumes are counted, and the same for an estimate.
+const COUNTING: Duration = Duration::from_secs(5);
+const ESTIMATING: Duration = Duration::from_millis(2);
+/// The time for which an estimate waits for a new count.
+const RECOUNTING: Duration = Duration::from_millis(200);
+/// The time for which the size of a large volume serves as its estimate before it is counted again.
+const ESTIMATE_AGE: Duration = Duration::from_secs(600);
+/// The time in which an engine must list the containers on the volumes. The leader waits for this and [`COUNTING`].
+const ENGINE_TIMEOUT: Duration = Duration::from_millis(2500);
+/// The number of open requests to the engine.
+const PARALLEL: usize = 4;
+/// The largest number of volumes in an answer. More would not fit into a message.
+const MAX_LISTED: usize = 5000;
+
+/// The size of a volume that takes too long to count during a call.
+#[derive(Clone, Copy)]
+struct Estimate {
+    size: Option<u64>,
+    counted_at: Instant,
+}
+
+/// Inspects the volumes of this node.
+pub(crate) struct Inspector {
+    volumes: Volumes,
+    /// By the directory of the volume.
+    estimates: Arc<Mutex<HashMap<String, Estimate>>>,
+}
+
+impl Inspector {
+    pub fn new(volumes: Volumes) -> Self {
+        Self {
+            volumes,
+            estimates: Arc::default(),
+        }
+    }
+
+    pub async fn list(
+        &self,
+        request: ListLocalVolumesRequest,
+    ) -> Result<Vec<StoredVolume>, Status> {
+        let names = Vec::from_iter(Some(request.name).filter(|name| !name.is_empty()));
+        self.find(names, request.sizes.then_some(COUNTING)).await
+    }
+
+    pub async fn inspect(
+        &self,
+        request: GetInventoryRequest,
+        reply: &mut Reply,
+    ) -> Result<(), Status> {
+        let (depth, is_named) = (request.depth(), !request.names.is_empty());
+        let counting = match depth {
+            InventoryDepth::Describe | InventoryDepth::Search => None,
+            InventoryDepth::Estimate => Some(ESTIMATING),
+            InventoryDepth::Measure | InventoryDepth::Verify => Some(COUNTING),
+        };
+        reply.answer.volumes = self.find(request.names, counting).await?;
+        if depth == InventoryDepth::Estimate {
+            join_all(
+                reply
+                    .answer
+                    .volumes
+                    .iter_mut()
+                    .map(|stored| self.estimate(stored)),
+            )
+            .await;
+            return Ok(());
+        }
+        let found = reply.answer.volumes.clone();
+        let reports: Vec<VolumeReport> =
+            blocking(move || found.iter().map(|stored| report(stored, depth)).collect()).await?;
+        let deadline = tokio::time::Instant::now() + ENGINE_TIMEOUT;
+        let reports = stream::iter(reports).map(|mut report| async move {
+            if is_named || self.volumes.known.has(&report.name) {
+                // A failure must not hide the volume, and each task checks again.
+                let found = timeout_at(deadline, self.writers(&report.name)).await;
+                report.writers = found.ok().and_then(Result::ok).unwrap_or_default();
+            }
+            report
+        });
+        reply.reports.volumes = reports.buffered(PARALLEL).collect().await;
+        Ok(())
+    }
+
+    /// Returns these volumes, or all. Their sizes are counted for at most the time `counting`.
+    async fn find(
+        &self,
+        mut names: Vec<String>,
+        counting: Option<Duration>,
+    ) -> Result<Vec<StoredVolume>, Status> {
+        let mut found = Vec::new();
+        if names.is_empty() {
+            let known = Arc::clone(&self.volumes.known);
+            found = self.volumes.list("").await?;
+            names = blocking(move || Ok(known.directories())).await?;
+        }
+        for name in &names {
+            found.extend(self.volumes.list(name).await?);
+        }
+        blocking(move || {
+            let deadline = counting.map(|time| Instant::now() + time);
+            Ok(found
+                .into_iter()
+                .take(MAX_LISTED)
+                .map(|volume| describe(volume, deadline))
+                .collect())
+        })
+        .await
+    }
+
+    /// Gives a volume that was not counted in time its last known size, and counts it in the background.
+    async fn estimate(&self, stored: &mut StoredVolume) {
+        if stored.size.is_some() || stored.external {
+            return;
+        }
+        let last = self.estimates.lock().get(&stored.path).copied();
+        stored.size = last.and_then(|last| last.size);
+        if last.is_some_and(|last| last.counted_at.elapsed() < ESTIMATE_AGE) {
+            return;
+        }
+        let (estimates, path, counted_at) = (
+            Arc::clone(&self.estimates),
+            stored.path.clone(),
+            Instant::now(),
+        );
+        estimates.lock().insert(
+            path.clone(),
+            Estimate {
+                size: stored.size,
+                counted_at,
+            },
+        );
+        let counted = blocking(move || {
+            let size = content::size(path.as_ref(), counted_at + COUNTING);
+            estimates.lock().insert(path, Estimate { size, counted_at });
+            Ok(size)
+        });
+        if let Ok(Ok(size)) = timeout(RECOUNTING, counted).await {
+            stored.size = size;
+        }
+    }
+
+    async fn writers(&self, name: &str) -> Result<Vec<ForeignContainer>, Status> {
+        let mut containers = self.volumes.foreign_writers(name).await?;
+        for container in &mut containers {
+            container.conflicts = self.volumes.tasks.all().iter().any(|local| {
+                local.has_begun
+                    && !local.has_ended
+                    && writers::guarded(&local.task).contains(name)
+                    && writers::excludes(container, &local.task, name)
+            });
+        }
+        Ok(containers)
+    }
+}
+
+fn describe(volume: NodeVolume, deadline: Option<Instant>) -> StoredVolume {
+    let (external, copy) = (!volume.is_local(), LocalCopy::at(volume.path));
+    let state = copy.state().unwrap_or_default();
+    // A bind mount of a single file needs the file beforehand, on each node.
+    let is_placeholder = || {
+        copy.dir
+            .metadata()
+            .is_ok_and(|file| file.is_file() && file.len() == 0)
+    };
+    StoredVolume {
+        name: volume.name,
+        path: copy.dir.display().to_string(),
+        driver: volume.driver,
+        external,
+        size: deadline
+            .filter(|_| !external)
+            .and_then(|deadline| content::size(&copy.dir, deadline)),
+        generation: state.generation,
+        outdated: state.outdated,
+        empty: !external && (copy.is_empty() || is_placeholder()),
+    }
+}
+
+fn report(stored: &StoredVolume, depth: InventoryDepth) -> io::Result<VolumeReport> {
+    let mut report = VolumeReport {
+        name: stored.name.clone(),
+        ..VolumeReport::default()
+    };
+    if stored.external || is_directory(&stored.name) {
+        return Ok(report);
+    }
+    let dir = PathBuf::from(&stored.path);
+    match description::history(&dir) {
+        Ok(history) => report.history = history,
+        // A deletion may follow.
+        Err(error) if depth == InventoryDepth::Verify && stored.outdated => return Err(error),
+        Err(_) => {}
+    }
+    let seal = report
+        .history
+        .as_ref()
+        .and_then(|history| history.seal.as_ref());
+    if let Some(seal) = seal.filter(|_| depth == InventoryDepth::Verify && stored.outdated) {
+        report.modified =
+            !content::fingerprint(&dir).is_ok_and(|now| now.to_le_bytes() == *seal.fingerprint);
+    }
+    Ok(report)
+}

@@ -1,0 +1,187 @@
+//! Decides, from what the nodes report, whether a copy may overwrite or retire a standby.
+
+use skep_model::volume::{
+    history::{self, Relation},
+    standby::retention,
+};
+use skep_proto::{
+    Timestamp,
+    skep::{CopyHistory, DamagedFile, PointSource, StandbyAnswer, StandbyReport, VolumeReport},
+};
+
+/// The reply of either end of a sync. An older node leaves the reports empty.
+#[derive(Clone, Debug, Default)]
+pub struct Seen {
+    /// Its recovery points.
+    pub answer: StandbyAnswer,
+    /// The report of a standby's node.
+    pub standby: Option<StandbyReport>,
+    /// The reports of a primary's node.
+    pub volumes: Vec<VolumeReport>,
+}
+
+/// The way in which a sync proceeds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SyncPlan {
+    /// Whether both nodes read all files. Otherwise the primary trusts the hashes that it remembers.
+    pub compares_all: bool,
+    /// The volumes whose last recovery point must be kept, because the primary may not continue it.
+    pub unrelated: Vec<String>,
+}
+
+/// The name of a volume whose primary lacks writes that the standby has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Behind(pub String);
+
+impl Seen {
+    fn history(&self, name: &str) -> Option<&CopyHistory> {
+        let of_primary = self
+            .volumes
+            .iter()
+            .filter(|report| report.name == name)
+            .flat_map(|report| &report.history);
+        let of_standby = self
+            .standby
+            .iter()
+            .flat_map(|report| &report.histories)
+            .filter(|history| history.volume == name);
+        of_primary.chain(of_standby).next()
+    }
+
+    /// Returns a damaged file of one of its recovery points.
+    pub fn damage(&self, point_id: &str) -> Option<&DamagedFile> {
+        let is_newest = self
+            .answer
+            .point
+            .as_ref()
+            .is_some_and(|point| point.id == point_id);
+        let wanted = if is_newest { "" } else { point_id };
+        self.standby
+            .as_ref()?
+            .damaged
+            .iter()
+            .find(|file| file.point_id == wanted)
+    }
+
+    /// Returns the volumes of this standby that a newer copy of `sources` does not continue.
+    fn unrelated_to(&self, newer: &Self, sources: &[PointSource]) -> Result<Vec<String>, Behind> {
+        let (Some(point), Some(report)) = (&self.answer.point, &self.standby) else {
+            return Ok(Vec::new());
+        };
+        let unrelated = sources.iter().filter_map(|source| {
+            match history::compare(source, newer.history(&source.name), point, report) {
+                Relation::Continues => None,
+                Relation::Unrelated => Some(Ok(source.name.clone())),
+                Relation::Behind => Some(Err(Behind(source.name.clone()))),
+            }
+        });
+        unrelated.collect()
+    }
+
+    /// Plans a sync from a primary to this standby.
+    ///
+    /// # Errors
+    /// Fails if the sync would overwrite newer data.
+    pub fn plan_sync(&self, primary: &Self, sources: &[PointSource]) -> Result<SyncPlan, Behind> {
+        let known = self.answer.point.as_ref().filter(|last| {
+            primary
+                .answer
+                .point
+                .as_ref()
+                .is_some_and(|known| known.id == last.id)
+        });
+        let lacks_checksums = self
+            .standby
+            .as_ref()
+            .is_some_and(|report| report.lacks_checksums);
+        Ok(SyncPlan {
+            compares_all: lacks_checksums
+                || known.is_none_or(|last| self.damage(&last.id).is_some()),
+            unrelated: self.unrelated_to(primary, sources)?,
+        })
+    }
+
+    /// Whether this replaced standby has nothing that its successor lacks. `emptied` is from its record.
+    pub fn is_surpassed(
+        &self,
+        successor: &Self,
+        sources: &[PointSource],
+        emptied: &[String],
+        now: Timestamp,
+    ) -> bool {
+        let is_intact =
+            successor.answer.point.as_ref().is_some_and(|point| {
+                point.sources == sources && successor.damage(&point.id).is_none()
+            });
+        is_intact
+            && self
+                .unrelated_to(successor, sources)
+                .is_ok_and(|unrelated| {
+                    !retention::is_needed(
+                        &self.answer,
+                        &[emptied, &unrelated].concat(),
+                        &successor.answer.kept,
+                        now,
+                    )
+                })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::skep::{StandbyPoint, SyncCount};
+
+    use super::*;
+
+    /// Returns a copy of one volume that has seen this many syncs.
+    fn seen(count: Option<u64>) -> Seen {
+        let history = count.map(|count| CopyHistory {
+            syncs: vec![SyncCount {
+                standby_id: String::new(),
+                count,
+            }],
+            ..Default::default()
+        });
+        let mut seen = Seen::default();
+        seen.answer.point = Some(StandbyPoint {
+            sources: vec![PointSource::default()],
+            ..Default::default()
+        });
+        seen.standby
+            .get_or_insert_default()
+            .histories
+            .extend(history);
+        seen
+    }
+
+    #[test]
+    fn older_data_neither_overwrites_nor_retires_a_standby() {
+        let (standby, sources) = (seen(Some(5)), [PointSource::default()]);
+        for (count, unrelated, is_surpassed) in [
+            (Some(5), Some(0), true),
+            (Some(4), None, false),
+            (None, Some(1), false),
+        ] {
+            let plan = standby.plan_sync(&seen(count), &sources);
+            assert_eq!(plan.ok().map(|plan| plan.unrelated.len()), unrelated);
+            assert_eq!(
+                standby.is_surpassed(&seen(count), &sources, &[], Timestamp::default()),
+                is_surpassed
+            );
+        }
+    }
+
+    #[test]
+    fn a_damaged_standby_is_compared_in_full_and_retires_no_other() {
+        let (intact, mut damaged, sources) =
+            (seen(Some(5)), seen(Some(5)), [PointSource::default()]);
+        damaged
+            .standby
+            .get_or_insert_default()
+            .damaged
+            .push(DamagedFile::default());
+        assert!(!intact.plan_sync(&intact, &sources).unwrap().compares_all);
+        assert!(damaged.plan_sync(&intact, &sources).unwrap().compares_all);
+        assert!(!intact.is_surpassed(&damaged, &sources, &[], Timestamp::default()));
+    }
+}

@@ -1,0 +1,120 @@
+//! Checks a move against what the nodes have on their disks.
+
+use std::fmt;
+
+use skep_model::volume::{
+    account::{Account, Divergence, Fault, Loss, Step},
+    history::Conflict,
+    role::Cause,
+};
+use skep_proto::skep::inventory_node::State;
+
+use super::changes::{Move, Switch};
+
+/// The reason why a move stops before it changes anything.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    volume: String,
+    /// The name of the node with the problem.
+    node: String,
+    /// The problem.
+    pub problem: Problem,
+}
+
+/// The state of a disk that forbids a move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Problem {
+    /// One of the two nodes has not answered.
+    Unreachable,
+    /// The source is not the copy that the records describe.
+    WrongSource,
+    /// The source lacks writes that its standby has.
+    Behind,
+    /// The move would overwrite data that no other copy has.
+    OtherData(Divergence),
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            volume,
+            node,
+            problem,
+        } = self;
+        match problem {
+            Problem::Unreachable => write!(
+                f,
+                "node {node} is not connected, or cannot list its volumes; see `swarmctl doctor`"
+            ),
+            Problem::WrongSource => write!(
+                f,
+                "the node has a different copy of {volume} than the cluster expects; see `swarmctl volume inspect {volume}`"
+            ),
+            Problem::Behind => {
+                let conflict = Conflict { volume, node };
+                write!(f, "{conflict}; first {}", conflict.remedy())
+            }
+            Problem::OtherData(why) => write!(
+                f,
+                "{node} has other data in a volume {volume}: {why}; remove it with `swarmctl volume rm {volume} --node {node}`"
+            ),
+        }
+    }
+}
+
+impl Move {
+    /// Returns the switches that end the move.
+    ///
+    /// # Errors
+    /// Fails unless the old node has the right data, and the new node loses none.
+    pub fn check(&self, account: &Account) -> Result<Vec<Switch>, Refusal> {
+        self.names
+            .iter()
+            .map(|name| self.check_volume(account, name))
+            .collect()
+    }
+
+    fn check_volume(&self, account: &Account, name: &str) -> Result<Switch, Refusal> {
+        let refuse = |node_id, problem| {
+            Err(Refusal {
+                volume: name.to_owned(),
+                node: account.node_name(node_id).to_owned(),
+                problem,
+            })
+        };
+        let (from, to) = (&*self.from, &*self.to.id);
+        if let Some(id) = [from, to]
+            .into_iter()
+            .find(|id| account.node_state(id) != Some(State::Answered))
+        {
+            return refuse(id, Problem::Unreachable);
+        }
+        let source = account.copy(name, from);
+        let generation = source
+            .and_then(|source| source.record.as_ref())
+            .map(|record| record.generation);
+        match source.map_or(Some(Fault::Missing), |source| account.fault(source)) {
+            None | Some(Fault::Emptied) => {}
+            // No task may have got far enough to create it. Otherwise its node refuses to send it.
+            Some(Fault::Missing) if generation == Some(0) => {}
+            Some(Fault::Behind) => return refuse(from, Problem::Behind),
+            Some(_) => return refuse(from, Problem::WrongSource),
+        }
+        let target = account
+            .copy(name, to)
+            .filter(|target| target.stored.is_some());
+        match target.and_then(|target| account.losses(Step::DeleteCopy(target)).pop()) {
+            Some(Loss::Stale(_, why)) => refuse(to, Problem::OtherData(why)),
+            Some(_) => refuse(to, Problem::OtherData(Divergence::Replaced)),
+            None => Ok(Switch {
+                name: name.to_owned(),
+                from: Some(from.to_owned()),
+                to: to.to_owned(),
+                stored: target
+                    .and_then(|target| target.stored.as_ref())
+                    .map_or(0, |stored| stored.generation),
+                cause: Cause::Move,
+            }),
+        }
+    }
+}
