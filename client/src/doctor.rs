@@ -8,6 +8,7 @@ mod advice;
 mod clocks;
 mod copies;
 mod deploys;
+mod disks;
 mod domains;
 mod encryption;
 mod facts;
@@ -106,6 +107,7 @@ fn findings(facts: &Facts) -> Vec<Diagnosis> {
     sockets::check(facts, &mut findings);
     volumes::check(facts, &mut findings);
     copies::check(facts, &mut findings);
+    findings.extend(disks::check(&facts.account));
     images::check(facts, &mut findings);
     machine::check(facts, &mut findings);
     receivers::check(facts, &mut findings);

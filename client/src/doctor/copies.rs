@@ -6,6 +6,10 @@ use skep_model::{
     features::STANDBYS,
     labels::{FAILOVER, STANDBY},
     node,
+    volume::{
+        account::{Fault, Newest},
+        role::{Cause, Role},
+    },
 };
 use skep_proto::{Timestamp, skep::Standby, v1::NodeRole};
 
@@ -36,6 +40,7 @@ fn finding(
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     let wanted = facts
+        .account
         .standbys
         .iter()
         .filter(|standby| !standby.services.is_empty());
@@ -88,7 +93,9 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
 fn failovers(facts: &Facts) -> impl Iterator<Item = Diagnosis> {
     let mut groups = BTreeMap::<_, Vec<&str>>::new();
     for copy in &facts.volumes {
-        if let (Some(time), Some(node)) = (copy.abandoned_after, facts.node(&copy.node_id)) {
+        if let (Role::Stale(Cause::Failover(time)), Some(node)) =
+            (Role::of(copy), facts.node(&copy.node_id))
+        {
             groups
                 .entry((node::name(node), time.seconds))
                 .or_default()
@@ -124,7 +131,7 @@ fn unknown_to_leader(facts: &Facts) -> Option<Diagnosis> {
         .map(|service| service.spec().annotations());
     let asking = all.filter(|annotations| STANDBY.get(&annotations.labels).is_some());
     let names = Vec::from_iter(asking.map(|annotations| annotations.name.as_str()));
-    (facts.standbys.is_empty() && !names.is_empty()).then(|| {
+    (facts.account.standbys.is_empty() && !names.is_empty()).then(|| {
         finding(
             Kind::OldManagers.of("standbys"),
             Severity::Warning,
@@ -169,6 +176,15 @@ fn of_standby(facts: &Facts, standby: &Standby) -> Option<Diagnosis> {
                 "start {source}, or make sure that it is off and run: swarmctl volume failover {first}"
             ),
         ));
+    }
+    // The finding about the primary has the cause and the remedy.
+    if standby.volumes.iter().any(|name| {
+        matches!(
+            facts.account.newest(name),
+            Newest::Standby(_, Fault::Behind)
+        )
+    }) {
+        return None;
     }
     let limit = 2 * standby.interval.unwrap_or_default().seconds
         + LATE[usize::from(standby.error.is_empty())];
@@ -277,7 +293,7 @@ mod tests {
             (Some(30), "", "", true, "swarmctl volume failover data"),
         ] {
             let mut facts = facts();
-            facts.standbys = vec![Standby {
+            facts.account.0.standbys = vec![Standby {
                 volumes: vec!["data".into()],
                 services: vec!["db".into()],
                 interval: Some(skep_proto::Duration {

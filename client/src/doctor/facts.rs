@@ -9,11 +9,12 @@ use skep_model::{
     labels::STACK,
     node::{self, has_plugin},
     rights::Rights,
+    volume::account::Account,
 };
 use skep_proto::{
     skep::{
         BackupRecord, ClusterImage, GetRaftStatusResponse, ManagerSurroundings, NetworkReport,
-        ScheduleRecord, StackRevision, Standby, VolumeRecord, stack_revision::Outcome,
+        ScheduleRecord, StackRevision, VolumeRecord, stack_revision::Outcome,
     },
     v1::{
         Cluster, Network, Node, Service, Task, list_service_statuses_response::ServiceStatus,
@@ -43,7 +44,7 @@ pub(super) struct Facts {
     /// The reports of Skep's nodes about their networks.
     pub reports: Vec<NetworkReport>,
     pub volumes: Vec<VolumeRecord>,
-    pub standbys: Vec<Standby>,
+    pub account: Account,
     pub backups: BackupRecord,
     pub images: Vec<ClusterImage>,
     /// By the IDs of their jobs.
@@ -77,7 +78,7 @@ impl Facts {
             networks: Vec::new(),
             reports: Vec::new(),
             volumes: Vec::new(),
-            standbys: Vec::new(),
+            account: Account::default(),
             backups: BackupRecord::default(),
             images: Vec::new(),
             schedules: BTreeMap::new(),

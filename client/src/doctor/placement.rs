@@ -3,6 +3,7 @@
 use skep_model::{
     constraint, node,
     reason::{Obstacle, Waiting},
+    volume::split,
 };
 use skep_proto::v1::{Node, Service, Task, TaskState, service_spec::Mode};
 
@@ -110,6 +111,18 @@ fn missing_tasks(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Di
 /// Returns the scheduler's remedy. If the node of the task's volume can take tasks again, that comes first.
 fn remedy(facts: &Facts, waiting: &Waiting) -> Option<String> {
     let remedy = waiting.remedy()?;
+    if let Waiting::Volume {
+        name,
+        obstacle: Obstacle::Apart { name: other, .. },
+        ..
+    } = waiting
+        && let [Some(one), Some(other)] =
+            [name, other].map(|name| facts.account.primary(name)?.record.as_ref())
+    {
+        return Some(split::remedy(one, other, &facts.volumes, |id| {
+            facts.node_name(id)
+        }));
+    }
     let Waiting::Volume {
         name,
         node,

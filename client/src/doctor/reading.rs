@@ -6,8 +6,8 @@ use jiff::Timestamp;
 use skep_model::{https::is_proxy, reason::Notice, rights::Rights};
 use skep_proto::{
     skep::{
-        DescribeSurroundingsRequest, ExplainServiceRequest, ManagerSurroundings, ReadUsageRequest,
-        StackLock, StackRevision, explain_client::ExplainClient,
+        DescribeSurroundingsRequest, ExplainServiceRequest, InventoryDepth, ManagerSurroundings,
+        ReadUsageRequest, StackLock, StackRevision, explain_client::ExplainClient,
         surroundings_client::SurroundingsClient, usage_client::UsageClient,
     },
     v1::{
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::{clocks, deploys, facts::Facts, process};
-use crate::{Client, Error, Objects, https, network_usage, notify, resources, standbys};
+use crate::{Client, Error, Objects, https, inventory, network_usage, notify, resources, standbys};
 
 /// The time in which a manager must answer a question about itself, and the time for reading the whole cluster.
 const OWN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -115,7 +115,7 @@ async fn read_objects(client: &Client, facts: &mut Facts) -> Result<(), Error> {
     }
     let volumes = or_none(resources::list(client).await)?;
     facts.volumes = volumes.into_iter().map(|(_, record)| record).collect();
-    facts.standbys = standbys::list(client, "").await?;
+    facts.account.0 = inventory::read(client, Vec::new(), InventoryDepth::Describe).await?;
     facts.backups = standbys::backups(client).await;
     let images = or_none(resources::list(client).await)?;
     facts.images = images.into_iter().map(|(_, record)| record).collect();

@@ -1,0 +1,195 @@
+//! Checks the records of volumes against what the nodes have on their disks.
+
+use skep_model::{
+    reason::CopyState,
+    volume::{
+        account::{Account, BEFORE_FAILOVER, Fault, Newest},
+        history::Conflict,
+        standby::describe_damage,
+        writers,
+    },
+};
+use skep_proto::skep::{LocalVolume, Standby};
+
+use super::{
+    finding::{Diagnosis, Severity},
+    topic::{Kind, Topic},
+};
+
+pub(super) fn check(account: &Account) -> Vec<Diagnosis> {
+    let mut findings = Vec::new();
+    for copy in &account.volumes {
+        findings.extend(primary(account, copy));
+        findings.extend(foreign_writer(account, copy));
+        findings.extend(renamed(account, copy));
+    }
+    findings.extend(
+        account
+            .standbys
+            .iter()
+            .filter_map(|standby| damage(account, standby)),
+    );
+    findings
+}
+
+fn topic(kind: Kind, node: &str, volume: &str) -> Topic {
+    Topic {
+        reporter: Some(node.to_owned()),
+        ..kind.of(&format!("{node}/{volume}"))
+    }
+}
+
+fn primary(account: &Account, copy: &LocalVolume) -> Option<Diagnosis> {
+    let fault = account.fault(copy).filter(|_| copy.main)?;
+    let (volume, node) = (&*copy.name, account.node_name(&copy.node_id));
+    let conflict = Conflict { volume, node };
+    let (problem, consequence, remedy) = match (fault, account.newest(volume)) {
+        (Fault::Behind, _) => (
+            conflict.to_string(),
+            "Its tasks see old data. Syncs have stopped, so both copies stay until you choose one.",
+            conflict.remedy(),
+        ),
+        (Fault::Missing, Newest::Standby(..))
+            if !copy.users.is_empty() && is_in_point(account, volume) =>
+        {
+            (
+                format!("the volume {volume} is missing on {node}"),
+                "Its standby has the only data that the cluster can reach.",
+                format!(
+                    "mount its disk, or continue on the standby with `swarmctl volume failover {volume}`"
+                ),
+            )
+        }
+        _ => return None,
+    };
+    Some(Diagnosis {
+        severity: Severity::Critical,
+        topic: topic(Kind::Primary, node, volume),
+        problem,
+        consequence: consequence.to_owned(),
+        remedy,
+    })
+}
+
+/// A volume that was just added to a group has a record before a task creates it.
+fn is_in_point(account: &Account, volume: &str) -> bool {
+    let points = account
+        .standbys_of(volume)
+        .flat_map(|standby| &standby.point);
+    points
+        .flat_map(|point| &point.sources)
+        .any(|source| source.name == volume)
+}
+
+fn foreign_writer(account: &Account, copy: &LocalVolume) -> Option<Diagnosis> {
+    let is_stale = CopyState::of(copy) == CopyState::Outdated;
+    let other = account
+        .report(copy)?
+        .writers
+        .iter()
+        .find(|other| is_stale || other.conflicts)?;
+    let (volume, node) = (&*copy.name, account.node_name(&copy.node_id));
+    let (place, consequence) = match is_stale {
+        true => (
+            format!("the stale copy of {volume}"),
+            "It works on old data, and no task sees its writes.",
+        ),
+        false => (
+            format!("{volume} beside a task"),
+            "Two writers destroy most databases.",
+        ),
+    };
+    Some(Diagnosis {
+        severity: Severity::Critical,
+        topic: topic(Kind::ForeignWriter, node, volume),
+        problem: format!("the container {} on {node} writes to {place}", other.name),
+        consequence: consequence.to_owned(),
+        remedy: format!("on {node}: {}", writers::stop_command(other)),
+    })
+}
+
+fn renamed(account: &Account, copy: &LocalVolume) -> Option<Diagnosis> {
+    let (original, _) = copy
+        .name
+        .rsplit_once(BEFORE_FAILOVER)
+        .filter(|_| copy.record.is_none())?;
+    let (volume, node) = (&*copy.name, account.node_name(&copy.node_id));
+    Some(Diagnosis {
+        severity: Severity::Warning,
+        topic: topic(Kind::HiddenVolume, node, volume),
+        problem: format!(
+            "a failover has renamed the stale copy of {original} on {node} to {volume}"
+        ),
+        consequence:
+            "It may have writes that no other copy has. No task sees it, and no backup has it."
+                .to_owned(),
+        remedy: format!(
+            "save what you need (swarmctl volume export {volume} FILE --node {node}), then remove it (swarmctl volume rm {volume} --node {node})"
+        ),
+    })
+}
+
+fn damage(account: &Account, standby: &Standby) -> Option<Diagnosis> {
+    let file = account.standby_report(standby)?.damaged.first()?;
+    let (volume, node) = (&*file.volume, account.node_name(&standby.node_id));
+    let (point, remedy) = match &*file.point_id {
+        "" => (
+            "the newest recovery point".to_owned(),
+            match account.newest(volume) {
+                Newest::Primary(_) if standby.services.is_empty() => format!(
+                    "delete the standby with `swarmctl volume rm --standby {volume} --node {node}`"
+                ),
+                Newest::Primary(_) => format!(
+                    "wait for the next sync, or repair it now with `swarmctl volume snapshot {volume}`"
+                ),
+                _ => format!(
+                    "bring the primary back, restore a backup, or accept the damage with `swarmctl volume failover --allow-damaged {volume}`"
+                ),
+            },
+        ),
+        id => (
+            format!("the recovery point {id:.12}"),
+            format!("delete it with `swarmctl volume rm --point {id:.12} {volume}`"),
+        ),
+    };
+    Some(Diagnosis {
+        severity: Severity::Warning,
+        topic: topic(Kind::Damage, node, volume),
+        problem: format!("{point} on {node} is damaged: {}", describe_damage(file)),
+        consequence: format!(
+            "A failover or a revert refuses it. The disk of {node} may be failing."
+        ),
+        remedy,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::skep::{ForeignContainer, VolumeRecord, VolumeReport};
+
+    use super::*;
+
+    #[test]
+    fn a_foreign_container_is_a_finding_beside_a_task_and_on_a_stale_copy() {
+        for (outdated, conflicts, findings) in
+            [(false, false, 0), (false, true, 1), (true, false, 1)]
+        {
+            let mut account = Account::default();
+            account.0.volumes.push(LocalVolume {
+                record: Some(VolumeRecord {
+                    outdated,
+                    ..Default::default()
+                }),
+                ..Default::default()
+            });
+            account.0.volume_reports.push(VolumeReport {
+                writers: vec![ForeignContainer {
+                    conflicts,
+                    ..Default::default()
+                }],
+                ..Default::default()
+            });
+            assert_eq!(check(&account).len(), findings);
+        }
+    }
+}
