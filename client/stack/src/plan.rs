@@ -137,7 +137,10 @@ impl Plan {
                 }
                 errors.extend(writers.conflicts(&step));
                 errors.extend(standby_label::refusal(state, &step));
+                errors.extend(volumes::stranded(state, &step));
                 plan.warnings.extend(standby_label::ended(&step));
+                plan.warnings
+                    .extend(standby_label::no_failover(state, &step));
                 plan.warnings.extend(volumes::left_behind(&step));
                 plan.warnings.extend(volumes::renamed(&step, &gone));
                 plan.steps.push(step);

@@ -1,6 +1,13 @@
 //! Checks that the label of a standby has the effect that its user expects. This module does no I/O.
 
-use skep_model::{features::STANDBYS, labels::STANDBY, node, service::container, volume};
+use skep_model::{
+    features::STANDBYS,
+    labels::{FAILOVER, STANDBY},
+    node,
+    service::container,
+    volume,
+    volume::standby::MANAGERS,
+};
 use skep_proto::v1::{NodeRole, ServiceSpec};
 
 use crate::{state::State, step::Step};
@@ -44,4 +51,17 @@ pub(crate) fn ended(step: &Step) -> Option<String> {
             step.name()
         )
     })
+}
+
+/// Returns a warning if a service allows an automatic failover that the cluster cannot make.
+pub(crate) fn no_failover(state: &State, step: &Step) -> Option<String> {
+    FAILOVER.get(&step.spec.annotations().labels)?;
+    let managers = state
+        .nodes
+        .iter()
+        .filter(|node| node.role() == NodeRole::Manager)
+        .count();
+    (managers < MANAGERS).then(|| format!(
+            "{} will not fail over automatically: the label {FAILOVER} needs {MANAGERS} managers, and the cluster has {managers}; \
+             add managers with `swarmctl node promote`, or remove the label", step.name()))
 }

@@ -5,7 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::TryFutureExt as _;
 use skep_client::{Client, resources};
 use skep_compose::PayloadKind;
-use skep_model::{ability::Ability, cluster_image, https, labels::STACK, node, rights::Stacks};
+use skep_model::{
+    ability::Ability,
+    cluster_image, https,
+    labels::STACK,
+    node,
+    rights::Stacks,
+    volume::{role::Role, split},
+};
 use skep_proto::{
     skep::{
         ClusterImage, SharedNetwork, StackLock, StackRevision, VolumeRecord,
@@ -212,14 +219,33 @@ impl State {
 
     /// Returns the ID of the only node that has the data of a volume or directory.
     pub(crate) fn home(&self, name: &str) -> Option<&str> {
+        self.primary(name).map(|copy| &*copy.node_id)
+    }
+
+    /// Returns the record of the only copy with the data of a volume or directory.
+    pub(crate) fn primary(&self, name: &str) -> Option<&VolumeRecord> {
         let (owned, others): (Vec<_>, Vec<_>) = self
             .copies(name)
-            .filter(|copy| !copy.unwritten)
+            .filter(|copy| Role::of(copy) == Role::Primary)
             .partition(|copy| !copy.services.is_empty());
         match (&owned[..], &others[..]) {
-            ([copy], _) | ([], [copy]) => Some(&copy.node_id),
+            ([copy], _) | ([], [copy]) => Some(copy),
             _ => None,
         }
+    }
+
+    /// If these volumes are on several nodes, says so with the remedy.
+    pub(crate) fn split<'a>(&self, names: impl Iterator<Item = &'a String>) -> Option<String> {
+        let mut primaries = Vec::from_iter(names.filter_map(|name| self.primary(name)));
+        primaries.sort_by_key(|copy| &copy.node_id);
+        let one = primaries.first()?;
+        let other = primaries.iter().find(|copy| copy.node_id != one.node_id)?;
+        let remedy = split::remedy(one, other, &self.volumes, |id| {
+            self.node_name(id).to_owned()
+        });
+        let [one, other] = [one, other]
+            .map(|copy| format!("{} is on {}", copy.name, self.node_name(&copy.node_id)));
+        Some(format!("{one} and {other}; {remedy}"))
     }
 
     fn node(&self, id: &str) -> Option<&Node> {

@@ -6,14 +6,14 @@ use skep_model::{
     compose,
     labels::{COMPOSE, STACK},
     service::is_job,
-    volume::{self, anonymous, writers},
+    volume::{self, Sharing, anonymous, writers},
 };
 use skep_proto::v1::{Mount, ServiceSpec, Task, service_spec::Mode};
 
 use crate::{
     State,
     rules::{container_mut, first_task},
-    step::Step,
+    step::{Action, Step},
 };
 
 /// Returns a task of a service with the rules of Compose, by which directories count too.
@@ -93,6 +93,20 @@ impl<'a> Writers<'a> {
             ))
         })
     }
+}
+
+/// Returns an error if a changed service would stop, and then wait because its volumes are on several nodes.
+pub(crate) fn stranded(state: &State, step: &Step) -> Option<String> {
+    let spec = &step.spec;
+    if step.action == Action::Keep || !volume::is_single(spec) || volume::starts_empty(spec) {
+        return None;
+    }
+    let mounted = volume::of_task(&first_task(spec), None);
+    let bound = mounted
+        .iter()
+        .filter(|mounted| mounted.belongs_to_slot(spec) && mounted.sharing != Sharing::Apart);
+    let split = state.split(bound.map(|mounted| &mounted.name))?;
+    Some(format!("{} cannot start, because {split}", step.name()))
 }
 
 /// Returns a warning for each directory of a service that gets another volume, or none.

@@ -11,12 +11,14 @@ use skep_model::{
     compose,
     labels::{NEAR, SHARES, TOGETHER},
     service::is_global,
-    volume::{Mounted, Scope, Sharing, directory::is_directory, is_single, starts_empty},
+    volume::{
+        Mounted, Scope, Sharing, directory::is_directory, is_single, role::Role, starts_empty,
+    },
 };
 use skep_proto::v1::{ServiceSpec, service_spec::Mode};
 
 use super::wanted::{Extras, Home, allows, data, grouped, is_spread, ruled_mut};
-use crate::State;
+use crate::{State, standby_label::asks};
 
 /// A service with its data.
 struct Member<'a> {
@@ -126,7 +128,10 @@ fn spread(state: &State, member: &Member<'_>, mounted: &Mounted) -> Option<Strin
     let stored = state.service(name)?.spec();
     let was_apart = !compose::follows(stored.task())
         || TOGETHER.get(&stored.annotations().labels) == Some(false);
-    let copies = state.copies(volume).filter(|copy| !copy.unwritten).count();
+    let copies = state
+        .copies(volume)
+        .filter(|copy| Role::of(copy) == Role::Primary)
+        .count();
     (mode.replicas > 1 && was_apart && copies > 1).then(|| {
         format!("the replicas of {name} have {copies} copies of {volume}, and keep them; to share one, stop {name} and remove the others with `swarmctl volume rm --node`")
     })
@@ -192,10 +197,7 @@ fn gather(
     });
     let data =
         BTreeMap::from_iter(binding.map(|mounted| (mounted.name.clone(), mounted.is_uploaded)));
-    let recorded = grouped(
-        data.keys()
-            .filter_map(|name| Some((state.home(name)?, name))),
-    );
+
     let planned = extras
         .homes
         .iter()
@@ -204,21 +206,13 @@ fn gather(
         planned
             .clone()
             .map(|home| &*home.node_id)
-            .chain(recorded.keys().copied()),
+            .chain(data.keys().filter_map(|name| state.home(name))),
     );
     let names = Vec::from_iter(group.iter().map(Member::name)).join(", ");
-    if let [(node, first), (other, second), ..] = Vec::from_iter(&recorded)[..] {
-        let [node, other] = [node, other].map(|id| state.node_name(id));
-        let (first, second) = (first[0], second[0]);
-        let remedy = match is_directory(second) {
-            true => format!(
-                "copy {second} to {node}, and run `swarmctl volume use {second} --node {node}`"
-            ),
-            false => format!("run `swarmctl volume move {second} --to {node}`"),
-        };
-        return extras.errors.push(format!(
-            "{names} share data, but {first} is on {node} and {second} is on {other}; {remedy}"
-        ));
+    if let Some(split) = state.split(data.keys()) {
+        return extras
+            .errors
+            .push(format!("{names} share data, but {split}"));
     }
     // Services that have run apart so far keep their copies. New ones would start without a part of their data.
     if homes.len() > 1
@@ -257,13 +251,23 @@ fn gather(
     let mut stored = group
         .iter()
         .filter_map(|member| NEAR.get(&state.service(member.name())?.spec().annotations().labels));
-    // An uploaded directory may never bind anything.
+    let has_standby = group.iter().any(|member| asks(member.spec));
+    // The group must follow a failover, which a host directory cannot. An uploaded directory may never bind anything.
+    let rank = |name: &String| {
+        data.get(name)
+            .map(|is_uploaded| (has_standby && is_directory(name), *is_uploaded))
+    };
     let best = data
-        .iter()
-        .min_by_key(|(name, is_uploaded)| (**is_uploaded, state.home(name).is_none()));
+        .keys()
+        .min_by_key(|name| (rank(name), state.home(name).is_none()));
+    if has_standby {
+        extras
+            .warnings
+            .extend(group.iter().filter_map(stays_behind));
+    }
     let Some(near) = stored
-        .find(|name| data.get(name) == best.map(|(_, is_uploaded)| is_uploaded))
-        .or(best.map(|(name, _)| name.clone()))
+        .find(|name| best.is_some_and(|best| rank(name) == rank(best)))
+        .or(best.cloned())
     else {
         return;
     };
@@ -291,4 +295,16 @@ fn gather(
     group
         .iter_mut()
         .for_each(|member| member.label(NEAR.name, &near));
+}
+
+/// Returns a warning if a service that shares data with a standby could not follow its failover.
+fn stays_behind(member: &Member<'_>) -> Option<String> {
+    let directory = member
+        .data
+        .iter()
+        .find(|mounted| !mounted.is_readonly && is_directory(&mounted.name))?;
+    let (name, path) = (member.name(), &directory.name);
+    Some(format!(
+        "the standby does not include the host directory {path}, so after a failover {name} waits for it; use a volume instead"
+    ))
 }
