@@ -13,13 +13,15 @@ use clap::{ArgGroup, Args};
 use skep_client::{Client, lookup, resources};
 use skep_model::{
     reason::CopyState,
-    volume::{directory::is_directory, standby::BACKUPS},
+    volume::{directory::is_directory, role::Role, standby::BACKUPS},
 };
-use skep_proto::skep::{
-    BackupRecord, ClusterImage, CreateBackupRequest, ExportFrozenVolumesRequest, VolumeRecord,
-    backups_client::BackupsClient, exports_client::ExportsClient,
+use skep_proto::{
+    skep::{
+        BackupRecord, ClusterImage, CreateBackupRequest, ExportFrozenVolumesRequest, VolumeRecord,
+        backups_client::BackupsClient, exports_client::ExportsClient,
+    },
+    v1::ListNodesRequest,
 };
-use skep_proto::v1::ListNodesRequest;
 
 use super::setup::successors;
 use crate::{
@@ -286,7 +288,7 @@ fn wanted(session: &mut Session<'_>, copies: &Copies) -> Result<BTreeSet<String>
         let is_unused = copy
             .record
             .as_ref()
-            .is_none_or(|record| record.outdated || record.unwritten);
+            .is_none_or(|record| Role::of(record) != Role::Primary);
         let was_never_created = CopyState::of(copy) == CopyState::Missing && copy.users.is_empty();
         let place = format!("{} on {}", copy.name, copies.node(&copy.node_id));
         let has_files = copy.stored.as_ref().is_some_and(|stored| !stored.empty);
@@ -325,8 +327,7 @@ async fn note_failure(client: &Client, error: &Error, began: SystemTime) -> Resu
         .await?
         .into_iter()
         .map(|(_, copy)| copy);
-    let copies =
-        copies.filter(|copy| !copy.outdated && !copy.unwritten && !is_directory(&copy.name));
+    let copies = copies.filter(|copy| Role::of(copy) == Role::Primary && !is_directory(&copy.name));
     let results = Results::from_iter(copies.map(|copy| (copy.name, error.to_string())));
     resources::change(client, BACKUPS, None, |record| {
         note(record, &results, began, None)

@@ -6,7 +6,7 @@ use skep_client::{Client, machines::Machine};
 use super::drain_volumes::binding;
 use crate::{
     Error,
-    commands::{Session, many::Many, volume::last_copy::LastCopy},
+    commands::{Session, many::Many, volume::last_copy},
 };
 
 /// Removes nodes. The managers no longer accept their certificates.
@@ -42,7 +42,7 @@ async fn remove(
 ) -> Result<(), Error> {
     let machine = Machine::find(client, name).await?;
     for node_id in machine.ids() {
-        if let Some(last) = LastCopy::read(client, &node_id).await?.first() {
+        if let Some(last) = last_copy::refusal(client, &node_id).await? {
             return Err(Error::Servers(format!("{name}: {last}")));
         }
     }

@@ -2,13 +2,18 @@
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
-use skep_model::reason::CopyState;
-use skep_proto::skep::{BindLocalVolumesRequest, LocalVolume, UseLocalVolumeRequest};
+use skep_model::{reason::CopyState, volume::account::Newest};
+use skep_proto::skep::{
+    BindLocalVolumesRequest, InventoryDepth, LocalVolume, UseLocalVolumeRequest,
+};
+use tonic::Status;
 
-use super::local::{Consent, Copies};
+use super::local::{Consent, Copies, account, describe, unchanged_siblings};
 use crate::{Error, commands::Session, output::node_name};
 
 /// Makes the copy on a node the one that tasks use, even if it is stale. The previous copy becomes stale.
+///
+/// Without --empty, the other volumes of its tasks switch to their copies on that node too.
 ///
 /// This is for a node that is lost. If it is only disconnected, its task runs until it reaches a manager again.
 #[derive(Debug, Args)]
@@ -30,34 +35,55 @@ impl Use {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
         let (name, node) = (self.name, lookup::node(&client, &self.node).await?);
-        let copies = Copies::read(&client, &name, "").await?;
-        if copies.all.is_empty() {
+        let account = account(&client, &name, InventoryDepth::Measure).await?;
+        if account.copies(&name).next().is_none() {
             return Err(skep_client::Error::NotFound {
                 kind: "volume",
                 name,
             }
             .into());
         }
-        let own = copies.all.iter().find(|it| it.node_id == node.id);
+        let own = account.copy(&name, &node.id);
+        let others = match self.empty {
+            true => Vec::new(),
+            false => account
+                .chosen_with(&name, &node.id)
+                .map_err(|mismatch| Status::failed_precondition(mismatch.to_string()))?,
+        };
         let mut question = match (self.empty, own) {
             (true, Some(own)) => format!(
                 "This deletes {}, and its tasks start empty there.",
-                copies.describe(own)
+                describe(&account, own)
             ),
             (true, None) => format!("The tasks of {name} start empty on {}.", node_name(&node)),
-            (false, Some(own)) => format!("Tasks get {}.", copies.describe(own)),
+            (false, Some(own)) => format!("Tasks get {}.", describe(&account, own)),
             (false, None) => format!(
                 "Tasks get the volume {name} of {}, which the cluster has not seen there.",
                 node_name(&node)
             ),
         };
-        for main in copies
-            .all
-            .iter()
-            .filter(|it| it.main && it.node_id != node.id)
-        {
-            question += &format!(" They no longer see the data of {}.", copies.describe(main));
+        let mut names = vec![&*name];
+        for other in others {
+            question += &format!(" They also get {}.", describe(&account, other));
+            names.push(&other.name);
         }
+        for main in names
+            .iter()
+            .filter_map(|name| account.primary(name))
+            .filter(|main| main.node_id != node.id)
+        {
+            question += &format!(
+                " They no longer see the data of {}.",
+                describe(&account, main)
+            );
+        }
+        if let Newest::Standby(standby, _) = account.newest(&name) {
+            question += &format!(
+                " The standby on {} may have newer data, which `swarmctl volume failover {name}` would use.",
+                account.node_name(&standby.node_id)
+            );
+        }
+        session.print_warnings(&unchanged_siblings(&account, &names, &node.id))?;
         self.consent
             .ask(session, &format!("{question} Continue?"))?;
         let request = UseLocalVolumeRequest {

@@ -2,11 +2,12 @@
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::standbys;
-use skep_proto::skep::FailOverRequest;
+use skep_model::volume::account::{BEFORE_FAILOVER, Fault, Newest};
+use skep_proto::skep::{FailOverRequest, InventoryDepth, Standby};
 
 use super::{
-    local::Consent,
-    standby::{Standbys, describe},
+    local::{Consent, Copies, account, unchanged_siblings},
+    standby::{Damage, Standbys, describe, volumes},
 };
 use crate::{Error, commands::Session};
 
@@ -18,6 +19,8 @@ use crate::{Error, commands::Session};
 pub(crate) struct Failover {
     #[command(flatten)]
     consent: Consent,
+    #[command(flatten)]
+    damage: Damage,
     /// Name of the volume. Volumes that move with it fail over too
     #[arg(value_name = "VOLUME", value_parser = NonEmptyStringValueParser::new())]
     name: String,
@@ -26,33 +29,40 @@ pub(crate) struct Failover {
 impl Failover {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let (client, name) = (session.connect().await?, &self.name);
-        let standbys = Standbys::of(&client, name).await?;
-        let usable = standbys
-            .all
-            .iter()
-            .filter(|standby| standby.answered && standby.node_id != standby.source_node_id);
-        let points = usable.filter_map(|standby| Some((standby, standby.point.as_ref()?)));
-        let Some((standby, point)) =
-            points.max_by_key(|(_, point)| point.time.map(|time| (time.seconds, time.nanos)))
+        let account = account(&client, name, InventoryDepth::Describe).await?;
+        let Some(
+            standby @ Standby {
+                point: Some(point), ..
+            },
+        ) = account.best_standby(name)
         else {
-            standbys.print_problems(session)?;
+            Standbys::of(&client, name).await?.print_problems(session)?;
             return Err(Error::Usage(format!(
                 "no reachable standby of {name} has a recovery point; see `swarmctl volume points {name}`"
             )));
         };
         let (from, to) = (
-            standbys.node(&standby.source_node_id),
-            standbys.node(&standby.node_id),
+            account.node_name(&standby.source_node_id),
+            account.node_name(&standby.node_id),
         );
         session.print_line(&format!(
             "The tasks continue on {to} with {}. All later writes are lost to them.",
             describe(point)
+        ))?;
+        session.print_warnings(&unchanged_siblings(
+            &account,
+            &volumes(point),
+            &standby.node_id,
         ))?;
         let question = match (from, standby.source_is_down) {
             ("", _) => "The cluster has no other copy. Continue?".to_owned(),
             (_, true) => format!(
                 "If {from} is only disconnected, its clients may still write to the old copy. Is {from} off?"
             ),
+            _ if matches!(account.newest(name), Newest::Standby(_, fault) if fault != Fault::Unreachable) =>
+            {
+                format!("The copy on {from} lacks data, and stays as a stale copy. Continue?")
+            }
             (_, false) => format!(
                 "{from} is not down. Unless its data is damaged, `swarmctl volume move {name}` loses nothing. Continue?"
             ),
@@ -62,9 +72,23 @@ impl Failover {
             standby_id: standby.id.clone(),
         };
         let point = standbys::stub(&client)
-            .fail_over(request)
+            .fail_over(self.damage.request(request))
             .await?
             .into_inner();
+        // The failover has succeeded, even if the node does not answer now.
+        let copies = Copies::read(&client, "", &standby.node_id)
+            .await
+            .map(|copies| copies.all);
+        for copy in copies.unwrap_or_default() {
+            if let Some((original, _)) = copy.name.rsplit_once(BEFORE_FAILOVER)
+                && volumes(&point).contains(&original)
+            {
+                session.print_line(&format!(
+                    "An earlier copy of {original} stays on {to} as {}.",
+                    copy.name
+                ))?;
+            }
+        }
         session.print_result(&point, name)
     }
 }

@@ -1,10 +1,10 @@
 //! Reads and describes the local volumes of a cluster.
 
 use clap::Args;
-use skep_client::{Client, lookup};
-use skep_model::{reason::CopyState, units::bytes};
+use skep_client::{Client, inventory, lookup};
+use skep_model::{reason::CopyState, units::bytes, volume::account::Account};
 use skep_proto::{
-    skep::{BackupRecord, ListLocalVolumesRequest, LocalVolume},
+    skep::{BackupRecord, InventoryDepth, ListLocalVolumesRequest, LocalVolume},
     v1::ListNodesRequest,
 };
 use tonic::Code;
@@ -86,13 +86,7 @@ impl Copies {
 
     /// Returns a text such as `data on node-1 (2 GiB, outdated)`.
     pub fn describe(&self, copy: &LocalVolume) -> String {
-        let size = size(copy).map_or_else(String::new, |it| format!("{it}, "));
-        format!(
-            "{} on {} ({size}{})",
-            copy.name,
-            self.node(&copy.node_id),
-            CopyState::of(copy)
-        )
+        describe_on(copy, self.node(&copy.node_id))
     }
 }
 
@@ -104,4 +98,51 @@ pub(super) fn size(copy: &LocalVolume) -> Option<String> {
 pub(super) fn backup_time(backups: &BackupRecord, copy: &LocalVolume) -> Option<String> {
     let backup = backups.volumes.get(&copy.name).filter(|_| copy.main)?;
     ago(backup.time.as_ref()?, jiff::Timestamp::now())
+}
+
+fn describe_on(copy: &LocalVolume, node: &str) -> String {
+    let size = size(copy).map_or_else(String::new, |size| format!("{size}, "));
+    format!("{} on {node} ({size}{})", copy.name, CopyState::of(copy))
+}
+
+/// Like [`Copies::describe`].
+pub(super) fn describe(account: &Account, copy: &LocalVolume) -> String {
+    describe_on(copy, account.node_name(&copy.node_id))
+}
+
+/// Reads the account of one volume with its group, or of all volumes if the name is empty.
+pub(crate) async fn account(
+    client: &Client,
+    name: &str,
+    depth: InventoryDepth,
+) -> Result<Account, Error> {
+    let names = Vec::from_iter((!name.is_empty()).then(|| name.to_owned()));
+    Ok(Account(inventory::read(client, names, depth).await?))
+}
+
+/// Returns a warning for each volume in use that stays as it is, while the `changed` ones of its group get other data on a node.
+pub(super) fn unchanged_siblings(
+    account: &Account,
+    changed: &[&str],
+    node_id: &str,
+) -> Vec<String> {
+    let siblings = changed
+        .iter()
+        .take(1)
+        .flat_map(|name| account.siblings(name));
+    let warning = |other: &LocalVolume| {
+        let (name, node) = (&other.name, account.node_name(node_id));
+        let effect = match other.node_id == node_id {
+            true => "keeps its present data, so they are from different moments".to_owned(),
+            false => format!(
+                "stays on {}; its tasks wait until you give it data on {node} too, with `swarmctl volume import` or `use`",
+                account.node_name(&other.node_id)
+            ),
+        };
+        format!("{name} belongs with {}, and {effect}", changed.join(", "))
+    };
+    siblings
+        .filter(|other| !other.users.is_empty() && !changed.contains(&&*other.name))
+        .map(warning)
+        .collect()
 }

@@ -2,12 +2,17 @@
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::standbys;
-use skep_model::{units::bytes, volume::standby::pause_of};
-use skep_proto::skep::{ReturnToPointRequest, Standby, StandbyPoint, TakePointRequest};
+use skep_model::{
+    units::bytes,
+    volume::standby::{pause_of, point_kind::PointKind},
+};
+use skep_proto::skep::{
+    InventoryDepth, ReturnToPointRequest, Standby, StandbyPoint, TakePointRequest,
+};
 
 use super::{
-    local::Consent,
-    standby::{Standbys, describe, missing},
+    local::{Consent, account, unchanged_siblings},
+    standby::{Damage, Standbys, describe, missing, volumes},
 };
 use crate::{
     Error,
@@ -39,6 +44,32 @@ fn points(standby: &Standby) -> impl Iterator<Item = &StandbyPoint> {
         .iter()
         .filter(move |newest| !is_kept(newest))
         .chain(&standby.kept)
+}
+
+/// Returns the only recovery point whose ID has this prefix, with its standby.
+pub(super) fn find<'a>(
+    session: &mut Session<'_>,
+    standbys: &'a Standbys,
+    name: &str,
+    prefix: &str,
+) -> Result<(&'a Standby, &'a StandbyPoint), Error> {
+    let found = standbys
+        .all
+        .iter()
+        .flat_map(|standby| points(standby).map(move |point| (standby, point)));
+    let found = Vec::from_iter(found.filter(|(_, point)| point.id.starts_with(prefix)));
+    let [(standby, point)] = found[..] else {
+        standbys.print_problems(session)?;
+        let count = if found.is_empty() {
+            "no"
+        } else {
+            "more than one"
+        };
+        return Err(Error::Usage(format!(
+            "{name} has {count} recovery point {prefix}; see `swarmctl volume points {name}`"
+        )));
+    };
+    Ok((standby, point))
 }
 
 impl Points {
@@ -83,6 +114,8 @@ impl Points {
 }
 
 /// Saves the current data of a volume as a recovery point on its standby, and prints the recovery point's ID.
+///
+/// The snapshot stays until you delete it with `volume rm --point`.
 #[derive(Debug, Args)]
 pub(crate) struct Snapshot {
     /// Text that `volume points` shows
@@ -94,7 +127,14 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
+    pub(crate) async fn run(mut self, session: &mut Session<'_>) -> Result<(), Error> {
+        if matches!(
+            PointKind::of_note(&self.note),
+            PointKind::Deploy | PointKind::Replaced
+        ) {
+            // Its note would mark it as an automatic recovery point, which expires.
+            self.note.insert_str(0, "by hand: ");
+        }
         let request = TakePointRequest {
             volume: self.name,
             note: self.note,
@@ -114,6 +154,8 @@ impl Snapshot {
 pub(crate) struct Revert {
     #[command(flatten)]
     consent: Consent,
+    #[command(flatten)]
+    damage: Damage,
     /// Name of the volume
     #[arg(value_name = "VOLUME", value_parser = NonEmptyStringValueParser::new())]
     name: String,
@@ -126,28 +168,18 @@ impl Revert {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let (client, name) = (session.connect().await?, &self.name);
         let standbys = Standbys::of(&client, name).await?;
-        let found = standbys
-            .all
-            .iter()
-            .flat_map(|standby| points(standby).map(move |point| (standby, point)));
-        let found = Vec::from_iter(found.filter(|(_, point)| point.id.starts_with(&self.point)));
-        let [(standby, point)] = found[..] else {
-            standbys.print_problems(session)?;
-            let count = if found.is_empty() {
-                "no"
-            } else {
-                "more than one"
-            };
-            return Err(Error::Usage(format!(
-                "{name} has {count} recovery point {}; see `swarmctl volume points {name}`",
-                self.point
-            )));
-        };
+        let (standby, point) = find(session, &standbys, name, &self.point)?;
         if standby.source_is_down {
             return Err(Error::Usage(format!(
                 "the node of {name} is down; first run `swarmctl volume failover {name}`"
             )));
         }
+        let account = account(&client, name, InventoryDepth::Estimate).await?;
+        session.print_warnings(&unchanged_siblings(
+            &account,
+            &volumes(point),
+            &standby.source_node_id,
+        ))?;
         let question = format!(
             "The tasks stop, and continue with {}. The standby keeps the present data. Continue?",
             describe(point)
@@ -158,7 +190,7 @@ impl Revert {
             point_id: point.id.clone(),
         };
         let replaced = standbys::stub(&client)
-            .return_to_point(request)
+            .return_to_point(self.damage.request(request))
             .await?
             .into_inner();
         if !replaced.id.is_empty() {

@@ -1,17 +1,24 @@
 //! `swarmctl volume rm` and `prune`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_client::{Client, lookup, standbys};
-use skep_model::{reason::CopyState, volume::is_ancestor};
+use skep_client::{Client, inventory, lookup, standbys};
+use skep_model::{
+    reason::CopyState,
+    volume::account::{BEFORE_FAILOVER, Divergence, Loss, Step},
+};
 use skep_proto::{
-    skep::{LocalVolume, RemoveLocalVolumeRequest, RemoveStandbyRequest},
+    skep::{
+        InventoryDepth, LocalVolume, RemoveLocalVolumeRequest, RemovePointRequest,
+        RemoveStandbyRequest,
+    },
     v1::RemoveVolumeRequest,
 };
 use tonic::Status;
 
 use super::{
-    local::{Consent, Copies, node_id},
-    standby::Standbys,
+    local::{Consent, Copies, account, describe, node_id},
+    points,
+    standby::{self, Standbys},
 };
 use crate::{
     Error,
@@ -30,6 +37,9 @@ pub(crate) struct Rm {
     /// Only the standbys with their recovery points. A service that asks for a standby gets a new one
     #[arg(long, conflicts_with = "force")]
     standby: bool,
+    /// Only this recovery point from `volume points`
+    #[arg(long, value_name = "POINT", conflicts_with_all = ["force", "node", "standby"], value_parser = NonEmptyStringValueParser::new())]
+    point: Option<String>,
     #[command(flatten)]
     consent: Consent,
     /// Names of volumes. Cluster volumes also have IDs
@@ -69,6 +79,9 @@ impl Rm {
         name: &str,
         node_id: &str,
     ) -> Result<(), Error> {
+        if let Some(prefix) = &self.point {
+            return self.remove_point(session, client, name, prefix).await;
+        }
         if self.standby {
             return self.remove_standbys(session, client, name, node_id).await;
         }
@@ -94,10 +107,43 @@ impl Rm {
             );
             return Err(Status::failed_precondition(text).into());
         }
-        ask(session, client, self.consent, &copies, &copies.all).await?;
+        ask(
+            session,
+            client,
+            self.consent,
+            |copy| copies.describe(copy),
+            &copies.all,
+        )
+        .await?;
         for copy in &copies.all {
             remove(client, copy, self.force).await?;
         }
+        Ok(())
+    }
+
+    async fn remove_point(
+        &self,
+        session: &mut Session<'_>,
+        client: &Client,
+        name: &str,
+        prefix: &str,
+    ) -> Result<(), Error> {
+        let standbys = Standbys::of(client, name).await?;
+        let (standby, point) = points::find(session, &standbys, name, prefix)?;
+        if !standby.kept.contains(point) {
+            return Err(Error::Usage(format!(
+                "{prefix} is the newest state of the standby; delete the whole standby with --standby"
+            )));
+        }
+        self.consent.ask(
+            session,
+            &format!("This deletes {}. Continue?", standby::describe(point)),
+        )?;
+        let request = RemovePointRequest {
+            standby_id: standby.id.clone(),
+            point_id: point.id.clone(),
+        };
+        inventory::stub(client).remove_point(request).await?;
         Ok(())
     }
 
@@ -119,12 +165,13 @@ impl Rm {
             );
             return Err(Status::not_found(text).into());
         }
+        let account = account(client, name, InventoryDepth::Describe).await?;
         for standby in &standbys.all {
             let (volumes, node) = (standby.volumes.join(", "), standbys.node(&standby.node_id));
-            let warning = if standby.source_is_down {
-                " It may be the only copy."
-            } else {
-                ""
+            let warning = match account.losses(Step::DeleteStandby(standby))[..] {
+                [] => "",
+                [Loss::LastStandby(..), ..] => " It may be the only copy.",
+                _ => " They include your snapshots.",
             };
             self.consent.ask(
                 session,
@@ -157,31 +204,28 @@ pub(crate) struct Prune {
 impl Prune {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
-        let copies = Copies::read(&client, "", "").await?;
-        let has_successor = |old: &LocalVolume| {
-            let confirmed = copies.all.iter().filter(|copy| {
-                copy.stored.is_some()
-                    && matches!(
-                        CopyState::of(copy),
-                        CopyState::InUse | CopyState::Unwritten | CopyState::Unused
-                    )
-            });
-            let mut pairs =
-                confirmed.filter_map(|copy| old.record.as_ref().zip(copy.record.as_ref()));
-            pairs.any(|(record, present)| is_ancestor(record, old.stored.as_ref(), present))
-        };
+        let account = account(&client, "", InventoryDepth::Verify).await?;
         let mut surplus = Vec::new();
-        for copy in copies.all.iter().filter(|it| it.users.is_empty()) {
+        for copy in account.volumes.iter().filter(|copy| copy.users.is_empty()) {
+            let loss = account.losses(Step::DeleteCopy(copy)).pop();
+            let is_renamed = copy.record.is_none() && copy.name.contains(BEFORE_FAILOVER);
             match CopyState::of(copy) {
-                CopyState::Outdated if !has_successor(copy) => {
+                CopyState::Outdated if loss.is_none() && copy.answered => {
+                    surplus.push(copy.clone())
+                }
+                state if state == CopyState::Outdated || is_renamed => {
+                    let why = match loss {
+                        Some(Loss::Stale(_, why)) => why.to_string(),
+                        None if !copy.answered => "its node does not answer".to_owned(),
+                        _ => Divergence::Replaced.to_string(),
+                    };
                     session.print_line(&format!(
-                        "{} stays, because it may have writes that no other copy has. To delete it: swarmctl volume rm {} --node {}",
-                        copies.describe(copy),
+                        "{} stays, because {why}. To delete it: swarmctl volume rm {} --node {}",
+                        describe(&account, copy),
                         copy.name,
-                        copies.node(&copy.node_id)
+                        account.node_name(&copy.node_id)
                     ))?;
                 }
-                CopyState::Outdated => surplus.push(copy.clone()),
                 CopyState::Unused | CopyState::Missing if self.all => surplus.push(copy.clone()),
                 _ => {}
             }
@@ -189,11 +233,18 @@ impl Prune {
         if surplus.is_empty() {
             return session.print_line("There is nothing to remove.");
         }
-        ask(session, &client, self.consent, &copies, &surplus).await?;
+        ask(
+            session,
+            &client,
+            self.consent,
+            |copy| describe(&account, copy),
+            &surplus,
+        )
+        .await?;
         let mut many = Many::default();
         for copy in &surplus {
             match remove(&client, copy, false).await {
-                Ok(()) => many.done(session, &copies.describe(copy))?,
+                Ok(()) => many.done(session, &describe(&account, copy))?,
                 Err(error) => many.failed(error),
             }
         }
@@ -205,7 +256,7 @@ async fn ask(
     session: &mut Session<'_>,
     client: &Client,
     consent: Consent,
-    copies: &Copies,
+    describe: impl Fn(&LocalVolume) -> String,
     doomed: &[LocalVolume],
 ) -> Result<(), Error> {
     let standbys = Standbys::read(client, "").await?;
@@ -215,11 +266,7 @@ async fn ask(
             let standby = standbys
                 .summary(&copy.name, &copy.node_id)
                 .map(|text| format!(", and its standby ({text})"));
-            format!(
-                "  {}{}\n",
-                copies.describe(copy),
-                standby.unwrap_or_default()
-            )
+            format!("  {}{}\n", describe(copy), standby.unwrap_or_default())
         })
         .collect();
     consent.ask(

@@ -1,12 +1,14 @@
 //! Reads and describes the standbys of volumes.
 
+use clap::Args;
 use skep_client::{Client, standbys};
 use skep_model::{labels::STANDBY, volume::standby::pause_of};
 use skep_proto::{
+    ALLOW_DAMAGED,
     skep::{Standby, StandbyPoint},
     v1::ListNodesRequest,
 };
-use tonic::Status;
+use tonic::{Request, Status};
 
 use crate::{
     Error,
@@ -131,4 +133,27 @@ pub(super) fn describe(point: &StandbyPoint) -> String {
         moment(&time).unwrap_or_default(),
         ago(&time, jiff::Timestamp::now()).unwrap_or_default()
     )
+}
+
+/// The flag that accepts a recovery point with damaged files.
+#[derive(Debug, Clone, Copy, Args)]
+pub(super) struct Damage {
+    /// Use the recovery point even if some of its files differ from their checksums
+    #[arg(long)]
+    allow_damaged: bool,
+}
+
+impl Damage {
+    pub fn request<T>(self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if self.allow_damaged {
+            request.metadata_mut().insert(ALLOW_DAMAGED, 1.into());
+        }
+        request
+    }
+}
+
+/// Returns the names of the volumes in a recovery point.
+pub(super) fn volumes(point: &StandbyPoint) -> Vec<&str> {
+    point.sources.iter().map(|source| &*source.name).collect()
 }

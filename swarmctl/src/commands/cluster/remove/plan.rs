@@ -3,8 +3,16 @@
 use std::fmt;
 
 use skep_model::{
-    ability::Ability, cluster_image, features::VOLUMES, machine, node::label, task::slot_name,
-    volume::is_ancestor,
+    ability::Ability,
+    cluster_image,
+    features::VOLUMES,
+    machine,
+    node::label,
+    task::slot_name,
+    volume::{
+        account::{self, Account, Loss},
+        directory::is_directory,
+    },
 };
 use skep_proto::{
     skep::{ClusterImage, LocalVolume, StoredVolume},
@@ -12,7 +20,10 @@ use skep_proto::{
 };
 
 use super::situation::Situation;
-use crate::servers::{Findings, View, votes};
+use crate::{
+    commands::volume::last_copy,
+    servers::{Findings, View, votes},
+};
 
 /// One step of a removal.
 #[derive(Debug, PartialEq, Eq)]
@@ -63,8 +74,8 @@ pub(super) fn steps(situation: &Situation, host: &str, findings: &mut Findings) 
     let mut steps = Vec::new();
     if let Some(node) = situation.node() {
         let (view, images) = (&situation.view, &situation.images);
-        for standby in &situation.last_standbys {
-            findings.error(host, standby.to_string());
+        for refusal in last_copy::refusals(&situation.account, &node.id) {
+            findings.error(host, refusal);
         }
         let volumes = volumes(situation, node, host, findings);
         steps.extend((!volumes.is_empty()).then_some(Step::MoveVolumes(volumes)));
@@ -153,7 +164,8 @@ fn check_server(situation: &Situation) -> Result<(), String> {
 
 /// Returns the names of the volumes that must move. Reports those that cannot, and those that stay.
 fn volumes(situation: &Situation, node: &Node, host: &str, findings: &mut Findings) -> Vec<String> {
-    let (view, copies) = (&situation.view, &situation.copies);
+    let Situation { view, account, .. } = situation;
+    let copies = &account.volumes;
     let moving = last_volumes(view, copies, &node.id);
     let is_active = |other: &&Node| other.spec().availability() == Availability::Active;
     let can_receive =
@@ -162,12 +174,12 @@ fn volumes(situation: &Situation, node: &Node, host: &str, findings: &mut Findin
     for name in &moving {
         let has_other_data = |other: &&Node| {
             let mut own = copies.iter().filter(|copy| copy.node_id == other.id);
-            own.any(|copy| copy.name == *name && (is_current(copy) || has_diverged(copy, copies)))
+            own.any(|copy| copy.name == *name && (is_current(copy) || has_diverged(copy, account)))
         };
         let obstacle = if !is_ready(node) {
             format!(
-                "its node is down; start it, continue on a standby with `swarmctl volume failover {name}`, restore the volume with `swarmctl volume import {name} FILE --node NODE`, \
-                 or give it up with `swarmctl volume use {name} --empty --node NODE`"
+                "its node is down; start it, {}",
+                rescues(account, name, &node.id)
             )
         } else if !VOLUMES.is_on(node) {
             "its swarmd is too old to send it; run `swarmctl cluster upgrade` first".to_owned()
@@ -202,7 +214,7 @@ fn volumes(situation: &Situation, node: &Node, host: &str, findings: &mut Findin
         findings.warn(host, text);
     }
     for copy in copies.iter().filter(|copy| copy.node_id == node.id) {
-        if !has_diverged(copy, copies) {
+        if !has_diverged(copy, account) {
             continue;
         }
         let (name, id) = (&copy.name, &node.id);
@@ -221,12 +233,42 @@ fn volumes(situation: &Situation, node: &Node, host: &str, findings: &mut Findin
     moving
 }
 
-/// Whether a copy is outdated, although no move has carried its data on.
-fn has_diverged(old: &LocalVolume, copies: &[LocalVolume]) -> bool {
-    let mut others = copies.iter().filter_map(|copy| copy.record.as_ref());
-    old.record.as_ref().is_some_and(|record| {
-        record.outdated && !others.any(|present| is_ancestor(record, old.stored.as_ref(), present))
-    })
+/// Returns the ways to continue without the copy on a node that is down.
+fn rescues(account: &Account, name: &str, node_id: &str) -> String {
+    let mut ways = Vec::new();
+    if account.best_standby(name).is_some() {
+        ways.push(format!(
+            "continue on its standby with `swarmctl volume failover {name}`"
+        ));
+    }
+    ways.push(match is_directory(name) {
+        true => format!(
+            "restore its files on another node and run `swarmctl volume use {name} --node NODE`"
+        ),
+        false => {
+            format!("restore the volume with `swarmctl volume import {name} FILE --node NODE`")
+        }
+    });
+    ways.push(
+        match account
+            .copy(name, node_id)
+            .is_some_and(|copy| copy.users.is_empty())
+        {
+            true => {
+                format!("or give it up with `swarmctl volume rm --force {name} --node {node_id}`")
+            }
+            false => format!("or give it up with `swarmctl volume use {name} --empty --node NODE`"),
+        },
+    );
+    ways.join(", ")
+}
+
+/// Whether a stale copy may have data that no other copy has.
+fn has_diverged(copy: &LocalVolume, account: &Account) -> bool {
+    matches!(
+        account.losses(account::Step::DeleteCopy(copy))[..],
+        [Loss::Stale(..)]
+    )
 }
 
 /// Returns the names of the volumes whose data the cluster would lose with a node.

@@ -1,15 +1,15 @@
 //! Reads everything on which the plan of a removal depends.
 
 use skep_client::{Client, resources};
-use skep_model::{features::VOLUMES, task::slot_name};
+use skep_model::{features::VOLUMES, task::slot_name, volume::account::Account};
 use skep_proto::{
-    skep::{ClusterImage, ForecastNodeRequest, LocalVolume, forecast_client::ForecastClient},
+    skep::{ClusterImage, ForecastNodeRequest, InventoryDepth, forecast_client::ForecastClient},
     v1::{ListTasksRequest, Node, Task, TaskState, UpdateNodeRequest, node_spec::Availability},
 };
 
 use crate::{
     Error,
-    commands::volume::{last_copy::LastCopy, local::Copies},
+    commands::volume::local::account,
     servers::{Facts, View},
 };
 
@@ -28,8 +28,7 @@ pub(super) struct Situation {
     /// The tasks that no other node would run.
     pub homeless: Vec<Homeless>,
     /// The copies of volumes on all nodes.
-    pub copies: Vec<LocalVolume>,
-    pub last_standbys: Vec<LastCopy>,
+    pub account: Account,
     pub images: Vec<ClusterImage>,
 }
 
@@ -64,8 +63,7 @@ impl Situation {
             situation.tasks = tasks(client).await?;
             situation.tasks.retain(|task| is_on(task, &node.id));
             situation.homeless = homeless(client, node, &situation.tasks).await?;
-            situation.copies = Copies::read(client, "", "").await?.all;
-            situation.last_standbys = LastCopy::read(client, situation.id()).await?;
+            situation.account = account(client, "", InventoryDepth::Verify).await?;
             situation.images = images(client).await?;
         }
         Ok(situation)

@@ -18,7 +18,7 @@ use crate::{
     Error,
     commands::{
         Session,
-        volume::{last_copy::LastCopy, local::Copies, moving::move_volume},
+        volume::{last_copy, local::Copies, moving::move_volume},
     },
     servers::{SLOW, Server, View},
 };
@@ -189,8 +189,8 @@ impl Work<'_> {
                 "it has got the last copy of the volume {name} meanwhile"
             )));
         }
-        if let Some(standby) = LastCopy::read(self.client, self.node_id).await?.first() {
-            return Err(pending(standby.to_string()));
+        if let Some(refusal) = last_copy::refusal(self.client, self.node_id).await? {
+            return Err(pending(refusal));
         }
         let request = RemoveNodeRequest {
             node_id: self.node_id.to_owned(),

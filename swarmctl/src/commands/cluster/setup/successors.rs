@@ -1,6 +1,6 @@
 //! Decides which new node takes the place of each lost one, and which volumes a restore still has to bring back.
 
-use skep_model::node;
+use skep_model::{node, volume::role::Role};
 use skep_proto::{skep::VolumeRecord, v1::Node};
 
 use crate::restored::{REPLACES, replaces};
@@ -57,7 +57,7 @@ pub(crate) fn missing<'a>(
     };
     let lost = records
         .iter()
-        .filter(|record| !record.outdated && !record.unwritten && !is_restored(record));
+        .filter(|record| Role::of(record) == Role::Primary && !is_restored(record));
     lost.filter_map(|record| {
         Some((
             record,

@@ -204,7 +204,7 @@ fn the_last_copy_of_a_volume_moves_or_stops_the_removal() {
         ("Lw", "n1m n2o", Ok("ReplaceTokens RemoveNode"), false),
     ] {
         let mut situation = situation(letters);
-        situation.copies = copies(words);
+        situation.account.0.volumes = copies(words);
         check(&situation, expected);
         assert_eq!(
             warnings(&situation).contains("track them: db"),
@@ -213,7 +213,7 @@ fn the_last_copy_of_a_volume_moves_or_stops_the_removal() {
         );
     }
     let mut situation = situation("LW");
-    situation.copies = copies("n2m");
+    situation.account.0.volumes = copies("n2m");
     let other = &mut situation.view.nodes[0];
     other.spec_mut().set_availability(Availability::Drain);
     check(&situation, Err("no other node is ready and active"));
@@ -224,11 +224,11 @@ fn the_last_copy_of_a_volume_moves_or_stops_the_removal() {
 #[test]
 fn an_outdated_copy_with_data_of_its_own_stops_the_removal_while_it_can_be_saved() {
     let mut up = situation("LW");
-    up.copies = copies("n1m n2x");
+    up.account.0.volumes = copies("n1m n2x");
     check(&up, Err("volume export db"));
     for (words, is_named) in [("n1m n2x", true), ("n1m n2o", false)] {
         let mut down = situation("Lw");
-        down.copies = copies(words);
+        down.account.0.volumes = copies(words);
         check(&down, Ok("ReplaceTokens RemoveNode"));
         assert_eq!(warnings(&down).contains("copy of db"), is_named, "{words}");
     }
@@ -280,4 +280,15 @@ fn a_restored_cluster_cleans_up_only_its_own_former_servers() {
         blacklist.extend(is_blacklisted.then(|| ("n2".into(), Default::default())));
         check(&situation, expected);
     }
+}
+
+#[test]
+fn a_failover_is_offered_only_with_a_standby() {
+    let mut down = situation("Lw");
+    down.account.0.volumes = copies("n2m");
+    let refusal = plan(&down).unwrap_err();
+    assert!(
+        !refusal.contains("failover") && refusal.contains("volume rm --force db"),
+        "{refusal}"
+    );
 }
