@@ -10,7 +10,10 @@
 //!
 //! A tar header needs the size of its file, so each item is a directory with numbered parts. `tar -xO` joins them.
 
-use std::io::{self, Read, Write};
+use std::{
+    collections::BTreeSet,
+    io::{self, Read, Write},
+};
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -196,6 +199,36 @@ impl Reader {
             )),
             false => Ok(head),
         }
+    }
+}
+
+/// Passes the parts of one volume's archive to `send`. That archive has a checksum of its own. Blocks.
+pub(crate) fn extract_volume(
+    input: impl Read,
+    name: &str,
+    mut send: impl FnMut(&mut dyn Read) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut names = BTreeSet::new();
+    for entry in tar::Archive::new(input).entries()? {
+        match entry.and_then(read_part) {
+            Ok((Item::Volume(found), part)) => {
+                if found == name {
+                    send(&mut &*part)?;
+                }
+                names.insert(found);
+            }
+            Ok(_) => {}
+            // The damage may be after the volume.
+            Err(_) if names.contains(name) => break,
+            Err(error) => return Err(error),
+        }
+    }
+    match names.contains(name) {
+        true => Ok(()),
+        false => Err(io::Error::other(format!(
+            "this export of a cluster has no volume {name}; choose one with --from: {:.1000}",
+            Vec::from_iter(names).join(", ")
+        ))),
     }
 }
 

@@ -10,14 +10,15 @@ use std::{
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use skep_model::volume::CLUSTER_EXPORT;
 use skep_proto::skep::{
-    ExportFrozenVolumesRequest, ExportLocalVolumeRequest, ImportLocalVolumeRequest,
+    ExportFrozenVolumesRequest, ExportLocalVolumeRequest, ImportLocalVolumeRequest, InventoryDepth,
     exports_client::ExportsClient,
 };
 use tokio::sync::{mpsc, oneshot};
 
-use super::local::{Consent, Copies, node_id};
-use crate::{Error, chunks, commands::Session, spec::values, whole_file::WholeFile};
+use super::local::{Consent, account, describe, node_id, unchanged_siblings};
+use crate::{Error, chunks, commands::Session, export, spec::values, whole_file::WholeFile};
 
 /// Writes the content of a volume as a tar archive. By default, its tasks are stopped meanwhile.
 #[derive(Debug, Args)]
@@ -102,12 +103,16 @@ impl Export {
 
 /// Replaces the content of a volume with a tar archive, or creates a volume from it.
 ///
+/// From an archive of `cluster export`, it takes only this volume.
 /// Nothing changes until the whole archive is unpacked. Then the tasks stop, and start with the new content.
 #[derive(Debug, Args)]
 pub(crate) struct Import {
     /// The node that gets the content. By default, the one that has the volume
     #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
     node: Option<String>,
+    /// The volume to take from an archive of `cluster export` [default: the one with the same name]
+    #[arg(long, value_name = "VOLUME", value_parser = NonEmptyStringValueParser::new())]
+    from: Option<String>,
     #[command(flatten)]
     consent: Consent,
     /// Name of the volume
@@ -135,13 +140,20 @@ impl Import {
         };
         let client = session.connect().await?;
         let node_id = node_id(&client, self.node.as_deref()).await?;
-        let copies = Copies::read(&client, &self.name, "").await?;
-        let replaced = copies
-            .all
-            .iter()
+        let account = account(&client, &self.name, InventoryDepth::Measure).await?;
+        if let Some(primary) = account.primary(&self.name) {
+            let target = if node_id.is_empty() {
+                &primary.node_id
+            } else {
+                &node_id
+            };
+            session.print_warnings(&unchanged_siblings(&account, &[&self.name], target))?;
+        }
+        let replaced = account
+            .copies(&self.name)
             .filter(|it| it.main || it.node_id == node_id);
         let replaced = replaced
-            .map(|it| copies.describe(it))
+            .map(|it| describe(&account, it))
             .collect::<Vec<String>>()
             .join(" and ");
         match replaced.is_empty() || self.consent.yes {
@@ -161,13 +173,15 @@ impl Import {
             ..Default::default()
         };
         let ((sender, mut unread), (failure, failed)) = (mpsc::channel(2), oneshot::channel());
+        let (name, from) = (self.name.clone(), self.from.clone());
         // Unlike a blocking task, a thread that waits for input does not delay the end of the program.
         std::thread::spawn(move || {
             let request = |data: Vec<u8>| ImportLocalVolumeRequest {
                 data: data.into(),
                 ..Default::default()
             };
-            if let Err(error) = chunks::feed(archive, &sender, request) {
+            let send = |part: &mut dyn Read| chunks::feed(part, &sender, request);
+            if let Err(error) = read_volume(archive, &name, from.as_deref(), send) {
                 let _ = failure.send(error);
             }
         });
@@ -179,5 +193,71 @@ impl Import {
             imported = volumes.import_local_volume(requests) => imported?,
         };
         Ok(writeln!(session.io.out, "{}", self.name)?)
+    }
+}
+
+/// Passes the archive of a volume to `send`. That is the whole input, or some parts of a cluster's export. Blocks.
+fn read_volume(
+    mut input: impl Read,
+    name: &str,
+    from: Option<&str>,
+    mut send: impl FnMut(&mut dyn Read) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut start = Vec::new();
+    input
+        .by_ref()
+        .take(CLUSTER_EXPORT.len() as u64)
+        .read_to_end(&mut start)?;
+    let mut input = start.chain(input);
+    match from {
+        _ if start == CLUSTER_EXPORT.as_bytes() => {
+            export::extract_volume(input, from.unwrap_or(name), send)
+        }
+        Some(_) => Err(io::Error::other(
+            "--from needs an archive of `swarmctl cluster export`",
+        )),
+        None => send(&mut input),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::export::{Head, Item, VERSION, Writer};
+
+    fn read(input: &[u8], from: Option<&str>) -> io::Result<String> {
+        let mut sent = String::new();
+        read_volume(input, "wal", from, |part| {
+            part.read_to_string(&mut sent).map(drop)
+        })
+        .map(|()| sent)
+    }
+
+    #[test]
+    fn only_one_volume_is_taken_from_the_export_of_a_cluster() {
+        let (mut archive, head) = (
+            Vec::new(),
+            Head {
+                version: VERSION,
+                cluster_id: "id".into(),
+                key: "secret".into(),
+            },
+        );
+        let mut writer = Writer::new(&mut archive, &head).unwrap();
+        for name in ["data", "wal"] {
+            writer.begin(Item::Volume(name.into())).unwrap();
+            writer.write(name.as_bytes()).unwrap();
+        }
+        writer.finish().unwrap();
+        assert_eq!(read(&archive, None).unwrap(), "wal");
+        assert_eq!(read(&archive, Some("data")).unwrap(), "data");
+        assert!(
+            read(&archive, Some("other"))
+                .unwrap_err()
+                .to_string()
+                .contains("data, wal")
+        );
+        assert_eq!(read(b"plain", None).unwrap(), "plain");
+        assert!(read(b"plain", Some("data")).is_err());
     }
 }
