@@ -23,6 +23,7 @@ mod order;
 pub mod origins;
 mod ownership;
 mod plan;
+pub mod planned_volumes;
 pub mod points;
 mod power;
 pub mod processors;

@@ -5,7 +5,9 @@ use std::time::Duration;
 use clap::Args;
 use skep_client::Client;
 use skep_model::{https::PROXY, rights::Level};
-use skep_stack::{Action, Event, Lock, Options, forecast, history, points, rights};
+use skep_stack::{
+    Action, Event, Lock, Options, forecast, history, planned_volumes, points, rights,
+};
 
 use super::{
     builds::Built,
@@ -158,14 +160,14 @@ async fn deploy(
     if flags.dry_run || is_check {
         let warnings = forecast::warnings(&client, &planned.state, &planned.plan).await;
         planned.plan.warnings.extend(warnings);
-        planned.show(session, &planner)?;
+        planned.show(session, &planner).await?;
         return match is_check && (has_content || !planned.plan.changes_nothing()) {
             true => Err(Error::Differs),
             false => Ok(()),
         };
     }
     if !has_content && planned.plan.is_done(&planned.state) && !planned.state.is_locked {
-        planned.show(session, &planner)?;
+        planned.show(session, &planner).await?;
         return planned.run(session, &client, None, flags).await;
     }
     let work = async |session: &mut Session<'_>, lock: &_| {
@@ -184,7 +186,7 @@ async fn deploy(
         rights::check(&client, stack, &now.plan, &[]).await?;
         // A question here would block the renewal of the lock.
         consent::refuse(&(&now.losses - &accepted))?;
-        now.show(session, &planner)?;
+        now.show(session, &planner).await?;
         for position in planner.uploads.missing(&now.state, &now.plan) {
             planner
                 .uploads
@@ -203,7 +205,7 @@ async fn deploy(
 }
 
 impl Planned {
-    fn show(&self, session: &mut Session<'_>, planner: &Planner<'_>) -> Result<(), Error> {
+    async fn show(&self, session: &mut Session<'_>, planner: &Planner<'_>) -> Result<(), Error> {
         session.print_warnings(&self.plan.warnings)?;
         session.print_line(&format!("Stack {}, from {}", self.state.stack, self.origin))?;
         if let Goal::Revision(_) = planner.goal {
@@ -211,7 +213,13 @@ impl Planned {
         }
         let uploads = planner.uploads.missing(&self.state, &self.plan).into_iter();
         let uploads = Vec::from_iter(uploads.map(|position| planner.uploads.name(position)));
-        show::plan(session, self, &uploads)?;
+        let volumes = Box::pin(planned_volumes::read(
+            planner.client,
+            &self.state,
+            &self.plan,
+        ))
+        .await;
+        show::plan(session, self, &uploads, &volumes)?;
         let changed = self
             .plan
             .steps

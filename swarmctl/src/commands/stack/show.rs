@@ -2,7 +2,11 @@
 
 use serde_json::json;
 use skep_model::service::{container, is_job};
-use skep_stack::{Action, rules::Copied};
+use skep_stack::{
+    Action,
+    planned_volumes::{Content, PlannedVolume},
+    rules::Copied,
+};
 
 use super::{builds::Order, planner::Planned};
 use crate::{
@@ -18,17 +22,26 @@ pub(super) fn plan(
     session: &mut Session<'_>,
     planned: &Planned,
     uploads: &[&str],
+    volumes: &[PlannedVolume],
 ) -> Result<(), Error> {
     let (stack, rows) = (&planned.state.stack, rows(planned, uploads));
     if session.format == Format::Json {
         let changes = rows.iter().map(|[action, kind, name, details]| json!({ "action": action, "kind": kind, "name": name, "details": details }));
+        let volumes = volumes.iter().map(|volume| json!({ "name": volume.name, "node": volume.node, "details": volume.to_string() }));
         session.print_values(
-            &json!({ "stack": stack, "plan": changes.collect::<Vec<_>>() }),
+            &json!({ "stack": stack, "plan": changes.collect::<Vec<_>>(), "volumes": volumes.collect::<Vec<_>>() }),
             String::new,
         )?;
     } else {
         let mut table = Table::new(["ACTION", "KIND", "NAME", "DETAILS"]);
         rows.into_iter().for_each(|row| table.row(row));
+        for volume in volumes {
+            let action = match volume.content {
+                Content::Empty | Content::Uploaded => "create",
+                _ => "keep",
+            };
+            table.row([action, "volume", &volume.name, &volume.to_string()].map(str::to_owned));
+        }
         session.print_table(&table)?;
     }
     Ok(session.io.out.flush()?)
