@@ -144,6 +144,8 @@ class Journey:
         primary = self.wait_synced(after=synced)["sourceNodeId"]
         [name] = [node["description"]["hostname"] for node in self.user.rows("node ls") if node["id"] == primary]
         [lost] = [server for server in self.servers if server.name == name]
+        forecast = self.as_deployer(f"swarmctl stack outage --node {name} shop")
+        assert re.search("shop_orders +loses up to", forecast), forecast
         with self.visitor.outage(recovery_point=synced):
             lost.cut_power()
             self.visitor.addresses = [server.address for server in self.servers if server is not lost]

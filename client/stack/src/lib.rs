@@ -21,6 +21,7 @@ mod lock;
 pub mod one_off;
 mod order;
 pub mod origins;
+pub mod outage;
 mod ownership;
 mod plan;
 pub mod planned_volumes;

@@ -3,6 +3,7 @@
 mod adoption;
 mod compose;
 mod copies;
+mod data;
 mod domains;
 mod image_names;
 mod order;

@@ -8,6 +8,7 @@ mod history;
 mod limit;
 mod lock;
 mod ls;
+mod outage;
 mod planner;
 mod points;
 mod power;
@@ -42,6 +43,8 @@ pub(crate) enum StackCommand {
     /// List stacks
     #[command(visible_alias = "list")]
     Ls(ls::Ls),
+    /// Show what stays up, what waits and which data is lost if a server dies
+    Outage(outage::Outage),
     /// List the tasks of a stack
     Ps(Ps),
     /// Replace the tasks of a stack, or of some of its services
@@ -78,6 +81,7 @@ impl StackCommand {
             Self::Limit(command) => command.run(session).await,
             Self::Logs(command) => command.of_stack(session).await,
             Self::Ls(command) => command.run(session).await,
+            Self::Outage(command) => Box::pin(command.run(session)).await,
             Self::Ps(Ps { list, stack }) => {
                 let (client, stack) = (session.connect().await?, or_this_stack(stack)?);
                 let services = services(&client, &stack).await?;

@@ -1,0 +1,172 @@
+//! What a plan and an outage say about data.
+
+use skep_model::{labels::NEAR, volume::account::Account};
+use skep_proto::{
+    Duration,
+    skep::{LocalVolume, PointSource, Standby, StandbyPoint, StoredVolume, VolumeRecord},
+    v1::{NodeRole, Task, TaskState},
+};
+
+use super::{compose::World, *};
+use crate::{outage::Facts, planned_volumes};
+
+const FILE: &str =
+    "services: {db: {image: app, volumes: ['rows:/rows', 'wal:/wal']}, web: {image: app}}
+volumes: {rows: , wal: }";
+
+fn primary(name: &str) -> LocalVolume {
+    let users = vec!["shop_db".to_owned()];
+    LocalVolume {
+        name: name.into(),
+        node_id: "n1".into(),
+        record: Some(VolumeRecord {
+            services: users.clone(),
+            ..Default::default()
+        }),
+        stored: Some(StoredVolume {
+            size: Some(2 << 30),
+            ..Default::default()
+        }),
+        users,
+        main: true,
+        answered: true,
+    }
+}
+
+#[test]
+fn a_plan_calls_a_volume_existing_only_as_far_as_its_node_confirms_it() {
+    let mut cluster = Cluster::new().with_nodes();
+    cluster.record("shop_rows", "n1");
+    let plan = cluster.ruled(FILE, &World::default()).unwrap();
+    let lost = LocalVolume {
+        stored: None,
+        ..primary("shop_rows")
+    };
+    for (copy, expected) in [
+        (Some(primary("shop_rows")), "existing, 2"),
+        (Some(lost), "not on the disk, n1"),
+        (None, "existing, not checked, n1"),
+    ] {
+        let mut account = Account::default();
+        account.0.volumes.extend(copy);
+        let [rows, wal] = planned_volumes::list(&cluster.0, &plan, &account)
+            .try_into()
+            .unwrap();
+        assert!(rows.to_string().starts_with(expected), "{rows}");
+        assert_eq!(wal.to_string(), "new, empty");
+    }
+}
+
+#[test]
+fn a_service_whose_volumes_are_on_two_nodes_is_refused() {
+    let mut cluster = Cluster::new().with_nodes();
+    cluster.record("shop_rows", "n1");
+    cluster.record("shop_wal", "n2");
+    let error = cluster
+        .ruled(FILE, &World::default())
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("volume move shop_wal --to n1"), "{error}");
+}
+
+#[test]
+fn a_standby_is_not_tied_to_the_directory_of_a_sidecar_and_its_limits_are_named() {
+    let file = "services:
+      db: {image: app, volumes: ['rows:/rows'], deploy: {labels: {skep.volumes.standby: 1m, skep.volumes.failover: 3m}}}
+      dump: {image: app, volumes: ['rows:/rows:ro', '/opt/dumps:/out']}\nvolumes: {rows: }";
+    let mut cluster = Cluster::new().with_nodes();
+    cluster
+        .0
+        .nodes
+        .iter_mut()
+        .for_each(|node| node.set_role(NodeRole::Worker));
+    let plan = cluster.ruled(file, &World::default()).unwrap();
+    assert_eq!(
+        NEAR.get(&plan.steps[0].spec.annotations().labels).unwrap(),
+        "shop_rows"
+    );
+    let warnings = plan.warnings.join("\n");
+    assert!(
+        warnings.contains("/opt/dumps") && warnings.contains("needs 3 managers"),
+        "{warnings}"
+    );
+}
+
+/// Returns the fates of `db`, `web` and the volumes, which all are on n1.
+fn outage(dead: usize, managers: usize, edit: fn(&mut Standby)) -> String {
+    let mut cluster = Cluster::new().with_nodes();
+    cluster.deploy(FILE, &World::default());
+    let mut state = cluster.0;
+    for (index, node) in state.nodes.iter_mut().enumerate() {
+        node.set_role(if index < managers {
+            NodeRole::Manager
+        } else {
+            NodeRole::Worker
+        });
+    }
+    for service in &state.services {
+        let mut task = Task {
+            service_id: service.id.clone(),
+            node_id: "n1".into(),
+            ..Default::default()
+        };
+        task.status_mut().set_state(TaskState::Running);
+        state.tasks.push(task);
+    }
+    state.sort();
+    let names = ["shop_rows", "shop_wal"];
+    let sources = names
+        .map(|name| PointSource {
+            name: name.into(),
+            ..Default::default()
+        })
+        .into();
+    let mut standby = Standby {
+        id: "s".into(),
+        node_id: "n2".into(),
+        source_node_id: "n1".into(),
+        volumes: names.map(String::from).into(),
+        point: Some(StandbyPoint {
+            sources,
+            ..Default::default()
+        }),
+        max_loss: Some(Duration {
+            seconds: 60,
+            nanos: 0,
+        }),
+        answered: true,
+        ..Default::default()
+    };
+    edit(&mut standby);
+    let mut account = Account::default();
+    (account.0.volumes, account.0.standbys) = (names.map(primary).into(), vec![standby]);
+    let facts = Facts {
+        state: &state,
+        account: &account,
+        backups: &Default::default(),
+        now: Default::default(),
+    };
+    let effects = facts.outage(&state.nodes[dead]).effects;
+    Vec::from_iter(effects.iter().map(|effect| effect.fate.word())).join(" ")
+}
+
+#[test]
+fn an_outage_follows_the_weakest_volume_and_the_quorum() {
+    assert_eq!(
+        outage(0, 3, |_| ()),
+        "fails-over restarts loses-writes loses-writes"
+    );
+    assert_eq!(outage(1, 3, |_| ()), "stays-up stays-up");
+    assert_eq!(
+        outage(0, 2, |_| ()),
+        "waits waits loses-writes loses-writes"
+    );
+    assert_eq!(
+        outage(0, 3, |standby| standby.max_loss = None),
+        "waits restarts loses-writes loses-writes"
+    );
+    assert_eq!(
+        outage(0, 3, |standby| drop(standby.volumes.pop())),
+        "waits restarts loses-writes lost"
+    );
+}
