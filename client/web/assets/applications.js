@@ -70,13 +70,14 @@ export function lastDeploy(known) {
   ];
 }
 
-/** Tells whether volumes have a second copy. Of several copies, the oldest one counts. */
+/** Tells whether volumes have a second copy. The weakest volume and the oldest copy count. */
 export function copies(data) {
   if (!data.length) return h("span", { class: "quiet" }, "no data");
   const line = (tone, text) => h("div", { class: tone }, text);
   const age = (kind) => span(now() - Math.min(...data.map((volume) => volume[kind]?.time || Infinity)));
   const single = data.filter(({ standby, backup }) => !standby?.time && !backup?.time);
   const standbys = data.filter(({ standby }) => standby?.time).map(({ standby }) => nodeName(standby.node));
+  const lacking = data.filter(({ standby }) => !standby?.time).map(({ name }) => name);
   const backups = data.map(({ backup }) => backup).filter((backup) => backup?.time);
   const isLate = backups.some(({ due }) => due && due < now());
   const failure = (kind) => {
@@ -85,7 +86,8 @@ export function copies(data) {
   };
   return [
     single.length > 0 && line("wait", `only one server${single.length < data.length ? `: ${list(single.map(({ name }) => name), 1)}` : ""}`),
-    standbys.length > 0 && line("", `standby on ${list([...new Set(standbys)], 1)}, ${age("standby")} old`),
+    standbys.length > 0 && lacking.length > single.length && line("wait", `no standby: ${list(lacking, 1)}`),
+    !lacking.length && line("", `standby on ${list([...new Set(standbys)], 1)}, ${age("standby")} old`),
     backups.length > 0 && line(isLate ? "wait" : "", `backup ${age("backup")} ago${isLate ? ", late" : ""}`),
     failure("standby") || null, failure("backup") || null,
   ];

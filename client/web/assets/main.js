@@ -41,7 +41,7 @@ function view() {
     return [known || "service", () => servicePanel(id, known, task, mayChange)];
   }
   if (kind === "stack") {
-    const known = ["logs", "history"].includes(tab) ? tab : "";
+    const known = ["logs", "history", "outage"].includes(tab) ? tab : "";
     return [known || kind, () => stackPanel(id, known, task, mayChange)];
   }
   if (kind === "tasks") return ["overview", overview];

@@ -1,4 +1,4 @@
-// The view of a stack, with its three tabs.
+// The view of a stack, with its tabs.
 
 import { addresses, copies, facts, lastDeploy, stateBadge, troubleList } from "./applications.js";
 import { cluster, nodeName, servicesOf, shortName, tasksOf } from "./cluster.js";
@@ -6,13 +6,14 @@ import { application } from "./condition.js";
 import { h } from "./dom.js";
 import { stackLogs } from "./logs.js";
 import { operation, progress, restart, rollBack } from "./operations.js";
+import { outage } from "./outage.js";
 import { back, lately, section, serviceCell, table } from "./parts.js";
 import { revisions } from "./revisions.js";
 import { USE_COLUMNS, graphs, total, usage, useCells } from "./usage.js";
 import { byName, list } from "./words.js";
 
 const MAX_ROWS = 200;
-const TABS = { "": "Overview", logs: "Logs", history: "History" };
+const TABS = { "": "Overview", logs: "Logs", history: "History", outage: "If a server dies" };
 
 /** Shows a tab of a stack. `only` is the only service whose logs are shown, if it is not empty. */
 export function stackPanel(name, tab, only, mayChange) {
@@ -22,6 +23,7 @@ export function stackPanel(name, tab, only, mayChange) {
   const known = facts(stack);
   const isIdle = operation(name)?.ended !== null;
   if (tab === "logs") return [head(stack, tab), stackLogs(stack, only)];
+  if (tab === "outage") return [head(stack, tab), outage(name)];
   return [
     head(stack, tab, mayChange && h("div", { class: "buttons" },
       h("button", { type: "button", disabled: !isIdle || !(known?.deploy?.number > 1), on: { click: () => rollBack(name) } }, "Roll back"),

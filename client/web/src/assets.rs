@@ -41,6 +41,7 @@ static FILES: &[(&str, &str, &str)] = files! {
     "main.js": SCRIPT,
     "node.js": SCRIPT,
     "operations.js": SCRIPT,
+    "outage.js": SCRIPT,
     "overview.js": SCRIPT,
     "parts.js": SCRIPT,
     "plan.js": SCRIPT,

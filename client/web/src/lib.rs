@@ -37,6 +37,7 @@ mod logins;
 mod logs;
 mod mirror;
 mod operations;
+mod outage;
 mod recent;
 mod revisions;
 mod routes;

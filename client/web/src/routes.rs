@@ -33,7 +33,7 @@ use crate::{
     logs,
     mirror::Mirror,
     operations::Operations,
-    revisions, stack_change, stream,
+    outage, revisions, stack_change, stream,
     usage::Usage,
     volumes::Volumes,
 };
@@ -273,6 +273,11 @@ impl Web {
                 let stack =
                     percent_decode_str(call.trim_start_matches("revisions/")).decode_utf8_lossy();
                 json(&revisions::read(connection.client().await?, &stack).await?)
+            }
+            (&Method::GET, call) if call.starts_with("outage/") => {
+                let stack =
+                    percent_decode_str(call.trim_start_matches("outage/")).decode_utf8_lossy();
+                json(&outage::read(connection.client().await?, &stack).await?)
             }
             (&Method::GET, "operations") => json(&shared.operations.all()),
             (&Method::POST, "stack/plan") => {
