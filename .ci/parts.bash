@@ -125,7 +125,7 @@ part_engine-networks() {
 # The slow end-to-end tests by subject. The part `faults` has those of all other modules.
 compose_tests=(test_{apps,compose,daily,programs}.py)
 https_tests=(test_{domains,https,tour}.py)
-data_tests=(test_{restic,standby_faults}.py)
+data_tests=(test_{data,restic,standby_faults}.py)
 slow() {
     build_optimised
     end_to_end target/release -m slow "$@"
@@ -141,7 +141,7 @@ part_compose() {
 part full https "domains, certificates and the first tour" '*https*' examples/shop "${https_tests[@]/#/tests/bed/}"
 part_https() { slow "${https_tests[@]}"; }
 
-part full data "faults of standbys, and the restic example" '*volume*' '*standby*' '*backup*' '*restic*' 'agent/src/freezer*'
+part full data "faults of standbys, and the restic example" '*volume*' '*standby*' '*backup*' '*restic*' agent/host agent/src/leases.rs
 part_data() { slow "${data_tests[@]}"; }
 
 part full faults "server faults, setup, the doctor, notifications, and all other slow end-to-end tests" \

@@ -20,7 +20,7 @@ from waiting import wait
 pytestmark = pytest.mark.releases
 
 RELEASES = HERE.parent.parent / "target/releases"
-FIRST, SECOND, THIRD = "e78420b", "09ecdaa", "d850572a"
+FIRST, SECOND, THIRD, FOURTH = "e78420b", "09ecdaa", "d850572a", "b79b17d2"
 
 
 def install(node: Node, release: str) -> None:
@@ -329,6 +329,31 @@ def test_data_of_an_older_cluster_gets_a_standby_when_all_managers_are_upgraded(
     assert books.task() == task
     began, point = time.time(), json.loads(books.user.run("swarmctl --format json volume failover --yes books_data"))
     books.check_has(books.wait_started(keeper, began), point)
+
+
+@pytest.mark.parametrize("order", [(0, 1, 2), (2, 1, 0)], ids=["leader first", "leader last"])
+def test_a_standby_keeps_its_points_through_an_upgrade_and_gets_checksums(bed: Bed, order: tuple[int, ...]) -> None:
+    cluster = Cluster(bed, "oci+oci+docker")
+    for node in cluster.nodes:
+        install(node, FOURTH)
+    cluster.start()
+    books = Books(cluster.manager, list(cluster.nodes))
+    books.ctl("volume create books_data --node node2")
+    books.deploy({"standby": "1s", "pause": "5s"}, deploy={"placement": {"constraints": ["node.role==worker"]}})
+    (_, keeper), task = books.ends(), books.task()
+    old = json.loads(books.user.run("swarmctl --format json volume snapshot books_data"))
+    for index in order:
+        upgrade(cluster.nodes[index])
+        cluster.wait_ready()
+        books.wait_point()
+        assert lines_with(books.ctl("stack outage"), "node2", "books_data", "loses up to")
+    assert books.task() == task
+    assert len(list(keeper.path("/var/lib/swarmd/standbys").glob("*/about/volumes/*/checksums"))) == 2
+    began, point = time.time(), json.loads(books.user.run("swarmctl --format json volume failover --yes books_data"))
+    books.check_has(books.wait_started(keeper, began), point)
+    began = time.time()
+    wait("the revert", lambda: books.ctl(f"volume revert --yes books_data {old['id']}"), pause=1)
+    books.check_has(books.wait_started(keeper, began), old)
 
 
 def test_a_manager_that_would_send_no_notifications_is_named(bed: Bed) -> None:
