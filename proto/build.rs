@@ -4,7 +4,6 @@ use std::{env, fs, path::PathBuf};
 
 use prost::Message as _;
 use prost_types::{DescriptorProto, FileDescriptorSet};
-use tonic_prost_build::manual::{Builder, Method, Service};
 
 const FILES: [&str; 12] = [
     "types",
@@ -99,6 +98,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         out.join("descriptors.bin"),
         without_comments.encode_to_vec(),
     )?;
+    // The crate in `internal/` has the Rust types of this file.
+    descriptors
+        .file
+        .retain(|file| file.name() != "skep/inventory.proto");
     share_task_spec(&mut descriptors)?;
     tonic_prost_build::configure()
         // Maps are sorted, so that equal objects have equal bytes.
@@ -116,31 +119,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "crate::Shared<crate::v1::TaskSpec>",
         )
         .compile_fds(descriptors)?;
-    generate_node_calls();
-    Ok(())
-}
 
-/// Generates `NodeCalls` a second time, with the request type of `src/reply.rs`.
-fn generate_node_calls() {
-    let method = |name, route| {
-        Method::builder()
-            .name(name)
-            .route_name(route)
-            .codec_path("crate::codec::OwnCodec")
-    };
-    let listen = method("listen_calls", "ListenCalls")
-        .input_type("crate::skep::ListenCallsRequest")
-        .output_type("crate::skep::NodeCall")
-        .server_streaming();
-    let answer = method("answer_call", "AnswerCall")
-        .input_type("crate::reply::Reply")
-        .output_type("crate::skep::AnswerCallResponse");
-    let service = Service::builder()
-        .package("skep.v1")
-        .name("NodeCalls")
-        .method(listen.build())
-        .method(answer.build());
-    Builder::new().compile(&[service.build()]);
+    Ok(())
 }
 
 /// Changes the Rust type of `Task.spec` to one that tasks can share. The wire format and the descriptors in

@@ -4,10 +4,10 @@ use std::{collections::HashMap, future::pending, sync::Arc};
 
 use skep_model::{service::container, task::short_name, volume};
 use skep_proto::{
-    reply::{NodeCallsClient, Reply},
     skep::{ListenCallsRequest, NodeCall, RunningTask, node_call::Call},
     v1::{Task, TaskState},
 };
+use skep_proto_internal::reply::{NodeCallsClient, Reply};
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::{Code, Status, transport::Channel};
 

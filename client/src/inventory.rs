@@ -1,12 +1,10 @@
-//! Reads all copies of volumes, as the cluster has recorded them and as the nodes find them.
+//! Reads all copies of volumes, as the cluster has recorded them and as the nodes find them. This module is not part of the stable API.
 
 use skep_model::node;
-use skep_proto::{
-    skep::{
-        GetInventoryRequest, Inventory, InventoryDepth, InventoryNode, ListLocalVolumesRequest,
-        inventory_node::State, volume_copies_client::VolumeCopiesClient,
-    },
-    v1::ListNodesRequest,
+use skep_proto::{skep::ListLocalVolumesRequest, v1::ListNodesRequest};
+use skep_proto_internal::inventory::{
+    GetInventoryRequest, Inventory, InventoryDepth, InventoryNode, inventory_node::State,
+    volume_copies_client::VolumeCopiesClient,
 };
 use tonic::{Code, Status, transport::Channel};
 

@@ -41,6 +41,7 @@ pub mod doctor;
 mod error;
 pub mod events;
 pub mod https;
+#[doc(hidden)]
 pub mod inventory;
 mod joining;
 pub mod keys;

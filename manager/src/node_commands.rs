@@ -25,14 +25,12 @@ mod tests;
 
 use std::{any::Any, collections::HashSet, sync::Arc};
 
-use skep_proto::{
-    reply::Reply,
-    skep::{
-        CheckpointChunk, CheckpointProgress, ListenCommandsRequest, NodeCall, NodeCommand,
-        ReceiveCheckpointRequest, ReportCommandRequest, ReportCommandResponse,
-        SendCheckpointResponse, node_commands_server::NodeCommands,
-    },
+use skep_proto::skep::{
+    CheckpointChunk, CheckpointProgress, ListenCommandsRequest, NodeCall, NodeCommand,
+    ReceiveCheckpointRequest, ReportCommandRequest, ReportCommandResponse, SendCheckpointResponse,
+    node_commands_server::NodeCommands,
 };
+use skep_proto_internal::reply::Reply;
 use tokio::sync::{oneshot, watch};
 use tonic::{Request, Response, Status, Streaming, async_trait};
 

@@ -14,10 +14,12 @@ use skep_model::volume::{account::Account, check_name, directory::is_directory};
 use skep_orchestrator::volumes;
 use skep_proto::skep::{
     BindLocalVolumesRequest, BindLocalVolumesResponse, CheckpointChunk, CreateLocalVolumeRequest,
-    ExportLocalVolumeRequest, GetInventoryRequest, ImportLocalVolumeRequest, Inventory,
-    InventoryDepth, ListLocalVolumesRequest, ListLocalVolumesResponse, LocalVolumeResponse,
-    MoveLocalVolumeRequest, MoveLocalVolumeResponse, RemoveLocalVolumeRequest, RemovePointRequest,
-    RemovePointResponse, UseLocalVolumeRequest, local_volumes_server::LocalVolumes,
+    ExportLocalVolumeRequest, ImportLocalVolumeRequest, ListLocalVolumesRequest,
+    ListLocalVolumesResponse, LocalVolumeResponse, MoveLocalVolumeRequest, MoveLocalVolumeResponse,
+    RemoveLocalVolumeRequest, UseLocalVolumeRequest, local_volumes_server::LocalVolumes,
+};
+use skep_proto_internal::inventory::{
+    GetInventoryRequest, Inventory, InventoryDepth, RemovePointRequest, RemovePointResponse,
     volume_copies_server::VolumeCopies,
 };
 use tonic::{Request, Response, Status, Streaming, async_trait};

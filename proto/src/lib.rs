@@ -8,14 +8,13 @@
 //! logic here.
 
 pub mod access;
-mod codec;
+#[doc(hidden)]
+pub mod codec;
 pub mod executor;
 mod hidden;
 pub mod id;
 pub mod known;
 pub mod placement;
-#[doc(hidden)]
-pub mod reply;
 mod shared;
 mod unknown;
 mod values;

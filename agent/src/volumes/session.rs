@@ -7,10 +7,8 @@ use std::{
     time::Duration,
 };
 
-use skep_proto::{
-    reply::Reply,
-    skep::{StandbyAnswer, node_call::Call, node_commands_client::NodeCommandsClient},
-};
+use skep_proto::skep::{StandbyAnswer, node_call::Call, node_commands_client::NodeCommandsClient};
+use skep_proto_internal::reply::Reply;
 use skep_volumes::{
     Calls, Pause, Session, blocking,
     freezer::{Freezers, Group},

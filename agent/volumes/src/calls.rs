@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use skep_proto::{reply::Reply, skep::node_call::Call};
+use prost::Message;
+use skep_proto::skep::node_call::Call;
+use skep_proto_internal::reply::Reply;
 use tonic::Status;
 
 use crate::{
@@ -55,8 +57,10 @@ impl<S: Session> Calls<S> {
             }
             Call::FindWritten(call) => answer.written = transfers.written(call.names).await?,
             Call::ListVolumes(request) => answer.volumes = self.inspector.list(request).await?,
-            Call::InspectVolumes(request) => {
-                Box::pin(self.inspector.inspect(request, reply)).await?
+            Call::InspectVolumes(encoded) => {
+                let request = Message::decode(encoded)
+                    .map_err(|error| Status::invalid_argument(error.to_string()))?;
+                Box::pin(self.inspector.inspect(request, reply)).await?;
             }
             Call::CreateVolume(request) => transfers.create(request).await?,
             Call::RemoveVolume(name) => transfers.remove(&name).await?,

@@ -12,7 +12,7 @@ use std::{
 use prost::Message;
 use skep_host::disk;
 use skep_model::upload::Files;
-use skep_proto::skep::CopyHistory;
+use skep_proto_internal::inventory::CopyHistory;
 
 pub(crate) const UPLOAD: &str = "~upload";
 const HISTORY: &str = "~history";

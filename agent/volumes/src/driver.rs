@@ -7,7 +7,8 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use skep_model::volume::NodeVolume;
-use skep_proto::{skep::ForeignContainer, v1::Task};
+use skep_proto::v1::Task;
+use skep_proto_internal::inventory::ForeignContainer;
 use tokio::task::spawn_blocking;
 use tonic::Status;
 

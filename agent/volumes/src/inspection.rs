@@ -11,12 +11,10 @@ use std::{
 use futures_util::{StreamExt as _, future::join_all, stream};
 use parking_lot::Mutex;
 use skep_model::volume::{NodeVolume, directory::is_directory, writers};
-use skep_proto::{
+use skep_proto::skep::{ListLocalVolumesRequest, StoredVolume};
+use skep_proto_internal::{
+    inventory::{ForeignContainer, GetInventoryRequest, InventoryDepth, VolumeReport},
     reply::Reply,
-    skep::{
-        ForeignContainer, GetInventoryRequest, InventoryDepth, ListLocalVolumesRequest,
-        StoredVolume, VolumeReport,
-    },
 };
 use tokio::time::{timeout, timeout_at};
 use tonic::Status;

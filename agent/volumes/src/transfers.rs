@@ -12,10 +12,11 @@ use skep_model::volume::{NodeVolume, directory::is_directory};
 use skep_proto::{
     id,
     skep::{
-        CompareUploadRequest, CreateLocalVolumeRequest, Seal, SendVolumeCall, SettleVolumesCall,
+        CompareUploadRequest, CreateLocalVolumeRequest, SendVolumeCall, SettleVolumesCall,
         StageVolumeCall, UploadChanges, VolumeContent,
     },
 };
+use skep_proto_internal::inventory::Seal;
 
 use tonic::{Code, Status};
 

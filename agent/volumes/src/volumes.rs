@@ -8,7 +8,8 @@ use skep_model::{
     labels::{STANDBY, START_EMPTY},
     volume::{self, NodeVolume, directory::is_directory},
 };
-use skep_proto::{skep::ForeignContainer, v1::Task};
+use skep_proto::v1::Task;
+use skep_proto_internal::inventory::ForeignContainer;
 use tokio::{sync::watch, task::spawn_blocking};
 use tonic::Status;
 

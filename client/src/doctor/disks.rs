@@ -165,7 +165,8 @@ fn damage(account: &Account, standby: &Standby) -> Option<Diagnosis> {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::skep::{ForeignContainer, VolumeRecord, VolumeReport};
+    use skep_proto::skep::VolumeRecord;
+    use skep_proto_internal::inventory::{ForeignContainer, VolumeReport};
 
     use super::*;
 

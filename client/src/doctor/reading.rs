@@ -6,14 +6,15 @@ use jiff::Timestamp;
 use skep_model::{https::is_proxy, reason::Notice, rights::Rights};
 use skep_proto::{
     skep::{
-        DescribeSurroundingsRequest, ExplainServiceRequest, InventoryDepth, ManagerSurroundings,
-        ReadUsageRequest, StackLock, StackRevision, explain_client::ExplainClient,
+        DescribeSurroundingsRequest, ExplainServiceRequest, ManagerSurroundings, ReadUsageRequest,
+        StackLock, StackRevision, explain_client::ExplainClient,
         surroundings_client::SurroundingsClient, usage_client::UsageClient,
     },
     v1::{
         ListClustersRequest, ListNetworksRequest, ListServiceStatusesRequest, service_spec::Mode,
     },
 };
+use skep_proto_internal::inventory::InventoryDepth;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 

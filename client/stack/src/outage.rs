@@ -19,9 +19,10 @@ use skep_model::{
 };
 use skep_proto::{
     Timestamp,
-    skep::{BackupRecord, InventoryDepth, LocalVolume, Standby},
+    skep::{BackupRecord, LocalVolume, Standby},
     v1::{Node, NodeRole, Service, TaskState, node_spec::Availability},
 };
+use skep_proto_internal::inventory::InventoryDepth;
 
 use crate::{Error, State, rules::allows, state};
 

@@ -8,10 +8,8 @@ use skep_model::{
     upload,
     volume::{self, Sharing, account::Account},
 };
-use skep_proto::{
-    skep::InventoryDepth,
-    v1::{Task, service_spec::Mode},
-};
+use skep_proto::v1::{Task, service_spec::Mode};
+use skep_proto_internal::inventory::InventoryDepth;
 
 use crate::{Plan, State, rules::first_task};
 

@@ -4,7 +4,6 @@
 use std::{path::Path, sync::Arc};
 
 use skep_proto::{
-    reply::NodeCallsServer,
     skep::{
         audit_server::AuditServer, backups_server::BackupsServer,
         checkpoints_server::CheckpointsServer, deploys_server::DeploysServer,
@@ -17,7 +16,7 @@ use skep_proto::{
         rights_server::RightsServer, standbys_server::StandbysServer,
         surroundings_server::SurroundingsServer, takeover_server::TakeoverServer,
         task_access_server::TaskAccessServer, usage_history_server::UsageHistoryServer,
-        usage_server::UsageServer, volume_copies_server::VolumeCopiesServer,
+        usage_server::UsageServer,
     },
     v1::{
         ca_server::CaServer, control_server::ControlServer, dispatcher_server::DispatcherServer,
@@ -25,6 +24,9 @@ use skep_proto::{
         node_ca_server::NodeCaServer, resource_allocator_server::ResourceAllocatorServer,
         watch_server::WatchServer,
     },
+};
+use skep_proto_internal::{
+    inventory::volume_copies_server::VolumeCopiesServer, reply::NodeCallsServer,
 };
 use skep_raft::{Raft, RaftService, Status as RaftStatus};
 use skep_security::{PeerStream, Tls, control_incoming, tls_incoming};

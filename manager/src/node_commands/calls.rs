@@ -7,10 +7,10 @@ use skep_model::{
     volume::{directory::is_directory, is_name},
 };
 use skep_proto::{
-    reply::{NodeCalls, Reply},
     skep::{AnswerCallResponse, CallAnswer, ListenCallsRequest, NodeCall, node_call::Call},
     v1::{Node, node_status::State},
 };
+use skep_proto_internal::reply::{NodeCalls, Reply};
 use skep_store::Kind;
 use tokio::{sync::oneshot, time::timeout};
 use tonic::{Code, Request, Response, Status, async_trait};

@@ -6,9 +6,10 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skep_model::{features::VOLUMES, reason::Hold, volume::directory::is_directory};
 use skep_orchestrator::volumes::{self, Cause, Switch, Users};
 use skep_proto::skep::{
-    CheckpointChunk, ExportLocalVolumeRequest, ImportLocalVolumeRequest, InventoryDepth,
-    SendVolumeCall, UseLocalVolumeRequest, VolumeContent, inventory_node::State, node_call::Call,
+    CheckpointChunk, ExportLocalVolumeRequest, ImportLocalVolumeRequest, SendVolumeCall,
+    UseLocalVolumeRequest, VolumeContent, node_call::Call,
 };
+use skep_proto_internal::inventory::{InventoryDepth, inventory_node::State};
 use tokio::{sync::mpsc, time::timeout};
 use tonic::Status;
 

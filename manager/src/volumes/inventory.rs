@@ -7,15 +7,18 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream};
+use prost::Message as _;
 use skep_model::{features::VOLUMES, node, volume::account::Account};
 use skep_orchestrator::volumes::{self, Recorded, Users};
 use skep_proto::{
-    reply::Reply,
-    skep::{
-        GetInventoryRequest, Inventory, InventoryDepth, InventoryNode, ListLocalVolumesRequest,
-        LocalVolume, VolumeRecord, inventory_node::State, node_call::Call,
-    },
+    skep::{ListLocalVolumesRequest, LocalVolume, VolumeRecord, node_call::Call},
     v1::{Node, node_status},
+};
+use skep_proto_internal::{
+    inventory::{
+        GetInventoryRequest, Inventory, InventoryDepth, InventoryNode, inventory_node::State,
+    },
+    reply::Reply,
 };
 use skep_store::Snapshot;
 use tokio::time::timeout;
@@ -97,10 +100,11 @@ impl Query<'_> {
     pub async fn run(self, term: &Arc<Term>) -> Account {
         let names = self.all_names(&term.store.snapshot());
         let asked = self.nodes(&term.store.snapshot(), &names);
-        let call = Call::InspectVolumes(GetInventoryRequest {
+        let request = GetInventoryRequest {
             names: names.clone(),
             depth: self.depth.into(),
-        });
+        };
+        let call = Call::InspectVolumes(request.encode_to_vec().into());
         // An operation needs the nodes that it names, so it waits for a slow one.
         let limit = if self.node_ids.is_empty() {
             time_limit(self.depth)
@@ -215,8 +219,8 @@ async fn ask(term: &Arc<Term>, node_ids: Vec<String>, call: &Call, limit: Durati
 /// An older node lists its volumes without reports.
 async fn ask_node(term: &Arc<Term>, node_id: &str, call: Call) -> Result<Reply, Status> {
     let mut request = match (term.call_with_reports(node_id, call.clone()).await, call) {
-        (Err(status), Call::InspectVolumes(request)) if status.code() == Code::Unimplemented => {
-            request
+        (Err(status), Call::InspectVolumes(encoded)) if status.code() == Code::Unimplemented => {
+            GetInventoryRequest::decode(encoded).map_err(|_| status)?
         }
         (reply, _) => return reply,
     };

@@ -12,12 +12,12 @@ use skep_model::{
 use skep_orchestrator::volumes::{self, Move, Switch, moves::Problem};
 use skep_proto::{
     skep::{
-        CheckpointProgress, CheckpointResult, CreateLocalVolumeRequest, InventoryDepth,
-        MoveLocalVolumeRequest, MoveLocalVolumeResponse, SendVolumeCall, VolumeContent,
-        node_call::Call,
+        CheckpointProgress, CheckpointResult, CreateLocalVolumeRequest, MoveLocalVolumeRequest,
+        MoveLocalVolumeResponse, SendVolumeCall, VolumeContent, node_call::Call,
     },
     v1::{Service, TaskState},
 };
+use skep_proto_internal::inventory::InventoryDepth;
 use skep_store::{By, Kind, Route, Task};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;

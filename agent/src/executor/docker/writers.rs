@@ -12,7 +12,7 @@ use bollard::{
     query_parameters::ListContainersOptionsBuilder,
 };
 use skep_model::volume::directory;
-use skep_proto::skep::ForeignContainer;
+use skep_proto_internal::inventory::ForeignContainer;
 use skep_volumes::{Writer, blocking};
 use tokio::time::timeout;
 use tonic::Status;

@@ -4,9 +4,8 @@ use std::io;
 
 use skep_host::disk;
 use skep_model::volume::check_name;
-use skep_proto::skep::{
-    CallReports, PromotePoint, StandbyAnswer, StandbyCall, VolumePipe, standby_call::Step,
-};
+use skep_proto::skep::{PromotePoint, StandbyAnswer, StandbyCall, VolumePipe, standby_call::Step};
+use skep_proto_internal::inventory::CallReports;
 use tonic::Status;
 
 use super::{

@@ -16,7 +16,8 @@ use skep_model::{
         standby::{TEMPORARY, is_worth_another_pass},
     },
 };
-use skep_proto::skep::{CommitPoint, PointSource, StandbyPoint, VolumeReport};
+use skep_proto::skep::{CommitPoint, PointSource, StandbyPoint};
+use skep_proto_internal::inventory::VolumeReport;
 
 use super::{room::Bounded, store::Store};
 use crate::{

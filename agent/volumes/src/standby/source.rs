@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 use skep_host::disk;
 use skep_model::volume::standby::check_pause;
 use skep_proto::skep::{
-    CallReports, CommitPoint, PointSource, SourceCall, StandbyAnswer, StandbyPoint,
-    source_call::Step,
+    CommitPoint, PointSource, SourceCall, StandbyAnswer, StandbyPoint, source_call::Step,
 };
+use skep_proto_internal::inventory::CallReports;
 use tonic::Status;
 
 use super::{

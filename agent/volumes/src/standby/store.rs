@@ -33,7 +33,8 @@ use skep_model::volume::standby::{
     point_kind::{self, PointKind},
     retention,
 };
-use skep_proto::skep::{CommitPoint, DamagedFile, StandbyPoint};
+use skep_proto::skep::{CommitPoint, StandbyPoint};
+use skep_proto_internal::inventory::DamagedFile;
 
 pub(super) use self::listing::{empty, entries, kept, newest, point_dirs};
 use self::{

@@ -14,10 +14,8 @@ use skep_model::{
         starts_empty, writers,
     },
 };
-use skep_proto::{
-    skep::{LocalVolume, inventory_node},
-    v1::ServiceSpec,
-};
+use skep_proto::{skep::LocalVolume, v1::ServiceSpec};
+use skep_proto_internal::inventory::inventory_node;
 
 use super::wanted::{Extras, Home, allows, data, first_task, is_spread};
 use crate::State;

@@ -6,7 +6,8 @@ use futures_util::{StreamExt as _, stream};
 use skep_client::{Client, inventory};
 use skep_compose::Stack;
 use skep_model::volume::account::Account;
-use skep_proto::skep::{InventoryDepth, deploys_client::DeploysClient, inventory_node};
+use skep_proto::skep::deploys_client::DeploysClient;
+use skep_proto_internal::inventory::{InventoryDepth, inventory_node};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Response, Status};
 

@@ -8,11 +8,11 @@ use skep_model::{
     upload::{self, Mode},
 };
 use skep_proto::{
-    skep::{
-        ForeignContainer, ImageFacts, Inventory, InventoryNode, LocalVolume, StoredVolume,
-        UploadChanges, VolumeRecord, VolumeReport, inventory_node,
-    },
+    skep::{ImageFacts, LocalVolume, StoredVolume, UploadChanges, VolumeRecord},
     v1::{Node, NodeRole, ServiceSpec, node_status::State as NodeState},
+};
+use skep_proto_internal::inventory::{
+    ForeignContainer, Inventory, InventoryNode, VolumeReport, inventory_node,
 };
 
 use super::*;

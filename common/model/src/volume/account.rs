@@ -1,6 +1,6 @@
 //! The account of a cluster's data: which copies exist, which is the newest, and what a step would lose.
 //!
-//! It is a pure function of an [`Inventory`](skep_proto::skep::Inventory), which has the records and what the nodes have found on their disks.
+//! It is a pure function of an [`Inventory`](skep_proto_internal::inventory::Inventory), which has the records and what the nodes have found on their disks.
 //! The leader and all clients ask it, so they cannot disagree.
 
 mod choice;

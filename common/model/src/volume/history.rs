@@ -5,7 +5,8 @@
 
 use std::fmt;
 
-use skep_proto::skep::{CopyHistory, PointSource, StandbyPoint, StandbyReport, SyncCount};
+use skep_proto::skep::{PointSource, StandbyPoint};
+use skep_proto_internal::inventory::{CopyHistory, StandbyReport, SyncCount};
 
 /// The number of standbys that a history remembers. A standby that it has forgotten counts as newer.
 const MAX_STANDBYS: usize = 32;

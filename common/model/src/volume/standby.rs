@@ -8,9 +8,10 @@ use std::time::Duration;
 use humantime::format_duration;
 use skep_proto::{
     Timestamp,
-    skep::{BackupRecord, DamagedFile, StandbyPoint, StandbyRecord},
+    skep::{BackupRecord, StandbyPoint, StandbyRecord},
     v1::ServiceSpec,
 };
+use skep_proto_internal::inventory::DamagedFile;
 
 use crate::{
     labels::{FAILOVER, Labels, PAUSE, STANDBY, START_EMPTY},

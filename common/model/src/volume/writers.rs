@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use skep_proto::{skep::ForeignContainer, v1::Task};
+use skep_proto::v1::Task;
+use skep_proto_internal::inventory::ForeignContainer;
 
 use super::{Mounted, directory::is_directory, named, named_of_task, of_task};
 use crate::{

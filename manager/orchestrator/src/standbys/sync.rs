@@ -6,8 +6,9 @@ use skep_model::volume::{
 };
 use skep_proto::{
     Timestamp,
-    skep::{CopyHistory, DamagedFile, PointSource, StandbyAnswer, StandbyReport, VolumeReport},
+    skep::{PointSource, StandbyAnswer},
 };
+use skep_proto_internal::inventory::{CopyHistory, DamagedFile, StandbyReport, VolumeReport};
 
 /// The reply of either end of a sync. An older node leaves the reports empty.
 #[derive(Clone, Debug, Default)]
@@ -129,7 +130,8 @@ impl Seen {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::skep::{StandbyPoint, SyncCount};
+    use skep_proto::skep::StandbyPoint;
+    use skep_proto_internal::inventory::SyncCount;
 
     use super::*;
 

@@ -9,10 +9,8 @@ use skep_model::{
     reason::no_node,
     volume::{self, Scope, directory::is_directory},
 };
-use skep_proto::{
-    skep::VolumeGroup,
-    v1::{Node, Service},
-};
+use skep_proto::v1::{Node, Service};
+use skep_proto_internal::inventory::VolumeGroup;
 use skep_store::{By, Snapshot, Task};
 
 use super::{Recorded, Users, copies, copy_on, of_service};

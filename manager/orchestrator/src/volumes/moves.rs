@@ -7,7 +7,7 @@ use skep_model::volume::{
     history::Conflict,
     role::Cause,
 };
-use skep_proto::skep::inventory_node::State;
+use skep_proto_internal::inventory::inventory_node::State;
 
 use super::changes::{Move, Switch};
 

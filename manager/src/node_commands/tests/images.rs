@@ -1,12 +1,10 @@
 //! Pushes of images while a new leader waits for its nodes.
 
-use skep_proto::{
-    reply::NodeCalls as _,
-    skep::{
-        Blob, CallAnswer, ClusterImage, CreateImageRequest, ListenCallsRequest, PlanImageRequest,
-        images_server::Images as _,
-    },
+use skep_proto::skep::{
+    Blob, CallAnswer, ClusterImage, CreateImageRequest, ListenCallsRequest, PlanImageRequest,
+    images_server::Images as _,
 };
+use skep_proto_internal::reply::NodeCalls as _;
 use tonic::{Request, Status};
 
 use super::*;

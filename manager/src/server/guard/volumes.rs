@@ -9,11 +9,12 @@ use skep_model::{
 };
 use skep_orchestrator::standbys;
 use skep_proto::{
-    skep::{
-        local_volumes_client::LocalVolumesClient, standbys_client::StandbysClient,
-        volume_copies_client::VolumeCopiesClient, *,
-    },
+    skep::{local_volumes_client::LocalVolumesClient, standbys_client::StandbysClient, *},
     v1::Service,
+};
+use skep_proto_internal::inventory::{
+    GetInventoryRequest, Inventory, InventoryDepth, RemovePointRequest,
+    volume_copies_client::VolumeCopiesClient,
 };
 use skep_store::Snapshot;
 use tonic::Status;

@@ -6,12 +6,12 @@ use skep_model::volume::{is_name, standby::describe_damage};
 use skep_orchestrator::standbys::Seen;
 use skep_proto::{
     ALLOW_DAMAGED, id,
-    reply::Reply,
     skep::{
         NoArguments, SourceCall, StandbyCall, StandbyPoint, StandbyRecord, VolumePipe,
         node_call::Call, source_call, standby_call::Step,
     },
 };
+use skep_proto_internal::reply::Reply;
 use tokio::time::timeout;
 use tonic::{Code, Request, Status};
 

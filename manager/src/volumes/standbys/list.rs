@@ -6,9 +6,10 @@ use futures_util::{StreamExt as _, stream};
 use skep_model::{labels::STANDBY, volume::standby::Protection};
 use skep_orchestrator::{standbys, volumes::Users};
 use skep_proto::{
-    skep::{Standby, StandbyRecord, StandbyReport, standby_record::State},
+    skep::{Standby, StandbyRecord, standby_record::State},
     v1::{Node, Service, TaskState, node_status},
 };
+use skep_proto_internal::inventory::StandbyReport;
 use skep_store::{By, Snapshot, Task};
 
 use super::{calls, state::Memory};

@@ -12,9 +12,10 @@ use clap::{Args, builder::NonEmptyStringValueParser};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skep_model::volume::CLUSTER_EXPORT;
 use skep_proto::skep::{
-    ExportFrozenVolumesRequest, ExportLocalVolumeRequest, ImportLocalVolumeRequest, InventoryDepth,
+    ExportFrozenVolumesRequest, ExportLocalVolumeRequest, ImportLocalVolumeRequest,
     exports_client::ExportsClient,
 };
+use skep_proto_internal::inventory::InventoryDepth;
 use tokio::sync::{mpsc, oneshot};
 
 use super::local::{Consent, account, describe, node_id, unchanged_siblings};

@@ -3,9 +3,8 @@
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
 use skep_model::{reason::CopyState, volume::account::Newest};
-use skep_proto::skep::{
-    BindLocalVolumesRequest, InventoryDepth, LocalVolume, UseLocalVolumeRequest,
-};
+use skep_proto::skep::{BindLocalVolumesRequest, LocalVolume, UseLocalVolumeRequest};
+use skep_proto_internal::inventory::InventoryDepth;
 use tonic::Status;
 
 use super::local::{Consent, Copies, account, describe, unchanged_siblings};

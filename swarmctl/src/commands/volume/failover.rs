@@ -3,7 +3,8 @@
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::standbys;
 use skep_model::volume::account::{BEFORE_FAILOVER, Fault, Newest};
-use skep_proto::skep::{FailOverRequest, InventoryDepth, Standby};
+use skep_proto::skep::{FailOverRequest, Standby};
+use skep_proto_internal::inventory::InventoryDepth;
 
 use super::{
     local::{Consent, Copies, account, unchanged_siblings},

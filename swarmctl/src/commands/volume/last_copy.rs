@@ -5,7 +5,7 @@
 
 use skep_client::{Client, standbys};
 use skep_model::volume::account::{Account, Loss, Step};
-use skep_proto::skep::InventoryDepth;
+use skep_proto_internal::inventory::InventoryDepth;
 
 use super::local::account;
 use crate::Error;

@@ -4,9 +4,10 @@ use clap::Args;
 use skep_client::{Client, inventory, lookup};
 use skep_model::{reason::CopyState, units::bytes, volume::account::Account};
 use skep_proto::{
-    skep::{BackupRecord, InventoryDepth, ListLocalVolumesRequest, LocalVolume},
+    skep::{BackupRecord, ListLocalVolumesRequest, LocalVolume},
     v1::ListNodesRequest,
 };
+use skep_proto_internal::inventory::InventoryDepth;
 use tonic::Code;
 
 use crate::{

@@ -6,9 +6,8 @@ use skep_model::{
     units::bytes,
     volume::standby::{pause_of, point_kind::PointKind},
 };
-use skep_proto::skep::{
-    InventoryDepth, ReturnToPointRequest, Standby, StandbyPoint, TakePointRequest,
-};
+use skep_proto::skep::{ReturnToPointRequest, Standby, StandbyPoint, TakePointRequest};
+use skep_proto_internal::inventory::InventoryDepth;
 
 use super::{
     local::{Consent, account, unchanged_siblings},

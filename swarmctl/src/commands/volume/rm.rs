@@ -7,12 +7,10 @@ use skep_model::{
     volume::account::{BEFORE_FAILOVER, Divergence, Loss, Step},
 };
 use skep_proto::{
-    skep::{
-        InventoryDepth, LocalVolume, RemoveLocalVolumeRequest, RemovePointRequest,
-        RemoveStandbyRequest,
-    },
+    skep::{LocalVolume, RemoveLocalVolumeRequest, RemoveStandbyRequest},
     v1::RemoveVolumeRequest,
 };
+use skep_proto_internal::inventory::{InventoryDepth, RemovePointRequest};
 use tonic::Status;
 
 use super::{

@@ -15,6 +15,7 @@ use skep_proto::{
     skep::{grant::Role, *},
     v1::*,
 };
+use skep_proto_internal::inventory::{GetInventoryRequest, RemovePointRequest};
 use skep_security::Rpc;
 use skep_tests::{
     cluster::Cluster,

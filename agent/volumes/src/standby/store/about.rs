@@ -16,7 +16,7 @@ use std::{
 };
 
 use skep_host::disk;
-use skep_proto::skep::{CopyHistory, DamagedFile, StandbyReport};
+use skep_proto_internal::inventory::{CopyHistory, DamagedFile, StandbyReport};
 
 use super::{ABOUT, COMMITTED, MAX_POINT, POINT, listing::read_point};
 use crate::{

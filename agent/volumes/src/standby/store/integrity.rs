@@ -5,7 +5,7 @@ use std::{
 };
 
 use skep_host::disk;
-use skep_proto::skep::{DamagedFile, StandbyReport};
+use skep_proto_internal::inventory::{DamagedFile, StandbyReport};
 
 use super::{
     POINTS, TREE,

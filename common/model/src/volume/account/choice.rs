@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use skep_proto::skep::{LocalVolume, inventory_node::State};
+use skep_proto::skep::LocalVolume;
+use skep_proto_internal::inventory::inventory_node::State;
 
 use super::copies::Account;
 use crate::volume::{

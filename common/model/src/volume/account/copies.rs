@@ -2,9 +2,9 @@
 
 use std::ops::Deref;
 
-use skep_proto::skep::{
-    Inventory, LocalVolume, PointSource, Standby, StandbyReport, VolumeGroup, VolumeReport,
-    inventory_node::State,
+use skep_proto::skep::{LocalVolume, PointSource, Standby};
+use skep_proto_internal::inventory::{
+    Inventory, StandbyReport, VolumeGroup, VolumeReport, inventory_node::State,
 };
 
 use crate::volume::history::{self, Relation};

@@ -1,4 +1,5 @@
 use skep_proto::skep::*;
+use skep_proto_internal::inventory::*;
 
 use super::*;
 use crate::volume::history::count_sync;

@@ -3,9 +3,10 @@
 use skep_client::{Client, resources};
 use skep_model::{features::VOLUMES, task::slot_name, volume::account::Account};
 use skep_proto::{
-    skep::{ClusterImage, ForecastNodeRequest, InventoryDepth, forecast_client::ForecastClient},
+    skep::{ClusterImage, ForecastNodeRequest, forecast_client::ForecastClient},
     v1::{ListTasksRequest, Node, Task, TaskState, UpdateNodeRequest, node_spec::Availability},
 };
+use skep_proto_internal::inventory::InventoryDepth;
 
 use crate::{
     Error,

@@ -1,4 +1,4 @@
-//! The service `NodeCalls` as the daemons use it. This module is not part of the stable API.
+//! The service `NodeCalls` as the daemons use it.
 //!
 //! The released struct [`CallAnswer`] cannot get new fields, although its wire format can.
 
@@ -7,12 +7,13 @@ use prost::{
     DecodeError, Message,
     encoding::{DecodeContext, WireType},
 };
+use skep_proto::skep::CallAnswer;
 
 pub use self::generated::{
     node_calls_client::NodeCallsClient,
     node_calls_server::{NodeCalls, NodeCallsServer},
 };
-use crate::skep::{CallAnswer, CallReports};
+use crate::inventory::CallReports;
 
 #[allow(missing_docs, clippy::all)]
 mod generated {
