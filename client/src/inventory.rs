@@ -17,7 +17,7 @@ pub fn stub(client: &Client) -> VolumeCopiesClient<Channel> {
 
 /// Returns the inventory of some volumes and their groups, or of all volumes if there are no names.
 ///
-/// That of an older leader has no reports, groups or estimates. A caller that may not ask the nodes gets only the standbys.
+/// An older leader provides no reports, groups or estimates. A caller that may not ask the nodes gets only the standbys.
 ///
 /// # Errors
 /// Fails if the leader does not answer, or a name is not valid.

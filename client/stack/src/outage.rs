@@ -40,11 +40,11 @@ pub struct Outage {
 pub struct Effect {
     /// The name of the service or volume.
     pub name: String,
-    /// What happens to it.
+    /// The consequence for that service or volume.
     pub fate: Fate,
 }
 
-/// What happens to a service or a volume. Nodes and volumes are given by their names.
+/// The consequence of a server's death for a service or a volume. Nodes and volumes are given by their names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
     /// A task runs on another node.

@@ -1,5 +1,5 @@
 // @ts-check
-// What happens to a stack if a server dies.
+// Shows what happens to a stack if a server dies.
 
 import { h } from "./dom.js";
 import { section, table } from "./parts.js";

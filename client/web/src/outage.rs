@@ -1,4 +1,4 @@
-//! What happens to a stack if a server dies.
+//! Shows what happens to a stack if a server dies.
 
 use serde::Serialize;
 use skep_client::Client;

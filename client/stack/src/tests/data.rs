@@ -1,4 +1,4 @@
-//! What a plan and an outage say about data.
+//! Tests the statements about data in plans and outage forecasts.
 
 use skep_model::{labels::NEAR, volume::account::Account};
 use skep_proto::{

@@ -37,7 +37,7 @@ impl Role {
     }
 }
 
-/// Makes a record that of a stale copy, which `successor` has replaced.
+/// Marks a copy as stale, because `successor` has replaced it.
 pub fn retire(record: &mut VolumeRecord, cause: Cause, successor: &VolumeRecord) {
     record.outdated = true;
     (record.lineage, record.abandoned_after) = match cause {
