@@ -103,7 +103,7 @@ impl Cli {
     /// # Errors
     /// Returns the error of clap, which contains the text for the user.
     pub(crate) fn read(args: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
-        let words = image::as_flag(command(), args);
+        let words = image::as_flag(command, args);
         let matches = command().try_get_matches_from(&words);
         let error = match matches.and_then(|matches| Self::from_matches(&matches)) {
             Ok(cli) => return Ok(cli),
@@ -120,11 +120,10 @@ impl Cli {
 
 impl Cli {
     fn from_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let mut command = Self::command();
         let mut cli =
-            Self::from_arg_matches(matches).map_err(|error| error.format(&mut command))?;
+            Self::from_arg_matches(matches).map_err(|error| error.format(&mut Self::command()))?;
         let weighed = cli.manager.resolve_precedence(matches);
-        weighed.map_err(|text| command.error(ErrorKind::ArgumentConflict, text))?;
+        weighed.map_err(|text| Self::command().error(ErrorKind::ArgumentConflict, text))?;
         Ok(cli)
     }
 }

@@ -7,17 +7,24 @@ const EXAMPLES: &str = include_str!("examples.txt");
 
 /// Adds examples to the help of `command` and its subcommands. `path` is its full name, such as `swarmctl node`.
 pub(super) fn add(command: Command, path: &str) -> Command {
+    add_from(command, path, &Vec::from_iter(EXAMPLES.lines()))
+}
+
+/// This runs at each start, so a subcommand searches only the examples of its parent.
+fn add_from(command: Command, path: &str, candidates: &[&str]) -> Command {
+    let with_arguments = format!("{path} ");
+    let lines = Vec::from_iter(
+        candidates
+            .iter()
+            .copied()
+            .filter(|line| line.contains(&with_arguments) || line.ends_with(path)),
+    );
     if command.has_subcommands() {
         return command.mut_subcommands(|inner| {
             let path = format!("{path} {}", inner.get_name());
-            add(inner, &path)
+            add_from(inner, &path, &lines)
         });
     }
-    let calls_it = |line: &&str| {
-        let rest = line.split_once(path);
-        rest.is_some_and(|(_, rest)| rest.is_empty() || rest.starts_with(' '))
-    };
-    let lines: Vec<_> = EXAMPLES.lines().filter(calls_it).collect();
     if lines.is_empty() {
         return command;
     }

@@ -9,9 +9,15 @@ use std::ffi::OsString;
 use clap::{Arg, Command};
 
 /// Returns the command line with the image argument of `service create` rewritten as `--image=IMAGE`.
-pub(super) fn as_flag(command: Command, args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+pub(super) fn as_flag(
+    command: fn() -> Command,
+    args: impl IntoIterator<Item = OsString>,
+) -> Vec<OsString> {
     let mut words: Vec<_> = args.into_iter().collect();
-    if let Some(at) = position(command, &words) {
+    // Building all commands takes longer than parsing one.
+    if words.iter().any(|word| word == "create")
+        && let Some(at) = position(command(), &words)
+    {
         let mut flag = OsString::from("--image=");
         flag.push(&words[at]);
         words[at] = flag;
@@ -83,7 +89,7 @@ mod tests {
     use crate::cli::Cli;
 
     fn rewritten(line: &str) -> String {
-        let words = as_flag(Cli::command(), line.split(' ').map(OsString::from));
+        let words = as_flag(Cli::command, line.split(' ').map(OsString::from));
         let words = words.into_iter().map(|word| word.into_string().unwrap());
         words.collect::<Vec<_>>().join(" ")
     }
