@@ -85,6 +85,10 @@ class App:
         lines = wait("a remedy", lambda: self.cluster.findings(self.pattern, pattern), 2 * DEADLINE, pause=2)
         return str(re.findall(rf"swarmctl ({pattern}[^`)]*)", " ".join(lines))[0])
 
+    def remove_with_docker(self) -> None:
+        docker = f"docker --host unix://{ENGINE}" if self.first.has_engine else "docker"
+        wait("the removal", lambda: self.first.run(f"{docker} volume rm {self.data}"), pause=1)
+
     def cut_power(self) -> None:
         self.first.cut_power()
         wait("the node to be down", lambda: lines_with(self.ctl("node ls"), self.first.name, "[Dd]own"), pause=1)
@@ -190,19 +194,16 @@ def test_a_disk_that_was_restored_does_not_overwrite_its_standby(app: App) -> No
     assert not app.cluster.findings(app.pattern, "before-failover")
 
 
-def test_a_volume_that_was_deleted_and_made_anew_does_not_overwrite_its_standby(app: App) -> None:
+def test_a_task_does_not_start_empty_beside_the_standby_of_a_deleted_volume(app: App) -> None:
     app.deploy(labels=STANDBY)
     app.write("honey")
     app.snapshot()
     app.ctl("stack stop")
-    docker = f"docker --host unix://{ENGINE}" if app.first.has_engine else "docker"
-    wait("the removal", lambda: app.first.run(f"{docker} volume rm {app.data}"), pause=1)
-    app.ctl("stack start")
-    app.write("new")
-    assert "lacks writes" in app.ctl(f"volume snapshot {app.data}", fails=True)
-    app.ctl(f"{app.remedy('volume use')} --yes")
-    app.snapshot()
-    assert app.read() == ["new", "new"] and not app.cluster.findings(app.pattern, "lacks writes")
+    app.remove_with_docker()
+    app.ctl(f"service scale --detach {app.name}_db=1")
+    wait("the task to wait", lambda: "is missing" in app.ctl(f"--format json service ps {app.name}_db"), pause=1)
+    app.ctl(f"{app.remedy('volume failover')} --yes")
+    assert app.read() == ["honey", "honey"]
 
 
 def test_a_host_directory_that_its_first_task_has_created_is_missed(app: App) -> None:

@@ -119,6 +119,19 @@ pub(crate) fn history(dir: &Path) -> io::Result<Option<CopyHistory>> {
     Ok(read(dir, HISTORY)?.and_then(|bytes| decode_checked(&bytes)))
 }
 
+/// Whether a standby has received the data of a directory.
+pub(crate) fn was_synced(dir: &Path) -> bool {
+    history(dir)
+        .ok()
+        .flatten()
+        .is_some_and(|history| !history.syncs.is_empty())
+}
+
+/// Deletes the history of a directory. The next sync then keeps what the standby has.
+pub(crate) fn forget_history(dir: &Path) -> io::Result<()> {
+    remove_file(&beside(dir, HISTORY))
+}
+
 /// Returns the last upload of a directory. A damaged one counts as absent.
 pub(crate) fn upload(dir: &Path) -> io::Result<Option<Base>> {
     Ok(read(dir, UPLOAD)?.and_then(|bytes| Base::decode(&*bytes).ok()))

@@ -3,6 +3,7 @@
 use std::{
     io,
     path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use futures_util::future::BoxFuture;
@@ -62,10 +63,16 @@ pub trait VolumeDriver: Send + Sync + 'static {
     }
 }
 
+/// Makes [`blocking`] run its work on the calling thread. The simulator needs that for a repeatable order.
+pub static RUNS_INLINE: AtomicBool = AtomicBool::new(false);
+
 /// Runs work on the disk.
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Status> {
+    if RUNS_INLINE.load(Ordering::Relaxed) {
+        return work().map_err(status);
+    }
     let done = spawn_blocking(work).await;
     done.map_err(io::Error::from).flatten().map_err(status)
 }

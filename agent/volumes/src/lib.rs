@@ -28,7 +28,7 @@ pub use self::{
     calls::Calls,
     copy::{STAGED, has_generation, replace},
     description::{Base, Description, beside},
-    driver::{VolumeDriver, Writer, blocking},
+    driver::{RUNS_INLINE, VolumeDriver, Writer, blocking},
     known::Known,
     session::{Pause, Session},
     standby::Standbys,

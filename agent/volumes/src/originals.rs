@@ -19,8 +19,7 @@ const MAX_STEM: usize = 200;
 impl Volumes {
     /// Returns the directory of a volume, if it has this generation and its data is there.
     pub(crate) async fn original(&self, name: &str, generation: u64) -> Result<PathBuf, Status> {
-        let copy = LocalCopy::at(self.find_local(name).await?);
-        self.check_present(name, Some(copy.clone())).await?;
+        let copy = LocalCopy::at(local_dir(self.find_present(name).await?)?);
         let dir = copy.dir.clone();
         let problem = blocking(move || match copy::has_generation(&copy.dir, generation)? {
             true => copy::problem(Some(&copy), generation),
@@ -31,16 +30,6 @@ impl Volumes {
                 "the copy of the volume {name} {problem}; see `swarmctl volume inspect {name}`"
             )))
         })
-    }
-
-    async fn find_local(&self, name: &str) -> Result<PathBuf, Status> {
-        let found = Some(self.find(name).await?).filter(NodeVolume::is_local);
-        let external = || {
-            Status::failed_precondition(format!(
-                "the volume {name} has a plugin or options, so Skep cannot copy its data"
-            ))
-        };
-        found.map(|volume| volume.path).ok_or_else(external)
     }
 
     /// Returns the IDs of the tasks that have begun to write to one of these volumes, and whether each still may.
@@ -63,7 +52,7 @@ impl Volumes {
         aside: &str,
         staging_id: &str,
     ) -> Result<PathBuf, Status> {
-        let copy = LocalCopy::at(self.find_local(name).await?);
+        let copy = LocalCopy::at(local_dir(self.find(name).await?)?);
         let (staged, dir) = (copy.staged(staging_id), copy.dir.clone());
         if blocking(move || Ok(copy.is_empty())).await? {
             return Ok(staged);
@@ -85,5 +74,15 @@ impl Volumes {
         })
         .await?;
         Ok(staged)
+    }
+}
+
+fn local_dir(volume: NodeVolume) -> Result<PathBuf, Status> {
+    match volume.is_local() {
+        true => Ok(volume.path),
+        false => Err(Status::failed_precondition(format!(
+            "the volume {} has a plugin or options, so Skep cannot copy its data",
+            volume.name
+        ))),
     }
 }

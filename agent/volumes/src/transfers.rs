@@ -103,7 +103,8 @@ impl<S: Session> Transfers<S> {
         let removed = self.volumes.remove(name).await;
         if removed
             .as_ref()
-            .is_err_and(|error| error.code() == Code::NotFound)
+            .err()
+            .is_none_or(|error| error.code() == Code::NotFound)
         {
             self.volumes.forget(name).await;
         }
@@ -113,10 +114,8 @@ impl<S: Session> Transfers<S> {
 
     pub async fn send(&self, call: SendVolumeCall) -> Result<(), Status> {
         let form = form(call.content)?;
-        let copy = local(self.volumes.find(&call.name).await?)?;
-        let dir = copy.dir.clone();
-        // The empty directory would become the present copy, or a backup.
-        self.volumes.check_present(&call.name, Some(copy)).await?;
+        // An empty directory would become the present copy, or a backup.
+        let dir = local(self.volumes.find_present(&call.name).await?)?.dir;
         if matches!(form, VolumeContent::LastChanges | VolumeContent::Archive) {
             self.volumes.check_unused(&call.name).await?;
         }

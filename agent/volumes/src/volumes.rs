@@ -1,6 +1,10 @@
 //! The named volumes and the host directories of this node.
 
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 use skep_images::Turns;
@@ -10,12 +14,12 @@ use skep_model::{
 };
 use skep_proto::v1::Task;
 use skep_proto_internal::inventory::ForeignContainer;
-use tokio::{sync::watch, task::spawn_blocking};
-use tonic::Status;
+use tokio::sync::watch;
+use tonic::{Code, Status};
 
 use crate::{
     copy::{self, LocalCopy, STAGED},
-    description::{beside, change_history},
+    description::{beside, change_history, forget_history, was_synced},
     driver::{VolumeDriver, blocking},
     host_directory,
     known::{Known, Witness},
@@ -109,7 +113,17 @@ impl Volumes {
         {
             self.creating.lock().insert(name.to_owned());
         }
-        match blocking(move || copy::problem(copy.as_ref(), wanted)).await? {
+        let check = move || {
+            // A database fills an emptied volume before a sync can notice that.
+            if let Some(copy) = copy
+                .as_ref()
+                .filter(|copy| was_synced(&copy.dir) && copy.is_empty())
+            {
+                forget_history(&copy.dir)?;
+            }
+            copy::problem(copy.as_ref(), wanted)
+        };
+        match blocking(check).await? {
             None => Ok(()),
             Some(problem) => Err(Status::failed_precondition(format!(
                 "the copy of the volume {name} on this node {problem}; see `swarmctl volume inspect {name}`, and choose a copy \
@@ -120,23 +134,21 @@ impl Volumes {
 
     /// Remembers a volume of a task that ran under the last daemon, even if it is missing now.
     pub async fn remember_earlier(&self, name: String) {
-        let known = Arc::clone(&self.known);
-        if known.has(&name) {
+        if self.known.has(&name) {
             return;
         }
         let Ok(mut found) = self.list(&name).await else {
             return;
         };
         let Some(found) = found.pop() else {
-            let missing =
-                move || known.change(|known| drop(known.insert(name, Witness::default())));
-            let _ = spawn_blocking(missing).await;
-            return;
+            return self
+                .change_known(|known| drop(known.insert(name, Witness::default())))
+                .await;
         };
         // Older versions forgot host directories at each connection.
         let copy = LocalCopy::at(found.path.clone());
         if found.is_local()
-            && spawn_blocking(move || copy.has_files())
+            && blocking(move || Ok(copy.has_files()))
                 .await
                 .unwrap_or(false)
         {
@@ -148,33 +160,45 @@ impl Volumes {
     pub async fn remember(&self, name: &str) {
         let (found, volumes, is_all) = (self.list(name).await, self.clone(), name.is_empty());
         let found = found.into_iter().flatten().filter(NodeVolume::is_local);
-        let _ = spawn_blocking(move || {
-            volumes.known.change(|known| {
-                for NodeVolume { name, path, .. } in found {
-                    // An empty history shows that this volume does not continue the data of an existing standby.
-                    if volumes.creating.lock().remove(&name) {
-                        change_history(&name, &path, |_| ());
-                    }
-                    let witness = if is_directory(&name) {
-                        &path
-                    } else {
-                        volumes.driver.witness(&path)
-                    };
-                    if !(is_all && known.contains_key(&name))
-                        && let Ok(witness) = Witness::of(witness)
-                    {
-                        known.insert(name, witness);
-                    }
+        self.change_known(move |known| {
+            for NodeVolume { name, path, .. } in found {
+                // An empty history shows that this volume does not continue the data of an existing standby.
+                if volumes.creating.lock().remove(&name) {
+                    change_history(&name, &path, |_| ());
                 }
-            });
+                // No task may start empty beside a standby, even after `docker volume rm`.
+                let witness = if is_directory(&name) || was_synced(&path) {
+                    &path
+                } else {
+                    volumes.driver.witness(&path)
+                };
+                if !(is_all && known.contains_key(&name))
+                    && let Ok(witness) = Witness::of(witness)
+                {
+                    known.insert(name, witness);
+                }
+            }
         })
         .await;
     }
 
     /// Stops waiting for the disk of a volume.
     pub async fn forget(&self, name: &str) {
-        let (known, name) = (Arc::clone(&self.known), name.to_owned());
-        let _ = spawn_blocking(move || known.change(|known| drop(known.remove(&name)))).await;
+        let name = name.to_owned();
+        self.change_known(move |known| drop(known.remove(&name)))
+            .await;
+    }
+
+    async fn change_known(
+        &self,
+        change: impl FnOnce(&mut BTreeMap<String, Witness>) + Send + 'static,
+    ) {
+        let known = Arc::clone(&self.known);
+        let _ = blocking(move || {
+            known.change(change);
+            Ok(())
+        })
+        .await;
     }
 
     /// Returns the volume with this name, or all if it is empty.
@@ -198,6 +222,20 @@ impl Volumes {
         found.ok_or_else(|| Status::not_found(format!("get {name}: no such volume")))
     }
 
+    /// Like [`Self::find`], for a volume that is about to be read. The error for missing data has the remedies.
+    pub(crate) async fn find_present(&self, name: &str) -> Result<NodeVolume, Status> {
+        match self.find(name).await {
+            Ok(found) if found.is_local() => self
+                .check_present(name, Some(LocalCopy::at(found.path.clone())))
+                .await
+                .map(|()| found),
+            Err(error) if error.code() == Code::NotFound => {
+                self.check_present(name, None).await.and(Err(error))
+            }
+            found => found,
+        }
+    }
+
     /// Creates a volume unless it exists, and returns it.
     ///
     /// # Errors
@@ -219,7 +257,7 @@ impl Volumes {
             .collect()
     }
 
-    /// Deletes a volume with its data.
+    /// Deletes a volume with its data. If it has a standby, its tasks wait until a command chooses their data.
     ///
     /// # Errors
     /// Fails if it does not exist or is in use.
@@ -231,19 +269,18 @@ impl Volumes {
                 "the volume {name} is receiving data"
             )));
         }
+        let (copy, dir) = (LocalCopy::at(found.path.clone()), found.path.clone());
+        let has_standby = blocking(move || Ok(was_synced(&dir))).await?;
         self.driver.remove(name.to_owned()).await?;
-        self.forget(name).await;
-        let copy = LocalCopy::at(found.path.clone());
+        if !has_standby {
+            self.forget(name).await;
+        }
         blocking(move || copy.forget_description()).await?;
         Ok(found)
     }
 
     /// Fails if this node has had the volume, and its data is missing now.
-    pub(crate) async fn check_present(
-        &self,
-        name: &str,
-        copy: Option<LocalCopy>,
-    ) -> Result<(), Status> {
+    async fn check_present(&self, name: &str, copy: Option<LocalCopy>) -> Result<(), Status> {
         let (known, own) = (Arc::clone(&self.known), name.to_owned());
         let find = move || {
             Ok(known

@@ -12,6 +12,8 @@ use skep_proto::id;
 
 use tonic::Status;
 
+use crate::driver::blocking;
+
 /// Checks that the ID of a standby, a round or a point is safe as the name of a file.
 pub(super) fn check_id(id: String) -> Result<String, Status> {
     match id::is_valid(id.strip_prefix(Places::TEMPORARY).unwrap_or(&id)) {
@@ -60,11 +62,11 @@ impl Places {
             .into_iter()
             .filter(|id| id.starts_with(Self::TEMPORARY));
         for dir in left.map(|id| self.standby(&id)) {
-            tokio::task::spawn_blocking(move || {
+            tokio::spawn(blocking(move || {
                 // A cancelled export can still write for a moment.
                 let _lock = fs::File::open(&dir).and_then(|lock| lock.lock().map(|()| lock));
                 disk::remove_dir(&dir)
-            });
+            }));
         }
     }
 }

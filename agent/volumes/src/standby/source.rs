@@ -205,6 +205,9 @@ impl<S: Session> Source<S> {
             ));
         }
         self.dirs(&round.sources).await?;
+        for name in &names {
+            self.volumes.remember(name).await;
+        }
         Ok((round, commit))
     }
 }

@@ -234,10 +234,14 @@ impl Store {
             })?;
         }
         if was_emptied && !was_replaced && commit.empty.len() == next.sources.len() {
-            return Err(io::Error::other(
+            let (name, id) = (
+                commit.empty.first().map_or("VOLUME", String::as_str),
+                &point.id,
+            );
+            return Err(io::Error::other(format!(
                 "the primary is empty, so the standby keeps its data; restore that data with `swarmctl volume \
-                 revert`, or delete it with `swarmctl volume rm --standby`",
-            ));
+                 revert {name} {id:.12}`, or delete it with `swarmctl volume rm --standby {name}`"
+            )));
         }
         Ok(())
     }
