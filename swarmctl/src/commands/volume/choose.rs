@@ -2,7 +2,10 @@
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
-use skep_model::{reason::CopyState, volume::account::Newest};
+use skep_model::{
+    reason::CopyState,
+    volume::account::{Account, Newest},
+};
 use skep_proto::skep::{BindLocalVolumesRequest, LocalVolume, UseLocalVolumeRequest};
 use skep_proto_internal::inventory::InventoryDepth;
 use tonic::Status;
@@ -65,6 +68,9 @@ impl Use {
         for other in others {
             question += &format!(" They also get {}.", describe(&account, other));
             names.push(&other.name);
+            if own.is_some_and(|own| Account::may_differ(own, other)) {
+                session.print_warnings(&[format!("{} belongs with {name}, but one of them was replaced alone, so they may be from different moments", other.name)])?;
+            }
         }
         for main in names
             .iter()

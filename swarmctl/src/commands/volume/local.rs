@@ -121,16 +121,17 @@ pub(crate) async fn account(
     Ok(Account(inventory::read(client, names, depth).await?))
 }
 
-/// Returns a warning for each volume in use that stays as it is, while the `changed` ones of its group get other data on a node.
+/// Returns a warning for each needed volume that stays as it is, while the `changed` ones of its group get other data on a node.
 pub(super) fn unchanged_siblings(
     account: &Account,
     changed: &[&str],
     node_id: &str,
 ) -> Vec<String> {
-    let siblings = changed
-        .iter()
-        .take(1)
-        .flat_map(|name| account.siblings(name));
+    let siblings = changed.iter().take(1).flat_map(|name| {
+        account
+            .siblings(name)
+            .filter(|other| !account.is_left_over(other, name))
+    });
     let warning = |other: &LocalVolume| {
         let (name, node) = (&other.name, account.node_name(node_id));
         let effect = match other.node_id == node_id {
@@ -143,7 +144,7 @@ pub(super) fn unchanged_siblings(
         format!("{name} belongs with {}, and {effect}", changed.join(", "))
     };
     siblings
-        .filter(|other| !other.users.is_empty() && !changed.contains(&&*other.name))
+        .filter(|other| !changed.contains(&&*other.name))
         .map(warning)
         .collect()
 }

@@ -45,10 +45,7 @@ impl Account {
         if is_directory(name) || self.node_state(node_id) != Some(State::Answered) {
             return Ok(Vec::new());
         }
-        let is_used = self
-            .siblings(name)
-            .chain(self.primary(name))
-            .any(|copy| !copy.users.is_empty());
+
         let (chosen, mut others) = (self.copy(name, node_id), Vec::new());
         for primary in self
             .siblings(name)
@@ -66,7 +63,7 @@ impl Account {
                 (copy.record.is_some() || has_files(copy) || !has_files(primary))
                     && chosen.is_none_or(|chosen| self.is_same_moment(chosen, copy))
             };
-            let is_optional = is_used && primary.users.is_empty()
+            let is_optional = self.is_left_over(primary, name)
                 || primary.record.as_ref().map(Role::of) == Some(Role::Uploaded);
             match there.filter(matches) {
                 Some(copy) => others.push(copy),
@@ -81,6 +78,25 @@ impl Account {
             }
         }
         Ok(others)
+    }
+
+    /// Whether a command has replaced one of two copies alone, and tasks may not have used both since.
+    pub fn may_differ(one: &LocalVolume, other: &LocalVolume) -> bool {
+        let generation = |copy: &LocalVolume| copy.stored.as_ref().map(|stored| stored.generation);
+        match (&one.record, &other.record) {
+            _ if one.main && other.main => false,
+            (Some(one), Some(other)) => one.staging_id != other.staging_id,
+            _ => generation(one) != generation(other),
+        }
+    }
+
+    /// Whether the tasks of a volume no longer need one of its siblings. A removed stack will need all of them again.
+    pub fn is_left_over(&self, sibling: &LocalVolume, name: &str) -> bool {
+        sibling.users.is_empty()
+            && self
+                .siblings(name)
+                .chain(self.primary(name))
+                .any(|copy| !copy.users.is_empty())
     }
 
     /// Whether two copies on one node were last used together, as far as their records and descriptions tell.

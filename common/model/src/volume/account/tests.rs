@@ -231,3 +231,17 @@ fn choosing_a_copy_takes_its_whole_group_from_one_moment() {
     };
     assert_eq!(others(other_move), None);
 }
+
+#[test]
+fn a_copy_that_was_replaced_alone_may_differ_from_its_sibling() {
+    let mut copies = moved().volumes;
+    assert!(!Account::may_differ(&copies[0], &copies[OLD_WAL]));
+    for wal in [OLD_WAL, WAL] {
+        copies[wal].record.as_mut().unwrap().staging_id = "import".into();
+    }
+    assert!(Account::may_differ(&copies[0], &copies[OLD_WAL]));
+    assert!(
+        !Account::may_differ(&copies[2], &copies[WAL]),
+        "tasks have both already"
+    );
+}
