@@ -13,7 +13,12 @@ use clap::{ArgGroup, Args};
 use skep_client::{Client, lookup, resources};
 use skep_model::{
     reason::CopyState,
-    volume::{directory::is_directory, role::Role, standby::BACKUPS},
+    volume::{
+        account::{Account, Fault, Newest},
+        directory::is_directory,
+        role::Role,
+        standby::BACKUPS,
+    },
 };
 use skep_proto::{
     skep::{
@@ -22,11 +27,12 @@ use skep_proto::{
     },
     v1::ListNodesRequest,
 };
+use skep_proto_internal::inventory::InventoryDepth;
 
 use super::setup::successors;
 use crate::{
     Error,
-    commands::{Session, volume::local::Copies},
+    commands::{Session, volume::local::account},
     export::{Head, Item, VERSION, Writer},
     spec::values,
     whole_file::WholeFile,
@@ -203,13 +209,19 @@ impl Export {
             );
         }
         let mut results = Results::new();
-        for name in wanted(session, &Copies::read(client, "", "").await?)? {
+        let account = account(client, "", InventoryDepth::Search).await?;
+        for name in wanted(session, &account)? {
             if !results.contains_key(&name) {
                 let failure = of_cluster(
                     self.write_volumes(client, &name, &mut writer, &mut results)
                         .await,
                 )?;
                 results.extend(failure.map(|why| (name, why)));
+            }
+        }
+        for (name, error) in results.iter_mut().filter(|(_, error)| error.is_empty()) {
+            if matches!(account.newest(name), Newest::Standby(_, Fault::Behind)) {
+                *error = "only its standby has its newest writes; see `swarmctl doctor`".to_owned();
             }
         }
         writer.finish()?;
@@ -282,15 +294,15 @@ fn of_cluster(result: Result<(), Error>) -> Result<Option<String>, Error> {
 }
 
 /// Returns the names of the volumes with data of their own, and warns of the data that an export cannot have.
-fn wanted(session: &mut Session<'_>, copies: &Copies) -> Result<BTreeSet<String>, Error> {
+fn wanted(session: &mut Session<'_>, account: &Account) -> Result<BTreeSet<String>, Error> {
     let (mut names, mut others, mut idle) = (BTreeSet::new(), Vec::new(), Vec::new());
-    for copy in &copies.all {
+    for copy in &account.volumes {
         let is_unused = copy
             .record
             .as_ref()
             .is_none_or(|record| Role::of(record) != Role::Primary);
         let was_never_created = CopyState::of(copy) == CopyState::Missing && copy.users.is_empty();
-        let place = format!("{} on {}", copy.name, copies.node(&copy.node_id));
+        let place = format!("{} on {}", copy.name, account.node_name(&copy.node_id));
         let has_files = copy.stored.as_ref().is_some_and(|stored| !stored.empty);
         match copy.main && !is_directory(&copy.name) {
             _ if has_files
