@@ -9,6 +9,8 @@ mod operation;
 pub(crate) mod standbys;
 mod unwritten;
 
+use std::sync::Arc;
+
 use futures_util::StreamExt as _;
 use skep_model::volume::{account::Account, check_name, directory::is_directory};
 use skep_orchestrator::volumes;
@@ -24,14 +26,24 @@ use skep_proto_internal::inventory::{
 };
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-pub(crate) use self::{
-    operation::{greet, release_all},
-    unwritten::watch_unwritten,
+pub(crate) use self::{operation::release_all, unwritten::watch_unwritten};
+use crate::{
+    broker::Messages,
+    node_commands::{CommandBroker, Term},
 };
-use crate::{broker::Messages, node_commands::CommandBroker};
 
 /// The largest number of names in a request for an inventory.
 const MAX_NAMES: usize = 1000;
+
+/// Sends its records to a node that has begun to listen, and asks it for its standbys.
+pub(crate) fn greet(term: Arc<Term>, node_id: String) {
+    tokio::spawn(operation::keep_settling(
+        term.clone(),
+        node_id.clone(),
+        None,
+    ));
+    tokio::spawn(standbys::discovery::discover(term, node_id));
+}
 
 fn check(name: &str) -> Result<(), Status> {
     if is_directory(name) {

@@ -2,10 +2,13 @@
 
 use skep_model::{
     constraint, node,
-    reason::{Obstacle, Waiting},
-    volume::split,
+    reason::{Obstacle, Waiting, after_removal},
+    volume::{self, split},
 };
-use skep_proto::v1::{Node, Service, Task, TaskState, service_spec::Mode};
+use skep_proto::{
+    skep::VolumeRecord,
+    v1::{Node, Service, Task, TaskState, service_spec::Mode},
+};
 
 use super::{
     advice,
@@ -70,7 +73,9 @@ fn missing_tasks(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Di
     let is_replicated = matches!(service.spec().mode, Some(Mode::Replicated(_)));
     let is_full =
         matches!(waiting, Some(Waiting::NoNode { .. })) && (1..desired).contains(&running);
-    let remedy = waiting.as_ref().and_then(|waiting| remedy(facts, waiting));
+    let remedy = waiting
+        .as_ref()
+        .and_then(|waiting| remedy(facts, service, waiting));
     let remedy = remedy.or_else(|| more_nodes(facts, service));
     let remedy = remedy.unwrap_or_else(|| match is_replicated && is_full {
         true => format!("add nodes, or run fewer tasks: swarmctl service scale {name}={running}"),
@@ -109,7 +114,7 @@ fn missing_tasks(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Di
 }
 
 /// Returns the scheduler's remedy. If the node of the task's volume can take tasks again, that comes first.
-fn remedy(facts: &Facts, waiting: &Waiting) -> Option<String> {
+fn remedy(facts: &Facts, service: &Service, waiting: &Waiting) -> Option<String> {
     let remedy = waiting.remedy()?;
     if let Waiting::Volume {
         name,
@@ -120,8 +125,25 @@ fn remedy(facts: &Facts, waiting: &Waiting) -> Option<String> {
             [name, other].map(|name| facts.account.primary(name)?.record.as_ref())
     {
         return Some(split::remedy(one, other, &facts.volumes, |id| {
-            facts.node_name(id)
+            facts.node(id).map(|node| node::name(node).to_owned())
         }));
+    }
+    if let Waiting::Volume {
+        node,
+        obstacle: Obstacle::Closed,
+        ..
+    } = waiting
+        && let Some(VolumeRecord { name, .. }) = facts.volumes.iter().find(|record| {
+            record.outdated
+                && facts.node_name(&record.node_id) == *node
+                && facts.account.primary(&record.name).is_none()
+                && volume::named(service.spec().task()).any(|mount| mount.source == record.name)
+        })
+    {
+        return Some(format!(
+            "continue on the stale copy with `swarmctl volume use {name} --node {node}`, or start empty with \
+             `swarmctl volume use {name} --empty --node {node}`"
+        ));
     }
     let Waiting::Volume {
         name,
@@ -135,6 +157,16 @@ fn remedy(facts: &Facts, waiting: &Waiting) -> Option<String> {
         .volumes
         .iter()
         .filter(|record| record.name == *name && !record.outdated);
+    // Its disk may be back under another ID, with newer data than the standby.
+    if records
+        .clone()
+        .any(|record| record.node_id == *node && facts.node(node).is_none())
+    {
+        return Some(format!(
+            "{}. Or continue on the standby with `swarmctl volume failover {name}`",
+            after_removal(name)
+        ));
+    }
     let holders = records.filter_map(|record| facts.node(&record.node_id));
     let mut holders = holders.filter(|holder| node::name(holder) == node);
     Some(

@@ -241,7 +241,7 @@ impl State {
         let one = primaries.first()?;
         let other = primaries.iter().find(|copy| copy.node_id != one.node_id)?;
         let remedy = split::remedy(one, other, &self.volumes, |id| {
-            self.node_name(id).to_owned()
+            self.node(id).map(|node| node::name(node).to_owned())
         });
         let [one, other] = [one, other]
             .map(|copy| format!("{} is on {}", copy.name, self.node_name(&copy.node_id)));

@@ -14,7 +14,7 @@ use std::fmt;
 
 pub use self::{
     volume::{CopyState, Hold},
-    waiting::{Absence, Obstacle, Waiting, free_from_volume, no_node},
+    waiting::{Absence, Obstacle, Waiting, after_removal, free_from_volume, no_node},
 };
 
 /// The reason why a task has ended, if its exit code does not tell it.

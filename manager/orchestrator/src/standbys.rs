@@ -17,10 +17,10 @@ mod sync;
 
 pub(crate) use self::failover::require_lease;
 pub use self::{
-    failover::{Duty, check_loss, tidy},
+    failover::{Duty, check_loss, leased_tasks, tidy},
     leases::{Leases, needs_lease},
     membership::{last_copy_on, rediscover},
-    pace::Pace,
+    pace::{Next, Pace},
     protected::{Protected, protected, sources},
     records::{
         Standby, adopt, all, cleared, discard, discard_orphans, find, forget, note_empty,

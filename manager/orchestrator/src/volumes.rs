@@ -13,6 +13,7 @@ mod changes;
 mod group;
 mod ledger;
 pub mod moves;
+pub mod replacements;
 mod site;
 mod users;
 
@@ -32,14 +33,14 @@ pub use skep_model::volume::role::Cause;
 
 pub use self::{
     changes::{
-        Move, Switch, adopt, bind, check_managers, condemn, forget, hold, mark_written, plan_move,
-        release, switch,
+        Move, Switch, adopt, bind, check_managers, check_sources, condemn, forget, hold,
+        mark_written, plan_move, release, switch,
     },
     group::{Group, groups},
     users::Users,
 };
 pub(crate) use self::{
-    changes::{fence, follow},
+    changes::{fence, follow, reunion},
     ledger::{Ledger, claim_last_copies, survey},
     site::{Anchor, Site, Tie, first_copy, has_written, of_service},
 };

@@ -4,7 +4,7 @@ use std::{future::ready, sync::Arc};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skep_model::{features::VOLUMES, reason::Hold, volume::directory::is_directory};
-use skep_orchestrator::volumes::{self, Cause, Switch, Users};
+use skep_orchestrator::volumes::{self, Switch, Users, replacements};
 use skep_proto::skep::{
     CheckpointChunk, ExportLocalVolumeRequest, ImportLocalVolumeRequest, SendVolumeCall,
     UseLocalVolumeRequest, VolumeContent, node_call::Call,
@@ -13,7 +13,10 @@ use skep_proto_internal::inventory::{InventoryDepth, inventory_node::State};
 use tokio::{sync::mpsc, time::timeout};
 use tonic::Status;
 
-use super::{inventory::Query, operation::Operation};
+use super::{
+    inventory::Query,
+    operation::{Operation, refused},
+};
 use crate::{
     broker::Messages,
     node_commands::{
@@ -90,33 +93,9 @@ pub(super) async fn export(
     Ok(chunks.chain(end).boxed())
 }
 
-/// Returns the switch that replaces the content of a volume. The node is that of its main copy if the ID is empty.
 fn replacement(term: &Term, name: &str, node_id: &str) -> Result<Switch, Status> {
-    let snapshot = term.store.snapshot();
-    volumes::check_writable(&snapshot, name).map_err(Status::failed_precondition)?;
-    let main = match Users::of(&snapshot).main(name) {
-        Err(why) if node_id.is_empty() => return Err(Status::failed_precondition(why)),
-        main => main.ok().flatten().map(|it| it.node_id.clone()),
-    };
-    let to = Some(node_id)
-        .filter(|it| !it.is_empty())
-        .or(main.as_deref());
-    let to = to.ok_or_else(|| {
-        Status::invalid_argument(format!(
-            "no node has the volume {name} yet; name one with --node"
-        ))
-    })?;
-    let switch = Switch {
-        name: name.to_owned(),
-        to: term.node(to)?.id.clone(),
-        from: main.clone().filter(|it| it != to),
-        stored: 0,
-        cause: Cause::Replacement,
-    };
-    if switch.from.is_some() {
-        volumes::check_managers(&snapshot).map_err(Status::failed_precondition)?;
-    }
-    Ok(switch)
+    let switch = replacements::replace(&term.store.snapshot(), name, node_id).map_err(refused)?;
+    term.node(&switch.to).map(|_| switch)
 }
 
 async fn finish(

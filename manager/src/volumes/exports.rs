@@ -5,6 +5,7 @@ use std::{future::ready, sync::Arc, time::Duration};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skep_model::{
     cluster_image,
+    reason::after_removal,
     volume::{
         check_name,
         directory::is_directory,
@@ -176,6 +177,12 @@ impl Export {
                 "this copy of the volume is stale, so there is no task to pause; export it \
                  without --frozen",
             ));
+        }
+        if term.node(&copy.node_id).is_err() {
+            return Err(Status::not_found(format!(
+                "its node has left the cluster; {}",
+                after_removal(&copy.name)
+            )));
         }
         let group = Group::of(&snapshot, &users, copy);
         let services = group

@@ -12,7 +12,7 @@ use skep_model::{reason::Hold, volume::directory::is_directory};
 use skep_orchestrator::{
     reconciler::Plan,
     restored,
-    volumes::{self, Switch},
+    volumes::{self, Switch, replacements::Refusal},
 };
 use skep_proto::{
     id,
@@ -42,6 +42,13 @@ const LOOK: Duration = Duration::from_millis(10);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The time in which an operation must have ended after its client has left, so that the next one can begin.
 const ENDING: Duration = Duration::from_secs(3);
+
+pub(super) fn refused(refusal: Refusal) -> Status {
+    match refusal {
+        Refusal::NoNode(_) => Status::invalid_argument(refusal.to_string()),
+        _ => Status::failed_precondition(refusal.to_string()),
+    }
+}
 
 /// Releases the holds of earlier leaders.
 pub(crate) async fn release_all(store: &Store) -> Result<(), Status> {
@@ -97,13 +104,12 @@ async fn settle(
         .map(drop)
 }
 
-/// Sends all its records to a node that has begun to listen.
-pub(crate) fn greet(term: Arc<Term>, node_id: String) {
-    tokio::spawn(keep_settling(term, node_id, None));
-}
-
 /// Repeats [`settle`] until it succeeds, or the node has lost its stream.
-async fn keep_settling(term: Arc<Term>, node_id: String, of: Option<(String, Vec<String>)>) {
+pub(super) async fn keep_settling(
+    term: Arc<Term>,
+    node_id: String,
+    of: Option<(String, Vec<String>)>,
+) {
     let (session, mut reported) = (term.session(&node_id), String::new());
     // The records of a backup must not make a node delete what it has staged since.
     let _ = term.run(backup::resumed(&term.store)).await;
@@ -178,7 +184,11 @@ impl Operation {
     pub async fn of_switches(term: &Arc<Term>, switches: &[Switch]) -> Result<Self, Status> {
         let names = BTreeSet::from_iter(switches.iter().map(|switch| switch.name.clone()));
         let nodes = Vec::from_iter(BTreeSet::from_iter(switches.iter().flat_map(Switch::nodes)));
-        Self::begin(term, Vec::from_iter(names), &nodes).await
+        let operation = Self::begin(term, Vec::from_iter(names), &nodes).await?;
+        // The operation for which this one has waited may have moved the volumes.
+        volumes::check_sources(&term.store.snapshot(), switches)
+            .map_err(Status::failed_precondition)?;
+        Ok(operation)
     }
 
     /// Asks a node for a volume.

@@ -1,7 +1,7 @@
 //! The services `Standbys` and `Leases`. The decisions are in [`skep_orchestrator::standbys`].
 
 mod calls;
-mod discovery;
+pub(super) mod discovery;
 mod failover;
 mod keeper;
 pub(super) mod list;

@@ -6,6 +6,7 @@ use futures_util::{StreamExt as _, stream};
 use skep_model::volume::role::Role;
 use skep_orchestrator::volumes;
 use skep_proto::skep::{FindWrittenCall, node_call::Call};
+use skep_store::{Kind, Route};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tracing::debug;
@@ -23,6 +24,7 @@ pub(crate) async fn watch_unwritten(broker: CommandBroker) {
     let Ok(term) = broker.term() else { return };
     while term.run(sleep(LOOK)).await.is_ok() {
         let mut by_node = BTreeMap::<String, Vec<String>>::new();
+        let (_, mut changes) = term.store.watch([Route::Kind(Kind::Resource)]);
         let copies = volumes::copies(&term.store.snapshot(), "");
         for copy in copies
             .iter()
@@ -30,6 +32,9 @@ pub(crate) async fn watch_unwritten(broker: CommandBroker) {
         {
             let names = by_node.entry(copy.node_id.clone()).or_default();
             names.push(copy.name.clone());
+        }
+        if by_node.is_empty() {
+            let _ = term.run(changes.next()).await;
         }
         let checks = stream::iter(by_node).for_each_concurrent(PARALLEL, |(node_id, names)| {
             let term = term.clone();

@@ -174,10 +174,7 @@ impl Waiting {
                 Obstacle::Absent { .. } | Obstacle::Unfit { .. } => {
                     format!("move the volume with {}", moves(name))
                 }
-                Obstacle::Left => {
-                    let (hint, others) = (joined_again(name, "NODE"), replacements(name));
-                    format!("{hint}; otherwise {others}")
-                }
+                Obstacle::Left => after_removal(name),
                 Obstacle::Lost => format!(
                     "wait for it, or continue on the standby with `swarmctl volume failover {name}`"
                 ),
@@ -214,6 +211,15 @@ impl fmt::Display for Waiting {
 
 fn stop_first(service: &str) -> String {
     format!(". To stop it first: {STOP_FIRST} {service}")
+}
+
+/// Returns the advice for a volume whose node has left the cluster.
+pub fn after_removal(volume: &str) -> String {
+    format!(
+        "{}; otherwise {}",
+        joined_again(volume, "NODE"),
+        replacements(volume)
+    )
 }
 
 fn joined_again(volume: &str, node: &str) -> String {

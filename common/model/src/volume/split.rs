@@ -3,6 +3,7 @@
 use skep_proto::skep::VolumeRecord;
 
 use super::{directory::is_directory, is_ancestor, role::Role};
+use crate::reason::after_removal;
 
 /// Whether `replaced` has left `kept` behind by getting other data. The two are then from different moments.
 ///
@@ -28,12 +29,25 @@ pub fn has_left<'a>(
 }
 
 /// Returns the remedy for two primaries on different nodes. It never joins data from different moments.
+///
+/// `member_name` returns `None` for the ID of a node that has left.
 pub fn remedy(
     one: &VolumeRecord,
     other: &VolumeRecord,
     records: &[VolumeRecord],
-    node_name: impl Fn(&str) -> String,
+    member_name: impl Fn(&str) -> Option<String>,
 ) -> String {
+    if let Some(stranded) = [one, other]
+        .into_iter()
+        .find(|copy| member_name(&copy.node_id).is_none())
+    {
+        return format!(
+            "the node of {} has left the cluster; {}",
+            stranded.name,
+            after_removal(&stranded.name)
+        );
+    }
+    let node_name = |id| member_name(id).unwrap_or_default();
     let orders = [(one, other), (other, one)];
     if let Some((anchor, directory)) = orders
         .into_iter()
@@ -61,7 +75,8 @@ pub fn remedy(
     );
     format!(
         "return both to their data on {old} with `swarmctl volume use {name} --node {old}`, or give {name} data that \
-         matches {} with `swarmctl volume import {name} FILE --node {new}`",
+         matches {} with `swarmctl volume import {name} FILE --node {new}`, or start it empty with \
+         `swarmctl volume use {name} --empty --node {new}`",
         replaced.name
     )
 }
@@ -92,6 +107,12 @@ mod tests {
             (&data, &wal, &[], "move wal --to old"),
             (
                 &data,
+                &record("wal", "gone", "db"),
+                &[],
+                "use wal --node NODE",
+            ),
+            (
+                &data,
                 &record("files", "new", "web"),
                 &replaced,
                 "move files --to old",
@@ -103,7 +124,9 @@ mod tests {
                 "use /dumps --node old",
             ),
         ] {
-            let text = remedy(one, other, records, str::to_owned);
+            let text = remedy(one, other, records, |id| {
+                (id != "gone").then(|| id.to_owned())
+            });
             assert!(text.contains(command), "{text}");
         }
     }

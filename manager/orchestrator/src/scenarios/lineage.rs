@@ -111,3 +111,16 @@ fn a_move_keeps_a_copy_that_a_task_has_created_during_the_transfer() {
     let refusal = switch(&mut world, "n0", "n1", Cause::Move).unwrap_err();
     assert!(refusal.contains("volume rm data --node n1"), "{refusal}");
 }
+
+#[test]
+fn a_replacement_that_was_planned_before_a_move_makes_no_second_primary() {
+    let mut world = world(1, &["data"]);
+    switch(&mut world, "n0", "n1", Cause::Move).unwrap();
+    for to in ["n0", "n2"] {
+        assert!(
+            switch(&mut world, "n0", to, Cause::Replacement)
+                .unwrap_err()
+                .contains("try again")
+        );
+    }
+}

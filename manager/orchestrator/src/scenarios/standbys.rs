@@ -20,8 +20,11 @@ use super::{
 use crate::{
     leftovers::Leftovers,
     reconciler::Plan,
-    standbys::{self, Duty, Leases, Protected, Standby, check_loss},
-    volumes::{self, Cause, Switch},
+    standbys::{self, Duty, Leases, Next, Pace, Protected, Standby, check_loss},
+    volumes::{
+        self, Cause, Switch,
+        replacements::{self, Refusal},
+    },
     world::{SERVICE, World},
 };
 
@@ -492,4 +495,92 @@ fn the_volumes_of_a_removed_service_still_move_together() {
     world.pass(30 * SECOND);
     let planned = volumes::plan_move(&world.snapshot(), "wal", ("", "n1"), world.now(), |_| None);
     assert_eq!(planned.unwrap().names, ["data", "wal"]);
+}
+
+#[test]
+fn half_of_a_group_neither_syncs_nor_fails_over_nor_reverts() {
+    let (mut world, _) = with_lease();
+    let standby = arrange(&mut world, false).unwrap();
+    let point = StandbyPoint {
+        sources: protected(&world).sources(&world.snapshot()),
+        ..Default::default()
+    };
+    let fail_over = |world: &World| {
+        replacements::fail_over(&world.snapshot(), &standby, &point, Cause::Replacement)
+            .map(|all| all.len())
+    };
+    let revert = |world: &World| {
+        replacements::revert(&world.snapshot(), &standby, &point).map(|all| all.len())
+    };
+    assert_eq!([fail_over(&world), revert(&world)], [Ok(2), Ok(2)]);
+
+    let switch = replacements::replace(&world.snapshot(), "wal", &standby.node_id).unwrap();
+    let held = volumes::hold(
+        &world.snapshot(),
+        [("wal", "n0")].into_iter(),
+        &Hold::Replacement,
+    )
+    .unwrap();
+    commit(&mut world, held);
+    world.rest();
+    let switched = volumes::switch(&world.snapshot(), &[switch], "staged").unwrap();
+    commit(&mut world, switched);
+    world.rest();
+
+    assert_eq!(fail_over(&world), Err(Refusal::SameNode("wal".into())));
+    assert_eq!(revert(&world), Err(Refusal::OtherGroup("wal".into())));
+    let halves: [_; 2] = standbys::protected(&world.snapshot()).try_into().unwrap();
+    for half in halves {
+        let why = half
+            .arrange(&world.snapshot(), false, world.now(), |_| true)
+            .unwrap_err();
+        assert!(why.contains("swarmctl volume use data --node"), "{why}");
+        assert!(matches!(
+            half.duty(&world.snapshot(), world.now()),
+            Duty::Impossible(_)
+        ));
+    }
+}
+
+#[test]
+fn a_sync_is_due_by_the_age_of_its_point_or_after_the_loss_of_its_standby() {
+    let (mut world, mut pace) = (with_standby(), Pace::default());
+    let point = StandbyPoint {
+        sources: protected(&world).sources(&world.snapshot()),
+        time: Some(world.now().into()),
+        ..Default::default()
+    };
+    let mut next = |world: &World, point, seconds: u32| {
+        pace.next(
+            &world.snapshot(),
+            &protected(world),
+            point,
+            seconds * SECOND,
+            world.now(),
+        )
+    };
+    assert_eq!(next(&world, None, 0), Next::Sync);
+    assert_eq!(next(&world, Some(&point), 20), Next::Wait(40 * SECOND));
+    let node_id = arrange(&mut world, false).unwrap().node_id.clone();
+    lose(&mut world, &node_id);
+    assert_eq!(next(&world, Some(&point), 60), Next::Sync);
+    assert_eq!(next(&world, Some(&point), 360), Next::Replace);
+    arrange(&mut world, true).unwrap();
+    assert_eq!(next(&world, None, 361), Next::Sync);
+}
+
+#[test]
+fn a_failover_stays_due_only_while_its_node_is_down_and_all_leases_are_revoked() {
+    let (mut world, ids) = with_lease();
+    let planned = protected(&world);
+    let is_due = |world: &World, revoked| {
+        planned
+            .check_failover(&world.snapshot(), revoked, world.now())
+            .is_ok()
+    };
+    assert!(!is_due(&world, &ids[..]));
+    lose(&mut world, "n0");
+    assert!(is_due(&world, &ids[..]) && !is_due(&world, &[]));
+    let switch = replacements::replace(&world.snapshot(), "data", "n1").unwrap();
+    assert_eq!(standbys::leased_tasks(&world.snapshot(), &[switch]), ids);
 }

@@ -22,7 +22,7 @@ use crate::{
     facts::{is_down, is_on_node, state},
     reconciler::Plan,
     time::Time,
-    volumes,
+    volumes::{self, Switch},
 };
 
 /// The next step towards an automatic failover.
@@ -129,6 +129,22 @@ impl Protected {
         }
     }
 
+    /// Checks that a failover is still due, and that only these tasks can write.
+    ///
+    /// # Errors
+    /// Says that it is not.
+    pub fn check_failover(
+        &self,
+        snapshot: &Snapshot,
+        revoked: &[String],
+        now: Time,
+    ) -> Result<(), String> {
+        match self.refresh(snapshot).map(|present| present.duty(snapshot, now)) {
+Some(Duty::FailOver(ids)) if ids.iter().all(|id| revoked.contains(id)) => Ok(()),
+_ => Err("the failover was cancelled because the node has returned, or the service has changed".to_owned()),
+}
+    }
+
     /// Records that a node has given leases to these tasks.
     ///
     /// # Errors
@@ -144,6 +160,28 @@ impl Protected {
         })?;
         Ok(plan)
     }
+}
+
+/// Returns the IDs of the tasks that have a lease on the copies which these switches leave.
+pub fn leased_tasks(snapshot: &Snapshot, switches: &[Switch]) -> Vec<String> {
+    let standbys = all(snapshot);
+    let tasks = switches
+        .iter()
+        .filter_map(|switch| {
+            Some(volumes::tasks_on(
+                snapshot,
+                &switch.name,
+                switch.from.as_ref()?,
+            ))
+        })
+        .flatten();
+    let leased = tasks.filter(|task| {
+        needs_lease(task)
+            || standbys
+                .iter()
+                .any(|standby| standby.fenced_task_ids.contains(&task.id))
+    });
+    leased.map(|task| task.id.clone()).collect()
 }
 
 /// Whether a node and each possible leader know the label [`NEEDS_LEASE`].

@@ -2,35 +2,81 @@
 
 use std::time::Duration;
 
+use skep_model::volume::standby::age;
+use skep_proto::skep::StandbyPoint;
+use skep_store::Snapshot;
+
+use super::Protected;
+use crate::time::Time;
+
 /// The pause after the first failed round. It doubles up to the interval.
 const RETRY: Duration = Duration::from_secs(5);
 /// The number of intervals after which a standby on a node that cannot run the tasks is lost, and the limits of that time.
 const PATIENCE: u32 = 5;
 const PATIENCE_LIMITS: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(600)];
 
+/// The next step for the standby of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Next {
+    /// Nothing is due for this time, unless the store changes.
+    Wait(Duration),
+    /// A round is due.
+    Sync,
+    /// The standby is lost, so the round should go to another node.
+    Replace,
+}
+
 /// Decides when the next round begins, and when a standby is lost.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Pace {
     /// The start of the last round that has succeeded, or the end of one that has failed.
     last: Option<Duration>,
     failures: u32,
     unfit_since: Option<Duration>,
+    standby_id: Option<String>,
 }
 
 impl Pace {
-    /// Whether a round should begin. `age` is that of the newest point, if it is from the present copies.
-    pub fn is_due(&self, now: Duration, interval: Duration, age: Option<Duration>) -> bool {
+    /// Returns the next step. `point` is the newest recovery point of the group's standby, and `time` the wall clock.
+    pub fn next(
+        &mut self,
+        snapshot: &Snapshot,
+        protected: &Protected,
+        point: Option<&StandbyPoint>,
+        now: Duration,
+        time: Time,
+    ) -> Next {
+        let (standby, interval) = (protected.standby(snapshot), protected.protection.interval);
+        let id = standby.as_ref().map(|standby| standby.id.clone());
+        if std::mem::replace(&mut self.standby_id, id.clone()) != id {
+            self.unfit_since = None;
+        }
+        self.observe(
+            now,
+            standby.is_none_or(|standby| protected.group.fits(snapshot, &standby.node_id, time)),
+        );
+        let point = point.filter(|point| point.sources == protected.sources(snapshot));
+        match self.due_at(now, interval, point.map(|point| age(point, time.into()))) {
+            due if due > now => Next::Wait(due - now),
+            _ if self.is_lost(now, interval) => Next::Replace,
+            _ => Next::Sync,
+        }
+    }
+
+    /// Returns the time of the next round. `age` is that of the newest point, if it is from the present copies.
+    fn due_at(&self, now: Duration, interval: Duration, age: Option<Duration>) -> Duration {
         match (self.last, self.failures, age) {
             (Some(last), 1.., _) => {
-                now >= last
-                    + RETRY
-                        .saturating_mul(1 << (self.failures - 1).min(16))
-                        .min(interval)
+                last + RETRY
+                    .saturating_mul(1 << (self.failures - 1).min(16))
+                    .min(interval)
             }
-            (_, _, None) => true,
-            (Some(last), 0, Some(_)) => now >= last + interval || self.is_lost(now, interval),
+            (_, _, None) => now,
+            (Some(last), 0, Some(_)) => self.lost_at(interval).min(last + interval),
             // The clock of the last leader may have been ahead.
-            (None, _, Some(age)) => age.max(now) >= interval || self.is_lost(now, interval),
+            (None, _, Some(age)) => self
+                .lost_at(interval)
+                .min(now + interval.saturating_sub(age.max(now))),
         }
     }
 
@@ -47,15 +93,19 @@ impl Pace {
     }
 
     /// Notes whether the node of the standby could run the tasks.
-    pub fn observe(&mut self, now: Duration, fits: bool) {
+    fn observe(&mut self, now: Duration, fits: bool) {
         self.unfit_since = (!fits).then(|| self.unfit_since.unwrap_or(now));
     }
 
-    /// Whether another node should get the standby. A reboot is no reason to copy everything again.
-    pub fn is_lost(&self, now: Duration, interval: Duration) -> bool {
+    fn is_lost(&self, now: Duration, interval: Duration) -> bool {
+        now >= self.lost_at(interval)
+    }
+
+    /// Returns the time from which another node should get the standby. A reboot is no reason to copy everything again.
+    fn lost_at(&self, interval: Duration) -> Duration {
         let patience = (interval * PATIENCE).clamp(PATIENCE_LIMITS[0], PATIENCE_LIMITS[1]);
         self.unfit_since
-            .is_some_and(|since| now >= since + patience)
+            .map_or(Duration::MAX, |since| since + patience)
     }
 }
 
@@ -67,9 +117,8 @@ mod tests {
 
     fn next(pace: &Pace, from: u64, interval: Duration, age: Option<u64>) -> u64 {
         let age = age.map(Duration::from_secs);
-        (from..)
-            .find(|now| pace.is_due(Duration::from_secs(*now), interval, age))
-            .unwrap()
+        pace.due_at(Duration::from_secs(from), interval, age)
+            .as_secs()
     }
 
     #[test]

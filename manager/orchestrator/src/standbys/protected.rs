@@ -6,6 +6,7 @@ use skep_model::{
     features::STANDBYS,
     labels::SHARED,
     node,
+    reason::after_removal,
     volume::{directory::is_directory, standby::Protection},
 };
 use skep_proto::{
@@ -21,7 +22,7 @@ use crate::{
     networks::native::names,
     reconciler::Plan,
     time::Time,
-    volumes::{self, Group, Users},
+    volumes::{self, Group, Recorded, Users},
 };
 
 /// Volumes that should have a standby.
@@ -83,6 +84,13 @@ pub fn sources(snapshot: &Snapshot, names: &[String], node_id: &str) -> Vec<Poin
 }
 
 impl Protected {
+    /// Returns the same volumes in a later snapshot, unless their group has changed.
+    pub fn refresh(&self, snapshot: &Snapshot) -> Option<Self> {
+        protected(snapshot)
+            .into_iter()
+            .find(|present| present.group.names == self.group.names)
+    }
+
     /// Returns the standby that gets the points.
     pub fn standby(&self, snapshot: &Snapshot) -> Option<Standby> {
         let mut all = records::all(snapshot).into_iter();
@@ -111,6 +119,27 @@ impl Protected {
                  {SHARED} if all nodes have it"
             ));
         }
+        // A recovery point of half a database would replace the whole one.
+        let is_needed = |copy: &Recorded| {
+            copy.services
+                .iter()
+                .any(|name| self.services.contains(name))
+        };
+        let mut own = self
+            .group
+            .names
+            .iter()
+            .filter_map(|name| volumes::copy_on(snapshot, name, &self.group.node_id));
+        if let Some(other) = self.group.apart.iter().find(|copy| is_needed(copy))
+            && let Some(own) = own.find(is_needed)
+        {
+            return Err(format!(
+                "{} and {} are on different nodes; {}",
+                own.name,
+                other.name,
+                volumes::reunion(snapshot, &own, other)
+            ));
+        }
         let nodes = snapshot.all::<Node>().map(|node| &**node);
         let involved =
             nodes.filter(|node| node.role() == NodeRole::Manager || node.id == self.group.node_id);
@@ -135,9 +164,15 @@ impl Protected {
     ) -> Result<Plan, String> {
         self.check(snapshot)?;
         let (group, source) = (&self.group, snapshot.get::<Node>(&self.group.node_id));
-        if is_down(source.map(|node| &**node)) {
-            let name = source.map_or("of the primary", |node| node::name(node));
-            return Err(format!("the node {name} is down"));
+        let Some(source) = source else {
+            let first = group.names.first().map_or("VOLUME", String::as_str);
+            return Err(format!(
+                "the node of the primary has left the cluster; {}",
+                after_removal(first)
+            ));
+        };
+        if is_down(Some(source)) {
+            return Err(format!("the node {} is down", node::name(source)));
         }
         let present = self.standby(snapshot).filter(|standby| {
             standby.node_id != group.node_id && snapshot.get::<Node>(&standby.node_id).is_some()

@@ -138,26 +138,35 @@ pub fn plan_move(
 /// Checks that a move would not bring a group to one of its volumes that has got other data.
 fn check_moments(snapshot: &Snapshot, group: &Group) -> Result<(), String> {
     for replaced in &group.apart {
-        let records = Vec::from_iter(
-            copies(snapshot, &replaced.name)
-                .iter()
-                .map(|copy| VolumeRecord::clone(copy)),
-        );
+        let records = copies(snapshot, &replaced.name);
         let mut own = group
             .names
             .iter()
             .filter_map(|name| copy_on(snapshot, name, &group.node_id));
-        if let Some(kept) = own.find(|kept| split::has_left(replaced, kept, &records)) {
-            let remedy = split::remedy(replaced, &kept, &records, |id| {
-                node_name(snapshot, id).to_owned()
-            });
+        if let Some(kept) =
+            own.find(|kept| split::has_left(replaced, kept, records.iter().map(|copy| &**copy)))
+        {
             return Err(format!(
-                "it belongs with {}, which has data from another moment; {remedy}",
-                replaced.name
+                "it belongs with {}, which has data from another moment; {}",
+                replaced.name,
+                reunion(snapshot, replaced, &kept)
             ));
         }
     }
     Ok(())
+}
+
+/// Returns the remedy for two primaries that belong on one node.
+pub(crate) fn reunion(snapshot: &Snapshot, one: &Recorded, other: &Recorded) -> String {
+    let records = [one, other]
+        .into_iter()
+        .flat_map(|copy| copies(snapshot, &copy.name));
+    let records = Vec::from_iter(records.map(|copy| copy.record));
+    split::remedy(one, other, &records, |id| {
+        snapshot
+            .get::<Node>(id)
+            .map(|_| node_name(snapshot, id).to_owned())
+    })
 }
 
 /// Whether a move between these nodes would replace a copy that is no ancestor of the moved one.
@@ -194,6 +203,25 @@ pub fn release(snapshot: &Snapshot, name: &str) -> Plan {
         copy.change(&mut plan, |record| record.hold.clear());
     }
     plan
+}
+
+/// Checks that no other command has taken the primaries elsewhere since these switches were planned.
+///
+/// # Errors
+/// Names the volume that would get a second primary.
+pub fn check_sources(snapshot: &Snapshot, switches: &[Switch]) -> Result<(), String> {
+    let has_moved = |switch: &&Switch| match &switch.from {
+        Some(from) => copy_on(snapshot, &switch.name, from).is_some_and(|copy| copy.outdated),
+        None => {
+            matches!(Users::of(snapshot).main(&switch.name), Ok(Some(primary)) if primary.node_id != switch.to)
+        }
+    };
+    switches.iter().find(has_moved).map_or(Ok(()), |switch| {
+        Err(format!(
+            "the volume {} has got another node meanwhile; try again",
+            switch.name
+        ))
+    })
 }
 
 /// Gives volumes the content that their new nodes have staged, and releases them. The ID is empty for a stock engine,
@@ -256,7 +284,7 @@ pub fn switch(snapshot: &Snapshot, switches: &[Switch], staging_id: &str) -> Res
         };
         supersede(&mut plan, from, to, record, switch.cause);
     }
-    Ok(plan)
+    check_sources(snapshot, switches).map(|()| plan)
 }
 
 /// Writes `record` in place of `to`, with the services of both old copies. The copy `from` becomes outdated, and

@@ -118,3 +118,80 @@ impl Move {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    use skep_proto::{
+        skep::{LocalVolume, StoredVolume, VolumeRecord},
+        v1::Node,
+    };
+    use skep_proto_internal::inventory::{Inventory, InventoryNode};
+
+    /// Checks a move back to the copy that an earlier move has left.
+    fn problem(edit: fn(&mut Inventory)) -> Option<Problem> {
+        let copy = |node_id: &str, generation, outdated| LocalVolume {
+            name: "data".into(),
+            node_id: node_id.into(),
+            answered: true,
+            record: Some(VolumeRecord {
+                generation,
+                outdated,
+                lineage: "m".into(),
+                ..Default::default()
+            }),
+            stored: Some(StoredVolume {
+                generation,
+                outdated,
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let mut inventory = Inventory {
+            volumes: vec![copy("from", 1, false), copy("to", 0, true)],
+            nodes: ["from", "to"]
+                .map(|id| InventoryNode {
+                    id: id.into(),
+                    ..Default::default()
+                })
+                .into(),
+            ..Default::default()
+        };
+        edit(&mut inventory);
+        let planned = Move {
+            names: vec!["data".into()],
+            from: "from".into(),
+            to: Node {
+                id: "to".into(),
+                ..Default::default()
+            }
+            .into(),
+        };
+        planned
+            .check(&Account(inventory))
+            .err()
+            .map(|refusal| refusal.problem)
+    }
+
+    #[test]
+    fn a_move_needs_its_source_and_overwrites_only_an_ancestor() {
+        assert_eq!(problem(|_| ()), None);
+        assert_eq!(
+            problem(|all| all.nodes[1].set_state(State::Down)),
+            Some(Problem::Unreachable)
+        );
+        assert_eq!(
+            problem(|all| all.volumes[0].stored = None),
+            Some(Problem::WrongSource)
+        );
+        assert_eq!(
+            problem(|all| all.volumes[1].record = None),
+            Some(Problem::OtherData(Divergence::Replaced))
+        );
+        assert_eq!(
+            problem(|all| all.volumes[0].stored.as_mut().unwrap().empty = true),
+            Some(Problem::OtherData(Divergence::SuccessorLost))
+        );
+    }
+}

@@ -1,8 +1,7 @@
 //! Asks each node once per session for standbys that it has kept from an earlier membership.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use futures_util::{StreamExt as _, stream};
 use skep_model::{features::STANDBYS, resource};
 use skep_orchestrator::standbys;
 use skep_proto::{
@@ -15,53 +14,41 @@ use tonic::Status;
 use tracing::debug;
 
 use super::calls::list_all;
-use crate::{
-    commit::commit_if_needed,
-    node_commands::{PARALLEL, Term},
-};
+use crate::{backup, commit::commit_if_needed, node_commands::Term};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY: Duration = Duration::from_secs(1);
 
-/// Runs for ever.
-pub(super) async fn run(term: &Arc<Term>) {
-    let mut searched = HashMap::new();
-    loop {
-        sleep(POLL_INTERVAL).await;
-        let mut due = sessions(term);
-        searched.retain(|node_id, session| due.get(node_id) == Some(&*session));
-        due.retain(|node_id, _| !searched.contains_key(node_id));
-        let searches = stream::iter(due).map(|(node_id, session)| {
-            let term = term.clone();
-            async move {
-                let result = search(&term, &node_id).await.inspect_err(|status| {
-                    debug!(
-                        node_id,
-                        error = status.message(),
-                        "cannot list the standbys of a node; retrying"
-                    );
-                });
-                result.ok()?.then_some((node_id, session))
-            }
-        });
-        let finished: Vec<_> = searches.buffer_unordered(PARALLEL).collect().await;
-        searched.extend(finished.into_iter().flatten());
+/// Repeats the search until it succeeds, or the node has lost its stream.
+pub(in crate::volumes) async fn discover(term: Arc<Term>, node_id: String) {
+    let session = term.session(&node_id);
+    let _ = term.run(backup::resumed(&term.store)).await;
+    while may_have_standbys(&term, &node_id)
+        && term.run(sleep(RETRY)).await.is_ok()
+        && session.is_some()
+        && session == term.session(&node_id)
+    {
+        match search(&term, &node_id).await {
+            Ok(true) => return,
+            Ok(false) => {}
+            Err(status) => debug!(
+                node_id,
+                error = status.message(),
+                "cannot list the standbys of a node; retrying"
+            ),
+        }
     }
 }
 
-/// Returns the sessions of the nodes that can have standbys, by node ID. A cluster without volumes has none.
-fn sessions(term: &Term) -> HashMap<String, String> {
+/// A cluster without volumes has no standbys.
+fn may_have_standbys(term: &Term, node_id: &str) -> bool {
     let (snapshot, prefix) = (term.store.snapshot(), resource::name::<VolumeRecord>(""));
-    if snapshot
-        .find::<Resource>(By::name_prefix(&prefix))
-        .next()
-        .is_none()
-    {
-        return HashMap::new();
-    }
-    let nodes = snapshot.all::<Node>().filter(|node| STANDBYS.is_on(node));
-    nodes
-        .filter_map(|node| Some((node.id.clone(), term.session(&node.id)?)))
-        .collect()
+    snapshot
+        .get::<Node>(node_id)
+        .is_some_and(|node| STANDBYS.is_on(node))
+        && snapshot
+            .find::<Resource>(By::name_prefix(&prefix))
+            .next()
+            .is_some()
 }
 
 /// Returns `false` if the search must be repeated, because the server's former node still has one of the records.

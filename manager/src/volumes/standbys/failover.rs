@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use skep_model::{reason::Hold, volume::account::BEFORE_FAILOVER};
 use skep_orchestrator::{
-    standbys::{self, Duty, Protected, Standby, check_loss},
-    volumes::{self, Cause, Switch, Users},
+    standbys::{self, Protected, Standby, check_loss},
+    volumes::{Cause, Switch, replacements},
 };
 use skep_proto::skep::{PromotePoint, StandbyPoint, VolumeContent, standby_call::Step};
 use skep_store::Snapshot;
@@ -17,7 +17,11 @@ use super::{
     calls::{self, Damage, Ends},
     state::Memory,
 };
-use crate::{node_commands::Term, time, volumes::operation::Operation};
+use crate::{
+    node_commands::Term,
+    time,
+    volumes::operation::{Operation, refused},
+};
 
 /// The time for which a failover reads the standby. The last scrub vouches for the remaining files.
 const VERIFICATION: Duration = Duration::from_secs(5);
@@ -72,29 +76,9 @@ impl Promotion {
         cause: Cause,
         damage: Damage,
     ) -> Result<Self, Status> {
-        let (to, mut switches) = (&standby.node_id, Vec::new());
-        let snapshot = term.store.snapshot();
-        for name in point.sources.iter().map(|source| source.name.clone()) {
-            if volumes::copy_on(&snapshot, &name, to).is_some_and(|copy| !copy.outdated) {
-                return Err(Status::failed_precondition(format!(
-                    "cannot fail over, because the standby is on the same node as the \
-                     volume {name} itself; return to a recovery point with `swarmctl \
-                     volume revert`"
-                )));
-            }
-            let main = Users::of(&snapshot)
-                .main(&name)
-                .map_err(Status::failed_precondition)?;
-            let from = main.map(|copy| copy.node_id.clone());
-            switches.push(Switch {
-                name,
-                from,
-                to: to.clone(),
-                stored: 0,
-                cause,
-            });
-        }
-        drop(snapshot);
+        let to = &standby.node_id;
+        let mut switches = replacements::fail_over(&term.store.snapshot(), standby, point, cause)
+            .map_err(refused)?;
         let ends = Ends {
             term,
             standby_id: &standby.id,
@@ -174,22 +158,7 @@ pub(super) async fn by_hand(
     .await?;
     promotion.operation.stop_tasks(&Hold::Replacement).await?;
     // The user has said that the node is off. Where leases can prove that no task runs, they do.
-    let snapshot = term.store.snapshot();
-    let recorded = Vec::from_iter(
-        standbys::all(&snapshot)
-            .iter()
-            .flat_map(|any| any.fenced_task_ids.clone()),
-    );
-    let from = promotion
-        .switches
-        .iter()
-        .filter_map(|switch| Some((&switch.name, switch.from.as_ref()?)));
-    let tasks =
-        Vec::from_iter(from.flat_map(|(name, from)| volumes::tasks_on(&snapshot, name, from)));
-    let leased = tasks
-        .iter()
-        .filter(|task| standbys::needs_lease(task) || recorded.contains(&task.id));
-    let leased = Vec::from_iter(leased.map(|task| task.id.clone()));
+    let leased = standbys::leased_tasks(&term.store.snapshot(), &promotion.switches);
     let (revocation, left) = Revocation::begin(term, leased);
     term.run(sleep(left)).await?;
     // No round may patch the files of the standby before the transaction has ended.
@@ -230,20 +199,10 @@ pub(super) async fn unaided(
     );
     check_loss(point.as_ref(), &sources, end.into(), max_loss)
         .map_err(Status::failed_precondition)?;
-    let (point, names) = (point.unwrap_or_default(), protected.group.names.clone());
+    let (point, planned) = (point.unwrap_or_default(), protected.clone());
     let is_still_due = move |snapshot: &Snapshot| {
         let _turn = &turn;
-        let mut all = standbys::protected(snapshot).into_iter();
-        let duty = all
-            .find(|now| now.group.names == names)
-            .map(|now| now.duty(snapshot, time::now()));
-        let is_due =
-            matches!(duty, Some(Duty::FailOver(ids)) if ids.iter().all(|id| task_ids.contains(id)));
-        is_due.then_some(()).ok_or_else(|| {
-            "the failover was cancelled because the node has returned, or the service \
-                 has changed"
-                .to_owned()
-        })
+        planned.check_failover(snapshot, &task_ids, time::now())
     };
     let taken = point.time.unwrap_or_default();
     let promotion = Box::pin(Promotion::stage(

@@ -2,13 +2,12 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use skep_model::volume::standby::age;
 use skep_orchestrator::{
     reconciler::Plan,
-    standbys::{self, Duty, Pace, Protected},
+    standbys::{self, Duty, Next, Pace, Protected},
 };
-use skep_proto::skep::{FenceTasksCall, node_call::Call};
-use skep_store::{Snapshot, Task};
+use skep_proto::skep::{FenceTasksCall, StandbyPoint, node_call::Call};
+use skep_store::{Kind, Route, Snapshot, Task};
 use tokio::{
     sync::{Semaphore, watch},
     time::{sleep, timeout},
@@ -18,7 +17,7 @@ use tonic::Status;
 use tracing::warn;
 
 use super::{
-    calls, discovery, failover,
+    calls, failover,
     round::Round,
     state::{Memory, Trouble},
     upkeep,
@@ -29,8 +28,11 @@ use crate::{
     time,
 };
 
-/// The pause between two looks at the store.
-const LOOK: Duration = Duration::from_millis(500);
+/// The shortest time between two searches for groups, each of which reads all tasks.
+const DEBOUNCE: Duration = Duration::from_millis(500);
+
+/// The pause before a step is repeated that has not reached its goal.
+const RETRY: Duration = Duration::from_millis(500);
 /// The time in which a node must start the wardens of tasks.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The number of regular rounds at a time. Each has two pipes.
@@ -41,13 +43,7 @@ pub(crate) async fn keep_standbys(broker: CommandBroker) {
     let Ok(term) = broker.term() else { return };
     let (all, latest) = watch::channel(Vec::new());
     let _ = term
-        .run(async {
-            tokio::join!(
-                follow(&term, all),
-                upkeep::run(&term, latest),
-                discovery::run(&term)
-            )
-        })
+        .run(async { tokio::join!(follow(&term, all), upkeep::run(&term, latest)) })
         .await;
 }
 
@@ -55,50 +51,50 @@ pub(crate) async fn keep_standbys(broker: CommandBroker) {
 async fn follow(term: &Arc<Term>, all: watch::Sender<Vec<Protected>>) {
     let mut running =
         HashMap::<Vec<String>, (watch::Sender<Protected>, AbortOnDropHandle<()>)>::new();
-    let (slots, mut index) = (Arc::new(Semaphore::new(ROUNDS)), None);
+    let slots = Arc::new(Semaphore::new(ROUNDS));
     // The wait for the leases of the last leader begins here.
     Memory::with(term, |_| ());
     loop {
-        let snapshot = term.store.snapshot();
-        if index.replace(snapshot.index()) != Some(snapshot.index()) {
-            let found = standbys::protected(&snapshot);
-            running.retain(|names, _| {
-                found
-                    .iter()
-                    .any(|protected| protected.group.names == *names)
-            });
-            for protected in found.iter().cloned() {
-                let start = || {
-                    let (sender, latest) = watch::channel(protected.clone());
-                    let (term, slots) = (term.clone(), Arc::clone(&slots));
-                    let work = async move {
-                        _ = tokio::join!(copy(&term, &latest, &slots), guard(&term, &latest))
-                    };
-                    (sender, AbortOnDropHandle::new(tokio::spawn(work)))
+        let (snapshot, mut changes) = term
+            .store
+            .watch([Kind::Node, Kind::Service, Kind::Task, Kind::Resource].map(Route::Kind));
+        let found = standbys::protected(&snapshot);
+        running.retain(|names, _| {
+            found
+                .iter()
+                .any(|protected| protected.group.names == *names)
+        });
+        for protected in found.iter().cloned() {
+            let start = || {
+                let (sender, latest) = watch::channel(protected.clone());
+                let (term, slots) = (term.clone(), Arc::clone(&slots));
+                let work = async move {
+                    _ = tokio::join!(sync(&term, latest.clone(), &slots), guard(&term, latest))
                 };
-                let (sender, _) = running
-                    .entry(protected.group.names.clone())
-                    .or_insert_with(start);
-                sender.send_replace(protected);
-            }
-            let ids = Vec::from_iter(
-                standbys::all(&snapshot)
-                    .iter()
-                    .map(|standby| standby.id.clone()),
-            );
-            Memory::with(term, |memory| {
-                memory.leases.prune(&snapshot);
-                memory
-                    .troubles
-                    .retain(|names, _| running.contains_key(names));
-                memory
-                    .standbys
-                    .retain(|id, remembered| ids.contains(id) || remembered.is_busy());
-            });
-            all.send_replace(found);
+                (sender, AbortOnDropHandle::new(tokio::spawn(work)))
+            };
+            let (sender, _) = running
+                .entry(protected.group.names.clone())
+                .or_insert_with(start);
+            sender.send_replace(protected);
         }
+        let ids = Vec::from_iter(
+            standbys::all(&snapshot)
+                .iter()
+                .map(|standby| standby.id.clone()),
+        );
+        Memory::with(term, |memory| {
+            memory.leases.prune(&snapshot);
+            memory
+                .troubles
+                .retain(|names, _| running.contains_key(names));
+            memory
+                .standbys
+                .retain(|id, remembered| ids.contains(id) || remembered.is_busy());
+        });
+        all.send_replace(found);
         drop(snapshot);
-        sleep(LOOK).await;
+        tokio::join!(async move { drop(changes.next().await) }, sleep(DEBOUNCE));
     }
 }
 
@@ -127,8 +123,7 @@ async fn decide(
     plan: impl Fn(&Snapshot, &Protected) -> Result<Plan, String>,
 ) -> Result<(), Status> {
     let decide = |snapshot: &Snapshot| {
-        let mut all = standbys::protected(snapshot).into_iter();
-        let now = all.find(|now| now.group.names == protected.group.names);
+        let now = protected.refresh(snapshot);
         plan(
             snapshot,
             &now.ok_or("the service's volumes have changed while their standby was being updated")?,
@@ -138,52 +133,37 @@ async fn decide(
 }
 
 /// Runs the rounds of a group.
-async fn copy(term: &Arc<Term>, latest: &watch::Receiver<Protected>, slots: &Semaphore) {
-    let (mut pace, mut last_id) = (Pace::default(), None);
+async fn sync(term: &Arc<Term>, mut latest: watch::Receiver<Protected>, slots: &Semaphore) {
+    let (mut pace, now) = (Pace::default(), || {
+        Memory::with(term, |memory| memory.now())
+    });
+    // The first task of a new group creates its volumes meanwhile.
+    sleep(RETRY).await;
     loop {
-        sleep(LOOK).await;
-        let protected = latest.borrow().clone();
-        let (interval, standby) = (
-            protected.protection.interval,
-            protected.standby(&term.store.snapshot()),
+        let protected = latest.borrow_and_update().clone();
+        let (point, began) = (newest_point(term, &protected).await, now());
+        let next = pace.next(
+            &term.store.snapshot(),
+            &protected,
+            point.as_ref(),
+            began,
+            time::now(),
         );
-        let id = standby.as_ref().map(|standby| standby.id.clone());
-        if let Some(standby) = &standby
-            && Memory::with(term, |memory| !memory.of(&standby.id).is_current)
-        {
-            // A round reports a node that does not answer.
-            let _ = calls::points(term, standby).await;
-        }
-        let (snapshot, now) = (
-            term.store.snapshot(),
-            Memory::with(term, |memory| memory.now()),
-        );
-        let is_new = std::mem::replace(&mut last_id, id.clone()) != id;
-        let fits = standby.is_none_or(|standby| {
-            protected
-                .group
-                .fits(&snapshot, &standby.node_id, time::now())
-        });
-        pace.observe(now, fits || is_new);
-        let point = id.and_then(|id| Memory::with(term, |memory| memory.point(&id).cloned()));
-        let point = point.filter(|point| point.sources == protected.sources(&snapshot));
-        drop(snapshot);
-        if !pace.is_due(
-            now,
-            interval,
-            point.map(|point| age(&point, time::now().into())),
-        ) {
+        if let Next::Wait(pause) = next {
+            if let Ok(Err(_)) = timeout(pause, latest.changed()).await {
+                return;
+            }
             continue;
         }
-        let _slot = slots.acquire().await;
-        match Box::pin(attempt(term, &protected, pace.is_lost(now, interval))).await {
+        let slot = slots.acquire().await;
+        match Box::pin(attempt(term, &protected, next == Next::Replace)).await {
             Ok(false) => {}
             Ok(true) => {
-                pace.succeeded(now, interval);
+                pace.succeeded(began, protected.protection.interval);
                 report(term, &protected, |trouble| &mut trouble.error, "");
             }
             Err(status) => {
-                pace.failed(Memory::with(term, |memory| memory.now()));
+                pace.failed(now());
                 report(
                     term,
                     &protected,
@@ -192,7 +172,18 @@ async fn copy(term: &Arc<Term>, latest: &watch::Receiver<Protected>, slots: &Sem
                 );
             }
         }
+        drop(slot);
+        sleep(RETRY).await;
     }
+}
+
+async fn newest_point(term: &Arc<Term>, protected: &Protected) -> Option<StandbyPoint> {
+    let standby = protected.standby(&term.store.snapshot())?;
+    if Memory::with(term, |memory| !memory.of(&standby.id).is_current) {
+        // A round reports a node that does not answer.
+        let _ = calls::points(term, &standby).await;
+    }
+    Memory::with(term, |memory| memory.point(&standby.id).cloned())
 }
 
 /// Gives a group a standby on a suitable node, or says why there is none.
@@ -241,11 +232,11 @@ async fn attempt(term: &Arc<Term>, protected: &Protected, is_lost: bool) -> Resu
 }
 
 /// Gives the tasks of a group their leases, and fails over when these have ended.
-async fn guard(term: &Arc<Term>, latest: &watch::Receiver<Protected>) {
+async fn guard(term: &Arc<Term>, mut latest: watch::Receiver<Protected>) {
     loop {
-        sleep(LOOK).await;
-        let protected = latest.borrow().clone();
+        let protected = latest.borrow_and_update().clone();
         let duty = protected.duty(&term.store.snapshot(), time::now());
+        let is_idle = matches!(duty, Duty::Nothing | Duty::Impossible(_));
         let result = match duty {
             Duty::Nothing => Ok(()),
             Duty::Impossible(why) => Err(Status::failed_precondition(why)),
@@ -267,6 +258,11 @@ async fn guard(term: &Arc<Term>, latest: &watch::Receiver<Protected>) {
         };
         let text = result.as_ref().err().map_or("", Status::message);
         report(term, &protected, |trouble| &mut trouble.no_failover, text);
+        if !is_idle {
+            sleep(RETRY).await;
+        } else if latest.changed().await.is_err() {
+            return;
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use skep_model::{
 };
 use skep_orchestrator::{
     standbys,
-    volumes::{self, Cause, Switch, Users},
+    volumes::{Switch, replacements},
 };
 use skep_proto::skep::{
     NoArguments, StandbyPoint, VolumeContent, standby_call::Step, standby_record::State,
@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     node_commands::{Term, relay::STALLED},
-    volumes::operation::Operation,
+    volumes::operation::{Operation, refused},
 };
 
 pub(super) async fn take(
@@ -140,36 +140,35 @@ pub(super) async fn revert(
             "the standby no longer has this recovery point; see `swarmctl volume points`",
         )
     })?;
-    let names = Vec::from_iter(point.sources.iter().map(|source| source.name.clone()));
-    let node_id = node_of(term, &names, &standby.volumes)?;
-    let operation = Operation::begin(term, names.clone(), &[&node_id]).await?;
+    let mut switches =
+        replacements::revert(&term.store.snapshot(), &standby, &point).map_err(refused)?;
+    let node_id = switches
+        .first()
+        .ok_or_else(|| Status::internal("the recovery point has no volumes"))?
+        .to
+        .clone();
+    let operation = Operation::of_switches(term, &switches).await?;
     let ends = Ends {
         term,
         standby_id,
         round_id: point_id,
     };
     ends.verify(&standby.node_id, STALLED, damage).await?;
-    for name in &names {
+    for Switch { name, .. } in &switches {
         let export = |id| ends.standby(Step::Export(pipe(name, id)));
         let stage = |id: String| operation.stage(name, VolumeContent::Archive, &id, 0);
         ends.relay((&standby.node_id, export), (&node_id, stage))
             .await?;
     }
     operation.stop_tasks(&Hold::Replacement).await?;
-    let (mut switches, mut has_data) = (Vec::new(), false);
-    for name in names {
+    let mut has_data = false;
+    for switch in &mut switches {
         let stored = operation
-            .find(&node_id, &name, false)
+            .find(&node_id, &switch.name, false)
             .await?
             .unwrap_or_default();
         has_data |= !stored.empty;
-        switches.push(Switch {
-            name,
-            from: None,
-            to: node_id.clone(),
-            stored: stored.generation,
-            cause: Cause::Replacement,
-        });
+        switch.stored = stored.generation;
     }
     let round = Round {
         standby: &standby,
@@ -190,25 +189,4 @@ pub(super) async fn revert(
     };
     operation.switch(&switches, true).await?;
     Ok(replaced)
-}
-
-/// Returns the ID of the node that has all volumes of a point, if the standby can keep what they have now.
-fn node_of(term: &Term, names: &[String], kept: &[String]) -> Result<String, Status> {
-    let snapshot = term.store.snapshot();
-    let (users, mut found) = (Users::of(&snapshot), None);
-    for name in names {
-        volumes::check_writable(&snapshot, name).map_err(Status::failed_precondition)?;
-        let node_id = users
-            .find(name, "")
-            .map_err(Status::failed_precondition)?
-            .node_id
-            .clone();
-        if !kept.contains(name) || *found.get_or_insert(node_id.clone()) != node_id {
-            return Err(Status::failed_precondition(format!(
-                "the recovery point has the volume {name}, which no longer belongs to the same group of volumes; \
-                 give the service its earlier volumes first"
-            )));
-        }
-    }
-    found.ok_or_else(|| Status::internal("the recovery point has no volumes"))
 }

@@ -19,44 +19,50 @@ use super::{
 };
 use crate::{commit::commit, node_commands::Term, time};
 
-/// The pause between two looks at the store.
-const LOOK: Duration = Duration::from_secs(1);
+/// The pause before a discarded standby is deleted, and between two attempts.
+const RETRY: Duration = Duration::from_secs(1);
 /// The pause between two looks at a replaced standby, and the time for one standby before the others get their turn.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Runs for ever. `latest` has the volumes that should have a standby.
+/// Runs until `latest` closes. It has the volumes that should have a standby, and changes with the store.
 pub(super) async fn run(term: &Arc<Term>, latest: watch::Receiver<Vec<Protected>>) {
     let often = async {
-        loop {
-            sleep(LOOK).await;
-            let all = latest.borrow().clone();
-            note(tidy(term, &all).await);
-            each(term, State::Discarded, |standby| remove(term, standby)).await;
+        let mut latest = latest.clone();
+        while latest.changed().await.is_ok() {
+            sleep(RETRY).await;
+            let all = latest.borrow_and_update().clone();
+            let has_failed = tidy(term, &all).await.inspect_err(note).is_err();
+            if each(term, State::Discarded, |standby| remove(term, standby)).await || has_failed {
+                latest.mark_changed();
+            }
         }
     };
     let rarely = async {
-        loop {
+        let mut latest = latest.clone();
+        while latest.changed().await.is_ok() {
             sleep(PATIENCE).await;
-            let all = latest.borrow().clone();
-            each(term, State::Replaced, |standby| retire(term, &all, standby)).await;
+            let all = latest.borrow_and_update().clone();
+            if each(term, State::Replaced, |standby| retire(term, &all, standby)).await {
+                latest.mark_changed();
+            }
         }
     };
     tokio::join!(often, rarely);
 }
 
-fn note(result: Result<(), Status>) {
-    if let Err(status) = result {
-        debug!(error = status.message(), "cannot tidy the standbys");
-    }
+fn note(status: &Status) {
+    debug!(error = status.message(), "cannot tidy the standbys");
 }
 
-/// Works on the standbys with this state whose nodes are connected.
-async fn each<F>(term: &Term, state: State, work: impl Fn(Standby) -> F)
+/// Works on the standbys with this state whose nodes are connected. Returns whether any has the state.
+async fn each<F>(term: &Term, state: State, work: impl Fn(Standby) -> F) -> bool
 where
     F: Future<Output = Result<(), Status>>,
 {
     let mut all = standbys::all(&term.store.snapshot());
-    all.retain(|standby| standby.state() == state && term.session(&standby.node_id).is_some());
+    all.retain(|standby| standby.state() == state);
+    let exists = !all.is_empty();
+    all.retain(|standby| term.session(&standby.node_id).is_some());
     let attempts = Vec::from_iter(
         all.into_iter()
             .map(|standby| timeout(PATIENCE, work(standby))),
@@ -65,7 +71,9 @@ where
         .await
         .into_iter()
         .flatten()
-        .for_each(note);
+        .filter_map(Result::err)
+        .for_each(|status| note(&status));
+    exists
 }
 
 async fn tidy(term: &Term, all: &[Protected]) -> Result<(), Status> {
