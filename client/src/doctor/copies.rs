@@ -14,6 +14,7 @@ use skep_model::{
 use skep_proto::{Timestamp, skep::Standby, v1::NodeRole};
 
 use super::{
+    advice,
     facts::Facts,
     finding::{Diagnosis, Severity},
     topic::{Kind, Topic},
@@ -196,7 +197,10 @@ fn of_standby(facts: &Facts, standby: &Standby) -> Option<Diagnosis> {
             ),
             (error, Some(first)) => (
                 error,
-                format!("fix that cause, and check with: swarmctl volume snapshot {first}"),
+                format!(
+                    "{}, and check with: swarmctl volume snapshot {first}",
+                    first_step(facts, standby)
+                ),
             ),
             (error, None) => (error, format!("change the service, or its label {STANDBY}")),
         };
@@ -227,6 +231,29 @@ fn of_standby(facts: &Facts, standby: &Standby) -> Option<Diagnosis> {
             format!("fix that cause, or remove the label {FAILOVER}"),
         )
     })
+}
+
+/// Returns the advice for a standby whose syncs fail.
+fn first_step(facts: &Facts, standby: &Standby) -> String {
+    let mut others = Vec::from_iter(
+        facts
+            .nodes
+            .iter()
+            .filter(|node| node.id != standby.source_node_id),
+    );
+    others.sort_by_key(|node| node.role());
+    let revivals: Option<Vec<String>> = others
+        .into_iter()
+        .map(|node| advice::revive(facts, node))
+        .collect();
+    match revivals
+        .filter(|_| standby.id.is_empty() || standby.node_id == standby.source_node_id)
+        .as_deref()
+    {
+        None => "fix that cause".to_owned(),
+        Some([]) => "add a node".to_owned(),
+        Some([first, ..]) => format!("{first} or add a node"),
+    }
 }
 
 #[cfg(test)]

@@ -60,6 +60,27 @@ fn primary(account: &Account, copy: &LocalVolume) -> Option<Diagnosis> {
                 ),
             )
         }
+        (Fault::Missing | Fault::WrongGeneration, newest) if is_older_than_record(copy) => {
+            let standby = match newest {
+                Newest::Standby(..) => {
+                    format!("continue on the standby with `swarmctl volume failover {volume}`, ")
+                }
+                _ => String::new(),
+            };
+            let empty = if fault == Fault::Missing {
+                " --empty"
+            } else {
+                ""
+            };
+            (
+                format!("the volume {volume} on {node} is {}", CopyState::of(copy)),
+                "No task starts on it, and no sync or backup reads it.",
+                format!(
+                    "mount its disk, {standby}restore it with `swarmctl volume import {volume} FILE`, or accept the loss with \
+                     `swarmctl volume use {volume}{empty} --node {node}`"
+                ),
+            )
+        }
         _ => return None,
     };
     Some(Diagnosis {
@@ -69,6 +90,17 @@ fn primary(account: &Account, copy: &LocalVolume) -> Option<Diagnosis> {
         consequence: consequence.to_owned(),
         remedy,
     })
+}
+
+/// Whether a command has given content to a copy, which its disk no longer has.
+fn is_older_than_record(copy: &LocalVolume) -> bool {
+    matches!(
+        CopyState::of(copy),
+        CopyState::Older | CopyState::Missing | CopyState::Outdated
+    ) && copy
+        .record
+        .as_ref()
+        .is_some_and(|record| record.generation > 0)
 }
 
 /// A volume that was just added to a group has a record before a task creates it.
@@ -131,7 +163,12 @@ fn renamed(account: &Account, copy: &LocalVolume) -> Option<Diagnosis> {
 
 fn damage(account: &Account, standby: &Standby) -> Option<Diagnosis> {
     let file = account.standby_report(standby)?.damaged.first()?;
-    let (volume, node) = (&*file.volume, account.node_name(&standby.node_id));
+    // An older recovery point can have a volume by which no command finds this standby.
+    let volume = standby
+        .volumes
+        .iter()
+        .min_by_key(|name| **name != file.volume)?;
+    let node = account.node_name(&standby.node_id);
     let (point, remedy) = match &*file.point_id {
         "" => (
             "the newest recovery point".to_owned(),
