@@ -4,6 +4,8 @@ mod apis;
 mod catch_up;
 mod joining;
 mod remains;
+#[doc(hidden)]
+pub mod simulation;
 mod startup;
 mod vote;
 

@@ -45,7 +45,7 @@ use crate::{
     ca::{Ca, MAX_REQUEST_BYTES},
     control::Control,
     leadership::LeadershipService,
-    node_commands::CallService,
+    node_commands::{CallService, CommandBroker},
     overlays::{MAX_REPORT_BYTES, Overlays},
     resource_allocator::ResourceAllocator,
     server::{
@@ -104,31 +104,11 @@ impl Apis {
             .with_secret_drivers(parts.secret_drivers.clone());
         let raft_status = RaftStatusService::new(status.clone(), tls.clone());
         let watch = Watch::new(store.clone(), raft.reader(), cancel.clone());
-        let routes = Routes::new(WatchServer::new(watch))
+        let routes = node_services(command_broker)
+            .add_service(WatchServer::new(watch))
             .add_service(DispatcherServer::new(dispatcher.clone()))
             .add_service(LogsServer::new(log_broker.clone()))
             .add_service(LogBrokerServer::new(log_broker.clone()))
-            .add_service(CheckpointsServer::new(command_broker.clone()))
-            .add_service(NodeCommandsServer::new(command_broker.clone()))
-            .add_service(NodeCallsServer::new(CallService {
-                broker: command_broker.clone(),
-                greet: volumes::greet,
-            }))
-            .add_service(LocalVolumesServer::new(command_broker.clone()))
-            .add_service(
-                TaskAccessServer::new(command_broker.clone())
-                    .max_decoding_message_size(crate::task_access::MAX_FRAME),
-            )
-            .add_service(VolumeCopiesServer::new(command_broker.clone()))
-            .add_service(StandbysServer::new(command_broker.clone()))
-            .add_service(LeasesServer::new(command_broker.clone()))
-            .add_service(ExportsServer::new(command_broker.clone()))
-            .add_service(ImagesServer::new(command_broker.clone()))
-            .add_service(DeploysServer::new(command_broker.clone()))
-            .add_service(UsageServer::new(command_broker.clone()))
-            .add_service(UsageHistoryServer::new(command_broker.clone()))
-            .add_service(KeptLogsServer::new(command_broker.clone()))
-            .add_service(BackupsServer::new(command_broker.clone()))
             .add_service(ExplainServer::new(control.clone()))
             .add_service(ResourceAllocatorServer::new(ResourceAllocator::new(
                 store.clone(),
@@ -274,4 +254,30 @@ impl Apis {
             self.tls.clone(),
         )
     }
+}
+
+/// Returns the services that use the channel from the leader to the nodes.
+pub(super) fn node_services(broker: &CommandBroker) -> Routes {
+    Routes::default()
+        .add_service(CheckpointsServer::new(broker.clone()))
+        .add_service(NodeCommandsServer::new(broker.clone()))
+        .add_service(NodeCallsServer::new(CallService {
+            broker: broker.clone(),
+            greet: volumes::greet,
+        }))
+        .add_service(LocalVolumesServer::new(broker.clone()))
+        .add_service(
+            TaskAccessServer::new(broker.clone())
+                .max_decoding_message_size(crate::task_access::MAX_FRAME),
+        )
+        .add_service(VolumeCopiesServer::new(broker.clone()))
+        .add_service(StandbysServer::new(broker.clone()))
+        .add_service(LeasesServer::new(broker.clone()))
+        .add_service(ExportsServer::new(broker.clone()))
+        .add_service(ImagesServer::new(broker.clone()))
+        .add_service(DeploysServer::new(broker.clone()))
+        .add_service(UsageServer::new(broker.clone()))
+        .add_service(UsageHistoryServer::new(broker.clone()))
+        .add_service(KeptLogsServer::new(broker.clone()))
+        .add_service(BackupsServer::new(broker.clone()))
 }

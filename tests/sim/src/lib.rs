@@ -6,6 +6,7 @@
 #![allow(clippy::print_stdout, reason = "a trace is printed on request")]
 
 mod client;
+pub mod data;
 mod digest;
 mod disk;
 mod faults;
@@ -31,6 +32,8 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
+use serde::{Deserialize, Serialize};
+
 pub use self::{mutation::Mutation, summary::Summary};
 use self::{plan::Scenario, world::World};
 
@@ -46,10 +49,10 @@ pub struct Options {
     pub without_end_reports: bool,
     /// Whether the cluster has nodes with agents, and services that change while members fail.
     pub services: bool,
-    /// Whether the services are databases with volumes, which also move.
+    /// Whether the services are databases with volumes.
     pub volumes: bool,
-    /// Adds nodes and databases that fail over to their standbys.
-    pub standbys: bool,
+    /// Whether this is a run of the module [`data`].
+    pub data: bool,
     /// Whether the services are jobs with schedules, on a night in which the clocks change.
     pub schedules: bool,
     /// Whether to print every event.
@@ -61,7 +64,6 @@ impl Options {
     fn has_services(&self) -> bool {
         self.services
             || self.volumes
-            || self.standbys
             || self.schedules
             || self.mutation.is_some_and(Mutation::is_decision)
     }
@@ -77,7 +79,7 @@ impl Options {
             (self.without_end_reports, " --without-end-reports"),
             (self.services, " --services"),
             (self.volumes, " --volumes"),
-            (self.standbys, " --standbys"),
+            (self.data, " --data"),
             (self.schedules, " --schedules"),
         ] {
             if is_set {
@@ -96,7 +98,7 @@ struct Violation {
 }
 
 /// The report of a run that has broken a rule.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Failure {
     /// The seed of the run.
     pub seed: u64,
@@ -133,10 +135,7 @@ pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
     if options.has_services() {
         plan.add_services(seed);
     }
-    if options.standbys {
-        // Each election begins the wait for a lease anew, and a failover needs some seconds without one.
-        plan.calm.end *= 4;
-    }
+
     let mut world = World::new(seed, plan, options);
     // The consensus library panics if one of its invariants is broken. A panic fails the run.
     let outcome = catch_unwind(AssertUnwindSafe(|| world.run()));

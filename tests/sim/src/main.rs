@@ -1,10 +1,10 @@
 //! Runs seeds of the simulator until one of them breaks a rule.
 #![allow(clippy::print_stdout, reason = "a command prints its result")]
 
-use std::{process::ExitCode, time::Instant};
+use std::{env, fs, io, path::PathBuf, process::ExitCode, time::Instant};
 
 use clap::Parser;
-use skep_sim::{Mutation, Options, Summary};
+use skep_sim::{Mutation, Options, Summary, data};
 
 /// Simulates whole clusters. Each run depends only on its seed
 #[derive(Parser)]
@@ -27,12 +27,17 @@ struct Args {
     /// Add nodes and services, which change while members fail
     #[arg(long)]
     services: bool,
-    /// Add nodes and databases with volumes, which change and move while members fail
+    /// Add nodes and databases with volumes, which change while members fail
     #[arg(long)]
     volumes: bool,
-    /// Add nodes and databases with standbys, which fail over while members fail
-    #[arg(long, conflicts_with_all = ["volumes", "schedules"])]
-    standbys: bool,
+    /// Run random commands on a stack's data, while nodes, leaders and disks fail
+    #[arg(long, alias = "standbys", conflicts_with_all = ["volumes", "schedules", "services", "flaky_links", "without_end_reports"])]
+    data: bool,
+    /// Run the steps in this file instead of random ones
+    #[arg(long, requires = "data", value_name = "FILE")]
+    script: Option<PathBuf>,
+    #[arg(long, hide = true)]
+    child: bool,
     /// Add nodes and jobs with schedules, which run while members fail and summer time begins or ends
     #[arg(long, conflicts_with = "volumes")]
     schedules: bool,
@@ -50,7 +55,7 @@ struct Args {
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-fn main() -> ExitCode {
+fn main() -> io::Result<ExitCode> {
     let args = Args::parse();
     let options = Options {
         mutation: args.mutation,
@@ -58,10 +63,15 @@ fn main() -> ExitCode {
         without_end_reports: args.without_end_reports,
         services: args.services,
         volumes: args.volumes,
-        standbys: args.standbys,
+        data: args.data,
         schedules: args.schedules,
         trace: args.trace,
     };
+    if args.child {
+        return data::child(args.from, options).map(|()| ExitCode::SUCCESS);
+    }
+    let script = args.script.map(fs::read_to_string).transpose()?;
+    let mut counts = data::Counts::default();
     // A panic is reported like any other failure.
     std::panic::set_hook(Box::new(|_| {}));
     let started = Instant::now();
@@ -70,16 +80,21 @@ fn main() -> ExitCode {
     let mut done = 0;
     for seed in args.from..args.from.saturating_add(args.seeds) {
         done += 1;
-        match skep_sim::run(seed, options) {
-            Ok(summary) => total.add(&summary),
-            Err(failure) => {
-                if !args.json {
-                    println!("{failure}\n");
-                }
-                failures.push(failure);
-                if !args.keep_going {
-                    break;
-                }
+        let failure = match args.data {
+            true => data::run(&env::current_exe()?, seed, script.as_deref(), options)?
+                .map(|more| counts.add(more))
+                .err(),
+            false => skep_sim::run(seed, options)
+                .map(|summary| total.add(&summary))
+                .err(),
+        };
+        if let Some(failure) = failure {
+            if !args.json {
+                println!("{failure}\n");
+            }
+            failures.push(failure);
+            if !args.keep_going {
+                break;
             }
         }
     }
@@ -102,17 +117,23 @@ fn main() -> ExitCode {
             "starts": total.starts, "elections": total.elections, "leaders": total.leaders,
             "wrong_ends": total.wrong_ends, "snapshots": total.snapshots,
             "lagged": total.lagged, "keys": total.keys, "stops": total.stops, "stalled": total.stalled,
-            "changes": total.changes, "plans": total.plans, "updates": total.updates, "failures": failures,
+            "changes": total.changes, "plans": total.plans, "updates": total.updates, "data": counts,
+            "failures": failures,
         });
         println!("{result}");
     } else {
+        let total = if args.data {
+            format!("{:?}", counts.0)
+        } else {
+            total.to_string()
+        };
         println!(
             "{done} seeds in {seconds:.1} s, {} of them failed: {total}",
             failures.len()
         );
     }
-    match failures.is_empty() {
+    Ok(match failures.is_empty() {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
-    }
+    })
 }

@@ -64,7 +64,7 @@ pub enum Mutation {
     LoseStatus,
     /// The tasks of an update that another one has overtaken all stay.
     KeepSurplus,
-    /// A move copies a volume for the last time while its task still runs. This needs `--volumes`.
+    /// The target of a move drops the last changes. This needs `--data`.
     CopyEarly,
     /// Databases are updated with the order start-first. This needs `--volumes`.
     OverlapWriters,
@@ -72,10 +72,16 @@ pub enum Mutation {
     ForgetDirectory,
     /// Nodes start a second service on the data of another one. This needs `--volumes`.
     AdmitWriter,
-    /// A leader fails over as soon as a node is down. This needs `--standbys`.
+    /// Tasks keep running after their lease has ended. This needs `--data`.
     IgnoreLease,
-    /// A leader fails over to a point of any age. This needs `--standbys`.
+    /// A standby confirms syncs, but keeps its first data. This needs `--data`.
     PromoteOldPoint,
+    /// A standby does that for one volume of a group. This needs `--data`.
+    SkipVolume,
+    /// A standby reports neither its histories nor its damage. This needs `--data`.
+    HideReports,
+    /// A standby confirms the deletion of a recovery point, but keeps it. This needs `--data`.
+    KeepPoint,
     /// Leaders start no run for the times that have come. This needs `--schedules`.
     DropRun,
     /// Schedules keep the offset from UTC when the clocks change. This needs `--schedules`.

@@ -69,8 +69,6 @@ pub(super) struct Scene {
     pub(super) has_services: bool,
     /// Whether they are databases with volumes.
     pub(super) has_volumes: bool,
-    /// Whether these volumes fail over instead of moving.
-    pub(super) has_standbys: bool,
     /// The calendar, if they are jobs with schedules.
     pub(super) calendar: Option<Calendar>,
 }
@@ -97,8 +95,7 @@ impl Scene {
             reachable: BTreeMap::new(),
             healed: false,
             has_services: options.has_services(),
-            has_volumes: options.volumes || options.standbys,
-            has_standbys: options.standbys,
+            has_volumes: options.volumes,
             calendar: options.schedules.then(|| Calendar::of(seed)),
         }
     }

@@ -7,7 +7,7 @@
 //! - After the last fault, `outcome` compares the cluster with what the operator has requested.
 //!
 //! In a run with volumes, `volumes` adds the rules about data, and replaces `outcome`. So does `schedules` in a run
-//! with scheduled jobs. `standbys` has the rules about data in a run with failovers.
+//! with scheduled jobs.
 //!
 //! For each rule, `sabotage` has a wrong decision that breaks it.
 
@@ -21,7 +21,6 @@ mod outcome;
 mod sabotage;
 mod schedules;
 mod specs;
-mod standbys;
 mod term;
 mod text;
 mod volumes;
@@ -65,7 +64,6 @@ pub(super) struct Services {
     judge: Judge,
     agents: Agents,
     volumes: Volumes,
-    standbys: standbys::Standbys,
     runs: schedules::Runs,
     /// The longest time between two runs of the reconcilers.
     pause: Micros,
@@ -88,7 +86,6 @@ impl Services {
             judge: Judge::default(),
             agents: specs::agents(),
             volumes: Volumes::default(),
-            standbys: standbys::Standbys::default(),
             runs: schedules::Runs::default(),
             pause,
         }
@@ -126,11 +123,6 @@ impl Services {
             };
             let plans = term.run(scene)?;
             scene.counts.plans += plans;
-            if scene.has_standbys {
-                self.standbys.lead(*id, term, &self.machines, scene)?;
-            } else if scene.has_volumes {
-                self.volumes.lead(*id, term, &self.machines, scene);
-            }
             if term.take_proposals() {
                 member.wake(scene);
             }
@@ -153,11 +145,7 @@ impl Services {
         let machine = &mut self.machines[number];
         let started = machine.work(&self.agents, scene);
         machine.contact(&mut self.terms, members, scene);
-        if scene.has_standbys {
-            self.standbys
-                .renew(&self.machines[number], &self.terms, members, scene);
-            self.standbys.write(&self.machines, number, scene)?;
-        } else if scene.has_volumes {
+        if scene.has_volumes {
             self.volumes.write(&self.machines, number)?;
         }
         for id in started {
@@ -170,9 +158,6 @@ impl Services {
     pub(super) fn operate(&mut self, members: &mut Members, scene: &mut Scene) {
         let pause = scene.between(&(10 * MILLISECOND..1500 * MILLISECOND));
         scene.after(pause, Event::Operate);
-        if scene.has_standbys && !scene.healed && self.standbys.strike(&mut self.machines, scene) {
-            return;
-        }
         self.operator
             .operate(&mut self.terms, &mut self.machines, members, scene);
     }

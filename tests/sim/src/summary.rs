@@ -41,8 +41,6 @@ pub struct Summary {
     pub stalled: u64,
     /// Changes of services and nodes by the operator.
     pub changes: u64,
-    /// Moves and failovers of volumes that have reached their last step.
-    pub moves: u64,
     /// Scheduled runs, those of them in the hour after the clocks have changed, and decisions to skip one.
     pub runs: [u64; 3],
     /// Plans of reconcilers with writes.
@@ -73,7 +71,6 @@ impl Summary {
         self.keys += other.keys;
         self.stalled += other.stalled;
         self.changes += other.changes;
-        self.moves += other.moves;
         self.plans += other.plans;
         for (sum, more) in self.updates.iter_mut().zip(other.updates) {
             *sum += more;
@@ -119,9 +116,9 @@ impl fmt::Display for Summary {
         write!(
             f,
             ", {} changes of services and nodes, {} plans, {completed} updates completed, {rolled_back} rolled back, \
-             {paused} paused, {} volumes moved, {runs} scheduled runs, {after_change} just after a change of the clocks, \
+             {paused} paused, {runs} scheduled runs, {after_change} just after a change of the clocks, \
              {skipped} skipped",
-            self.changes, self.plans, self.moves,
+            self.changes, self.plans,
         )
     }
 }

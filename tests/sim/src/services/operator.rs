@@ -17,7 +17,6 @@ use super::{
     machine::Machine,
     schedules,
     specs::{self, CPUS, NETWORK},
-    standbys,
     term::Term,
     volumes::{self, OF_COMPOSE, make_database},
 };
@@ -125,13 +124,10 @@ impl Operator {
         let names = SERVICES + usize::from(scene.has_volumes) * OF_COMPOSE.len();
         let name = format!("web{}", rng.random_range(0..names));
         let (number, has_volumes) = (self.operations, scene.has_volumes);
-        let (mutation, has_standbys) = (scene.mutation, scene.has_standbys);
+        let mutation = scene.mutation;
         let adapt = move |spec: &mut ServiceSpec| {
             if has_volumes {
                 make_database(spec, mutation);
-            }
-            if has_standbys {
-                standbys::protect(spec);
             }
         };
         let calendar = scene.calendar;
@@ -198,7 +194,7 @@ impl Operator {
 
 /// Creates the nodes, the ingress network, and the network of some services.
 fn found(machines: &[Machine], scene: &Scene) -> Change {
-    let (has_volumes, has_standbys) = (scene.has_volumes, scene.has_standbys);
+    let has_volumes = scene.has_volumes;
     let ids: Vec<_> = machines.iter().map(|machine| machine.id.clone()).collect();
     Box::new(move |tx| {
         for id in ids {
@@ -216,9 +212,6 @@ fn found(machines: &[Machine], scene: &Scene) -> Change {
             };
             if has_volumes {
                 volumes::enable(node.description.get_or_insert_default());
-            }
-            if has_standbys {
-                standbys::enable(&mut node);
             }
             node.status_mut().set_state(State::Unknown);
             tx.create(node)?;

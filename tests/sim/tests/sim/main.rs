@@ -1,5 +1,7 @@
 //! Tests of the simulator: seeds repeat, clusters keep all rules, and injected faults are found.
 
+mod data;
+
 use skep_sim::{Mutation, Options, Summary};
 
 /// The number of seeds in which each injected fault must be found.
@@ -280,13 +282,12 @@ fn databases_keep_their_data_and_have_one_writer() {
             &skep_sim::run(seed, with_volumes(None)).unwrap_or_else(|failure| panic!("{failure}")),
         );
     }
-    assert!(total.moves > 8, "{total}");
+    assert!(total.changes > 8, "{total}");
 }
 
 #[test]
 fn wrong_decisions_about_volumes_are_found() {
     for (mutation, rule) in [
-        (Mutation::CopyEarly, "a task has all acknowledged data"),
         (Mutation::OverlapWriters, "a volume has one writer"),
         (
             Mutation::ForgetDirectory,
@@ -297,41 +298,6 @@ fn wrong_decisions_about_volumes_are_found() {
         let mut failures =
             (1..30).filter_map(|seed| skep_sim::run(seed, with_volumes(Some(mutation))).err());
         assert!(failures.any(|it| it.rule == rule), "{mutation}");
-    }
-}
-
-fn with_standbys(mutation: Option<Mutation>) -> Options {
-    Options {
-        standbys: true,
-        mutation,
-        ..Options::default()
-    }
-}
-
-#[test]
-fn databases_fail_over_with_one_writer() {
-    let mut total = Summary::default();
-    for seed in 1..9 {
-        total.add(
-            &skep_sim::run(seed, with_standbys(None)).unwrap_or_else(|failure| panic!("{failure}")),
-        );
-    }
-    assert!(total.moves > 0, "{total}");
-}
-
-#[test]
-fn wrong_failovers_are_found() {
-    for (mutation, first, rule) in [
-        (Mutation::IgnoreLease, 10, "a volume has one writer"),
-        (
-            Mutation::PromoteOldPoint,
-            40,
-            "a failover loses no more than the user accepts",
-        ),
-    ] {
-        let mut failures = (first..first + 300)
-            .filter_map(|seed| skep_sim::run(seed, with_standbys(Some(mutation))).err());
-        assert!(failures.any(|failure| failure.rule == rule), "{mutation}");
     }
 }
 

@@ -1,0 +1,149 @@
+//! Random runs of the data simulator, its planted bugs, and the faults that it has found in the product.
+
+use skep_sim::{
+    Mutation, Options,
+    data::{self, Counts, Outcome},
+};
+
+fn run(seed: u64, script: Option<&str>, mutation: Option<Mutation>) -> Outcome {
+    let options = Options {
+        data: true,
+        mutation,
+        ..Options::default()
+    };
+    data::run(
+        env!("CARGO_BIN_EXE_skep-sim").as_ref(),
+        seed,
+        script,
+        options,
+    )
+    .expect("the simulator leaves a result")
+}
+
+/// Deploys the file of the first step, and runs the other steps after the first sync.
+fn play(steps: &str, mutation: Option<Mutation>) -> Outcome {
+    let script = steps
+        .replacen(';', "; expect success deploy; wait 25;", 1)
+        .replace(';', "\n");
+    run(1, Some(&script), mutation)
+}
+
+fn passes(steps: &str) -> Counts {
+    play(steps, None).unwrap_or_else(|failure| panic!("{steps}\n{failure}"))
+}
+
+#[test]
+fn random_commands_and_faults_lose_nothing_and_depend_only_on_the_seed() {
+    let runs = [1, 1, 2, 3, 4, 5]
+        .map(|seed| run(seed, None, None).unwrap_or_else(|failure| panic!("{failure}")));
+    assert_eq!(runs[0], runs[1]);
+    assert!(
+        runs.iter().all(|counts| counts.0["writes"] > 50),
+        "{runs:?}"
+    );
+}
+
+#[test]
+fn each_rule_finds_a_planted_bug() {
+    for (mutation, rule, steps) in [
+        (
+            Mutation::CopyEarly,
+            "all acknowledged data",
+            "file plain; swarmctl volume move shop_data; swarmctl volume move shop_data; wait 5",
+        ),
+        (
+            Mutation::HideReports,
+            "last copy",
+            "file standby; save-image PRIMARY; wait 25; restore-image PRIMARY; wait 45",
+        ),
+        (
+            Mutation::IgnoreLease,
+            "one writer",
+            "file standby failover; cut-off PRIMARY; wait 50",
+        ),
+        (
+            Mutation::PromoteOldPoint,
+            "no more than the user accepts",
+            "file standby failover; wait 60; power-off PRIMARY; wait 50",
+        ),
+        (
+            Mutation::SkipVolume,
+            "one moment",
+            "file standby; swarmctl volume failover shop_data; wait 10",
+        ),
+        (
+            Mutation::HideReports,
+            "silent only if",
+            "file standby; swarmctl volume snapshot shop_data; rot-kept STANDBY; checkup",
+        ),
+        (
+            Mutation::KeepPoint,
+            "remedies",
+            "file standby; swarmctl volume snapshot shop_data; wait 25; rot-kept STANDBY; checkup",
+        ),
+    ] {
+        passes(steps);
+        let failure = play(steps, Some(mutation)).expect_err(steps);
+        assert!(failure.rule.contains(rule), "{failure}");
+    }
+}
+
+#[test]
+fn no_task_starts_empty_beside_the_standby_of_a_volume_that_an_engine_has_deleted() {
+    passes("file standby; swarmctl stack rm shop --volumes; expect success volume create shop_data --node node1;
+        expect success deploy; wait 25; delete-volumes node1; wait 60; checkup");
+}
+
+#[test]
+fn a_standby_keeps_its_data_after_a_task_has_filled_an_emptied_volume() {
+    passes("file standby; wait 12; delete-files PRIMARY; wait 45");
+}
+
+#[test]
+fn a_standby_keeps_the_whole_group_while_that_is_split() {
+    passes("file standby; swarmctl volume use shop_wal --empty --node THIRD; wait 60; power-off FIRST; wait 30;
+        expect success volume failover shop_data; expect success deploy --force --no-point");
+}
+
+#[test]
+fn a_command_warns_before_it_mixes_the_moments_of_a_group() {
+    passes(
+        "file plain; swarmctl stack rm shop; expect success volume use shop_wal --empty --node FIRST; expect success deploy",
+    );
+    passes("file plain; swarmctl volume use shop_wal --empty --node THIRD; swarmctl volume use shop_data --empty --node FIRST;
+        expect success volume use shop_data --node FIRST; wait 10");
+}
+
+#[test]
+fn a_replacement_that_has_waited_for_a_move_is_refused() {
+    passes("file plain; swarmctl stack stop shop;
+        swarmctl volume move shop_data --to SECOND & 100 expect meanwhile volume use shop_data --empty --node THIRD");
+}
+
+#[test]
+fn a_backup_of_a_primary_that_is_behind_its_standby_fails() {
+    passes(
+        "file standby; save-image PRIMARY; wait 25; restore-image PRIMARY; wait 5; expect newest cluster export cluster.tar",
+    );
+}
+
+#[test]
+fn the_doctor_has_a_remedy_that_works() {
+    for fault in [
+        "file plain; save-image THIRD; swarmctl volume move shop_data --to THIRD; restore-image THIRD",
+        "file plain; swarmctl volume use shop_wal --empty --node THIRD; swarmctl node rm FIRST --force",
+        "file plain; swarmctl volume use shop_wal --empty --node THIRD; swarmctl stack rm shop;
+         swarmctl volume rm shop_wal --node THIRD; swarmctl deploy --detach",
+        "file plain; swarmctl stack rm shop; swarmctl node rm FIRST --force; swarmctl cluster export cluster.tar",
+        "file standby; swarmctl stack stop shop; delete-files PRIMARY",
+        "file standby; swarmctl node drain SECOND THIRD; swarmctl volume rm shop_data --standby",
+        "file standby; swarmctl stack stop shop; unmount PRIMARY; swarmctl volume rm shop_data --standby",
+    ] {
+        assert!(
+            passes(&format!("{fault}; wait 60; checkup"))
+                .0
+                .contains_key("remedies"),
+            "{fault}"
+        );
+    }
+}
