@@ -87,10 +87,10 @@ part_python() { run .ci/check/python-clients target/debug/swarmd; }
 part full rustdoc "the documentation of the crates" '*.rs' '*.proto'
 part_rustdoc() { run env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked; }
 
-part full simulation "thousands of simulated clusters" manager/raft manager/orchestrator store tests/sim
+part full simulation "thousands of simulated clusters" manager/raft manager/orchestrator store tests/sim '*volume*'
 part_simulation() {
     build_optimised
-    for subject in services volumes standbys schedules; do run target/release/skep-sim --seeds 1000 --$subject; done
+    for subject in services volumes data schedules; do run target/release/skep-sim --seeds 1000 --$subject; done
     run target/release/skep-sim --seeds 1000
 }
 
@@ -125,7 +125,7 @@ part_engine-networks() {
 # The slow end-to-end tests by subject. The part `faults` has those of all other modules.
 compose_tests=(test_{apps,compose,daily,programs}.py)
 https_tests=(test_{domains,https,tour}.py)
-data_tests=(test_{data,restic,standby_faults}.py)
+data_tests=(test_{data,data_walk,restic,standby_faults}.py)
 slow() {
     build_optimised
     end_to_end target/release -m slow "$@"
@@ -141,7 +141,7 @@ part_compose() {
 part full https "domains, certificates and the first tour" '*https*' examples/shop "${https_tests[@]/#/tests/bed/}"
 part_https() { slow "${https_tests[@]}"; }
 
-part full data "faults of standbys, and the restic example" '*volume*' '*standby*' '*backup*' '*restic*' agent/host agent/src/leases.rs
+part full data "faults of standbys, a random walk of data commands, and the restic example" '*volume*' '*standby*' '*backup*' '*restic*' agent/host agent/src/leases.rs
 part_data() { slow "${data_tests[@]}"; }
 
 part full faults "server faults, setup, the doctor, notifications, and all other slow end-to-end tests" \
