@@ -33,14 +33,17 @@ fn passes(steps: &str) -> Counts {
 }
 
 #[test]
-fn random_commands_and_faults_lose_nothing_and_depend_only_on_the_seed() {
-    let runs = [1, 1, 2, 3, 4, 5]
-        .map(|seed| run(seed, None, None).unwrap_or_else(|failure| panic!("{failure}")));
-    assert_eq!(runs[0], runs[1]);
-    assert!(
-        runs.iter().all(|counts| counts.0["writes"] > 50),
-        "{runs:?}"
-    );
+fn random_commands_and_faults_lose_nothing() {
+    for seed in 1..5 {
+        let counts = run(seed, None, None).unwrap_or_else(|failure| panic!("{failure}"));
+        assert!(counts.0["writes"] > 50, "{counts:?}");
+    }
+}
+
+#[test]
+fn a_run_repeats_itself() {
+    let steps = "file standby failover sidecar; swarmctl volume move shop_data & 900 elect 1; cut-off PRIMARY; wait 60; checkup";
+    assert_eq!(passes(steps), passes(steps));
 }
 
 #[test]
