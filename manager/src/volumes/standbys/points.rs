@@ -40,11 +40,13 @@ pub(super) async fn take(
         let mut all = standbys::protected(&term.store.snapshot()).into_iter();
         all.find(|protected| protected.group.names.iter().any(|name| name == volume))
     };
-    // The first regular sync may not have begun yet, or no node may be suitable.
-    if let Some(protected) = group()
-        && protected.standby(&term.store.snapshot()).is_none()
-    {
-        keeper::place(term, &protected, false).await?;
+    // The first regular sync may not have begun yet, or the volumes may just have moved to the node of their standby.
+    if let Some(protected) = group() {
+        let placed = keeper::place(term, &protected, false).await;
+        // If no other node suits, a recovery point beside the primary still allows a revert.
+        if protected.standby(&term.store.snapshot()).is_none() {
+            placed?;
+        }
     }
     let find = || {
         let found = group()

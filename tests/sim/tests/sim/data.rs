@@ -124,6 +124,12 @@ fn a_replacement_that_has_waited_for_a_move_is_refused() {
 }
 
 #[test]
+fn a_snapshot_goes_to_another_node_after_a_move_to_the_standby() {
+    passes("file standby; swarmctl node drain FIRST THIRD; expect success volume move shop_data; wait 42;
+        swarmctl node activate FIRST; expect success volume snapshot shop_data; expect success volume failover shop_data");
+}
+
+#[test]
 fn a_backup_of_a_primary_that_is_behind_its_standby_fails() {
     passes(
         "file standby; save-image PRIMARY; wait 25; restore-image PRIMARY; wait 5; expect newest cluster export cluster.tar",
