@@ -103,6 +103,9 @@ def test_a_deployer_sees_no_other_stack_and_a_refusal_comes_before_any_change(te
     for command in "stack ls", "service ls", "task ls", "volume ls", "network ls", "docker service ls":
         assert "shop" in (text := alice.ctl(command)) and "bank" not in text, command
     assert "not found" in alice.refused("service logs bank_vault")
+    # This command asks for the inventory first, and would describe the copies that it replaces.
+    assert "bank_gold on" not in alice.refused("volume import bank_gold - </dev/null")
+    assert "shop_orders on" in alice.refused("volume import shop_orders - </dev/null")
     before = team.root.swarmctl("stack history --format json shop"), team.root.swarmctl("secret ls -q")
     risky = "{services: {cache: {volumes: ['/:/host']}, db: {secrets: [a]}}, secrets: {a: {file: app.py}}}"
     team.laptop.path("/run/risky.yaml").write_text(risky)
