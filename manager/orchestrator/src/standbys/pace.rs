@@ -20,9 +20,9 @@ const PATIENCE_LIMITS: [Duration; 2] = [Duration::from_secs(30), Duration::from_
 pub enum Next {
     /// Nothing is due for this time, unless the store changes.
     Wait(Duration),
-    /// A round is due.
+    /// A sync is due.
     Sync,
-    /// The standby is lost, so the round should go to another node.
+    /// The standby is lost, so the sync should go to another node.
     Replace,
 }
 
@@ -63,7 +63,7 @@ impl Pace {
         }
     }
 
-    /// Returns the time of the next round. `age` is that of the newest point, if it is from the present copies.
+    /// Returns the time of the next sync. `age` is the age of the newest recovery point of the present primaries.
     fn due_at(&self, now: Duration, interval: Duration, age: Option<Duration>) -> Duration {
         match (self.last, self.failures, age) {
             (Some(last), 1.., _) => {

@@ -51,7 +51,7 @@ pub(super) enum DiskFault {
     /// The node boots without the disk of its volumes.
     Unmount,
     Mount,
-    /// That disk is replaced by an empty one.
+    /// The administrator replaces the disk of the volumes with an empty one.
     Wipe,
     /// The provider takes an image of the server.
     SaveImage,

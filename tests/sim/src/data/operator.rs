@@ -23,7 +23,7 @@ use super::{
 pub(super) const INTERVAL: Duration = Duration::from_secs(20);
 
 /// The time after which the user interrupts a command.
-const PATIENCE: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Writes the Compose file. Its database has two volumes, and these features are optional.
 pub(super) fn write_file(features: &[&str]) {
@@ -114,7 +114,7 @@ pub(super) async fn swarmctl(cluster: &Cluster, words: &[&str]) -> Result<(), St
         .chain(words.iter().copied())
         .map(OsString::from);
     let has_succeeded = matches!(
-        timeout(PATIENCE, swarmctl::run_with(arguments, &mut io)).await,
+        timeout(COMMAND_TIMEOUT, swarmctl::run_with(arguments, &mut io)).await,
         Ok(Exit::Ok)
     );
     let mut oracle = cluster.oracle.lock();
