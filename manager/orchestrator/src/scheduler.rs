@@ -53,7 +53,7 @@ use crate::{
     },
     reconciler::{Plan, Reconciler, Trigger, View},
     time::Time,
-    volumes::{Ledger, claim_last_copies, closed_copy, is_tied, survey},
+    volumes::{Ledger, claim_last_copies, closed_copy, is_tied, mark_idle_copies, survey},
 };
 
 /// The head start of an engine's load balancer over a container that attaches to its network. The engine receives both
@@ -81,8 +81,8 @@ pub(super) struct Scheduler {
     is_unfinished: bool,
     /// Whether the volumes of all tasks on nodes have records.
     is_surveyed: bool,
-    /// The services with local volumes that may have been left with one replica.
-    shrunk: BTreeSet<ServiceId>,
+    /// The services with local volumes whose replicas may have changed their copies.
+    changed_users: BTreeSet<ServiceId>,
     /// The records of volumes in the current plan.
     ledger: Ledger,
     /// The tasks whose assignment must wait for the records that the current plan writes.
@@ -117,9 +117,11 @@ impl Reconciler for Scheduler {
                 return plan;
             }
         }
-        self.shrunk
-            .retain(|id| claim_last_copies(view.snapshot, id, &mut plan));
-        if !self.shrunk.is_empty() {
+        self.changed_users.retain(|id| {
+            claim_last_copies(view.snapshot, id, &mut plan)
+                || mark_idle_copies(view.snapshot, id, &mut plan)
+        });
+        if !self.changed_users.is_empty() {
             self.is_unfinished = true;
             return plan;
         }
@@ -183,7 +185,7 @@ impl Scheduler {
             if let Some(service) = change.current::<Service>()
                 && volume::has_local(service.spec().task())
             {
-                self.shrunk.insert(ServiceId::of(service).clone());
+                self.changed_users.insert(ServiceId::of(service).clone());
             }
             let Some(task) = change.object().get::<Task>() else {
                 continue;
@@ -194,11 +196,11 @@ impl Scheduler {
                 // Only the scheduler assigns tasks, so the cache already includes this change.
                 continue;
             }
-            if old.is_some_and(|old| facts::is_live(old))
-                && !new.is_some_and(|new| facts::is_live(new))
-                && is_tied(task)
-            {
-                self.shrunk.insert(ServiceId::of_task(task).clone());
+            let has_left = old.is_some_and(|old| facts::is_live(old))
+                && !new.is_some_and(|new| facts::is_live(new));
+            let is_running = new.is_some_and(|new| facts::state(new) == TaskState::Running);
+            if (has_left || is_running) && is_tied(task) {
+                self.changed_users.insert(ServiceId::of_task(task).clone());
             }
             // Even a task that has ended keeps its networks on one kind of node.
             has_new |= new.is_none() && !task.networks.is_empty() && sides::is_mixed(view.snapshot);

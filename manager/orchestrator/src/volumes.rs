@@ -11,6 +11,7 @@
 
 mod changes;
 mod group;
+mod idle;
 mod ledger;
 pub mod moves;
 pub mod replacements;
@@ -41,6 +42,7 @@ pub use self::{
 };
 pub(crate) use self::{
     changes::{fence, follow, reunion},
+    idle::mark_idle_copies,
     ledger::{Ledger, claim_last_copies, survey},
     site::{Anchor, Site, Tie, first_copy, has_written, of_service},
 };

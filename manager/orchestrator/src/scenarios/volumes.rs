@@ -1,16 +1,24 @@
 //! Tasks and their local volumes.
 
-use skep_model::{features, labels, reason::Hold, volume::generation};
-use skep_proto::v1::{
-    Cluster, EngineDescription, Extension, Mount, Node, NodeRole, Placement, Resource,
-    RestartPolicy, Service, TaskState, UpdateConfig, mount, node_spec::Availability,
-    node_status::State, service_spec::Mode, task_spec::Runtime, update_config::UpdateOrder,
+use skep_model::{
+    features, labels,
+    reason::Hold,
+    resource,
+    volume::{generation, standby::BACKUPS},
+};
+use skep_proto::{
+    skep::BackupRecord,
+    v1::{
+        Cluster, EngineDescription, Extension, Mount, Node, NodeRole, Placement, Resource,
+        RestartPolicy, Service, TaskState, UpdateConfig, mount, node_spec::Availability,
+        node_status::State, service_spec::Mode, task_spec::Runtime, update_config::UpdateOrder,
+    },
 };
 use skep_store::Task;
 
 use super::{SECOND, by_node};
 use crate::{
-    explain,
+    explain, extensions,
     facts::{is_live, is_on_node},
     reconciler::{Plan, Write},
     volumes::{self, Cause, Switch},
@@ -347,6 +355,60 @@ fn the_copy_of_the_last_replica_outlasts_further_scaling() {
             world.rest();
         }
         assert_eq!(nodes(&world), ["n2"], "{between}");
+    }
+}
+
+#[test]
+fn the_copies_of_several_replicas_outlast_their_service() {
+    for replicas in [1, 2] {
+        let mut world = world(3, &["data"]);
+        for task in world.running().iter().filter(|task| task.node_id == "n0") {
+            world.report(&task.id, TaskState::Failed).unwrap();
+        }
+        world.scale(2);
+        world.rest();
+        assert!(!nodes(&world).contains(&"n0".to_owned()));
+        let nodes = redeploy(&mut world, replicas);
+        assert_eq!(
+            nodes.iter().filter(|id| *id != "n0").count() as u64,
+            replicas,
+            "{nodes:?}"
+        );
+    }
+}
+
+#[test]
+fn a_replica_does_not_return_to_the_copy_that_it_left_in_an_outage() {
+    let mut world = world(2, &["data"]);
+    for state in [State::Down, State::Ready] {
+        world.change::<Node>("n0", |node| node.status_mut().set_state(state));
+        world.rest();
+    }
+    let mut used = nodes(&world);
+    used.extend(redeploy(&mut world, 2));
+    used.sort();
+    assert_eq!(used, ["n1", "n1", "n2", "n2"]);
+}
+
+#[test]
+fn the_time_of_a_backup_goes_with_the_last_copy_of_its_volume() {
+    let mut world = world(2, &["data"]);
+    world.remove::<Service>(SERVICE);
+    world.rest();
+    let record = BackupRecord {
+        volumes: ["data", "other"]
+            .map(|name| (name.to_owned(), Default::default()))
+            .into(),
+    };
+    let stored = resource::new(resource::name::<BackupRecord>(BACKUPS), &record, None);
+    world.create(extensions::new::<BackupRecord>());
+    world.create(stored.clone());
+    for (node_id, left) in [("n0", 2), ("n1", 1)] {
+        let plan = volumes::forget(&world.snapshot(), "data", node_id);
+        commit(&mut world, plan);
+        let record: BackupRecord =
+            resource::read(world.snapshot().get::<Resource>(&stored.id).unwrap()).unwrap();
+        assert_eq!(record.volumes.len(), left);
     }
 }
 

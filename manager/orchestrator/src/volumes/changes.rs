@@ -8,19 +8,21 @@ use std::{
 use skep_model::{
     features::VOLUMES,
     reason::Hold,
+    resource::{self, Record},
     volume::{
         GENERATION,
         directory::is_directory,
         is_ancestor,
         role::{self, Cause},
         split,
+        standby::BACKUPS,
     },
 };
 use skep_proto::{
-    skep::{StoredVolume, VolumeRecord},
-    v1::{Node, NodeRole, Service},
+    skep::{BackupRecord, StoredVolume, VolumeRecord},
+    v1::{Node, NodeRole, Resource, Service},
 };
-use skep_store::{Snapshot, Task};
+use skep_store::{By, Snapshot, Task};
 
 use super::{
     Group, Recorded, Users, check_writable, copies, copy_on, create, include, site::node_name,
@@ -422,13 +424,28 @@ pub fn mark_written(snapshot: &Snapshot, names: &[String], node_id: &str) -> Pla
     plan
 }
 
-/// Removes the record of a copy.
+/// Removes the record of a copy. The time of the volume's backup goes with its last copy, so a new volume does not inherit it.
 pub fn forget(snapshot: &Snapshot, name: &str, node_id: &str) -> Plan {
     let mut plan = Plan::default();
     if let Some(copy) = copy_on(snapshot, name, node_id) {
         plan.remove(copy.stored.resource());
     }
+    if copies(snapshot, name)
+        .iter()
+        .all(|copy| copy.node_id == node_id)
+        && let Some(backups) = without_backup(snapshot, name)
+    {
+        plan.update(backups);
+    }
     plan
+}
+
+fn without_backup(snapshot: &Snapshot, volume: &str) -> Option<Resource> {
+    let name = resource::name::<BackupRecord>(BACKUPS);
+    let stored = Record::of(snapshot.find::<Resource>(By::name(&name)).next()?);
+    let mut backups = BackupRecord::clone(&stored);
+    backups.volumes.remove(volume)?;
+    stored.with(&backups).ok()
 }
 
 /// Binds the earlier services of a volume, or of all if the name is empty. Returns their names, too.

@@ -70,9 +70,14 @@ impl Site {
             let last = last.filter(|task| is_anonymous || mounts(snapshot, task, &mounted.name));
             site.anchors
                 .extend(anchor(snapshot, service, &mounted, &copies, last));
-            // The copy of its last single replica has the newest data.
+            // The copies that were in use last have the newest data, above all that of a single replica.
             let mut copies = Vec::from_iter(copies.iter());
-            copies.sort_by_key(|copy| !copy.services.contains(&service.spec().annotations().name));
+            copies.sort_by_key(|copy| {
+                (
+                    copy.is_idle(),
+                    !copy.services.contains(&service.spec().annotations().name),
+                )
+            });
             for copy in copies {
                 let id = NodeId::new(&copy.node_id);
                 match copy.is_closed() {
@@ -192,7 +197,7 @@ fn anchor(
         .or_else(|| {
             current()
                 .filter(|copy| is_own && !(is_apart && owner(snapshot, copy).is_some()))
-                .min_by_key(|it| it.services.is_empty())
+                .min_by_key(|copy| (copy.services.is_empty(), copy.is_idle()))
         })?;
     let tie = match () {
         () if starts_empty(spec) || !(is_own || of_another(&copy)) => Tie::Preferred,
