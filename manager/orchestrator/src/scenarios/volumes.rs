@@ -642,3 +642,22 @@ fn the_waiting_task_of_a_removed_service_gets_no_other_copy() {
     world.rest();
     assert_eq!(world.snapshot().all::<Task>().count(), 0);
 }
+
+#[test]
+fn a_group_includes_the_siblings_of_a_volume_on_another_node() {
+    let mut world = World::with_nodes(3);
+    for (name, node_id) in [("dumps", "n0"), ("data", "n1"), ("wal", "n2")] {
+        let plan = volumes::adopt(&world.snapshot(), name, node_id, 0).unwrap();
+        commit(&mut world, plan);
+    }
+    world.create(with_volumes(service(1), &["data", "wal"]));
+    world.create(named("dump", with_volumes(service(1), &["data", "dumps"])));
+    world.rest();
+    let snapshot = world.snapshot();
+    let groups = volumes::groups(
+        &snapshot,
+        &volumes::Users::of(&snapshot),
+        &["dumps".to_owned()],
+    );
+    assert_eq!(groups[0].members.len(), 3);
+}

@@ -6,10 +6,11 @@ use std::{
 };
 
 use skep_model::{
+    node,
     reason::no_node,
     volume::{self, Scope, directory::is_directory},
 };
-use skep_proto::v1::{Node, Service};
+use skep_proto::v1::{Node, Service, node_spec::Availability};
 use skep_proto_internal::inventory::VolumeGroup;
 use skep_store::{By, Snapshot, Task};
 
@@ -156,7 +157,16 @@ impl Group {
             },
         };
         let task = self.tasks.first().cloned().unwrap_or_default();
-        scheduler::choose(snapshot, &task, &choice, now).map_err(|counts| no_node(&counts))
+        scheduler::choose(snapshot, &task, &choice, now).map_err(|counts| {
+            match snapshot.get::<Node>(only) {
+                Some(node) if node.spec().availability() != Availability::Active => format!(
+                    "{}; first run `swarmctl node activate {}`",
+                    no_node(&counts),
+                    node::name(node)
+                ),
+                _ => no_node(&counts),
+            }
+        })
     }
 }
 
@@ -184,18 +194,21 @@ pub fn groups(snapshot: &Snapshot, users: &Users<'_>, names: &[String]) -> Vec<V
         let Ok(Some(primary)) = users.main(&name) else {
             continue;
         };
-        let group = Group::of(snapshot, users, primary);
-        let own = [group.names.clone(), group.former(snapshot, users)].concat();
-        let own = own
-            .iter()
-            .filter_map(|name| copy_on(snapshot, name, &group.node_id));
-        let members = BTreeMap::from_iter(
-            own.chain(group.apart)
-                .map(|copy| (copy.name.clone(), copy.source())),
-        );
+        let (node_id, mut members, mut parts) =
+            (primary.node_id.clone(), BTreeMap::new(), vec![primary]);
+        while let Some(first) = parts.pop() {
+            let part = Group::of(snapshot, users, first);
+            for name in [part.names.clone(), part.former(snapshot, users)].concat() {
+                members.extend(
+                    copy_on(snapshot, &name, &part.node_id).map(|copy| (name, copy.source())),
+                );
+            }
+            parts.extend(part.apart);
+            parts.retain(|copy| !members.contains_key(&copy.name));
+        }
         members.keys().for_each(|name| _ = waiting.remove(name));
         groups.push(VolumeGroup {
-            node_id: group.node_id,
+            node_id,
             members: members.into_values().collect(),
         });
     }

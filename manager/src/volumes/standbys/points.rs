@@ -44,7 +44,10 @@ pub(super) async fn take(
     if let Some(protected) = group() {
         let placed = keeper::place(term, &protected, false).await;
         // If no other node suits, a recovery point beside the primary still allows a revert.
-        if protected.standby(&term.store.snapshot()).is_none() {
+        if protected
+            .standby(&term.store.snapshot())
+            .is_none_or(|standby| standby.volumes != protected.group.names)
+        {
             placed?;
         }
     }
