@@ -353,7 +353,7 @@ fn note(record: &mut BackupRecord, results: &Results, began: SystemTime, due: Op
     record.volumes.retain(|name, _| results.contains_key(name));
     for (name, error) in results {
         let backup = record.volumes.entry(name.clone()).or_default();
-        backup.error = error.chars().take(200).collect();
+        backup.error = error.chars().take(400).collect();
         if error.is_empty() {
             (backup.time, backup.due) = (Some(began.into()), due.map(Into::into).or(backup.due));
         }

@@ -142,6 +142,7 @@ impl Import {
         let client = session.connect().await?;
         let node_id = node_id(&client, self.node.as_deref()).await?;
         let account = account(&client, &self.name, InventoryDepth::Measure).await?;
+        self.consent.check_known(&account, &node_id)?;
         if let Some(primary) = account.primary(&self.name) {
             let target = if node_id.is_empty() {
                 &primary.node_id

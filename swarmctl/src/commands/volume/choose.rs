@@ -45,6 +45,7 @@ impl Use {
             }
             .into());
         }
+        self.consent.check_known(&account, &node.id)?;
         let own = account.copy(&name, &node.id);
         let others = match self.empty {
             true => Vec::new(),

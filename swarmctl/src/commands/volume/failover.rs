@@ -1,8 +1,8 @@
 //! `swarmctl volume failover`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_client::standbys;
-use skep_model::volume::account::{BEFORE_FAILOVER, Fault, Newest};
+use skep_client::{inventory, standbys};
+use skep_model::volume::account::{Account, BEFORE_FAILOVER, Fault, Newest};
 use skep_proto::skep::{FailOverRequest, Standby};
 use skep_proto_internal::inventory::InventoryDepth;
 
@@ -10,7 +10,7 @@ use super::{
     local::{Consent, Copies, account, unchanged_siblings},
     standby::{Damage, Standbys, describe, volumes},
 };
-use crate::{Error, commands::Session};
+use crate::{Error, commands::Session, output::short_id};
 
 /// Fails over to the standby of a volume whose node or disk is lost.
 ///
@@ -55,6 +55,11 @@ impl Failover {
             &volumes(point),
             &standby.node_id,
         ))?;
+        if standby.replaced {
+            let others =
+                inventory::read(&client, standby.volumes.clone(), InventoryDepth::Describe).await?;
+            session.print_warnings(&newer_points(&Account(others), standby))?;
+        }
         let question = match (from, standby.source_is_down) {
             ("", _) => "The cluster has no other copy. Continue?".to_owned(),
             (_, true) => format!(
@@ -91,5 +96,51 @@ impl Failover {
             }
         }
         session.print_result(&point, name)
+    }
+}
+
+/// Names the newer data of the volumes that an earlier standby has from before their group was divided.
+fn newer_points(account: &Account, standby: &Standby) -> Vec<String> {
+    let warning = |name: &String| {
+        let better = account
+            .best_standby(name)
+            .filter(|other| other.id != standby.id)?;
+        Some(format!(
+            "{name} fails over too, although its standby on {} has newer data; return to that afterwards with `swarmctl volume revert {name} {}`",
+            account.node_name(&better.node_id),
+            short_id(&better.point.as_ref()?.id)
+        ))
+    };
+    standby.volumes.iter().filter_map(warning).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_proto::{Timestamp, skep::StandbyPoint};
+
+    #[test]
+    fn a_failover_names_the_newer_standby_of_another_volume() {
+        let standby = |id: &str, seconds, volumes: &[&str]| Standby {
+            id: id.into(),
+            node_id: id.into(),
+            answered: true,
+            volumes: volumes.iter().map(ToString::to_string).collect(),
+            point: Some(StandbyPoint {
+                id: id.into(),
+                time: Some(Timestamp { seconds, nanos: 0 }),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let mut account = Account::default();
+        account.0.standbys = vec![
+            standby("old", 1, &["data", "logs"]),
+            standby("new", 2, &["data"]),
+        ];
+        let [warning] = newer_points(&account, &account.standbys[0])
+            .try_into()
+            .unwrap();
+        assert!(warning.contains("volume revert data new"), "{warning}");
     }
 }

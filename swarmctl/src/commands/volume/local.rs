@@ -7,8 +7,8 @@ use skep_proto::{
     skep::{BackupRecord, ListLocalVolumesRequest, LocalVolume},
     v1::ListNodesRequest,
 };
-use skep_proto_internal::inventory::InventoryDepth;
-use tonic::Code;
+use skep_proto_internal::inventory::{InventoryDepth, inventory_node::State};
+use tonic::{Code, Status};
 
 use crate::{
     Error,
@@ -31,6 +31,20 @@ impl Consent {
         } else {
             session.io.confirm(question)
         }
+    }
+
+    /// Fails if a question could not name the copies that a command overwrites on a node.
+    pub fn check_known(self, account: &Account, node_id: &str) -> Result<(), Error> {
+        if self.yes
+            || !matches!(
+                account.node_state(node_id),
+                Some(State::Unreachable | State::Down)
+            )
+        {
+            return Ok(());
+        }
+        let node = account.node_name(node_id);
+        Err(Status::unavailable(format!("node {node} is not connected, or cannot list its volumes; repeat the command when it is back")).into())
     }
 }
 

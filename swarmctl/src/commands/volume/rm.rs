@@ -1,5 +1,7 @@
 //! `swarmctl volume rm` and `prune`.
 
+use std::collections::BTreeSet;
+
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::{Client, inventory, lookup, standbys};
 use skep_model::{
@@ -165,7 +167,18 @@ impl Rm {
         }
         let account = account(client, name, InventoryDepth::Describe).await?;
         for standby in &standbys.all {
-            let (volumes, node) = (standby.volumes.join(", "), standbys.node(&standby.node_id));
+            // Its recovery points can have volumes that have left the group.
+            let stored = standby
+                .point
+                .iter()
+                .chain(&standby.kept)
+                .flat_map(standby::volumes);
+            let names =
+                BTreeSet::from_iter(stored.chain(standby.volumes.iter().map(String::as_str)));
+            let (volumes, node) = (
+                Vec::from_iter(names).join(", "),
+                standbys.node(&standby.node_id),
+            );
             let warning = match account.losses(Step::DeleteStandby(standby))[..] {
                 [] => "",
                 [Loss::LastStandby(..), ..] => " It may be the only copy.",
