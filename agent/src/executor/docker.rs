@@ -20,7 +20,7 @@ mod plugin;
 mod ports;
 mod request;
 mod sockets;
-mod volumes;
+pub(super) mod volumes;
 mod watch;
 pub(super) mod writers;
 

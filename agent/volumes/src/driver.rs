@@ -42,6 +42,12 @@ pub trait VolumeDriver: Send + Sync + 'static {
     /// Returns the containers of this host's Docker engine that can write to a volume or a host directory.
     fn writers<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<Writer>, Status>>;
 
+    /// Returns the volume with this name in the host's Docker engine, if tasks cannot mount it.
+    fn in_unused_engine<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Option<NodeVolume>> {
+        let _ = name;
+        Box::pin(async { None })
+    }
+
     /// Returns the directory of the anonymous volume that a task has or had at `target`.
     fn anonymous<'a>(
         &'a self,

@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::{StreamExt as _, future::join_all, stream};
 use parking_lot::Mutex;
-use skep_model::volume::{NodeVolume, directory::is_directory, writers};
+use skep_model::volume::{NodeVolume, directory::is_directory, is_name, writers};
 use skep_proto::skep::{ListLocalVolumesRequest, StoredVolume};
 use skep_proto_internal::{
     inventory::{ForeignContainer, GetInventoryRequest, InventoryDepth, VolumeReport},
@@ -76,7 +76,7 @@ impl Inspector {
             InventoryDepth::Estimate => Some(ESTIMATING),
             InventoryDepth::Measure | InventoryDepth::Verify => Some(COUNTING),
         };
-        reply.answer.volumes = self.find(request.names, counting).await?;
+        reply.answer.volumes = self.find(request.names.clone(), counting).await?;
         if depth == InventoryDepth::Estimate {
             join_all(
                 reply
@@ -101,7 +101,37 @@ impl Inspector {
             report
         });
         reply.reports.volumes = reports.buffered(PARALLEL).collect().await;
+        if depth == InventoryDepth::Search {
+            let search = self.search_engine(&request.names, &mut reply.reports.volumes);
+            // A broken engine must not stop the deploys of a node that does not use it.
+            let _ = timeout(ENGINE_TIMEOUT, search).await;
+        }
         Ok(())
+    }
+
+    /// Adds the volumes with files in an engine that does not run this node's tasks.
+    async fn search_engine(&self, names: &[String], reports: &mut Vec<VolumeReport>) {
+        for name in names.iter().filter(|name| is_name(name)) {
+            let found = self.volumes.driver().in_unused_engine(name).await;
+            let Some(NodeVolume { path, .. }) = found.filter(NodeVolume::is_local) else {
+                continue;
+            };
+            let engine_path = path.display().to_string();
+            if !blocking(move || Ok(LocalCopy::at(path).has_files()))
+                .await
+                .unwrap_or(false)
+            {
+                continue;
+            }
+            match reports.iter_mut().find(|report| report.name == *name) {
+                Some(report) => report.engine_path = engine_path,
+                None => reports.push(VolumeReport {
+                    name: name.clone(),
+                    engine_path,
+                    ..VolumeReport::default()
+                }),
+            }
+        }
     }
 
     /// Returns these volumes, or all. Their sizes are counted for at most the time `counting`.

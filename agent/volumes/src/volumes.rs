@@ -127,7 +127,7 @@ impl Volumes {
             None => Ok(()),
             Some(problem) => Err(Status::failed_precondition(format!(
                 "the copy of the volume {name} on this node {problem}; see `swarmctl volume inspect {name}`, and choose a copy \
-                 with `swarmctl volume use`"
+                 with `swarmctl volume use {name} --node NODE`"
             ))),
         }
     }

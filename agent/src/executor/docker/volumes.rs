@@ -3,6 +3,7 @@
 use std::{
     collections::HashMap,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use bollard::{
@@ -13,6 +14,7 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use skep_model::volume::NodeVolume;
 use skep_proto::v1::Task;
 use skep_volumes::{VolumeDriver, Writer};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::{
@@ -23,6 +25,10 @@ use crate::executor::{Failure, container::LABEL_TASK};
 
 /// The label of the volumes that an engine has named itself.
 const ANONYMOUS: &str = "com.docker.volume.anonymous";
+/// The directory of an engine's volumes, unless it has another `data-root`.
+const DEFAULT_DIRECTORY: &str = "/var/lib/docker/volumes";
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 fn status(failure: Failure) -> Status {
     match failure {
@@ -42,6 +48,21 @@ fn convert(volume: Volume) -> NodeVolume {
     }
 }
 
+/// Returns a volume of the engine at `host`. If no engine runs there, it is the directory that a stopped one would have.
+pub(crate) async fn find_at(host: &str, name: &str) -> Option<NodeVolume> {
+    match Engine::connect(host).await {
+        Ok(engine) if !engine.is_skep().await => {
+            engine.docker().inspect_volume(name).await.ok().map(convert)
+        }
+        _ => Some(NodeVolume {
+            name: name.to_owned(),
+            path: Path::new(DEFAULT_DIRECTORY).join(name).join("_data"),
+            driver: "local".to_owned(),
+            ..NodeVolume::default()
+        }),
+    }
+}
+
 impl Engine {
     /// Returns the containers that have a volume. `all` includes those that do not run.
     async fn containers_on(&self, name: &str, all: bool) -> Result<Vec<ContainerSummary>, Status> {
@@ -54,6 +75,19 @@ impl Engine {
         listed
             .map_err(failure("cannot list containers"))
             .map_err(status)
+    }
+
+    /// Removes the container of an ended task. The task's controller may be removing it at the same time.
+    async fn remove_ended(&self, id: &str) -> Result<(), Failure> {
+        let deadline = Instant::now() + REMOVAL_TIMEOUT;
+        loop {
+            match self.remove(id).await {
+                Err(Failure::Temporary(_)) if Instant::now() < deadline => {
+                    sleep(POLL_INTERVAL).await
+                }
+                result => return result,
+            }
+        }
     }
 }
 
@@ -126,7 +160,7 @@ impl VolumeDriver for EngineVolumes {
                     .state
                     .is_some_and(|it| matches!(&*it.to_string(), "exited" | "created" | "dead"));
                 if let Some(id) = container.id.filter(|_| is_task && has_ended) {
-                    self.engine.remove(&id).await.map_err(status)?;
+                    self.engine.remove_ended(&id).await.map_err(status)?;
                 }
             }
             let removed = self

@@ -21,7 +21,7 @@ use super::{Driver, MAX_FILE, Options, Volume, lock};
 use crate::{
     disk,
     executor::{
-        docker::writers,
+        docker::{volumes, writers},
         oci::{host::Host, rootfs::clean},
     },
 };
@@ -143,6 +143,10 @@ impl VolumeDriver for Directories {
             Some(host) => writers::find_at(host, name).boxed(),
             None => async { Ok(Vec::new()) }.boxed(),
         }
+    }
+
+    fn in_unused_engine<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Option<NodeVolume>> {
+        async { volumes::find_at(self.docker_host.as_ref()?, name).await }.boxed()
     }
 
     fn anonymous<'a>(
