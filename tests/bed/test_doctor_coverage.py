@@ -26,6 +26,7 @@ EXCEPTIONS = {
     "runs another stack's image": "test_protection.py has it",
     "the container": "test_data.py has it, with a Docker engine",
     "a failover has renamed the stale copy of": "test_data.py has it",
+    "that no task sees": "test_existing_data.py has it",
     "is damaged": "test_data.py has it",
     "does not isolate the stacks behind the proxy": "only an earlier release creates it; a test in Rust has it",
     "the certificate of the manager": "a manager with the key of the CA mends it first; a test in Rust has it",

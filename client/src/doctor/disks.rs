@@ -32,7 +32,7 @@ pub(super) fn check(account: &Account) -> Vec<Diagnosis> {
     findings
 }
 
-fn topic(kind: Kind, node: &str, volume: &str) -> Topic {
+pub(super) fn topic(kind: Kind, node: &str, volume: &str) -> Topic {
     Topic {
         reporter: Some(node.to_owned()),
         ..kind.of(&format!("{node}/{volume}"))
@@ -61,11 +61,19 @@ fn primary(account: &Account, copy: &LocalVolume) -> Option<Diagnosis> {
             )
         }
         (Fault::Missing | Fault::WrongGeneration, newest) if is_older_than_record(copy) => {
-            let standby = match newest {
-                Newest::Standby(..) => {
+            let has_files = |other: &&LocalVolume| {
+                other.node_id != copy.node_id
+                    && other.stored.as_ref().is_some_and(|stored| !stored.empty)
+            };
+            let other_copy = match (newest, account.copies(volume).find(has_files)) {
+                (Newest::Standby(..), _) => {
                     format!("continue on the standby with `swarmctl volume failover {volume}`, ")
                 }
-                _ => String::new(),
+                (_, Some(other)) => format!(
+                    "go back to an older copy with `swarmctl volume use {volume} --node {}`, ",
+                    account.node_name(&other.node_id)
+                ),
+                (_, None) => String::new(),
             };
             let empty = if fault == Fault::Missing {
                 " --empty"
@@ -76,11 +84,16 @@ fn primary(account: &Account, copy: &LocalVolume) -> Option<Diagnosis> {
                 format!("the volume {volume} on {node} is {}", CopyState::of(copy)),
                 "No task starts on it, and no sync or backup reads it.",
                 format!(
-                    "mount its disk, {standby}restore it with `swarmctl volume import {volume} FILE`, or accept the loss with \
+                    "mount its disk, {other_copy}restore it with `swarmctl volume import {volume} FILE`, or accept the loss with \
                      `swarmctl volume use {volume}{empty} --node {node}`"
                 ),
             )
         }
+        (Fault::WrongGeneration, _) if CopyState::of(copy) == CopyState::Newer => (
+            format!("the volume {volume} on {node} is {}", CopyState::Newer),
+            "No sync or backup reads it, and its next task may not start.",
+            format!("accept this copy with `swarmctl volume use {volume} --node {node}`"),
+        ),
         _ => return None,
     };
     Some(Diagnosis {
@@ -92,15 +105,16 @@ fn primary(account: &Account, copy: &LocalVolume) -> Option<Diagnosis> {
     })
 }
 
-/// Whether a command has given content to a copy, which its disk no longer has.
+/// Whether a disk lacks the content that a command has given to a copy, or calls the copy stale.
 fn is_older_than_record(copy: &LocalVolume) -> bool {
-    matches!(
-        CopyState::of(copy),
-        CopyState::Older | CopyState::Missing | CopyState::Outdated
-    ) && copy
-        .record
-        .as_ref()
-        .is_some_and(|record| record.generation > 0)
+    match CopyState::of(copy) {
+        CopyState::Older | CopyState::Missing => copy
+            .record
+            .as_ref()
+            .is_some_and(|record| record.generation > 0),
+        CopyState::Outdated => true,
+        _ => false,
+    }
 }
 
 /// A volume that was just added to a group has a record before a task creates it.
@@ -180,7 +194,8 @@ fn damage(account: &Account, standby: &Standby) -> Option<Diagnosis> {
                     "wait for the next sync, or repair it now with `swarmctl volume snapshot {volume}`"
                 ),
                 _ => format!(
-                    "bring the primary back, restore a backup, or accept the damage with `swarmctl volume failover --allow-damaged {volume}`"
+                    "bring the primary back, restore a backup, accept the damage with `swarmctl volume failover --allow-damaged {volume}`, \
+                     or give the standby up with `swarmctl volume rm --standby {volume} --node {node}`"
                 ),
             },
         ),
@@ -202,7 +217,7 @@ fn damage(account: &Account, standby: &Standby) -> Option<Diagnosis> {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::skep::VolumeRecord;
+    use skep_proto::skep::{StoredVolume, VolumeRecord};
     use skep_proto_internal::inventory::{ForeignContainer, VolumeReport};
 
     use super::*;
@@ -228,6 +243,54 @@ mod tests {
                 ..Default::default()
             });
             assert_eq!(check(&account).len(), findings);
+        }
+    }
+
+    #[test]
+    fn the_remedy_for_a_missing_primary_names_the_copy_from_before_its_move() {
+        let copy = |node: &str, main: bool| LocalVolume {
+            name: "data".into(),
+            node_id: node.into(),
+            main,
+            answered: true,
+            record: Some(VolumeRecord {
+                outdated: !main,
+                generation: main.into(),
+                ..Default::default()
+            }),
+            stored: (!main).then(Default::default),
+            ..Default::default()
+        };
+        let mut account = Account::default();
+        account.0.volumes = vec![copy("old", false), copy("new", true)];
+        assert!(
+            check(&account)[0]
+                .remedy
+                .contains("volume use data --node old")
+        );
+    }
+
+    #[test]
+    fn a_new_record_on_a_copy_from_an_earlier_membership_is_a_finding() {
+        for (outdated, generation) in [(true, 0), (false, 1)] {
+            let mut account = Account::default();
+            account.0.volumes.push(LocalVolume {
+                name: "data".into(),
+                node_id: "n1".into(),
+                main: true,
+                record: Some(VolumeRecord::default()),
+                stored: Some(StoredVolume {
+                    outdated,
+                    generation,
+                    ..Default::default()
+                }),
+                ..Default::default()
+            });
+            assert!(
+                check(&account)[0]
+                    .remedy
+                    .contains("volume use data --node n1")
+            );
         }
     }
 }

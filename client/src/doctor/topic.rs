@@ -87,7 +87,7 @@ kinds! {
     Bypass = "bypass", "https", 40, "A published port bypasses the password or allow-list of a Traefik router.";
     ClosedRoute = "closed-route", "https", 40, "The protection of a Traefik router cannot work, so its route is closed.";
     Isolation = "isolation", "services", 40, "A stack reaches a middleware, an image or the tasks of another stack.";
-    Primary = "primary", "volumes", 40, "The copy of a volume that tasks use is missing, or older than its record or its standby.";
+    Primary = "primary", "volumes", 40, "The copy of a volume that tasks use is missing, differs from its record, or is older than its standby.";
     Damage = "damage", "volumes", 120, "A recovery point differs from its checksums.";
     ForeignWriter = "foreign-writer", "volumes", 0, "A container outside Skep writes to a task's data or to a stale copy.";
 }

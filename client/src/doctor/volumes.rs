@@ -3,15 +3,18 @@
 use std::collections::BTreeSet;
 
 use skep_model::{
+    compose,
     executor::HIDDEN_VOLUME,
     features::VOLUMES,
+    labels::TOGETHER,
     node,
     volume::{has_local, starts_empty},
 };
-use skep_proto::v1::NodeRole;
+use skep_proto::{skep::LocalVolume, v1::NodeRole};
 
 use super::{
     advice,
+    disks::topic,
     facts::Facts,
     finding::{Diagnosis, Severity},
     topic::{Kind, Topic},
@@ -69,6 +72,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
             ));
         }
     }
+    findings.extend(hidden_copies(facts));
     let owned = facts.volumes.iter().filter(|it| !it.services.is_empty());
     let earlier: BTreeSet<&String> = owned.flat_map(|it| &it.earlier_service_ids).collect();
     let names: Vec<&str> = services()
@@ -82,4 +86,45 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
             "swarmctl volume bind",
         ));
     }
+}
+
+/// A node that was down during the first deploy has such a copy, and so has one whose task wrote while it was cut off.
+fn hidden_copies(facts: &Facts) -> impl Iterator<Item = Diagnosis> {
+    let account = &facts.account;
+    let primaries = account
+        .volumes
+        .iter()
+        .filter(|copy| copy.main && is_only_copy_of_a_service(facts, copy));
+    primaries.flat_map(|primary| account.hidden_by(primary)).map(|copy| {
+        let (volume, node) = (&copy.name, account.node_name(&copy.node_id));
+        Diagnosis {
+            severity: Severity::Warning,
+            topic: topic(Kind::HiddenVolume, node, volume),
+            problem: format!("{node} has a copy of {volume} that no task sees"),
+            consequence: "It may have data that the copy in use lacks. No backup has it.".to_owned(),
+            remedy: format!(
+                "read it (swarmctl volume export {volume} FILE --node {node}), then continue with it (swarmctl volume use {volume} --node {node}) \
+                 or remove it (swarmctl volume rm {volume} --node {node})"
+            ),
+        }
+    })
+}
+
+/// Under the rules of Swarm, and with the labels for caches and separate copies, further copies are expected.
+fn is_only_copy_of_a_service(facts: &Facts, copy: &LocalVolume) -> bool {
+    facts
+        .services
+        .iter()
+        .map(|service| service.spec())
+        .any(|spec| {
+            let (name, labels) = (&spec.annotations().name, &spec.annotations().labels);
+            copy.users.contains(name)
+                && copy
+                    .record
+                    .as_ref()
+                    .is_some_and(|record| record.services.contains(name))
+                && compose::follows(spec.task())
+                && !starts_empty(spec)
+                && TOGETHER.get(labels) != Some(false)
+        })
 }

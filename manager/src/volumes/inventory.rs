@@ -164,7 +164,9 @@ impl Query<'_> {
                 .filter(|copy| !copy.outdated)
                 .map(|copy| copy.node_id.clone())
                 .collect(),
-            ([], InventoryDepth::Describe) => records.map(|copy| copy.node_id.clone()).collect(),
+            ([], InventoryDepth::Describe) if !names.is_empty() || records.len() == 0 => {
+                records.map(|copy| copy.node_id.clone()).collect()
+            }
             ([], _) => snapshot.all::<Node>().map(|node| node.id.clone()).collect(),
         };
         ids.into_iter().collect()

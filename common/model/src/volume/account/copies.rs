@@ -7,7 +7,11 @@ use skep_proto_internal::inventory::{
     Inventory, StandbyReport, VolumeGroup, VolumeReport, inventory_node::State,
 };
 
-use crate::volume::history::{self, Relation};
+use crate::volume::{
+    directory::is_directory,
+    history::{self, Relation},
+    role::Role,
+};
 
 /// An inventory, with the questions that it answers.
 #[derive(Clone, Debug, Default)]
@@ -61,6 +65,27 @@ impl Account {
     /// Returns the copy that a command means if it names no node.
     pub fn primary(&self, name: &str) -> Option<&LocalVolume> {
         self.copies(name).find(|copy| copy.main)
+    }
+
+    /// Returns the other copies with files that no task uses, although no command has replaced them by this primary.
+    pub fn hidden_by<'a>(&'a self, primary: &LocalVolume) -> impl Iterator<Item = &'a LocalVolume> {
+        self.copies(&primary.name).filter(|copy| {
+            let has_files = copy
+                .stored
+                .as_ref()
+                .is_some_and(|stored| !stored.empty && !stored.outdated && !stored.external);
+            // A copy without a record may have only uploaded files, if the primary has nothing else.
+            let role = copy
+                .record
+                .as_ref()
+                .or(primary.record.as_ref())
+                .map(Role::of);
+            has_files
+                && !copy.main
+                && copy.users.is_empty()
+                && role == Some(Role::Primary)
+                && !is_directory(&copy.name)
+        })
     }
 
     /// Returns the standbys of a volume that have a node.
@@ -154,6 +179,26 @@ impl Account {
         })
     }
 
+    /// Returns the standby with the files of a volume whose next task would start empty, although no command has asked for that.
+    pub fn only_on_standby(&self, name: &str) -> Option<&Standby> {
+        let is_emptied = |source: &PointSource| {
+            let stored = self
+                .primary(&source.name)
+                .and_then(|copy| copy.stored.as_ref());
+            self.source(&source.name) == Some(source) && stored.is_some_and(|stored| stored.empty)
+        };
+        let standby = self
+            .best_standby(name)
+            .filter(|standby| self.has_files(standby, name))?;
+        let is_lost = match self.primary(name) {
+            // Otherwise the user has deleted one volume of the group.
+            None => standby.source_is_down,
+            // One empty volume of several can be a queue.
+            Some(_) => standby.point.as_ref()?.sources.iter().all(is_emptied),
+        };
+        is_lost.then_some(standby)
+    }
+
     /// Checks a copy that tasks use against its disk and its standbys.
     pub fn fault(&self, copy: &LocalVolume) -> Option<Fault> {
         let Some(stored) = &copy.stored else {
@@ -198,12 +243,12 @@ impl Account {
         compare() == Some(Relation::Behind)
     }
 
-    fn has_files(&self, standby: &Standby, name: &String) -> bool {
+    fn has_files(&self, standby: &Standby, name: &str) -> bool {
         let mut sources = standby.point.iter().flat_map(|point| &point.sources);
         standby.answered
-            && sources.any(|source| source.name == *name)
+            && sources.any(|source| source.name == name)
             && match self.standby_report(standby) {
-                Some(report) => !report.empty.contains(name),
+                Some(report) => report.empty.iter().all(|empty| empty != name),
                 // A sync fails if the primary is empty and the standby is not.
                 None => !standby.error.is_empty(),
             }

@@ -245,3 +245,24 @@ fn a_copy_that_was_replaced_alone_may_differ_from_its_sibling() {
         "tasks have both already"
     );
 }
+
+#[test]
+fn a_copy_is_hidden_if_it_has_files_and_no_command_has_replaced_it() {
+    let hidden = |edit| {
+        let account = account(edit);
+        account.hidden_by(&account.volumes[WAL]).count()
+    };
+    assert_eq!(hidden(|_| ()), 0);
+    assert_eq!(hidden(|all| all.volumes[OLD_WAL].record = None), 1);
+    assert_eq!(
+        hidden(|all| all.volumes[OLD_WAL].record = Some(VolumeRecord::default())),
+        1
+    );
+    assert_eq!(
+        hidden(|all| all.volumes[OLD_WAL].record = Some(VolumeRecord {
+            unwritten: true,
+            ..Default::default()
+        })),
+        0
+    );
+}
