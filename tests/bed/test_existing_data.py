@@ -4,6 +4,7 @@ Both nodes have a Docker engine. Only node2 runs its tasks there.
 """
 
 import json
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -146,5 +147,39 @@ def test_the_user_chooses_among_several_copies(cluster: Cluster, stack: Stack) -
     remedy = f"volume create {stack.name}_data --node"
     assert lines_with(stack.ctl("deploy", fails=True), "node1", "node2", remedy)
     stack.ctl(f"{remedy} node2")
+    stack.ctl("deploy")
+    assert stack.run("cat /data/origin") == "node2"
+
+
+def test_a_node_that_does_not_use_its_engine_names_the_volume_there(cluster: Cluster, stack: Stack) -> None:
+    node = cluster.manager
+    mount = f"--volume {stack.name}_data:/data"
+    node.run(f"{DOCKER} run --rm --network none {mount} {PROBE_IMAGE} sh -c 'echo honey >/data/order'")
+    stack.write("data")
+    [pack, load] = re.findall(r"`(tar .*?|swarmctl volume import .*?)`", stack.ctl("deploy", fails=True))
+    node.run(f"cd /run; {pack}; {load}")
+    stack.ctl("deploy")
+    assert stack.run("cat /data/order") == "honey"
+
+
+def test_the_doctor_finds_data_that_the_first_deploy_could_not_see(cluster: Cluster, stack: Stack) -> None:
+    volume = f"{stack.name}_data"
+    stack.write("data")
+    stack.ctl(f"volume create {volume} --node node1")
+    stack.ctl("deploy")
+    fill(cluster.nodes[1], volume)
+    assert cluster.findings(volume, "that no task sees")
+    [remedy] = re.findall(r"swarmctl (volume use[^)]*)", " ".join(cluster.findings(volume)))
+    stack.ctl(f"{remedy} --yes")
+    assert stack.run("cat /data/origin") == "node2" and not cluster.findings(volume)
+
+
+def test_a_record_on_the_wrong_node_does_not_hide_the_data(cluster: Cluster, stack: Stack) -> None:
+    fill(cluster.nodes[1], f"{stack.name}_data")
+    stack.write("data")
+    stack.ctl(f"volume create {stack.name}_data --node node1")
+    remedy = f"volume use {stack.name}_data --node node2"
+    assert remedy in stack.ctl("deploy", fails=True)
+    stack.ctl(f"{remedy} --yes")
     stack.ctl("deploy")
     assert stack.run("cat /data/origin") == "node2"

@@ -17,7 +17,7 @@ use skep_proto::{
 use crate::{
     plan::{Plan, runs_in_deploy},
     rules::first_task,
-    standby_label::asks,
+    standby_label::replicated,
     state::State,
     step::Action,
 };
@@ -146,17 +146,17 @@ pub fn of_rollback<'a>(
 
 /// Returns the volumes and directories to which the services of a plan write, and which have no standby.
 pub fn single(plan: &Plan) -> BTreeSet<String> {
-    let written = |has_label: bool| {
-        let specs = plan.steps.iter().map(|step| &step.spec);
-        let specs = specs.filter(|spec| asks(spec) == has_label && !starts_empty(spec));
-        BTreeSet::from_iter(specs.flat_map(|spec| {
+    let specs = plan.steps.iter().map(|step| &step.spec);
+    let written = specs
+        .clone()
+        .filter(|spec| !starts_empty(spec))
+        .flat_map(|spec| {
             let mounted = volume::of_task(&first_task(spec), None).into_iter();
             mounted
                 .filter(|volume| !volume.is_readonly && volume.belongs_to_slot(spec))
                 .map(|volume| volume.name)
-        }))
-    };
-    &written(false) - &written(true)
+        });
+    &BTreeSet::from_iter(written) - &replicated(specs)
 }
 
 /// Returns the volumes and directories in which services keep data. `records` are those of the whole cluster.

@@ -12,7 +12,7 @@ use skep_model::{
     service::{is_global, is_job},
     units::rounded,
     volume::{
-        account::{Account, Loss, Step},
+        account::{Account, Loss, Newest, Step},
         standby::{LEASE, MARGIN, age},
         starts_empty,
     },
@@ -175,7 +175,18 @@ impl Facts<'_> {
                 fate: self.of_service(service, dead, &losses)?,
             })
         });
-        let volumes = losses.iter().filter_map(|loss| self.of_loss(*loss));
+        let by_volume = losses.iter().flat_map(|loss| match *loss {
+            // The account names only the first volume of such a standby.
+            Loss::LastStandby(standby, _) => {
+                let names = standby
+                    .volumes
+                    .iter()
+                    .filter(|name| !matches!(self.account.newest(name), Newest::Primary(_)));
+                names.map(|name| Loss::LastStandby(standby, name)).collect()
+            }
+            loss => vec![loss],
+        });
+        let volumes = by_volume.filter_map(|loss| self.of_loss(loss));
         Outage {
             node: node::name(dead).to_owned(),
             effects: services.chain(volumes).collect(),

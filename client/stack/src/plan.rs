@@ -141,8 +141,8 @@ impl Plan {
                 plan.warnings.extend(standby_label::ended(&step));
                 plan.warnings
                     .extend(standby_label::no_failover(state, &step));
-                plan.warnings.extend(volumes::left_behind(&step));
-                plan.warnings.extend(volumes::renamed(&step, &gone));
+                plan.warnings.extend(volumes::left_behind(state, &step));
+                plan.warnings.extend(volumes::renamed(state, &step, &gone));
                 plan.steps.push(step);
             }
             for spec in service.spec.iter_mut().chain(&mut service.docker_spec) {
@@ -150,6 +150,8 @@ impl Plan {
             }
         }
         plan.record.services = services;
+        plan.warnings
+            .extend(standby_label::dropped(state, &plan.steps, &left));
         plan.drop_unused_payloads();
         if choices.rollback_to.is_some() {
             ignore_kept(&mut plan.steps);

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use skep_client::Client;
-use skep_model::labels::STOPPED;
+use skep_client::{Client, inventory};
+use skep_model::{labels::STOPPED, volume::account::Account};
 use skep_proto::v1::{Service, ServiceSpec, service_spec::Mode};
+use skep_proto_internal::inventory::InventoryDepth;
 
 use crate::{
     Action, Error, Event, Lock, Options, Plan, State, Step, compare, plan::runs_in_deploy, remove,
-    rights, rollout, step::ignore_kept,
+    rights, rollout, standby_label::replicated, step::ignore_kept, volumes::only_on_standby,
 };
 
 /// A constraint that no node meets. It stops a service that has no number of replicas.
@@ -112,6 +113,7 @@ pub async fn switch(
     ignore_kept(&mut steps);
     rights::ask(client, rights::of_steps(&state.stack, &steps)).await?;
     if switch != Switch::Stop {
+        check_data(client, &steps).await?;
         let plan = Plan {
             steps,
             ..Plan::default()
@@ -150,4 +152,17 @@ pub async fn switch(
         }
     }
     Ok(())
+}
+
+/// Fails if a service would start empty beside its standby.
+async fn check_data(client: &Client, steps: &[Step]) -> Result<(), Error> {
+    let names = Vec::from_iter(replicated(steps.iter().map(|step| &step.spec)));
+    if names.is_empty() {
+        return Ok(());
+    }
+    let account = Account(inventory::read(client, names.clone(), InventoryDepth::Describe).await?);
+    let refusal = names
+        .iter()
+        .find_map(|name| only_on_standby(&account, name));
+    refusal.map_or(Ok(()), |text| Err(Error::Refused(text)))
 }

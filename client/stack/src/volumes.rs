@@ -6,7 +6,7 @@ use skep_model::{
     compose,
     labels::{COMPOSE, STACK},
     service::is_job,
-    volume::{self, Sharing, anonymous, writers},
+    volume::{self, Sharing, account::Account, anonymous, writers},
 };
 use skep_proto::v1::{Mount, ServiceSpec, Task, service_spec::Mode};
 
@@ -109,8 +109,23 @@ pub(crate) fn stranded(state: &State, step: &Step) -> Option<String> {
     Some(format!("{} cannot start, because {split}", step.name()))
 }
 
+/// Returns an error if the tasks of a volume would start empty, although its standby has files.
+pub(crate) fn only_on_standby(account: &Account, name: &str) -> Option<String> {
+    let node = account.node_name(&account.only_on_standby(name)?.node_id);
+    let start_empty = match account.primary(name) {
+        Some(primary) => format!(
+            "use {name} --empty --node {}",
+            account.node_name(&primary.node_id)
+        ),
+        None => format!("create {name} --node NODE"),
+    };
+    Some(format!(
+        "only the standby on {node} has the files of {name}; continue with them by `swarmctl volume failover {name}`, or start empty by `swarmctl volume {start_empty}`"
+    ))
+}
+
 /// Returns a warning for each directory of a service that gets another volume, or none.
-pub(crate) fn left_behind(step: &Step) -> impl Iterator<Item = String> {
+pub(crate) fn left_behind(state: &State, step: &Step) -> impl Iterator<Item = String> {
     let before = step
         .stored
         .iter()
@@ -118,11 +133,18 @@ pub(crate) fn left_behind(step: &Step) -> impl Iterator<Item = String> {
     let now = || volume::named(step.spec.task());
     before
         .filter(move |old| !old.readonly && now().all(|it| it.source != old.source))
-        .map(move |old| warning(step.name(), old, now().find(|new| new.target == old.target)))
+        .map(move |old| {
+            warning(
+                state,
+                step.name(),
+                old,
+                now().find(|new| new.target == old.target),
+            )
+        })
 }
 
 /// Returns the same for the anonymous volumes of a new service that looks like one of `gone` under another name.
-pub(crate) fn renamed(step: &Step, gone: &[&ServiceSpec]) -> Vec<String> {
+pub(crate) fn renamed(state: &State, step: &Step, gone: &[&ServiceSpec]) -> Vec<String> {
     let kept =
         |spec| volume::named(ServiceSpec::task(spec)).filter(|mount| anonymous::is_kept(mount));
     let new = kept(&step.spec).filter(|_| step.stored.is_none());
@@ -131,20 +153,24 @@ pub(crate) fn renamed(step: &Step, gone: &[&ServiceSpec]) -> Vec<String> {
             .iter()
             .flat_map(|spec| kept(spec))
             .find(|old| old.target == new.target)?;
-        Some(warning(step.name(), old, Some(new)))
+        Some(warning(state, step.name(), old, Some(new)))
     });
     warnings.collect()
 }
 
-fn warning(service: &str, old: &Mount, new: Option<&Mount>) -> String {
+fn warning(state: &State, service: &str, old: &Mount, new: Option<&Mount>) -> String {
     let name = |mount: &Mount| mount.source.replace(anonymous::SLOT, "1");
     let (target, old) = (&old.target, name(old));
     match new.map(name) {
         None => {
             format!("{service} gets no named volume at {target}; its data stays behind in {old}")
         }
+        // An import would overwrite the data to which a rollback returns.
+        Some(new) if state.copies(&new).next().is_some() => format!(
+            "{service} gets the existing volume {new} at {target}; its data so far stays behind in {old}"
+        ),
         Some(new) => format!(
-            "{service} gets the volume {new} at {target}; its data stays behind in {old}. To carry it over, run `swarmctl volume export {old} - | swarmctl volume import --yes {new} -` afterwards"
+            "{service} gets the volume {new} at {target}; its data stays behind in {old}. To carry it over, run `swarmctl volume export {old} {old}.tar` and `swarmctl volume import {new} {old}.tar` afterwards"
         ),
     }
 }

@@ -18,7 +18,7 @@ use skep_proto::{skep::LocalVolume, v1::ServiceSpec};
 use skep_proto_internal::inventory::inventory_node;
 
 use super::wanted::{Extras, Home, allows, data, first_task, is_spread};
-use crate::State;
+use crate::{State, volumes::only_on_standby};
 
 /// The directories in which each node has equivalent files, such as certificates.
 const INSTALLED: [&str; 5] = ["/etc", "/usr", "/bin", "/sbin", "/lib"];
@@ -97,6 +97,34 @@ impl Existing<'_> {
         }
     }
 
+    /// Returns an error if a record would make the services start empty, although another node has files.
+    pub fn beside_empty_primary(&self, users: &[User<'_>]) -> Option<String> {
+        let Self {
+            state,
+            name,
+            account,
+        } = *self;
+        users
+            .iter()
+            .find(|user| !is_global(user.spec) && user.needs_one_copy(name))?;
+        if let Some(refusal) = only_on_standby(account, name) {
+            return Some(refusal);
+        }
+        // A later generation has the content that the user has chosen.
+        let record = state
+            .primary(name)
+            .filter(|record| record.generation == 0)?;
+        let primary = account
+            .copy(name, &record.node_id)
+            .filter(|copy| copy.answered && !is_filled(copy))?;
+        let other = account.hidden_by(primary).next()?;
+        let [here, there] = [primary, other].map(|copy| state.node_name(&copy.node_id));
+        Some(format!(
+            "{name} has no files on {here}, where its tasks would run, but it has some on {there}; continue with those by \
+             `swarmctl volume use {name} --node {there}`, or start empty by `swarmctl volume use {name} --empty --node {here}`"
+        ))
+    }
+
     /// Chooses the node whose copy the services get. The data has no record yet.
     pub fn locate(&self, mut users: Vec<User<'_>>, extras: &mut Extras) {
         let Self {
@@ -111,6 +139,16 @@ impl Existing<'_> {
             return;
         }
         let is_external = users.iter().any(|user| user.declares_external(name));
+        let needs_one_copy = users.iter().any(|user| user.needs_one_copy(name));
+        let is_in_use = account
+            .copies(name)
+            .any(|copy| self.is_in_use(&users, copy));
+        if let Some(refusal) = self
+            .in_unused_engine()
+            .filter(|_| needs_one_copy && !is_in_use)
+        {
+            return extras.errors.push(refusal);
+        }
         // An engine does not tell which volumes it has.
         let is_known = state
             .nodes
@@ -121,10 +159,13 @@ impl Existing<'_> {
                 "the external volume {name} does not exist on any node that answers; create it with `swarmctl volume create {name} --node NODE`"
             ));
         }
-        let needs_one_copy = users.iter().any(|user| user.needs_one_copy(name));
+
         let is_installed = INSTALLED.iter().any(|dir| Path::new(name).starts_with(dir));
         match self.candidates(&users, is_external || is_directory(name))[..] {
-            [] if needs_one_copy => self.check_answers(&users, extras),
+            [] if needs_one_copy => {
+                extras.errors.extend(only_on_standby(account, name));
+                self.check_answers(&users, extras);
+            }
             [] => {}
             [copy] => {
                 if needs_one_copy && !is_filled(copy) {
@@ -190,6 +231,19 @@ impl Existing<'_> {
             let path = directory::of(mount).and_then(directory::name);
             path.as_ref().unwrap_or(&mount.source) == self.name
         })
+    }
+
+    /// Explains the way to a volume that only a Docker engine beside the executor `oci` can mount.
+    fn in_unused_engine(&self) -> Option<String> {
+        let (name, mut reports) = (self.name, self.account.volume_reports.iter());
+        let report =
+            reports.find(|report| report.name == name && !report.engine_path.is_empty())?;
+        let (node, path) = (self.state.node_name(&report.node_id), &report.engine_path);
+        Some(format!(
+            "Docker on {node} has files in {name}, but {node} runs its tasks without Docker; stop the containers that use the volume, run \
+             `tar -cf {name}.tar --numeric-owner -C {path} .` there, and then `swarmctl volume import {name} {name}.tar --node {node}`. \
+             To go on without these files, run `swarmctl volume create {name} --node NODE`"
+        ))
     }
 
     /// Names the nodes that may have the data of a service that is about to start empty.

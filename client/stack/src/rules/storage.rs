@@ -11,7 +11,7 @@ use skep_model::{
     upload::Upload,
     volume::{self, anonymous, directory},
 };
-use skep_proto::v1::{ServiceSpec, Task, TaskState};
+use skep_proto::v1::{ServiceSpec, Task, TaskState, service_spec::Mode};
 
 use super::{
     answers::Findings,
@@ -20,13 +20,19 @@ use super::{
 };
 use crate::State;
 
-/// Returns the volumes and the directories of a service that it does not have with the rules of Compose yet.
+/// Returns the volumes and the directories of a service on which it does not run with the rules of Compose yet.
 fn new_places(state: &State, spec: &ServiceSpec) -> BTreeSet<String> {
     let stored = state
         .service(&spec.annotations().name)
         .map(|service| service.spec());
-    let stored = stored.filter(|stored| compose::follows(stored.task()));
+    let stored = stored.filter(|stored| {
+        compose::follows(stored.task()) && (!is_stopped(stored) || is_stopped(spec))
+    });
     &places(spec) - &stored.map(places).unwrap_or_default()
+}
+
+fn is_stopped(spec: &ServiceSpec) -> bool {
+    matches!(&spec.mode, Some(Mode::Replicated(mode)) if mode.replicas == 0)
 }
 
 /// Returns the volumes and the directories of a service that other tools can have filled.
@@ -81,6 +87,7 @@ pub(super) fn complete(
         };
         existing.check_writers(&users, extras);
         if state.copies(&name).next().is_some() {
+            extras.errors.extend(existing.beside_empty_primary(&users));
             continue;
         }
         let is_external = account

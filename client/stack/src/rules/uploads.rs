@@ -165,7 +165,8 @@ impl Case<'_> {
             _ if scanned.has_database && !scanned.is_requested => {
                 extras.warnings.push(tell(format!(
                     "{name} holds a database, which is not uploaded, so the service starts empty; to start with it, \
-                     stop the process that uses it, and deploy with --upload {name}"
+                     stop the process that uses it, and give --upload {name} to the first deploy, or later give a tar archive of it to \
+                     `swarmctl volume import {volume} FILE`"
                 )));
                 once("")
             }

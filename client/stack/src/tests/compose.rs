@@ -462,6 +462,65 @@ fn a_first_deploy_stops_for_an_unreachable_node_and_for_a_foreign_writer() {
 }
 
 #[test]
+fn a_record_without_files_does_not_hide_the_data_of_another_node() {
+    let file = "services: {app: {image: app, volumes: ['own:/a']}}\nvolumes: {own: }";
+    let stored = |empty| {
+        Some(StoredVolume {
+            empty,
+            ..Default::default()
+        })
+    };
+    for (stored, generation, is_refused) in [
+        (None, 0, true),
+        (stored(true), 0, true),
+        (stored(true), 1, false),
+        (stored(false), 0, false),
+    ] {
+        let mut cluster = Cluster::new().with_nodes();
+        cluster.record("shop_own", "n1");
+        cluster.0.volumes[0].generation = generation;
+        let mut world = World {
+            holders: &["n2"],
+            ..Default::default()
+        };
+        world.inventory.volumes.push(LocalVolume {
+            name: "shop_own".to_owned(),
+            node_id: "n1".to_owned(),
+            record: cluster.0.volumes.first().cloned(),
+            stored,
+            main: true,
+            answered: true,
+            ..Default::default()
+        });
+        let error = cluster.ruled(file, &world).err();
+        assert_eq!(
+            error.map(|error| error.to_string().contains("volume use shop_own --node n2")),
+            is_refused.then_some(true)
+        );
+    }
+}
+
+#[test]
+fn a_first_deploy_stops_for_a_volume_in_an_engine_that_runs_no_tasks() {
+    let mut world = World::default();
+    world.inventory.volume_reports.push(VolumeReport {
+        name: "shop_own".to_owned(),
+        node_id: "n2".to_owned(),
+        engine_path: "/engine/own".to_owned(),
+        ..Default::default()
+    });
+    assert!(placed("own:/a", "", &world).contains("Docker on n2 has files in shop_own"));
+    assert_eq!(
+        placed(
+            "own:/a",
+            "labels: {skep.volumes.start-empty: 'true'}",
+            &world
+        ),
+        "[]"
+    );
+}
+
+#[test]
 fn a_first_deploy_stops_if_shared_data_is_on_several_nodes() {
     let file = "services: {app: {image: app, volumes: ['aa:/a', 'bb:/b']}, pg: {image: app, volumes: ['aa:/a']}}\nvolumes: {aa: , bb: }";
     let world = World {
@@ -612,11 +671,9 @@ fn a_renamed_service_learns_where_its_anonymous_data_is() {
     let mut cluster = Cluster::new().with_nodes();
     cluster.deploy("services: {db: {image: db}}", &World::default());
     let plan = cluster.deploy("services: {pg: {image: db}}", &World::default());
-    assert!(
-        plan.warnings
-            .concat()
-            .contains("export shop_db.data.1 - | swarmctl volume import --yes shop_pg.data.1 -")
-    );
+    assert!(plan.warnings.concat().contains(
+        "export shop_db.data.1 shop_db.data.1.tar` and `swarmctl volume import shop_pg.data.1 "
+    ));
 }
 
 #[test]

@@ -140,6 +140,13 @@ fn outage(dead: usize, managers: usize, edit: fn(&mut Standby)) -> String {
     edit(&mut standby);
     let mut account = Account::default();
     (account.0.volumes, account.0.standbys) = (names.map(primary).into(), vec![standby]);
+    if account.standbys[0].source_is_down {
+        account
+            .0
+            .volumes
+            .iter_mut()
+            .for_each(|copy| copy.stored = None);
+    }
     let facts = Facts {
         state: &state,
         account: &account,
@@ -157,6 +164,7 @@ fn an_outage_follows_the_weakest_volume_and_the_quorum() {
         "fails-over restarts loses-writes loses-writes"
     );
     assert_eq!(outage(1, 3, |_| ()), "stays-up stays-up");
+    assert!(outage(1, 3, |standby| standby.source_is_down = true).ends_with("lost lost"));
     assert_eq!(
         outage(0, 2, |_| ()),
         "waits waits loses-writes loses-writes"
@@ -168,5 +176,20 @@ fn an_outage_follows_the_weakest_volume_and_the_quorum() {
     assert_eq!(
         outage(0, 3, |standby| drop(standby.volumes.pop())),
         "waits restarts loses-writes lost"
+    );
+}
+
+#[test]
+fn a_sidecar_has_a_standby_only_while_it_shares_a_volume() {
+    let file = "services:
+      db: {image: app, volumes: ['rows:/rows'], deploy: {labels: {skep.volumes.standby: 1m}}}
+      dump: {image: app, volumes: ['rows:/rows:ro', 'dumps:/out']}\nvolumes: {rows: , dumps: }";
+    let mut cluster = Cluster::new().with_nodes();
+    assert!(crate::copies::single(&cluster.deploy(file, &World::default())).is_empty());
+    let plan = cluster.deploy(&file.replace("'rows:/rows:ro', ", ""), &World::default());
+    assert!(
+        plan.warnings
+            .concat()
+            .contains("shop_dumps loses its standby")
     );
 }

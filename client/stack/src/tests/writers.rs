@@ -43,7 +43,7 @@ fn a_service_that_leaves_its_volume_gets_a_warning() {
         ("data:/elsewhere", ""),
         (
             "other:/data",
-            "shop_db gets the volume shop_other at /data; its data stays behind in shop_data. To carry it over, run `swarmctl volume export shop_data - | swarmctl volume import --yes shop_other -` afterwards",
+            "shop_db gets the volume shop_other at /data; its data stays behind in shop_data. To carry it over, run `swarmctl volume export shop_data shop_data.tar` and `swarmctl volume import shop_other shop_data.tar` afterwards",
         ),
         (
             "other:/logs",
@@ -56,4 +56,16 @@ fn a_service_that_leaves_its_volume_gets_a_warning() {
             .unwrap();
         assert_eq!(plan.warnings.concat(), expected);
     }
+}
+
+#[test]
+fn no_warning_advises_an_import_into_a_volume_with_data() {
+    let mut cluster = Cluster::after(&[&file("db", "other:/data", "")]);
+    cluster.record("shop_data", "n1");
+    let plan = cluster.plan(&file("db", "data:/data", ""), Choices::default());
+    let warnings = plan.unwrap().warnings.concat();
+    assert!(
+        warnings.contains("stays behind in shop_other") && !warnings.contains("import"),
+        "{warnings}"
+    );
 }

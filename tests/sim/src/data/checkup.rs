@@ -39,7 +39,7 @@ const MAX_RUNS: usize = 60;
 
 /// The advice that the user can follow.
 static ADVICE: LazyLock<Regex> = LazyLock::new(|| {
-    Regex::new(r"swarmctl( [\w=-]+(\.[\w-]+)?)+|on node\d: systemctl start|mount (its|the) disk|free up space|add a node|deploy again").expect("it is valid")
+    Regex::new(r"swarmctl( [\w=-]+(\.[\w-]+)?)+|on node\d: systemctl start|mount (its|the) disk|free up space|add a node|joined again|deploy again").expect("it is valid")
 });
 
 /// The commands that repair nothing.
@@ -142,7 +142,7 @@ async fn apply(cluster: &Cluster, remedy: &str) -> Result<(), String> {
             return operator::swarmctl(cluster, &["cluster", "export", "cluster.tar"]).await;
         }
         ["deploy", "again"] => return operator::swarmctl(cluster, &["deploy", "--prune"]).await,
-        ["add", ..] => {
+        ["add" | "joined", ..] => {
             let is_removed = |node: &&Arc<Node>| {
                 cluster
                     .managers

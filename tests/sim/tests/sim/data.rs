@@ -156,3 +156,35 @@ fn the_doctor_has_a_remedy_that_works() {
         );
     }
 }
+
+#[test]
+fn no_command_starts_a_service_empty_while_only_its_standby_has_the_data() {
+    for steps in [
+        "file standby; swarmctl stack stop shop; delete-files PRIMARY; expect failover stack start shop",
+        "file standby; swarmctl stack rm shop; delete-files PRIMARY; expect failover deploy",
+        "file standby; swarmctl stack rm shop; power-off PRIMARY; wait 40; swarmctl volume rm --force shop_data shop_wal; expect failover deploy",
+    ] {
+        passes(&format!(
+            "{steps}; expect success volume failover shop_data; expect success deploy; checkup"
+        ));
+    }
+}
+
+#[test]
+fn a_question_names_all_volumes_of_a_standby_whose_group_is_split() {
+    passes(
+        "file standby; wipe PRIMARY; swarmctl volume use shop_wal --node OTHER --empty; swarmctl volume rm shop_wal --standby; wait 5",
+    );
+}
+
+#[test]
+fn no_question_is_asked_about_a_node_that_has_not_listed_its_volumes() {
+    passes("file plain; cut-off node3; expect list volume use shop_data --empty --node node3");
+}
+
+#[test]
+fn a_move_to_a_drained_node_names_the_remedy() {
+    passes(
+        "file plain; swarmctl volume move shop_data --to node1; swarmctl node drain node2; expect activate volume move shop_data --to node2",
+    );
+}
