@@ -16,8 +16,8 @@ use skep_proto::{
 
 use crate::{
     plan::{Plan, runs_in_deploy},
+    replication::replicated,
     rules::first_task,
-    standby_label::replicated,
     state::State,
     step::Action,
 };

@@ -29,6 +29,7 @@ pub mod points;
 mod power;
 pub mod processors;
 mod remove;
+mod replication;
 pub mod rights;
 mod rollout;
 pub mod rules;

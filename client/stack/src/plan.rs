@@ -22,7 +22,7 @@ use skep_proto::{
 };
 
 use crate::{
-    Error, compare, ownership,
+    Error, compare, ownership, replication,
     rules::{self, Extras, Home},
     standby_label,
     state::{State, forget_login},
@@ -151,7 +151,7 @@ impl Plan {
         }
         plan.record.services = services;
         plan.warnings
-            .extend(standby_label::dropped(state, &plan.steps, &left));
+            .extend(replication::dropped(state, &plan.steps, &left));
         plan.drop_unused_payloads();
         if choices.rollback_to.is_some() {
             ignore_kept(&mut plan.steps);

@@ -9,7 +9,7 @@ use skep_proto_internal::inventory::InventoryDepth;
 
 use crate::{
     Action, Error, Event, Lock, Options, Plan, State, Step, compare, plan::runs_in_deploy, remove,
-    rights, rollout, standby_label::replicated, step::ignore_kept, volumes::only_on_standby,
+    replication::replicated, rights, rollout, rules::only_on_standby, step::ignore_kept,
 };
 
 /// A constraint that no node meets. It stops a service that has no number of replicas.

@@ -6,7 +6,7 @@ use skep_model::{
     compose,
     labels::{COMPOSE, STACK},
     service::is_job,
-    volume::{self, Sharing, account::Account, anonymous, writers},
+    volume::{self, Sharing, anonymous, writers},
 };
 use skep_proto::v1::{Mount, ServiceSpec, Task, service_spec::Mode};
 
@@ -107,21 +107,6 @@ pub(crate) fn stranded(state: &State, step: &Step) -> Option<String> {
         .filter(|mounted| mounted.belongs_to_slot(spec) && mounted.sharing != Sharing::Apart);
     let split = state.split(bound.map(|mounted| &mounted.name))?;
     Some(format!("{} cannot start, because {split}", step.name()))
-}
-
-/// Returns an error if the tasks of a volume would start empty, although its standby has files.
-pub(crate) fn only_on_standby(account: &Account, name: &str) -> Option<String> {
-    let node = account.node_name(&account.only_on_standby(name)?.node_id);
-    let start_empty = match account.primary(name) {
-        Some(primary) => format!(
-            "use {name} --empty --node {}",
-            account.node_name(&primary.node_id)
-        ),
-        None => format!("create {name} --node NODE"),
-    };
-    Some(format!(
-        "only the standby on {node} has the files of {name}; continue with them by `swarmctl volume failover {name}`, or start empty by `swarmctl volume {start_empty}`"
-    ))
 }
 
 /// Returns a warning for each directory of a service that gets another volume, or none.

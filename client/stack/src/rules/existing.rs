@@ -18,7 +18,7 @@ use skep_proto::{skep::LocalVolume, v1::ServiceSpec};
 use skep_proto_internal::inventory::inventory_node;
 
 use super::wanted::{Extras, Home, allows, data, first_task, is_spread};
-use crate::{State, volumes::only_on_standby};
+use crate::State;
 
 /// The directories in which each node has equivalent files, such as certificates.
 const INSTALLED: [&str; 5] = ["/etc", "/usr", "/bin", "/sbin", "/lib"];
@@ -284,4 +284,19 @@ fn is_filled(copy: &LocalVolume) -> bool {
 
 fn is_stale(copy: &LocalVolume) -> bool {
     CopyState::of(copy) == CopyState::Outdated
+}
+
+/// Returns an error if the tasks of a volume would start empty, although its standby has files.
+pub(crate) fn only_on_standby(account: &Account, name: &str) -> Option<String> {
+    let node = account.node_name(&account.only_on_standby(name)?.node_id);
+    let start_empty = match account.primary(name) {
+        Some(primary) => format!(
+            "use {name} --empty --node {}",
+            account.node_name(&primary.node_id)
+        ),
+        None => format!("create {name} --node NODE"),
+    };
+    Some(format!(
+        "only the standby on {node} has the files of {name}; continue with them by `swarmctl volume failover {name}`, or start empty by `swarmctl volume {start_empty}`"
+    ))
 }
