@@ -70,7 +70,7 @@ impl Site {
             let last = last.filter(|task| is_anonymous || mounts(snapshot, task, &mounted.name));
             site.anchors
                 .extend(anchor(snapshot, service, &mounted, &copies, last));
-            // The copies that were in use last have the newest data, above all that of a single replica.
+            // The most recently used copies come first. Among them, that of the last single replica has the newest data.
             let mut copies = Vec::from_iter(copies.iter());
             copies.sort_by_key(|copy| {
                 (
