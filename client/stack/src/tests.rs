@@ -5,6 +5,7 @@ mod compose;
 mod copies;
 mod data;
 mod domains;
+mod existing;
 mod image_names;
 mod order;
 mod rollback;
