@@ -88,6 +88,11 @@ class Orders:
         path = f"docker/volumes/{VOLUME}/_data" if node.has_engine else f"swarmd/worker/volumes/{VOLUME}"
         return node.path(f"/var/lib/{path}")
 
+    def wait_connected(self, node: Node) -> None:
+        """Waits until a node answers the leader. Its state stays `ready` during a quick restart of its daemon."""
+        wait(f"an answer from {node}", lambda: self.ctl(f"volume create probe --node {node}"))
+        self.ctl("volume rm --yes probe")
+
     def wait_for_reason(self, *words: str) -> None:
         wait(f"a reason with {words}", lambda: lines_with(self.ctl("service ps --no-trunc shop_db"), *words))
 
@@ -178,8 +183,10 @@ def test_a_kill_during_a_move_loses_nothing(orders: Orders, victim: str, step: s
         pid = move.stdout.readline().strip()
         # A short step may get no line. The task can start before the line for the switch is replaced.
         later = (*STEPS[STEPS.index("switching" if step == "starting" else step) :], f"{VOLUME} moved")
-        seen = next((line for line in move.stdout if line.startswith(later)), None)
-        assert seen, f"the move failed before {step}"
+        seen = ""
+        while not seen.startswith(later):
+            last, seen = seen, move.stdout.readline()
+            assert seen, f"the move failed before {step}: {last}"
         if step == "starting":
             assigned = f'tasks?filters={{"service":["shop_db"],"node":["{target}"],"desired-state":["running"]}}'
             wait("the new task", lambda: cluster.api(assigned), pause=0.01)
@@ -190,6 +197,8 @@ def test_a_kill_during_a_move_loses_nothing(orders: Orders, victim: str, step: s
             cluster.manager.run(f"kill -KILL {pid}", check=False)
         print(seen, move.communicate(timeout=3 * DEADLINE)[0])
     cluster.wait_ready()
+    for node in source, target:
+        orders.wait_connected(node)
     wait("the end of the move", lambda: sorted(orders.copies().values()) in (["in use"], ["in use", "outdated"]))
     assert orders.copies()[orders.check().name] == "in use"
     wait("the removal of staged data", lambda: not list(orders.directory(target).parent.glob("*~staged")))
