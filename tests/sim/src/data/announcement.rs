@@ -12,6 +12,16 @@ use super::{
 pub(super) struct Announcement {
     pub words: Vec<String>,
     pub text: String,
+    /// The content of its archive at the start. A second user may replace that file.
+    pub archive: Option<Content>,
+}
+
+/// Returns the content of the volume's archive that a command names.
+pub(super) fn archive(words: &[&str]) -> Option<Content> {
+    let file = words
+        .iter()
+        .find(|word| word.starts_with("shop_") && word.ends_with(".tar"))?;
+    Some(Content::find(&fs::read(file).ok()?).unwrap_or(Content::Empty))
 }
 
 impl Announcement {
@@ -33,21 +43,19 @@ impl Announcement {
         self.text.contains(" belongs with ")
     }
 
-    /// Returns the content that the command must give to a volume, if its arguments tell.
-    pub fn promise(&self, volume: &str) -> Option<Content> {
-        if let Some(file) = self
-            .words
-            .iter()
-            .find(|word| word.starts_with(volume) && word.ends_with(".tar"))
-        {
-            return Some(Content::find(&fs::read(file).ok()?).unwrap_or(Content::Empty));
-        }
-        let point = disk::scan()
-            .into_iter()
-            .find(|found| found.volume == volume && self.names_point(found));
-        point
-            .map(|found| found.content)
-            .or(self.has("--empty").then_some(Content::Empty))
+    /// Whether the command may give this content to a volume, as far as its arguments tell.
+    pub fn allows(&self, volume: &str, content: Content) -> bool {
+        let point = || {
+            disk::scan()
+                .into_iter()
+                .find(|found| found.volume == volume && self.names_point(found))
+                .map(|found| found.content)
+        };
+        let promised = self
+            .archive
+            .or_else(point)
+            .or(self.has("--empty").then_some(Content::Empty));
+        promised.is_none_or(|promised| promised == content)
     }
 
     fn names_point(&self, found: &Found) -> bool {

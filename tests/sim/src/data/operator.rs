@@ -13,8 +13,9 @@ use swarmctl::{Exit, Io};
 use tokio::time::timeout;
 
 use super::{
-    announcement::Announcement,
+    announcement::{self, Announcement},
     cluster::Cluster,
+    ledger::Content,
     managers::SOCKET,
     oracle::{self, MAX_LOSS},
 };
@@ -67,6 +68,7 @@ services:
 #[derive(Clone)]
 struct Terminal {
     words: Vec<String>,
+    archive: Option<Content>,
     output: Arc<Mutex<String>>,
     oracle: oracle::Shared,
 }
@@ -87,6 +89,7 @@ impl Read for Terminal {
         let announcement = Announcement {
             words: self.words.clone(),
             text: self.output.lock().clone(),
+            archive: self.archive,
         };
         self.oracle.lock().announce(announcement);
         b"y\n".as_slice().read(buffer)
@@ -96,6 +99,7 @@ impl Read for Terminal {
 /// Runs `swarmctl`. The error is its last message.
 pub(super) async fn swarmctl(cluster: &Cluster, words: &[&str]) -> Result<(), String> {
     let terminal = Terminal {
+        archive: announcement::archive(words),
         words: words.iter().map(ToString::to_string).collect(),
         output: Arc::default(),
         oracle: cluster.oracle.clone(),

@@ -254,11 +254,7 @@ impl Oracle {
             (Cause::Replacement, Some(announcement), _) => {
                 self.has_accepted_damage |= announcement.has("--allow-damaged");
                 let is_rotten = content == Content::Damaged && !self.has_accepted_damage;
-                if is_rotten
-                    || announcement
-                        .promise(name)
-                        .is_some_and(|promised| promised != content)
-                {
+                if is_rotten || !announcement.allows(name, content) {
                     self.fail(
                         VISIBLE,
                         format!("{:?} gives {content:?} to {name}", announcement.words),
@@ -273,6 +269,12 @@ impl Oracle {
         {
             self.mixtures
                 .insert(GROUP.map(|volume| self.expected(volume).unwrap_or(Content::Empty)));
+            // A task creates a deleted volume anew.
+            self.mixtures
+                .insert(GROUP.map(|volume| match volume == name {
+                    true => content,
+                    false => disk.content(volume).unwrap_or(Content::Empty),
+                }));
         }
     }
 
