@@ -169,12 +169,13 @@ impl Round {
     ///
     /// This follows the freeze, so a disk that has the new count also has the data of the recovery point.
     pub fn append_descriptions(&mut self, standby_id: &str) -> io::Result<()> {
+        let point_id = self.id.clone();
         for source in self.sources.clone() {
             let volume = self.volume(&source.name)?;
             if !standby_id.starts_with(TEMPORARY) {
                 description::change_history(&source.name, &volume.dir, |history| {
                     history.record_id = source.record_id;
-                    count_sync(history, standby_id);
+                    count_sync(history, standby_id, &point_id);
                 });
             }
             Description::load(&volume.dir)?

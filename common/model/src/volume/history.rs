@@ -11,22 +11,25 @@ use skep_proto_internal::inventory::{CopyHistory, StandbyReport, SyncCount};
 /// The number of standbys that a history remembers. A standby that it has forgotten counts as newer.
 const MAX_STANDBYS: usize = 32;
 
-fn count(history: &CopyHistory, standby_id: &str) -> u64 {
-    let found = history
+fn find<'a>(history: &'a CopyHistory, standby_id: &str) -> Option<&'a SyncCount> {
+    history
         .syncs
         .iter()
-        .find(|sync| sync.standby_id == standby_id);
-    found.map_or(0, |sync| sync.count)
+        .find(|sync| sync.standby_id == standby_id)
 }
 
 /// Adds a sync to a history.
-pub fn count_sync(history: &mut CopyHistory, standby_id: &str) {
-    let count = count(history, standby_id).saturating_add(1);
+pub fn count_sync(history: &mut CopyHistory, standby_id: &str, point_id: &str) {
+    let mut counted = find(history, standby_id)
+        .cloned()
+        .unwrap_or_else(|| SyncCount {
+            standby_id: standby_id.to_owned(),
+            first_point_id: point_id.to_owned(),
+            ..SyncCount::default()
+        });
+    counted.count = counted.count.saturating_add(1);
     history.syncs.retain(|sync| sync.standby_id != standby_id);
-    history.syncs.push(SyncCount {
-        standby_id: standby_id.to_owned(),
-        count,
-    });
+    history.syncs.push(counted);
     history
         .syncs
         .drain(..history.syncs.len().saturating_sub(MAX_STANDBYS));
@@ -54,9 +57,15 @@ pub fn compare(
         .histories
         .iter()
         .find(|theirs| theirs.volume == source.name);
-    let needed = theirs.map_or(0, |theirs| count(theirs, &standby.standby_id));
-    match history.map(|history| count(history, &standby.standby_id)) {
-        own if own.unwrap_or(0) >= needed => Relation::Continues,
+    let Some(needed) = theirs.and_then(|theirs| find(theirs, &standby.standby_id)) else {
+        return Relation::Continues;
+    };
+    match history.map(|history| find(history, &standby.standby_id)) {
+        Some(Some(own))
+            if own.first_point_id == needed.first_point_id && own.count >= needed.count =>
+        {
+            Relation::Continues
+        }
         Some(_) if point.sources.contains(source) => Relation::Behind,
         _ => Relation::Unrelated,
     }
@@ -95,11 +104,15 @@ impl fmt::Display for Conflict<'_> {
 mod tests {
     use super::*;
 
+    /// Each letter is a sync to that standby. At a dash, the copy loses its history.
     fn after(syncs: &str) -> CopyHistory {
         let mut history = CopyHistory::default();
-        syncs
-            .chars()
-            .for_each(|id| count_sync(&mut history, &id.to_string()));
+        for (point, id) in syncs.char_indices() {
+            match id {
+                '-' => history = CopyHistory::default(),
+                _ => count_sync(&mut history, &id.to_string(), &point.to_string()),
+            }
+        }
         history
     }
 
@@ -120,6 +133,7 @@ mod tests {
             (0, Some("a"), Relation::Behind),
             (0, Some("abbbb"), Relation::Behind),
             (0, Some("ccc"), Relation::Behind),
+            (0, Some("a-aaa"), Relation::Behind),
             (1, Some("a"), Relation::Unrelated),
             (0, None, Relation::Unrelated),
         ] {
@@ -148,10 +162,10 @@ mod tests {
         assert_eq!(
             (
                 history.syncs.len(),
-                count(&history, "A"),
-                count(&history, "z")
+                find(&history, "A").is_some(),
+                find(&history, "z").is_some()
             ),
-            (MAX_STANDBYS, 0, 1)
+            (MAX_STANDBYS, false, true)
         );
     }
 }

@@ -139,8 +139,8 @@ mod tests {
     fn seen(count: Option<u64>) -> Seen {
         let history = count.map(|count| CopyHistory {
             syncs: vec![SyncCount {
-                standby_id: String::new(),
                 count,
+                ..Default::default()
             }],
             ..Default::default()
         });

@@ -188,3 +188,10 @@ fn a_move_to_a_drained_node_names_the_remedy() {
         "file plain; swarmctl volume move shop_data --to node1; swarmctl node drain node2; expect activate volume move shop_data --to node2",
     );
 }
+
+#[test]
+fn an_old_disk_does_not_overwrite_a_standby_after_the_syncs_were_counted_anew() {
+    passes(
+        "file standby sidecar; wait 90; save-image PRIMARY; delete-files PRIMARY; wait 25; restore-image PRIMARY; wait 45",
+    );
+}

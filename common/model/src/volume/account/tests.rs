@@ -19,7 +19,7 @@ fn moved() -> Inventory {
             seal: Some(Seal::default()),
             ..Default::default()
         };
-        count_sync(&mut history, "s");
+        count_sync(&mut history, "s", "p");
         history
     };
     for node in ["n1", "n2"] {
