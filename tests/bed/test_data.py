@@ -206,6 +206,17 @@ def test_a_task_does_not_start_empty_beside_the_standby_of_a_deleted_volume(app:
     assert app.read() == ["honey", "honey"]
 
 
+def test_a_task_does_not_start_on_emptied_volumes_beside_their_standby(app: App) -> None:
+    app.deploy(labels=STANDBY)
+    app.write("honey")
+    app.snapshot()
+    app.run("find /data /wal -mindepth 1 -delete")
+    app.ctl(f"service update --detach --force {app.name}_db")
+    wait("the task to wait", lambda: "lost all files" in app.ctl(f"--format json service ps {app.name}_db"), pause=1)
+    app.ctl(f"{app.remedy('volume failover')} --yes")
+    assert app.read() == ["honey", "honey"]
+
+
 def test_a_host_directory_that_its_first_task_has_created_is_missed(app: App) -> None:
     app.deploy(f"/opt/{app.name}/files:/files")
     app.run("touch /files/order")

@@ -24,7 +24,7 @@ use skep_host::{
 };
 use skep_proto::skep::VolumeRecord;
 
-use crate::description::{Description, beside, remove_file};
+use crate::description::{Description, beside, forget_history, last_sync, remove_file};
 
 /// The suffix of the directory with the staged content of a volume.
 pub const STAGED: &str = "~staged";
@@ -117,6 +117,19 @@ impl LocalCopy {
         fs::read_dir(&self.dir).is_ok_and(|mut it| it.next().is_none())
     }
 
+    /// If this copy has lost all its files, returns the ID of the standby that has them.
+    pub fn emptied_beside(&self) -> Option<String> {
+        last_sync(&self.dir)
+            .filter(|sync| sync.has_files && self.is_empty())
+            .map(|sync| sync.standby_id)
+    }
+
+    /// Lets tasks start on a copy that has lost all its files. Its standby keeps them in a recovery point.
+    pub fn accept_if_emptied(&self) -> io::Result<()> {
+        self.emptied_beside()
+            .map_or(Ok(()), |_| forget_history(&self.dir))
+    }
+
     /// Whether there is more than the empty directories that bind mounts create while a disk is not mounted.
     pub fn has_files(&self) -> bool {
         let Ok(walk) = Walk::open(&self.dir) else {
@@ -200,6 +213,8 @@ impl LocalCopy {
             } else {
                 fs::remove_file(staged)?;
             }
+            // A command has chosen this content, so tasks must not wait for the files of a standby.
+            self.accept_if_emptied()?;
             self.sync()?;
         }
         // A record that is older than the disk is from a backup of the cluster.

@@ -12,7 +12,7 @@ use std::{
 use prost::Message;
 use skep_host::disk;
 use skep_model::upload::Files;
-use skep_proto_internal::inventory::CopyHistory;
+use skep_proto_internal::inventory::{CopyHistory, SyncCount};
 
 pub(crate) const UPLOAD: &str = "~upload";
 const HISTORY: &str = "~history";
@@ -119,12 +119,14 @@ pub(crate) fn history(dir: &Path) -> io::Result<Option<CopyHistory>> {
     Ok(read(dir, HISTORY)?.and_then(|bytes| decode_checked(&bytes)))
 }
 
+/// Returns the syncs to the standby that has last received the data of a directory.
+pub(crate) fn last_sync(dir: &Path) -> Option<SyncCount> {
+    history(dir).ok()??.syncs.pop()
+}
+
 /// Whether a standby has received the data of a directory.
 pub(crate) fn was_synced(dir: &Path) -> bool {
-    history(dir)
-        .ok()
-        .flatten()
-        .is_some_and(|history| !history.syncs.is_empty())
+    last_sync(dir).is_some()
 }
 
 /// Deletes the history of a directory. The next sync then keeps what the standby has.

@@ -12,7 +12,7 @@ use rustix::fs::{Mode, OFlags};
 use skep_model::{
     labels::PAUSE,
     volume::{
-        history::count_sync,
+        history::{Synced, count_sync},
         standby::{TEMPORARY, is_worth_another_pass},
     },
 };
@@ -168,14 +168,19 @@ impl Round {
     /// Counts this sync in the history of each volume, and adds the descriptions to the last passes.
     ///
     /// This follows the freeze, so a disk that has the new count also has the data of the recovery point.
-    pub fn append_descriptions(&mut self, standby_id: &str) -> io::Result<()> {
+    pub fn append_descriptions(&mut self, standby_id: &str, empty: &[String]) -> io::Result<()> {
         let point_id = self.id.clone();
         for source in self.sources.clone() {
+            let synced = match empty.contains(&source.name) {
+                false => Synced::Files,
+                true if empty.len() < self.sources.len() => Synced::EmptyVolume,
+                true => Synced::EmptyGroup,
+            };
             let volume = self.volume(&source.name)?;
             if !standby_id.starts_with(TEMPORARY) {
                 description::change_history(&source.name, &volume.dir, |history| {
                     history.record_id = source.record_id;
-                    count_sync(history, standby_id, &point_id);
+                    count_sync(history, standby_id, &point_id, synced);
                 });
             }
             Description::load(&volume.dir)?

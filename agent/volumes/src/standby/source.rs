@@ -190,7 +190,7 @@ impl<S: Session> Source<S> {
         let (round, commit) = blocking(move || {
             let _uploads = uploads;
             let commit = round.freeze(pause, budget, &spools)?;
-            round.append_descriptions(&standby_id)?;
+            round.append_descriptions(&standby_id, &commit.empty)?;
             Ok((round, commit))
         })
         .await?;

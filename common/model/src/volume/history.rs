@@ -18,8 +18,19 @@ fn find<'a>(history: &'a CopyHistory, standby_id: &str) -> Option<&'a SyncCount>
         .find(|sync| sync.standby_id == standby_id)
 }
 
+/// What a sync has found in a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Synced {
+    /// It has files.
+    Files,
+    /// It is empty, unlike another volume of its group. It may be a queue, so the standby follows it.
+    EmptyVolume,
+    /// Its whole group is empty, so the standby keeps the files that it has.
+    EmptyGroup,
+}
+
 /// Adds a sync to a history.
-pub fn count_sync(history: &mut CopyHistory, standby_id: &str, point_id: &str) {
+pub fn count_sync(history: &mut CopyHistory, standby_id: &str, point_id: &str, synced: Synced) {
     let mut counted = find(history, standby_id)
         .cloned()
         .unwrap_or_else(|| SyncCount {
@@ -28,6 +39,9 @@ pub fn count_sync(history: &mut CopyHistory, standby_id: &str, point_id: &str) {
             ..SyncCount::default()
         });
     counted.count = counted.count.saturating_add(1);
+    if synced != Synced::EmptyGroup {
+        counted.has_files = synced == Synced::Files;
+    }
     history.syncs.retain(|sync| sync.standby_id != standby_id);
     history.syncs.push(counted);
     history
@@ -110,7 +124,12 @@ mod tests {
         for (point, id) in syncs.char_indices() {
             match id {
                 '-' => history = CopyHistory::default(),
-                _ => count_sync(&mut history, &id.to_string(), &point.to_string()),
+                _ => count_sync(
+                    &mut history,
+                    &id.to_string(),
+                    &point.to_string(),
+                    Synced::Files,
+                ),
             }
         }
         history
@@ -167,5 +186,22 @@ mod tests {
             ),
             (MAX_STANDBYS, false, true)
         );
+    }
+
+    #[test]
+    fn a_standby_has_files_until_it_follows_an_empty_volume() {
+        for (standby_id, synced, expected) in [
+            ("a", Synced::EmptyGroup, true),
+            ("a", Synced::EmptyVolume, false),
+            ("b", Synced::EmptyGroup, false),
+        ] {
+            let mut history = after("a");
+            count_sync(&mut history, standby_id, "p", synced);
+            assert_eq!(
+                history.syncs.last().unwrap().has_files,
+                expected,
+                "{standby_id} {synced:?}"
+            );
+        }
     }
 }

@@ -30,6 +30,8 @@ pub enum Problem {
     WrongSource,
     /// The source lacks writes that its standby has.
     Behind,
+    /// The source is empty, and its standby has files.
+    Emptied,
     /// The move would overwrite data that no other copy has.
     OtherData(Divergence),
 }
@@ -49,6 +51,11 @@ impl fmt::Display for Refusal {
             Problem::WrongSource => write!(
                 f,
                 "the node has a different copy of {volume} than the cluster expects; see `swarmctl volume inspect {volume}`"
+            ),
+            Problem::Emptied => write!(
+                f,
+                "{volume} is empty on {node}; continue on its standby with `swarmctl volume failover {volume}`, or \
+                 start empty with `swarmctl volume use {volume} --empty --node {node}`"
             ),
             Problem::Behind => {
                 let conflict = Conflict { volume, node };
@@ -94,6 +101,9 @@ impl Move {
             .and_then(|source| source.record.as_ref())
             .map(|record| record.generation);
         match source.map_or(Some(Fault::Missing), |source| account.fault(source)) {
+            Some(Fault::Emptied) if account.only_on_standby(name).is_some() => {
+                return refuse(from, Problem::Emptied);
+            }
             None | Some(Fault::Emptied) => {}
             // No task may have got far enough to create it. Otherwise its node refuses to send it.
             Some(Fault::Missing) if generation == Some(0) => {}

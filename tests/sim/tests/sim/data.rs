@@ -99,7 +99,7 @@ fn no_task_starts_empty_beside_the_standby_of_a_volume_that_an_engine_has_delete
 
 #[test]
 fn a_standby_keeps_its_data_after_a_task_has_filled_an_emptied_volume() {
-    passes("file standby; wait 12; delete-files PRIMARY; wait 45");
+    passes("file standby sidecar; wait 12; delete-files PRIMARY; wait 45");
 }
 
 #[test]
@@ -162,6 +162,7 @@ fn no_command_starts_a_service_empty_while_only_its_standby_has_the_data() {
     for steps in [
         "file standby; swarmctl stack stop shop; delete-files PRIMARY; expect failover stack start shop",
         "file standby; swarmctl stack rm shop; delete-files PRIMARY; expect failover deploy",
+        "file standby; delete-files PRIMARY; wait 45; expect failover volume move shop_data",
         "file standby; swarmctl stack rm shop; power-off PRIMARY; wait 40; swarmctl volume rm --force shop_data shop_wal; expect failover deploy",
     ] {
         passes(&format!(
@@ -190,8 +191,15 @@ fn a_move_to_a_drained_node_names_the_remedy() {
 }
 
 #[test]
-fn an_old_disk_does_not_overwrite_a_standby_after_the_syncs_were_counted_anew() {
-    passes(
-        "file standby sidecar; wait 90; save-image PRIMARY; delete-files PRIMARY; wait 25; restore-image PRIMARY; wait 45",
-    );
+fn an_emptied_volume_gets_a_task_after_each_remedy() {
+    for remedy in [
+        "failover shop_data",
+        "rm --standby shop_data",
+        "use shop_data --node PRIMARY",
+    ] {
+        let counts = passes(&format!(
+            "file standby; delete-files PRIMARY; wait 45; expect success volume {remedy}; wait 90; checkup"
+        ));
+        assert!(!counts.0.contains_key("remedies"), "{remedy}");
+    }
 }

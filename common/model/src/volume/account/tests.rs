@@ -2,7 +2,7 @@ use skep_proto::skep::*;
 use skep_proto_internal::inventory::*;
 
 use super::*;
-use crate::volume::history::count_sync;
+use crate::volume::history::{Synced, count_sync};
 
 const NAMES: [&str; 2] = ["data", "wal"];
 
@@ -19,7 +19,7 @@ fn moved() -> Inventory {
             seal: Some(Seal::default()),
             ..Default::default()
         };
-        count_sync(&mut history, "s", "p");
+        count_sync(&mut history, "s", "p", Synced::Files);
         history
     };
     for node in ["n1", "n2"] {
