@@ -11,7 +11,8 @@ use skep_proto_internal::inventory::{CopyHistory, StandbyReport, SyncCount};
 /// The number of standbys that a history remembers. A standby that it has forgotten counts as newer.
 const MAX_STANDBYS: usize = 32;
 
-fn find<'a>(history: &'a CopyHistory, standby_id: &str) -> Option<&'a SyncCount> {
+/// Returns the syncs to one standby.
+pub fn find<'a>(history: &'a CopyHistory, standby_id: &str) -> Option<&'a SyncCount> {
     history
         .syncs
         .iter()

@@ -114,17 +114,35 @@ impl Seen {
             successor.answer.point.as_ref().is_some_and(|point| {
                 point.sources == sources && successor.damage(&point.id).is_none()
             });
-        is_intact
-            && self
+        let lost = match self.answer.point {
+            Some(_) => self
                 .unrelated_to(successor, sources)
-                .is_ok_and(|unrelated| {
-                    !retention::is_needed(
-                        &self.answer,
-                        &[emptied, &unrelated].concat(),
-                        &successor.answer.kept,
-                        now,
-                    )
-                })
+                .map(|unrelated| [emptied, &unrelated].concat()),
+            None => Ok(self.lost_since_failover(successor, emptied)),
+        };
+        is_intact
+            && lost.is_ok_and(|lost| {
+                !retention::is_needed(&self.answer, &lost, &successor.answer.kept, now)
+            })
+    }
+
+    /// Returns the volumes that no longer have the data that a failover has taken from this standby.
+    fn lost_since_failover(&self, successor: &Self, emptied: &[String]) -> Vec<String> {
+        let (Some(point), Some(report)) = (self.answer.kept.first(), &self.standby) else {
+            return Vec::new();
+        };
+        let is_lost = |name: &String| {
+            successor.history(name).is_some_and(|history| {
+                history::find(history, &report.standby_id)
+                    .is_none_or(|sync| sync.has_files && emptied.contains(name))
+            })
+        };
+        point
+            .sources
+            .iter()
+            .map(|source| source.name.clone())
+            .filter(is_lost)
+            .collect()
     }
 }
 
@@ -185,5 +203,26 @@ mod tests {
         assert!(!intact.plan_sync(&intact, &sources).unwrap().compares_all);
         assert!(damaged.plan_sync(&intact, &sources).unwrap().compares_all);
         assert!(!intact.is_surpassed(&damaged, &sources, &[], Timestamp::default()));
+    }
+
+    #[test]
+    fn older_points_stay_if_the_data_of_a_failover_is_lost_before_the_next_sync() {
+        let (mut promoted, sources) = (seen(None), [PointSource::default()]);
+        promoted.answer.kept.extend(promoted.answer.point.take());
+        for (synced_to, has_files, is_emptied, is_surpassed) in [
+            ("", true, false, true),
+            ("", false, true, true),
+            ("", true, true, false),
+            ("other", true, false, false),
+        ] {
+            let mut successor = seen(Some(5));
+            let sync = &mut successor.standby.as_mut().unwrap().histories[0].syncs[0];
+            (sync.standby_id, sync.has_files) = (synced_to.to_owned(), has_files);
+            let emptied = Vec::from_iter(is_emptied.then(String::new));
+            assert_eq!(
+                promoted.is_surpassed(&successor, &sources, &emptied, Timestamp::default()),
+                is_surpassed
+            );
+        }
     }
 }

@@ -203,3 +203,10 @@ fn an_emptied_volume_gets_a_task_after_each_remedy() {
         assert!(!counts.0.contains_key("remedies"), "{remedy}");
     }
 }
+
+#[test]
+fn a_promoted_standby_stays_if_its_volumes_are_emptied_before_the_next_sync() {
+    passes(
+        "file standby sidecar; fill-disk STANDBY; wipe PRIMARY; expect success volume failover shop_data; delete-files PRIMARY; wait 10; heal; wait 90",
+    );
+}

@@ -66,7 +66,13 @@ pub fn is_needed(
     now: Timestamp,
 ) -> bool {
     let is_last = emptied.iter().any(|name| !earlier.empty.contains(name));
-    let last = earlier.point.clone().filter(|_| is_last);
+    // After a failover, it has only kept points.
+    let last = earlier
+        .point
+        .as_ref()
+        .or(earlier.kept.first())
+        .filter(|_| is_last)
+        .cloned();
     let last = last.map(|point| StandbyPoint {
         note: LAST.to_owned(),
         ..point
