@@ -4,9 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use skep_model::{
     node,
-    volume::{history::Conflict, standby::is_worth_another_pass},
+    volume::{
+        history::Conflict,
+        standby::{is_worth_another_pass, point_kind::REVERT},
+    },
 };
-use skep_orchestrator::{standbys, standbys::Behind};
+use skep_orchestrator::standbys::{self, Behind, SyncPlan};
 use skep_proto::{
     id,
     skep::{
@@ -64,15 +67,30 @@ impl Round<'_> {
             memory.of(ends.standby_id).note(last.answer.point.clone())
         });
         let node = term.node(source)?;
-        let plan = last
-            .plan_sync(&opened, &sources)
-            .map_err(|Behind(volume)| {
+        let plan = match last.plan_sync(&opened, &sources) {
+            Ok(plan) => plan,
+            // A revert replaces the primary. The record makes the standby keep its newer data, even if this round fails.
+            Err(_) if self.note.starts_with(REVERT) => {
+                commit_if_needed(&term.store, |snapshot| {
+                    standbys::note_empty(snapshot, &self.standby.volumes)
+                })
+                .await?;
+                SyncPlan {
+                    compares_all: true,
+                    unrelated: Vec::new(),
+                }
+            }
+            Err(Behind(volume)) => {
                 let conflict = Conflict {
                     volume: &volume,
                     node: node::name(&node),
                 };
-                Status::failed_precondition(format!("{conflict}; {}", conflict.remedy()))
-            })?;
+                return Err(Status::failed_precondition(format!(
+                    "{conflict}; {}",
+                    conflict.remedy()
+                )));
+            }
+        };
         let mut sent = 0;
         if plan.compares_all {
             for volume in sources.iter().map(|source| &*source.name) {

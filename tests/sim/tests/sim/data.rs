@@ -210,3 +210,10 @@ fn a_promoted_standby_stays_if_its_volumes_are_emptied_before_the_next_sync() {
         "file standby sidecar; fill-disk STANDBY; wipe PRIMARY; expect success volume failover shop_data; delete-files PRIMARY; wait 10; heal; wait 90",
     );
 }
+
+#[test]
+fn a_revert_keeps_both_copies_if_the_primary_is_behind_its_standby() {
+    passes(
+        "file standby; save-image PRIMARY; wait 25; restore-image PRIMARY; wait 15; expect success volume revert shop_data POINT; checkup",
+    );
+}
