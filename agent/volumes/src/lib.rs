@@ -13,6 +13,7 @@ pub mod content;
 mod copy;
 mod description;
 mod driver;
+mod emptied;
 pub mod freezer;
 mod host_directory;
 mod inspection;

@@ -25,6 +25,7 @@ use crate::{
     copy::LocalCopy,
     description::{Description, change_history},
     driver::{blocking, status},
+    emptied,
     session::Session,
     uploaded::Uploaded,
     volumes::Volumes,
@@ -221,7 +222,11 @@ impl<S: Session> Transfers<S> {
                 let record = call.records.iter().find(|it| it.name == *name).cloned();
                 let record =
                     record.filter(|it| it.staging_id.is_empty() || id::is_valid(&it.staging_id));
-                found.push((volume.name, LocalCopy::at(volume.path), record));
+                let copy = LocalCopy::at(volume.path);
+                if let Some(record) = &record {
+                    emptied::release(self.volumes.driver(), &copy, &record.staging_id).await?;
+                }
+                found.push((volume.name, copy, record));
             }
         }
         let (active, installed) = (

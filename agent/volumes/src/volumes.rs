@@ -19,9 +19,9 @@ use tonic::{Code, Status};
 
 use crate::{
     copy::{self, LocalCopy, STAGED},
-    description::{beside, change_history, last_sync, was_synced},
+    description::{beside, change_history, was_synced},
     driver::{VolumeDriver, blocking},
-    host_directory,
+    emptied, host_directory,
     known::{Known, Witness},
 };
 
@@ -104,7 +104,9 @@ impl Volumes {
             is_external || START_EMPTY.get(&task.service_annotations().labels) == Some(true);
         if !may_be_new {
             self.check_present(name, copy.clone()).await?;
-            self.check_not_emptied(name, copy.clone()).await?;
+            if let Some(copy) = &copy {
+                emptied::check(self.driver(), name, copy).await?;
+            }
         }
         if copy.is_none()
             && !is_external
@@ -298,30 +300,6 @@ impl Volumes {
         Err(Status::failed_precondition(format!(
             "the data of the volume {name} is missing on this node; mount the disk of {place}, restore the data with \
              {means}, or start empty with `swarmctl volume use {name} --empty --node NODE`"
-        )))
-    }
-
-    /// Fails if a volume and the others of its standby are empty, while that standby has files.
-    async fn check_not_emptied(&self, name: &str, copy: Option<LocalCopy>) -> Result<(), Status> {
-        let emptied = blocking(move || Ok(copy.and_then(|copy| copy.emptied_beside())));
-        let Some(standby_id) = emptied.await? else {
-            return Ok(());
-        };
-        let is_filled_sibling = move |volume: NodeVolume| {
-            last_sync(&volume.path).is_some_and(|sync| sync.standby_id == standby_id)
-                && !LocalCopy::at(volume.path).is_empty()
-        };
-        let mut all = self
-            .list("")
-            .await?
-            .into_iter()
-            .filter(NodeVolume::is_local);
-        if blocking(move || Ok(all.any(is_filled_sibling))).await? {
-            return Ok(());
-        }
-        Err(Status::failed_precondition(format!(
-            "the volume {name} has lost all files since its last sync; continue on its standby with \
-             `swarmctl volume failover {name}`, or start empty with `swarmctl volume use {name} --empty --node NODE`"
         )))
     }
 

@@ -196,6 +196,7 @@ fn an_emptied_volume_gets_a_task_after_each_remedy() {
         "failover shop_data",
         "rm --standby shop_data",
         "use shop_data --node PRIMARY",
+        "use shop_data --empty --node PRIMARY",
     ] {
         let counts = passes(&format!(
             "file standby; delete-files PRIMARY; wait 45; expect success volume {remedy}; wait 90; checkup"
