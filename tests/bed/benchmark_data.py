@@ -66,6 +66,12 @@ class Side:
         self.deploy({"skep.volumes.standby": "24h", "skep.volumes.pause": "30s"})
         wait("the first sync", lambda: self.timed("volume snapshot data"), pause=1)
 
+    def is_idle(self) -> bool:
+        """Whether the scrub has ended, whose reads would count for a sync. One that is due starts within 30 s."""
+        read = bytes_read(self.other)
+        time.sleep(35)
+        return bytes_read(self.other) - read < GIB / 1000
+
     def sync(self) -> Figures:
         """Times a regular sync, because a snapshot would also copy the file on the standby."""
         change_pages(self.primary.path(f"{VOLUME}/rows"))
@@ -112,6 +118,8 @@ def main() -> None:
         compare(sides, Side.move, arguments.rounds)
         for side in sides:
             side.add_standby()
+        for side in sides:
+            wait("the end of the scrub", side.is_idle)
         compare(sides, Side.sync, arguments.rounds)
         for side in sides:
             side.other.cut_power()
