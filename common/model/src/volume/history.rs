@@ -19,7 +19,7 @@ pub fn find<'a>(history: &'a CopyHistory, standby_id: &str) -> Option<&'a SyncCo
         .find(|sync| sync.standby_id == standby_id)
 }
 
-/// What a sync has found in a volume.
+/// The state in which a sync has found a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Synced {
     /// It has files.

@@ -121,7 +121,9 @@ pub fn cleared(snapshot: &Snapshot, id: &str) -> Result<Plan, String> {
     Ok(plan)
 }
 
-/// Records for all standbys of these volumes that their originals are empty. Their nodes may learn of it only much later.
+/// Records for all standbys of these volumes that their primaries are empty or lack data, so each keeps its last point.
+///
+/// Their nodes may learn of it only much later.
 ///
 /// # Errors
 /// Fails if a newer version has written one of them.
