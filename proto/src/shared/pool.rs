@@ -52,8 +52,21 @@ impl<T: Message + Clone + Default + 'static> Shared<T> {
         }
         let encoded = encoded.into();
         Arc::make_mut(&mut self.0).entry = Some(Entry { key, encoded });
-        let weak = Arc::downgrade(&self.0);
-        POOL.lock().insert(key, weak);
+        if let Some(found) = self.insert(key) {
+            *self = found;
+        }
+    }
+
+    /// Adds this message to the pool. Returns an equal message instead, if another thread has added one since the look-up.
+    fn insert(&self, key: Key) -> Option<Self> {
+        let mut pool = POOL.lock();
+        let Some(other) = pool.get(&key).and_then(Weak::upgrade) else {
+            let weak = Arc::downgrade(&self.0);
+            pool.insert(key, weak);
+            return None;
+        };
+        drop(pool);
+        Self::if_equal(other, &self.0.entry.as_ref()?.encoded)
     }
 
     /// Like cloning and then calling [`Self::pool`], but faster if the pool has the message.
@@ -85,6 +98,10 @@ impl<T: Message + Clone + Default + 'static> Shared<T> {
 
     fn find(key: &Key, encoded: &[u8]) -> Option<Self> {
         let found = POOL.lock().get(key)?.upgrade()?;
+        Self::if_equal(found, encoded)
+    }
+
+    fn if_equal(found: Arc<dyn Any + Send + Sync>, encoded: &[u8]) -> Option<Self> {
         let found = found.downcast::<Inner<T>>().ok()?;
         // Users choose the content, and the hash does not prevent collisions that somebody seeks.
         (*found.entry.as_ref()?.encoded == *encoded).then_some(Self(found))
@@ -93,6 +110,8 @@ impl<T: Message + Clone + Default + 'static> Shared<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::{sync::Barrier, thread};
+
     use super::*;
     use crate::v1::{Annotations, Driver};
 
@@ -129,6 +148,23 @@ mod tests {
             Shared::<Driver>::decode_pooled(&encoded).unwrap().name,
             "equal"
         );
+    }
+
+    #[test]
+    fn equal_messages_that_threads_add_at_once_become_one_copy() {
+        let add_all = |start: &Barrier| {
+            start.wait();
+            let names = (0..20_000).map(|number| format!("concurrent-{number}"));
+            names.map(|name| named(&name)).collect::<Vec<_>>()
+        };
+        let start = Barrier::new(2);
+        let (first, second) = thread::scope(|scope| {
+            let other = scope.spawn(|| add_all(&start));
+            (add_all(&start), other.join().unwrap())
+        });
+        let pairs = first.iter().zip(&second);
+        let separate = pairs.filter(|(first, second)| !first.is_shared_with(second));
+        assert_eq!(separate.count(), 0);
     }
 
     #[test]
