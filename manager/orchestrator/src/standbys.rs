@@ -26,5 +26,5 @@ pub use self::{
         Standby, adopt, all, cleared, discard, discard_orphans, find, forget, note_empty,
         note_point, promote, retire,
     },
-    sync::{Behind, Seen, SyncPlan},
+    sync::{Behind, Purpose, Seen, SyncPlan},
 };

@@ -21,6 +21,15 @@ pub struct Seen {
     pub volumes: Vec<VolumeReport>,
 }
 
+/// The reason for a sync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// The standby follows the primary.
+    Replicate,
+    /// The standby saves the data that a revert is about to replace.
+    Revert,
+}
+
 /// The way in which a sync proceeds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyncPlan {
@@ -28,6 +37,9 @@ pub struct SyncPlan {
     pub compares_all: bool,
     /// The volumes whose last recovery point must be kept, because the primary may not continue it.
     pub unrelated: Vec<String>,
+    /// The volumes of which the standby has newer data. Its record must name them before the sync, so that the
+    /// standby keeps that data even if this sync fails.
+    pub newer: Vec<String>,
 }
 
 /// The name of a volume whose primary lacks writes that the standby has.
@@ -82,8 +94,23 @@ impl Seen {
     /// Plans a sync from a primary to this standby.
     ///
     /// # Errors
-    /// Fails if the sync would overwrite newer data.
-    pub fn plan_sync(&self, primary: &Self, sources: &[PointSource]) -> Result<SyncPlan, Behind> {
+    /// Fails if the primary is behind the standby, unless a revert replaces that primary.
+    pub fn plan_sync(
+        &self,
+        primary: &Self,
+        sources: &[PointSource],
+        purpose: Purpose,
+    ) -> Result<SyncPlan, Behind> {
+        let unrelated = match self.unrelated_to(primary, sources) {
+            Err(_) if purpose == Purpose::Revert => {
+                return Ok(SyncPlan {
+                    compares_all: true,
+                    unrelated: Vec::new(),
+                    newer: sources.iter().map(|source| source.name.clone()).collect(),
+                });
+            }
+            unrelated => unrelated?,
+        };
         let known = self.answer.point.as_ref().filter(|last| {
             primary
                 .answer
@@ -98,7 +125,8 @@ impl Seen {
         Ok(SyncPlan {
             compares_all: lacks_checksums
                 || known.is_none_or(|last| self.damage(&last.id).is_some()),
-            unrelated: self.unrelated_to(primary, sources)?,
+            unrelated,
+            newer: Vec::new(),
         })
     }
 
@@ -182,12 +210,23 @@ mod tests {
             (Some(4), None, false),
             (None, Some(1), false),
         ] {
-            let plan = standby.plan_sync(&seen(count), &sources);
+            let plan = standby.plan_sync(&seen(count), &sources, Purpose::Replicate);
             assert_eq!(plan.ok().map(|plan| plan.unrelated.len()), unrelated);
             assert_eq!(
                 standby.is_surpassed(&seen(count), &sources, &[], Timestamp::default()),
                 is_surpassed
             );
+        }
+    }
+
+    #[test]
+    fn a_revert_saves_an_older_primary_beside_the_newer_data() {
+        let (standby, sources) = (seen(Some(5)), [PointSource::default()]);
+        for (count, is_behind) in [(5, false), (4, true)] {
+            let plan = standby.plan_sync(&seen(Some(count)), &sources, Purpose::Revert);
+            let plan = plan.unwrap();
+            assert_eq!(plan.compares_all, is_behind);
+            assert_eq!(plan.newer.len(), usize::from(is_behind));
         }
     }
 
@@ -200,8 +239,9 @@ mod tests {
             .get_or_insert_default()
             .damaged
             .push(DamagedFile::default());
-        assert!(!intact.plan_sync(&intact, &sources).unwrap().compares_all);
-        assert!(damaged.plan_sync(&intact, &sources).unwrap().compares_all);
+        let plan = |standby: &Seen| standby.plan_sync(&intact, &sources, Purpose::Replicate);
+        assert!(!plan(&intact).unwrap().compares_all);
+        assert!(plan(&damaged).unwrap().compares_all);
         assert!(!intact.is_surpassed(&damaged, &sources, &[], Timestamp::default()));
     }
 

@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use skep_orchestrator::{
     reconciler::Plan,
-    standbys::{self, Duty, Next, Pace, Protected},
+    standbys::{self, Duty, Next, Pace, Protected, Purpose},
 };
 use skep_proto::skep::{FenceTasksCall, StandbyPoint, node_call::Call};
 use skep_store::{Kind, Route, Snapshot, Task};
@@ -225,6 +225,7 @@ async fn attempt(term: &Arc<Term>, protected: &Protected, is_lost: bool) -> Resu
         standby: &standby,
         source: &protected.group.node_id,
         pause: protected.protection.pause,
+        purpose: Purpose::Replicate,
         note: String::new(),
     };
     let point = yields.run_until_cancelled(Box::pin(round.run(term))).await;

@@ -12,7 +12,7 @@ use skep_model::{
     },
 };
 use skep_orchestrator::{
-    standbys,
+    standbys::{self, Purpose},
     volumes::{Switch, replacements},
 };
 use skep_proto::skep::{
@@ -85,6 +85,7 @@ pub(super) async fn take(
         standby: &standby,
         source: &protected.group.node_id,
         pause: protected.protection.pause,
+        purpose: Purpose::Replicate,
         note,
     };
     Box::pin(round.run(term)).await
@@ -179,6 +180,7 @@ pub(super) async fn revert(
         standby: &standby,
         source: &node_id,
         pause: DEFAULT_PAUSE,
+        purpose: Purpose::Revert,
         note: format!("{REVERT}{point_id:.12}"),
     };
     let unkept = |status: Status| {

@@ -4,12 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use skep_model::{
     node,
-    volume::{
-        history::Conflict,
-        standby::{is_worth_another_pass, point_kind::REVERT},
-    },
+    volume::{history::Conflict, standby::is_worth_another_pass},
 };
-use skep_orchestrator::standbys::{self, Behind, SyncPlan};
+use skep_orchestrator::standbys::{self, Behind, Purpose};
 use skep_proto::{
     id,
     skep::{
@@ -31,6 +28,7 @@ pub(super) struct Round<'a> {
     /// The ID of the node of the original.
     pub source: &'a str,
     pub pause: Duration,
+    pub purpose: Purpose,
     /// The standby keeps the point if this is not empty.
     pub note: String,
 }
@@ -67,30 +65,19 @@ impl Round<'_> {
             memory.of(ends.standby_id).note(last.answer.point.clone())
         });
         let node = term.node(source)?;
-        let plan = match last.plan_sync(&opened, &sources) {
-            Ok(plan) => plan,
-            // A revert replaces the primary. The record makes the standby keep its newer data, even if this round fails.
-            Err(_) if self.note.starts_with(REVERT) => {
-                commit_if_needed(&term.store, |snapshot| {
-                    standbys::note_empty(snapshot, &self.standby.volumes)
-                })
-                .await?;
-                SyncPlan {
-                    compares_all: true,
-                    unrelated: Vec::new(),
-                }
-            }
-            Err(Behind(volume)) => {
+        let plan = last
+            .plan_sync(&opened, &sources, self.purpose)
+            .map_err(|Behind(volume)| {
                 let conflict = Conflict {
                     volume: &volume,
                     node: node::name(&node),
                 };
-                return Err(Status::failed_precondition(format!(
-                    "{conflict}; {}",
-                    conflict.remedy()
-                )));
-            }
-        };
+                Status::failed_precondition(format!("{conflict}; {}", conflict.remedy()))
+            })?;
+        commit_if_needed(&term.store, |snapshot| {
+            standbys::note_empty(snapshot, &plan.newer)
+        })
+        .await?;
         let mut sent = 0;
         if plan.compares_all {
             for volume in sources.iter().map(|source| &*source.name) {
