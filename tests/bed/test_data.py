@@ -169,8 +169,8 @@ def test_a_stale_copy_that_another_program_has_changed_stays(app: App) -> None:
     app.first.run(f"echo wax >>{app.path(app.first)}/rows")
     assert "another program" in app.ctl(f"volume move {app.data} --to {app.first}", fails=True)
     assert lines_with(app.ctl("volume prune --yes"), app.data, "stays")
-    assert not lines_with(app.ctl("volume ls"), app.wal, "outdated")
-    assert app.first.run(f"cat {app.path(app.first)}/rows").split() == ["honey", "wax"]
+    app.ctl(f"volume use {app.data} --node {app.first} --yes")
+    assert app.read() == ["honey", "wax", "honey"]
 
 
 def test_a_disk_that_was_restored_does_not_overwrite_its_standby(app: App) -> None:
@@ -214,6 +214,18 @@ def test_a_task_does_not_start_on_emptied_volumes_beside_their_standby(app: App)
     app.ctl(f"service update --detach --force {app.name}_db")
     wait("the task to wait", lambda: "lost all files" in app.ctl(f"--format json service ps {app.name}_db"), pause=1)
     app.ctl(f"{app.remedy('volume failover')} --yes")
+    assert app.read() == ["honey", "honey"]
+
+
+def test_a_task_does_not_start_on_emptied_volumes_beside_their_stale_copies(app: App) -> None:
+    app.deploy()
+    app.write("honey")
+    app.ctl(f"volume move {app.data} --to {app.second}")
+    app.run("rm -r /data/* /wal/*")
+    app.ctl(f"service update --detach --force {app.name}_db")
+    wait("the task to wait", lambda: "lost all files" in app.ctl(f"--format json service ps {app.name}_db"), pause=1)
+    app.ctl("volume prune --yes")
+    app.ctl(f"{app.remedy(f'volume use {app.data} --node {app.first}')} --yes")
     assert app.read() == ["honey", "honey"]
 
 

@@ -22,9 +22,10 @@ use skep_host::{
     disk,
     walk::{Event, Walk},
 };
+use skep_model::volume::history::OtherCopy;
 use skep_proto::skep::VolumeRecord;
 
-use crate::description::{Description, beside, forget_history, last_sync, remove_file};
+use crate::description::{Description, beside, history, remove_file, reset_history};
 
 /// The suffix of the directory with the staged content of a volume.
 pub const STAGED: &str = "~staged";
@@ -117,17 +118,15 @@ impl LocalCopy {
         fs::read_dir(&self.dir).is_ok_and(|mut it| it.next().is_none())
     }
 
-    /// If this copy has lost all its files, returns the ID of the standby that has them.
-    pub fn emptied_beside(&self) -> Option<String> {
-        last_sync(&self.dir)
-            .filter(|sync| sync.has_files && self.is_empty())
-            .map(|sync| sync.standby_id)
+    /// If this copy has lost all its files, returns another one that has them.
+    pub fn emptied_beside(&self) -> Option<OtherCopy> {
+        OtherCopy::with_files(&history(&self.dir).ok()??).filter(|_| self.is_empty())
     }
 
-    /// Lets tasks start on a copy that has lost all its files. Its standby keeps them in a recovery point.
+    /// Lets tasks start on a copy that has lost all its files. The other copies keep them.
     pub fn accept_if_emptied(&self) -> io::Result<()> {
         self.emptied_beside()
-            .map_or(Ok(()), |_| forget_history(&self.dir))
+            .map_or(Ok(()), |_| reset_history(&self.dir))
     }
 
     /// Whether there is more than the empty directories that bind mounts create while a disk is not mounted.
@@ -213,7 +212,7 @@ impl LocalCopy {
             } else {
                 fs::remove_file(staged)?;
             }
-            // A command has chosen this content, so tasks must not wait for the files of a standby.
+            // A command has chosen this content, so tasks must not wait for the files of another copy.
             self.accept_if_emptied()?;
             self.sync()?;
         }

@@ -72,6 +72,12 @@ impl Description {
         })
     }
 
+    /// Notes that a move carries files of this volume.
+    pub(crate) fn note_move(&mut self, name: &str, move_id: &str) {
+        let history = self.history.get_or_insert_default();
+        (history.volume, history.move_id) = (name.to_owned(), move_id.to_owned());
+    }
+
     /// Replaces the description of a directory.
     pub(crate) fn store(&self, dir: &Path, write: WriteFile) -> io::Result<()> {
         let history = self.history.as_ref().map(encode_checked);
@@ -129,9 +135,14 @@ pub(crate) fn was_synced(dir: &Path) -> bool {
     last_sync(dir).is_some()
 }
 
-/// Deletes the history of a directory. The next sync then keeps what the standby has.
-pub(crate) fn forget_history(dir: &Path) -> io::Result<()> {
-    remove_file(&beside(dir, HISTORY))
+/// Starts the history of a directory anew. Standbys and stale copies then keep the earlier data.
+pub(crate) fn reset_history(dir: &Path) -> io::Result<()> {
+    let history = CopyHistory {
+        volume: history(dir)?.unwrap_or_default().volume,
+        reset_id: skep_proto::id::random(),
+        ..CopyHistory::default()
+    };
+    disk::write(&beside(dir, HISTORY), &encode_checked(&history))
 }
 
 /// Returns the last upload of a directory. A damaged one counts as absent.

@@ -130,8 +130,12 @@ impl<S: Session> Transfers<S> {
                 }
                 VolumeContent::LastChanges => {
                     sender.send(&dir, true, &mut *out).map_err(status)?;
-                    Description::load(&dir)
-                        .and_then(|description| description.send(&mut *out))
+                    let mut description = Description::load(&dir).map_err(status)?;
+                    if !LocalCopy::at(dir.clone()).is_empty() {
+                        description.note_move(&call.name, &call.staging_id);
+                    }
+                    description
+                        .send(&mut *out)
                         .and_then(|()| out.flush())
                         .map_err(status)?;
                     let seal = Seal {

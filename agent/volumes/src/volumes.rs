@@ -105,7 +105,7 @@ impl Volumes {
         if !may_be_new {
             self.check_present(name, copy.clone()).await?;
             if let Some(copy) = &copy {
-                emptied::check(self.driver(), name, copy).await?;
+                emptied::check(self.driver(), task, name, copy).await?;
             }
         }
         if copy.is_none()
@@ -117,9 +117,12 @@ impl Volumes {
             self.creating.lock().insert(name.to_owned());
         }
         let check = move || {
-            // A database fills an emptied volume before a sync can notice that.
-            copy.iter().try_for_each(LocalCopy::accept_if_emptied)?;
-            copy::problem(copy.as_ref(), wanted)
+            let problem = copy::problem(copy.as_ref(), wanted)?;
+            if problem.is_none() {
+                // A database fills an emptied volume before a sync can notice that.
+                copy.iter().try_for_each(LocalCopy::accept_if_emptied)?;
+            }
+            Ok(problem)
         };
         match blocking(check).await? {
             None => Ok(()),

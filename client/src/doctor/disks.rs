@@ -22,6 +22,7 @@ pub(super) fn check(account: &Account) -> Vec<Diagnosis> {
         findings.extend(primary(account, copy));
         findings.extend(foreign_writer(account, copy));
         findings.extend(renamed(account, copy));
+        findings.extend(emptied(account, copy));
     }
     findings.extend(
         account
@@ -172,6 +173,23 @@ fn renamed(account: &Account, copy: &LocalVolume) -> Option<Diagnosis> {
         remedy: format!(
             "save what you need (swarmctl volume export {volume} FILE --node {node}), then remove it (swarmctl volume rm {volume} --node {node})"
         ),
+    })
+}
+
+fn emptied(account: &Account, copy: &LocalVolume) -> Option<Diagnosis> {
+    let emptied = account
+        .emptied_after_move(&copy.name)
+        .filter(|_| copy.main)?;
+    Some(Diagnosis {
+        severity: Severity::Warning,
+        topic: topic(
+            Kind::HiddenVolume,
+            account.node_name(&copy.node_id),
+            &copy.name,
+        ),
+        problem: emptied.to_string(),
+        consequence: "No task sees the earlier data, which the stale copy still has.".to_owned(),
+        remedy: emptied.remedy(),
     })
 }
 

@@ -147,16 +147,20 @@ pub fn of_rollback<'a>(
 /// Returns the volumes and directories to which the services of a plan write, and which have no standby.
 pub fn single(plan: &Plan) -> BTreeSet<String> {
     let specs = plan.steps.iter().map(|step| &step.spec);
-    let written = specs
-        .clone()
+    &written(specs.clone()) - &replicated(specs)
+}
+
+/// Returns the volumes and directories to which these services write, and without which they must not start.
+pub(crate) fn written<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> BTreeSet<String> {
+    specs
         .filter(|spec| !starts_empty(spec))
         .flat_map(|spec| {
             let mounted = volume::of_task(&first_task(spec), None).into_iter();
             mounted
                 .filter(|volume| !volume.is_readonly && volume.belongs_to_slot(spec))
                 .map(|volume| volume.name)
-        });
-    &BTreeSet::from_iter(written) - &replicated(specs)
+        })
+        .collect()
 }
 
 /// Returns the volumes and directories in which services keep data. `records` are those of the whole cluster.

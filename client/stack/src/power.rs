@@ -8,8 +8,9 @@ use skep_proto::v1::{Service, ServiceSpec, service_spec::Mode};
 use skep_proto_internal::inventory::InventoryDepth;
 
 use crate::{
-    Action, Error, Event, Lock, Options, Plan, State, Step, compare, plan::runs_in_deploy, remove,
-    replication::replicated, rights, rollout, rules::only_on_standby, step::ignore_kept,
+    Action, Error, Event, Lock, Options, Plan, State, Step, compare, copies::written,
+    plan::runs_in_deploy, remove, replication::replicated, rights, rollout, rules::empty_start,
+    step::ignore_kept,
 };
 
 /// A constraint that no node meets. It stops a service that has no number of replicas.
@@ -154,15 +155,14 @@ pub async fn switch(
     Ok(())
 }
 
-/// Fails if a service would start empty beside its standby.
+/// Fails if a service would start empty beside another copy of its data.
 async fn check_data(client: &Client, steps: &[Step]) -> Result<(), Error> {
-    let names = Vec::from_iter(replicated(steps.iter().map(|step| &step.spec)));
+    let specs = steps.iter().map(|step| &step.spec);
+    let names = Vec::from_iter(&replicated(specs.clone()) | &written(specs));
     if names.is_empty() {
         return Ok(());
     }
     let account = Account(inventory::read(client, names.clone(), InventoryDepth::Describe).await?);
-    let refusal = names
-        .iter()
-        .find_map(|name| only_on_standby(&account, name));
+    let refusal = names.iter().find_map(|name| empty_start(&account, name));
     refusal.map_or(Ok(()), |text| Err(Error::Refused(text)))
 }

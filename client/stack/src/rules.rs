@@ -23,7 +23,7 @@ use skep_compose::Stack;
 use skep_model::{ability::Ability, compose, features, node, service::is_global};
 use skep_proto::v1::{NodeRole, ServiceSpec};
 
-pub(crate) use self::existing::only_on_standby;
+pub(crate) use self::existing::empty_start;
 pub use self::{
     answers::{Findings, Questions},
     wanted::{Copied, Deleted, Deletion, Extras, Home, Scanned, Wishes, container_mut},

@@ -35,6 +35,9 @@ use crate::{
 /// The start of the labels of a task that have the generations of its volumes. Generation 0 has no label.
 pub const GENERATION: &str = "skep.generation.";
 
+/// The start of the labels of a task that name its volumes of which a move has left a stale copy.
+pub const STALE_COPY: &str = "skep.stale-copy.";
+
 /// The first bytes of an archive from `swarmctl cluster export`. It contains the archives of volumes.
 pub const CLUSTER_EXPORT: &str = "skep-export.json/00000000";
 /// The longest name in bytes. It is the limit of a directory's name.
@@ -378,6 +381,12 @@ pub fn generation(task: &Task, volume: &str) -> u64 {
         .labels
         .get(&format!("{GENERATION}{volume}"));
     label.and_then(|it| it.parse().ok()).unwrap_or(0)
+}
+
+/// Whether a move's stale copy of a volume existed when the scheduler assigned a task.
+pub fn has_stale_copy(task: &Task, volume: &str) -> bool {
+    let labels = &task.annotations().labels;
+    labels.contains_key(&format!("{STALE_COPY}{volume}"))
 }
 
 #[cfg(test)]

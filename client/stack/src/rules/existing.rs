@@ -107,7 +107,7 @@ impl Existing<'_> {
         users
             .iter()
             .find(|user| !is_global(user.spec) && user.needs_one_copy(name))?;
-        if let Some(refusal) = only_on_standby(account, name) {
+        if let Some(refusal) = empty_start(account, name) {
             return Some(refusal);
         }
         // A later generation has the content that the user has chosen.
@@ -286,8 +286,15 @@ fn is_stale(copy: &LocalVolume) -> bool {
     CopyState::of(copy) == CopyState::Outdated
 }
 
-/// Returns an error if the tasks of a volume would start empty, although its standby has files.
-pub(crate) fn only_on_standby(account: &Account, name: &str) -> Option<String> {
+/// Returns an error if the tasks of a volume would start empty, although its standby or a move's stale copy has files.
+pub(crate) fn empty_start(account: &Account, name: &str) -> Option<String> {
+    only_on_standby(account, name).or_else(|| {
+        let emptied = account.emptied_after_move(name)?;
+        (!emptied.has_restarted).then(|| format!("{emptied}; {}", emptied.remedy()))
+    })
+}
+
+fn only_on_standby(account: &Account, name: &str) -> Option<String> {
     let node = account.node_name(&account.only_on_standby(name)?.node_id);
     let start_empty = match account.primary(name) {
         Some(primary) => format!(

@@ -5,6 +5,7 @@
 
 mod choice;
 mod copies;
+mod emptied;
 mod loss;
 #[cfg(test)]
 mod tests;
@@ -12,6 +13,7 @@ mod tests;
 pub use self::{
     choice::Mismatch,
     copies::{Account, Fault, Newest},
+    emptied::Emptied,
     loss::{Divergence, Loss, Step},
 };
 

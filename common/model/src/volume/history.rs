@@ -50,12 +50,43 @@ pub fn count_sync(history: &mut CopyHistory, standby_id: &str, point_id: &str, s
         .drain(..history.syncs.len().saturating_sub(MAX_STANDBYS));
 }
 
+/// A copy on another node that has got files of a volume, according to that volume's history.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OtherCopy {
+    /// The standby with this ID.
+    Standby(String),
+    /// The stale copy that the move with this ID has left. A command may have deleted it since.
+    BeforeMove(String),
+}
+
+impl OtherCopy {
+    /// Returns the copy with the most recent files.
+    pub fn with_files(history: &CopyHistory) -> Option<Self> {
+        match history.syncs.last().filter(|sync| sync.has_files) {
+            Some(sync) => Some(Self::Standby(sync.standby_id.clone())),
+            None if history.move_id.is_empty() => None,
+            None => Some(Self::BeforeMove(history.move_id.clone())),
+        }
+    }
+
+    /// Whether the same sync or move has included the volume with this history.
+    pub fn includes(&self, history: &CopyHistory) -> bool {
+        match self {
+            Self::Standby(id) => history
+                .syncs
+                .last()
+                .is_some_and(|sync| sync.standby_id == *id),
+            Self::BeforeMove(id) => history.move_id == *id,
+        }
+    }
+}
+
 /// The relation of a copy to the newest recovery point of a standby.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
     /// The copy has developed from the recovery point, or the standby has no history to compare.
     Continues,
-    /// The copy may lack data of the recovery point: a command has replaced it, or it has lost its description.
+    /// The copy may lack data of the recovery point: a command has replaced it, or it has lost its files or its description.
     Unrelated,
     /// The copy lacks data of the recovery point, although the records say that it continues it.
     Behind,
@@ -75,6 +106,8 @@ pub fn compare(
     let Some(needed) = theirs.and_then(|theirs| find(theirs, &standby.standby_id)) else {
         return Relation::Continues;
     };
+    // A reset has deleted the counts.
+    let history = history.filter(|own| own.reset_id.is_empty() || !own.syncs.is_empty());
     match history.map(|history| find(history, &standby.standby_id)) {
         Some(Some(own))
             if own.first_point_id == needed.first_point_id && own.count >= needed.count =>
@@ -119,12 +152,17 @@ impl fmt::Display for Conflict<'_> {
 mod tests {
     use super::*;
 
-    /// Each letter is a sync to that standby. At a dash, the copy loses its history.
+    /// Each letter is a sync to that standby. At a dash, the copy is reset.
     fn after(syncs: &str) -> CopyHistory {
         let mut history = CopyHistory::default();
         for (point, id) in syncs.char_indices() {
             match id {
-                '-' => history = CopyHistory::default(),
+                '-' => {
+                    history = CopyHistory {
+                        reset_id: point.to_string(),
+                        ..Default::default()
+                    }
+                }
                 _ => count_sync(
                     &mut history,
                     &id.to_string(),
@@ -154,6 +192,8 @@ mod tests {
             (0, Some("abbbb"), Relation::Behind),
             (0, Some("ccc"), Relation::Behind),
             (0, Some("a-aaa"), Relation::Behind),
+            (0, Some(""), Relation::Behind),
+            (0, Some("aa-"), Relation::Unrelated),
             (1, Some("a"), Relation::Unrelated),
             (0, None, Relation::Unrelated),
         ] {

@@ -1,6 +1,6 @@
 //! The copies that a move may replace.
 
-use skep_model::reason::Hold;
+use skep_model::{reason::Hold, volume::has_stale_copy};
 use skep_proto::v1::{Placement, Service};
 
 use super::volumes::{commit, named, nodes, nodes_of, with_volumes, world};
@@ -50,6 +50,16 @@ fn a_volume_can_return_to_each_copy_that_its_moves_have_left() {
     ] {
         switch(&mut world, from, to, Cause::Move).unwrap();
         assert_eq!(targets(&world), others);
+    }
+}
+
+#[test]
+fn a_task_knows_of_a_stale_copy_only_if_moves_have_carried_its_data() {
+    let mut world = world(1, &["data"]);
+    for (from, to, cause) in [("n0", "n1", Cause::Move), ("n1", "n1", Cause::Replacement)] {
+        switch(&mut world, from, to, cause).unwrap();
+        let task = world.running()[0].to_wire();
+        assert_eq!(has_stale_copy(&task, "data"), cause == Cause::Move);
     }
 }
 

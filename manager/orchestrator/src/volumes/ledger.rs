@@ -8,7 +8,7 @@ use std::{
 use skep_model::{
     labels::STACK,
     service::is_global,
-    volume::{self, GENERATION},
+    volume::{self, GENERATION, STALE_COPY, is_ancestor},
 };
 use skep_proto::{
     skep::VolumeRecord,
@@ -98,6 +98,10 @@ impl Ledger {
                             format!("{GENERATION}{}", copy.name),
                             copy.generation.to_string(),
                         );
+                    }
+                    if all.iter().any(|old| is_ancestor(old, None, &copy)) {
+                        let labels = &mut task.annotations_mut().labels;
+                        labels.insert(format!("{STALE_COPY}{}", copy.name), true.to_string());
                     }
                     copy.change(plan, claim)
                 }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use skep_model::volume::{
-    account::{Account, Divergence, Fault, Loss, Step},
+    account::{Account, Divergence, Emptied, Fault, Loss, Step},
     history::Conflict,
     role::Cause,
 };
@@ -22,7 +22,7 @@ pub struct Refusal {
 }
 
 /// The state of a disk that forbids a move.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Problem {
     /// One of the two nodes has not answered.
     Unreachable,
@@ -32,6 +32,8 @@ pub enum Problem {
     Behind,
     /// The source is empty, and its standby has files.
     Emptied,
+    /// The source is empty, and a stale copy has files.
+    EmptiedAfterMove(Box<Emptied>),
     /// The move would overwrite data that no other copy has.
     OtherData(Divergence),
 }
@@ -57,6 +59,7 @@ impl fmt::Display for Refusal {
                 "{volume} is empty on {node}; continue on its standby with `swarmctl volume failover {volume}`, or \
                  start empty with `swarmctl volume use {volume} --empty --node {node}`"
             ),
+            Problem::EmptiedAfterMove(emptied) => write!(f, "{emptied}; {}", emptied.remedy()),
             Problem::Behind => {
                 let conflict = Conflict { volume, node };
                 write!(f, "{conflict}; first {}", conflict.remedy())
@@ -109,6 +112,12 @@ impl Move {
             Some(Fault::Missing) if generation == Some(0) => {}
             Some(Fault::Behind) => return refuse(from, Problem::Behind),
             Some(_) => return refuse(from, Problem::WrongSource),
+        }
+        if let Some(emptied) = account
+            .emptied_after_move(name)
+            .filter(|emptied| !emptied.has_restarted)
+        {
+            return refuse(from, Problem::EmptiedAfterMove(emptied.into()));
         }
         let target = account
             .copy(name, to)

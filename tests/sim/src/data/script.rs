@@ -99,6 +99,10 @@ pub(super) fn draw(seed: u64) -> String {
             rng
         )
     ));
+    // Otherwise few faults would meet a stale copy.
+    if rng.random_ratio(1, 3) {
+        lines.push("swarmctl volume move shop_data".to_owned());
+    }
     for _ in 0..STEPS {
         let command = format!(
             "swarmctl {}",

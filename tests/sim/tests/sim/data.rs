@@ -172,6 +172,38 @@ fn no_command_starts_a_service_empty_while_only_its_standby_has_the_data() {
 }
 
 #[test]
+fn no_task_starts_empty_beside_the_stale_copy_of_a_move() {
+    for steps in [
+        "delete-files SECOND; wait 45; swarmctl volume prune; expect stale volume move shop_data --to THIRD",
+        "swarmctl stack stop shop; delete-files SECOND; expect stale stack start shop; expect stale deploy",
+    ] {
+        passes(&format!(
+            "file plain; swarmctl volume move shop_data --to SECOND; {steps};
+            expect success volume use shop_data --node FIRST; expect success deploy; checkup"
+        ));
+    }
+}
+
+#[test]
+fn an_emptied_volume_gets_a_task_if_its_stale_copy_is_gone_or_given_up() {
+    for steps in [
+        "swarmctl volume prune; delete-files SECOND",
+        "delete-files SECOND; wait 45; expect success volume use shop_data --empty --node SECOND; swarmctl volume rm shop_wal --node FIRST",
+    ] {
+        let counts = passes(&format!(
+            "file plain; swarmctl volume move shop_data --to SECOND; {steps}; wait 60; checkup"
+        ));
+        assert!(!counts.0.contains_key("remedies"), "{steps}");
+    }
+}
+
+#[test]
+fn a_stale_copy_stays_after_a_task_has_filled_its_emptied_successor() {
+    passes("file plain sidecar; swarmctl volume move shop_data --to SECOND; delete-files SECOND; wait 45;
+        swarmctl volume prune; expect since volume move shop_data --to FIRST; checkup");
+}
+
+#[test]
 fn a_question_names_all_volumes_of_a_standby_whose_group_is_split() {
     passes(
         "file standby; wipe PRIMARY; swarmctl volume use shop_wal --node OTHER --empty; swarmctl volume rm shop_wal --standby; wait 5",

@@ -101,13 +101,13 @@ impl Account {
 
     /// Whether two copies on one node were last used together, as far as their records and descriptions tell.
     fn is_same_moment(&self, chosen: &LocalVolume, other: &LocalVolume) -> bool {
-        let move_id = |copy| Some(&self.report(copy)?.history.as_ref()?.seal.as_ref()?.move_id);
         match [chosen, other].map(|copy| copy.record.as_ref().map(Role::of)) {
             [
                 Some(Role::Stale(Cause::Move)),
                 Some(Role::Stale(Cause::Move)),
-            ] => move_id(chosen)
-                .zip(move_id(other))
+            ] => self
+                .sealing_move(chosen)
+                .zip(self.sealing_move(other))
                 .is_none_or(|(one, other)| one == other),
             [
                 Some(Role::Primary | Role::Uploaded),

@@ -120,6 +120,11 @@ impl Account {
             .find(|report| report.name == copy.name && report.node_id == copy.node_id)
     }
 
+    /// Returns the ID of the move that has left a copy behind.
+    pub(super) fn sealing_move(&self, copy: &LocalVolume) -> Option<&String> {
+        Some(&self.report(copy)?.history.as_ref()?.seal.as_ref()?.move_id)
+    }
+
     /// Returns the report of a standby. An older node sends none.
     pub fn standby_report(&self, standby: &Standby) -> Option<&StandbyReport> {
         self.standby_reports

@@ -44,6 +44,10 @@ pub enum Divergence {
     Modified,
     /// The copy to which it was moved is unreachable, empty or damaged.
     SuccessorLost,
+    /// The copy to which it was moved has lost all files, and tasks have gone on without them.
+    SuccessorReset,
+    /// It is of no use without another copy from the same move, which has data of its own.
+    Sibling,
 }
 
 impl fmt::Display for Divergence {
@@ -52,6 +56,8 @@ impl fmt::Display for Divergence {
             Self::Replaced => "it may have writes that no other copy has",
             Self::Modified => "another program has used it since the move",
             Self::SuccessorLost => "the copy that it was moved to is unavailable or empty",
+            Self::SuccessorReset => "the copy that it was moved to has lost all files since",
+            Self::Sibling => "it belongs with another stale copy that may have data of its own",
         })
     }
 }
@@ -99,6 +105,20 @@ impl Account {
     }
 
     fn divergence(&self, stale: &LocalVolume) -> Option<Divergence> {
+        self.own_divergence(stale).or_else(|| {
+            let own = self.sealing_move(stale)?;
+            let mut siblings = self.volumes.iter().filter(|other| {
+                other.node_id == stale.node_id
+                    && !other.main
+                    && self.sealing_move(other) == Some(own)
+            });
+            siblings
+                .any(|other| self.own_divergence(other).is_some())
+                .then_some(Divergence::Sibling)
+        })
+    }
+
+    fn own_divergence(&self, stale: &LocalVolume) -> Option<Divergence> {
         let continues = |other: &&LocalVolume| {
             let records = stale.record.as_ref().zip(other.record.as_ref());
             records.is_some_and(|(old, present)| is_ancestor(old, stale.stored.as_ref(), present))
@@ -107,6 +127,12 @@ impl Account {
             return Some(Divergence::Replaced);
         };
         let is_empty = |copy: &LocalVolume| copy.stored.as_ref().is_some_and(|stored| stored.empty);
+        let reset_id = |copy| Some(&self.report(copy)?.history.as_ref()?.reset_id);
+        let is_reset =
+            reset_id(successor).is_some_and(|id| !id.is_empty() && reset_id(stale) != Some(id));
+        if is_reset && stale.stored.as_ref().is_some_and(|stored| !stored.empty) {
+            return Some(Divergence::SuccessorReset);
+        }
         if self
             .report(stale)
             .is_some_and(|report| report.modified && !is_empty(stale) || !report.writers.is_empty())

@@ -112,7 +112,7 @@ fn each_fault_of_a_primary_makes_its_standby_and_its_ancestor_precious() {
         );
         assert_eq!(
             [lost("n1", edit), lost("n3", edit)],
-            ["SuccessorLost wal", "last wal"]
+            ["Sibling data, SuccessorLost wal", "last wal"]
         );
     };
     check(Fault::Unreachable, |all| {
@@ -158,13 +158,13 @@ fn a_standby_without_data_of_its_own_can_go() {
 fn a_stale_copy_is_precious_unless_a_move_has_carried_all_of_it() {
     assert_eq!(
         lost("n1", |all| all.volume_reports[OLD_WAL].modified = true),
-        "Modified wal"
+        "Sibling data, Modified wal"
     );
     assert_eq!(
         lost("n1", |all| all.volume_reports[OLD_WAL]
             .writers
             .push(Default::default())),
-        "Modified wal"
+        "Sibling data, Modified wal"
     );
     assert_eq!(
         lost("n1", |all| all.volumes[WAL]
@@ -173,11 +173,11 @@ fn a_stale_copy_is_precious_unless_a_move_has_carried_all_of_it() {
             .unwrap()
             .lineage
             .clear()),
-        "Replaced wal"
+        "Sibling data, Replaced wal"
     );
     assert_eq!(
         lost("n1", |all| all.volumes[OLD_WAL].record = None),
-        "untracked wal"
+        "Sibling data, untracked wal"
     );
     assert_eq!(lost("n1", |all| all.volume_reports.clear()), "");
 }
@@ -265,4 +265,49 @@ fn a_copy_is_hidden_if_it_has_files_and_no_command_has_replaced_it() {
         })),
         0
     );
+}
+
+#[test]
+fn a_stale_copy_stays_after_its_emptied_successor_was_filled_again() {
+    let reset = |all: &mut Inventory| {
+        all.volume_reports[WAL].history = Some(CopyHistory {
+            reset_id: "r".into(),
+            ..Default::default()
+        })
+    };
+    assert_eq!(lost("n1", reset), "Sibling data, SuccessorReset wal");
+    let emptied = account(reset).emptied_after_move("wal").unwrap();
+    assert!(emptied.remedy().ends_with("volume rm wal --node n1`"));
+    let reset_before_the_move = |all: &mut Inventory| {
+        for report in &mut all.volume_reports {
+            report.history.as_mut().unwrap().reset_id = "r".into();
+        }
+    };
+    assert_eq!(lost("n1", reset_before_the_move), "");
+}
+
+#[test]
+fn tasks_wait_only_if_all_files_of_a_move_are_gone_and_a_stale_copy_has_them() {
+    for (emptied, move_id, has_stale_copy, waits) in [
+        (2..4, "m", true, true),
+        (3..4, "m", true, false),
+        (2..4, "", true, false),
+        (2..4, "m", false, false),
+    ] {
+        let mut inventory = moved();
+        for index in 2..4 {
+            inventory.volumes[index].stored.as_mut().unwrap().empty = emptied.contains(&index);
+            inventory.volume_reports[index]
+                .history
+                .as_mut()
+                .unwrap()
+                .move_id = move_id.into();
+        }
+        inventory.volumes.retain(|copy| copy.main || has_stale_copy);
+        let found = Account(inventory).emptied_after_move("wal");
+        assert_eq!(
+            found.map(|found| found.has_restarted),
+            waits.then_some(false)
+        );
+    }
 }
