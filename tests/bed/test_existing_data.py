@@ -154,10 +154,12 @@ def test_the_user_chooses_among_several_copies(cluster: Cluster, stack: Stack) -
 def test_a_node_that_does_not_use_its_engine_names_the_volume_there(cluster: Cluster, stack: Stack) -> None:
     node = cluster.manager
     mount = f"--volume {stack.name}_data:/data"
-    node.run(f"{DOCKER} run --rm --network none {mount} {PROBE_IMAGE} sh -c 'echo honey >/data/order'")
     stack.write("data")
-    [pack, load] = re.findall(r"`(tar .*?|swarmctl volume import .*?)`", stack.ctl("deploy", fails=True))
-    node.run(f"cd /run; {pack}; {load}")
+    # The second write follows the first import.
+    for order in "wax", "honey":
+        node.run(f"{DOCKER} run --rm --network none {mount} {PROBE_IMAGE} sh -c 'echo {order} >/data/order'")
+        [pack, load] = re.findall(r"`(tar .*?|swarmctl volume import .*?)`", stack.ctl("deploy", fails=True))
+        node.run(f"cd /run; {pack}; {load} --yes")
     stack.ctl("deploy")
     assert stack.run("cat /data/order") == "honey"
 

@@ -15,6 +15,7 @@ use std::{
         unix::fs::{MetadataExt as _, PermissionsExt as _},
     },
     path::{Path, PathBuf},
+    time::SystemTime,
 };
 
 use serde::{Deserialize, Serialize};
@@ -98,6 +99,11 @@ impl LocalCopy {
             }
             _ => Ok(State::default()),
         }
+    }
+
+    /// Returns the time at which a command has last chosen its content.
+    pub fn installed_at(&self) -> Option<SystemTime> {
+        beside(&self.dir, STATE).metadata().ok()?.modified().ok()
     }
 
     fn store(&self, state: &State) -> io::Result<()> {

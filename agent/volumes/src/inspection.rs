@@ -3,6 +3,7 @@
 use std::{
     collections::HashMap,
     io,
+    mem::take,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -30,6 +31,8 @@ const RECOUNTING: Duration = Duration::from_millis(200);
 const ESTIMATE_AGE: Duration = Duration::from_secs(600);
 /// The time in which an engine must list the containers on the volumes. The leader waits for this and [`COUNTING`].
 const ENGINE_TIMEOUT: Duration = Duration::from_millis(2500);
+/// The time in which the volumes of an unused engine are searched for changes.
+const COMPARING: Duration = Duration::from_secs(2);
 /// The number of open requests to the engine.
 const PARALLEL: usize = 4;
 /// The largest number of volumes in an answer. More would not fit into a message.
@@ -105,6 +108,15 @@ impl Inspector {
             let search = self.search_engine(&request.names, &mut reply.reports.volumes);
             // A broken engine must not stop the deploys of a node that does not use it.
             let _ = timeout(ENGINE_TIMEOUT, search).await;
+            let (stored, mut reports) = (
+                reply.answer.volumes.clone(),
+                take(&mut reply.reports.volumes),
+            );
+            reply.reports.volumes = blocking(move || {
+                compare_with_engine(&stored, &mut reports);
+                Ok(reports)
+            })
+            .await?;
         }
         Ok(())
     }
@@ -203,6 +215,22 @@ impl Inspector {
             });
         }
         Ok(containers)
+    }
+}
+
+/// Marks the volumes that a container has gone on using in the engine, after their import.
+fn compare_with_engine(stored: &[StoredVolume], reports: &mut [VolumeReport]) {
+    let deadline = Instant::now() + COMPARING;
+    for report in reports
+        .iter_mut()
+        .filter(|report| !report.engine_path.is_empty())
+    {
+        let own = stored.iter().find(|stored| stored.name == report.name);
+        report.engine_is_newer = own
+            .and_then(|own| LocalCopy::at(PathBuf::from(&own.path)).installed_at())
+            .is_some_and(|time| {
+                content::has_changed_since(report.engine_path.as_ref(), time, deadline)
+            });
     }
 }
 

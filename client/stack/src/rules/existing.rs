@@ -15,7 +15,7 @@ use skep_model::{
     },
 };
 use skep_proto::{skep::LocalVolume, v1::ServiceSpec};
-use skep_proto_internal::inventory::inventory_node;
+use skep_proto_internal::inventory::{VolumeReport, inventory_node};
 
 use super::wanted::{Extras, Home, allows, data, first_task, is_spread};
 use crate::State;
@@ -97,8 +97,8 @@ impl Existing<'_> {
         }
     }
 
-    /// Returns an error if a record would make the services start empty, although another node has files.
-    pub fn beside_empty_primary(&self, users: &[User<'_>]) -> Option<String> {
+    /// Returns an error if a record would make the services start empty or on old files, although a node has better ones.
+    pub fn check_primary(&self, users: &[User<'_>]) -> Option<String> {
         let Self {
             state,
             name,
@@ -107,7 +107,7 @@ impl Existing<'_> {
         users
             .iter()
             .find(|user| !is_global(user.spec) && user.needs_one_copy(name))?;
-        if let Some(refusal) = empty_start(account, name) {
+        if let Some(refusal) = empty_start(account, name).or_else(|| self.changed_in_engine()) {
             return Some(refusal);
         }
         // A later generation has the content that the user has chosen.
@@ -238,12 +238,40 @@ impl Existing<'_> {
         let (name, mut reports) = (self.name, self.account.volume_reports.iter());
         let report =
             reports.find(|report| report.name == name && !report.engine_path.is_empty())?;
-        let (node, path) = (self.state.node_name(&report.node_id), &report.engine_path);
+        let (node, import) = (
+            self.state.node_name(&report.node_id),
+            self.import_steps(report),
+        );
         Some(format!(
-            "Docker on {node} has files in {name}, but {node} runs its tasks without Docker; stop the containers that use the volume, run \
-             `tar -cf {name}.tar --numeric-owner -C {path} .` there, and then `swarmctl volume import {name} {name}.tar --node {node}`. \
+            "Docker on {node} has files in {name}, but {node} runs its tasks without Docker; {import}. \
              To go on without these files, run `swarmctl volume create {name} --node NODE`"
         ))
+    }
+
+    /// Does the same if a container has gone on writing to that volume after its import.
+    fn changed_in_engine(&self) -> Option<String> {
+        let (name, primary) = (self.name, self.account.primary(self.name)?);
+        let report = self
+            .account
+            .report(primary)
+            .filter(|report| report.engine_is_newer)?;
+        let (node, import) = (
+            self.state.node_name(&report.node_id),
+            self.import_steps(report),
+        );
+        Some(format!(
+            "Docker's volume {name} on {node} has changed since its import; to replace the imported data, {import}. \
+             To go on without these changes, run `swarmctl volume use {name} --node {node}`"
+        ))
+    }
+
+    fn import_steps(&self, report: &VolumeReport) -> String {
+        let (name, path) = (self.name, &report.engine_path);
+        format!(
+            "stop the containers that use the volume, run `tar -cf {name}.tar --numeric-owner -C {path} .` there, and then \
+             `swarmctl volume import {name} {name}.tar --node {}`",
+            self.state.node_name(&report.node_id)
+        )
     }
 
     /// Names the nodes that may have the data of a service that is about to start empty.

@@ -87,7 +87,7 @@ pub(super) fn complete(
         };
         existing.check_writers(&users, extras);
         if state.copies(&name).next().is_some() {
-            extras.errors.extend(existing.beside_empty_primary(&users));
+            extras.errors.extend(existing.check_primary(&users));
             continue;
         }
         let is_external = account

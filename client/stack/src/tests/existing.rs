@@ -172,6 +172,33 @@ fn a_first_deploy_stops_for_a_volume_in_an_engine_that_runs_no_tasks() {
 }
 
 #[test]
+fn a_first_deploy_stops_if_the_engine_has_changed_a_volume_after_its_import() {
+    let file = "services: {app: {image: app, volumes: ['own:/a']}}\nvolumes: {own: }";
+    for engine_is_newer in [false, true] {
+        let (mut cluster, mut world) = (Cluster::new().with_nodes(), World::default());
+        cluster.record("shop_own", "n1");
+        world.inventory.volumes.push(LocalVolume {
+            name: "shop_own".to_owned(),
+            node_id: "n1".to_owned(),
+            main: true,
+            ..Default::default()
+        });
+        world.inventory.volume_reports.push(VolumeReport {
+            name: "shop_own".to_owned(),
+            node_id: "n1".to_owned(),
+            engine_path: "/engine/own".to_owned(),
+            engine_is_newer,
+            ..Default::default()
+        });
+        let error = cluster.ruled(file, &world).err();
+        assert_eq!(
+            error.map(|error| error.to_string().contains("has changed since its import")),
+            engine_is_newer.then_some(true)
+        );
+    }
+}
+
+#[test]
 fn a_first_deploy_stops_if_shared_data_is_on_several_nodes() {
     let file = "services: {app: {image: app, volumes: ['aa:/a', 'bb:/b']}, pg: {image: app, volumes: ['aa:/a']}}\nvolumes: {aa: , bb: }";
     let world = World {
