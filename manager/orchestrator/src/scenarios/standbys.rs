@@ -3,13 +3,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use skep_model::{
-    features, labels,
+    executor, features, labels,
     reason::Hold,
     volume::standby::{LEASE, MARGIN},
 };
 use skep_proto::{
     skep::{Blob, StandbyPoint, standby_record::State},
-    v1::{Node, NodeRole, Service, node_spec::Availability, node_status},
+    v1::{Cluster, Node, NodeRole, Service, TaskState, node_spec::Availability, node_status},
 };
 use skep_store::Task;
 
@@ -308,6 +308,44 @@ fn no_failover_is_automatic_without_a_lease_or_after_an_orderly_stop() {
         "{:?}",
         duty(&world)
     );
+}
+
+#[test]
+fn a_node_that_is_lost_during_a_restart_delay_fails_over_unless_it_has_shut_down() {
+    for (last_state, has_announced, fails_over) in [
+        (TaskState::Failed, false, true),
+        (TaskState::Failed, true, false),
+        (TaskState::Shutdown, false, false),
+    ] {
+        let (mut world, ids) = with_lease();
+        world.change::<Cluster>("cluster", |cluster| {
+            cluster
+                .spec_mut()
+                .orchestration_mut()
+                .task_history_retention_limit = 5
+        });
+        world.change::<Task>(&ids[0], |task| task.status_mut().set_state(last_state));
+        world.settle();
+        world.change::<Node>("n0", |node| {
+            let engine = node.description.as_mut().unwrap().engine.as_mut().unwrap();
+            let label = (
+                executor::UNAVAILABLE.to_owned(),
+                "the server shuts down".to_owned(),
+            );
+            engine.labels.extend(has_announced.then_some(label));
+        });
+        lose(&mut world, "n0");
+        let duty = duty(&world);
+        assert_eq!(
+            matches!(duty, Duty::FailOver(_)),
+            fails_over,
+            "{last_state:?} {duty:?}"
+        );
+        assert_eq!(
+            protected(&world).crashed_at(&world.snapshot()).is_some(),
+            fails_over
+        );
+    }
 }
 
 #[test]

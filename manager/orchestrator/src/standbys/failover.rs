@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use skep_model::{
+    executor::unavailable,
     features::EARLY_LEASES,
     volume::standby::{MANAGERS, NEEDS_LEASE, age},
 };
@@ -19,7 +20,7 @@ use super::{
     records::{Standby, all, change, overlaps},
 };
 use crate::{
-    facts::{is_down, is_on_node, state},
+    facts::{created_at, is_down, is_on_node, is_over, state, status_at},
     reconciler::Plan,
     time::Time,
     volumes::{self, Switch},
@@ -41,6 +42,14 @@ pub enum Duty {
 impl Protected {
     /// Returns the tasks that may be writing to the volumes.
     fn writers<'a>(&'a self, snapshot: &'a Snapshot) -> impl Iterator<Item = &'a Task> {
+        self.writers_where(snapshot, is_on_node)
+    }
+
+    fn writers_where<'a>(
+        &'a self,
+        snapshot: &'a Snapshot,
+        is_wanted: fn(&Task) -> bool,
+    ) -> impl Iterator<Item = &'a Task> {
         let writes = |task: &Task| {
             let mounted = volumes::mounted(snapshot, task);
             mounted
@@ -50,7 +59,29 @@ impl Protected {
         let tasks = snapshot.find::<Task>(By::node(&self.group.node_id));
         tasks
             .map(|task| &**task)
-            .filter(move |task| is_on_node(task) && writes(task))
+            .filter(move |task| is_wanted(task) && writes(task))
+    }
+
+    /// Returns the time at which a task has failed whose successor has not started, unless its node has announced a stop.
+    ///
+    /// A server that loses its power again soon after a boot has only such tasks. The failed one could write until then.
+    pub fn crashed_at(&self, snapshot: &Snapshot) -> Option<Time> {
+        let node = snapshot.get::<Node>(&self.group.node_id)?;
+        if node.description.as_ref().and_then(unavailable).is_some() {
+            return None;
+        }
+        let waiting = self
+            .writers(snapshot)
+            .filter(|task| state(task) < TaskState::Starting);
+        let predecessors = waiting.filter_map(|task| {
+            self.writers_where(snapshot, is_over)
+                .filter(|old| (&old.service_id, old.slot) == (&task.service_id, task.slot))
+                .max_by_key(|old| created_at(old))
+        });
+        predecessors
+            .filter(|old| state(old) == TaskState::Failed)
+            .map(status_at)
+            .max()
     }
 
     /// Returns the standby that could take over unaided. `None` if the user has not allowed that.
@@ -116,10 +147,11 @@ impl Protected {
             .writers(snapshot)
             .partition(|task| is_recorded(task) || is_obeyed && needs_lease(task));
         let impossible = |why: &str| Duty::Impossible(why.to_owned());
+        let is_idle = fenced.iter().all(|task| state(task) < TaskState::Starting);
         match () {
             () if !free.is_empty() => impossible("a task had no lease yet, so it may still write"),
             // A reboot must not lose the writes since the last point.
-            () if fenced.iter().all(|task| state(task) < TaskState::Starting) => impossible(
+            () if is_idle && self.crashed_at(snapshot).is_none() => impossible(
                 "the tasks were stopped cleanly, so their node should return with all data",
             ),
             () if !self.group.fits(snapshot, &standby.node_id, now) => {

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use skep_model::{reason::Hold, volume::account::BEFORE_FAILOVER};
 use skep_orchestrator::{
     standbys::{self, Protected, Standby, check_loss},
+    time::Time,
     volumes::{Cause, Switch, replacements},
 };
 use skep_proto::skep::{PromotePoint, StandbyPoint, VolumeContent, standby_call::Step};
@@ -195,10 +196,10 @@ pub(super) async fn unaided(
     };
     let (sources, end) = (
         protected.sources(&term.store.snapshot()),
-        std::time::SystemTime::now() - since,
+        Time::from(std::time::SystemTime::now() - since),
     );
-    check_loss(point.as_ref(), &sources, end.into(), max_loss)
-        .map_err(Status::failed_precondition)?;
+    let end = end.max(protected.crashed_at(&term.store.snapshot()).unwrap_or(end));
+    check_loss(point.as_ref(), &sources, end, max_loss).map_err(Status::failed_precondition)?;
     let (point, planned) = (point.unwrap_or_default(), protected.clone());
     let is_still_due = move |snapshot: &Snapshot| {
         let _turn = &turn;

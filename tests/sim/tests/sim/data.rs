@@ -204,6 +204,13 @@ fn a_stale_copy_stays_after_a_task_has_filled_its_emptied_successor() {
 }
 
 #[test]
+fn a_second_power_cut_before_the_task_has_restarted_fails_over() {
+    let counts =
+        passes("file standby failover; power-off FIRST; heal; wait 2; power-off FIRST; wait 60");
+    assert!(counts.0.contains_key("automatic failover"));
+}
+
+#[test]
 fn a_question_names_all_volumes_of_a_standby_whose_group_is_split() {
     passes(
         "file standby; wipe PRIMARY; swarmctl volume use shop_wal --node OTHER --empty; swarmctl volume rm shop_wal --standby; wait 5",
