@@ -107,7 +107,7 @@ fn findings(facts: &Facts) -> Vec<Diagnosis> {
     sockets::check(facts, &mut findings);
     volumes::check(facts, &mut findings);
     copies::check(facts, &mut findings);
-    findings.extend(disks::check(&facts.account));
+    findings.extend(disks::check(&facts.account, &facts.services));
     images::check(facts, &mut findings);
     machine::check(facts, &mut findings);
     receivers::check(facts, &mut findings);

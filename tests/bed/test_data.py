@@ -234,6 +234,7 @@ def test_a_host_directory_that_its_first_task_has_created_is_missed(app: App) ->
     app.run("touch /files/order")
     app.ctl("stack stop")
     app.first.run(f"mv /opt/{app.name} /opt/{app.name}.unmounted")
+    assert app.cluster.findings(f"{app.name}/files is missing")
     app.ctl(f"service scale --detach {app.name}_db=1")
 
     def settled() -> list[str]:

@@ -28,6 +28,7 @@ EXCEPTIONS = {
     "a failover has renamed the stale copy of": "test_data.py has it",
     "that no task sees": "test_existing_data.py has it",
     "is damaged": "test_data.py has it",
+    "the data of the volume": "test_data.py has it",
     "does not isolate the stacks behind the proxy": "only an earlier release creates it; a test in Rust has it",
     "the certificate of the manager": "a manager with the key of the CA mends it first; a test in Rust has it",
     "so the next one was skipped": "it takes ten minutes; a test in Rust has it",

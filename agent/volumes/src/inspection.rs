@@ -104,6 +104,16 @@ impl Inspector {
             report
         });
         reply.reports.volumes = reports.buffered(PARALLEL).collect().await;
+        let (known, stored, names) = (
+            Arc::clone(&self.volumes.known),
+            reply.answer.volumes.clone(),
+            request.names.clone(),
+        );
+        let missed =
+            blocking(move || Ok(known.missed(&names, |name| own_copy(&stored, name)))).await?;
+        for name in missed.iter().take(MAX_LISTED) {
+            report_of(&mut reply.reports.volumes, name).is_missed = true;
+        }
         if depth == InventoryDepth::Search {
             let search = self.search_engine(&request.names, &mut reply.reports.volumes);
             // A broken engine must not stop the deploys of a node that does not use it.
@@ -135,14 +145,7 @@ impl Inspector {
             {
                 continue;
             }
-            match reports.iter_mut().find(|report| report.name == *name) {
-                Some(report) => report.engine_path = engine_path,
-                None => reports.push(VolumeReport {
-                    name: name.clone(),
-                    engine_path,
-                    ..VolumeReport::default()
-                }),
-            }
+            report_of(reports, name).engine_path = engine_path;
         }
     }
 
@@ -218,6 +221,24 @@ impl Inspector {
     }
 }
 
+fn own_copy(stored: &[StoredVolume], name: &str) -> Option<LocalCopy> {
+    let found = stored.iter().find(|stored| stored.name == name)?;
+    Some(LocalCopy::at(PathBuf::from(&found.path)))
+}
+
+/// Returns the report of a volume, and adds one if the node has no copy.
+fn report_of<'a>(reports: &'a mut Vec<VolumeReport>, name: &str) -> &'a mut VolumeReport {
+    let found = reports.iter().position(|report| report.name == name);
+    let index = found.unwrap_or_else(|| {
+        reports.push(VolumeReport {
+            name: name.to_owned(),
+            ..VolumeReport::default()
+        });
+        reports.len() - 1
+    });
+    &mut reports[index]
+}
+
 /// Marks the volumes that a container has gone on using in the engine, after their import.
 fn compare_with_engine(stored: &[StoredVolume], reports: &mut [VolumeReport]) {
     let deadline = Instant::now() + COMPARING;
@@ -225,9 +246,8 @@ fn compare_with_engine(stored: &[StoredVolume], reports: &mut [VolumeReport]) {
         .iter_mut()
         .filter(|report| !report.engine_path.is_empty())
     {
-        let own = stored.iter().find(|stored| stored.name == report.name);
-        report.engine_is_newer = own
-            .and_then(|own| LocalCopy::at(PathBuf::from(&own.path)).installed_at())
+        report.engine_is_newer = own_copy(stored, &report.name)
+            .and_then(|own| own.installed_at())
             .is_some_and(|time| {
                 content::has_changed_since(report.engine_path.as_ref(), time, deadline)
             });

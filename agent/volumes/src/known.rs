@@ -81,6 +81,19 @@ impl Known {
             .collect()
     }
 
+    /// Returns those of these volumes, or of all, whose data a task would miss. `find` returns the copy of a volume.
+    pub(crate) fn missed(
+        &self,
+        names: &[String],
+        find: impl Fn(&str) -> Option<LocalCopy>,
+    ) -> Vec<String> {
+        let mut volumes = self.volumes.lock().clone();
+        volumes.retain(|name, witness| {
+            (names.is_empty() || names.contains(name)) && witness.misses(find(name).as_ref())
+        });
+        volumes.into_keys().collect()
+    }
+
     pub(crate) fn get(&self, name: &str) -> Option<Witness> {
         self.volumes.lock().get(name).cloned()
     }

@@ -4,22 +4,26 @@ use skep_model::{
     reason::CopyState,
     volume::{
         account::{Account, BEFORE_FAILOVER, Fault, Newest},
+        directory::is_directory,
         history::Conflict,
         standby::describe_damage,
-        writers,
+        starts_empty, writers,
     },
 };
-use skep_proto::skep::{LocalVolume, Standby};
+use skep_proto::{
+    skep::{LocalVolume, Standby},
+    v1::Service,
+};
 
 use super::{
     finding::{Diagnosis, Severity},
     topic::{Kind, Topic},
 };
 
-pub(super) fn check(account: &Account) -> Vec<Diagnosis> {
+pub(super) fn check(account: &Account, services: &[Service]) -> Vec<Diagnosis> {
     let mut findings = Vec::new();
     for copy in &account.volumes {
-        findings.extend(primary(account, copy));
+        findings.extend(primary(account, copy).or_else(|| missed(account, copy, services)));
         findings.extend(foreign_writer(account, copy));
         findings.extend(renamed(account, copy));
         findings.extend(emptied(account, copy));
@@ -103,6 +107,31 @@ fn primary(account: &Account, copy: &LocalVolume) -> Option<Diagnosis> {
         problem,
         consequence: consequence.to_owned(),
         remedy,
+    })
+}
+
+/// Only the node knows that it has had a volume which no command has moved or replaced. Its services may be stopped.
+fn missed(account: &Account, copy: &LocalVolume, services: &[Service]) -> Option<Diagnosis> {
+    account
+        .report(copy)
+        .filter(|report| report.is_missed && copy.main)?;
+    services
+        .iter()
+        .map(|service| service.spec())
+        .find(|spec| copy.users.contains(&spec.annotations().name) && !starts_empty(spec))?;
+    let (volume, node) = (&*copy.name, account.node_name(&copy.node_id));
+    let restore = match is_directory(volume) {
+        true => "restore its files".to_owned(),
+        false => format!("restore it with `swarmctl volume import {volume} FILE`"),
+    };
+    Some(Diagnosis {
+        severity: Severity::Critical,
+        topic: topic(Kind::Primary, node, volume),
+        problem: format!("the data of the volume {volume} is missing on {node}"),
+        consequence: "No task starts on it, and no backup reads it.".to_owned(),
+        remedy: format!(
+            "mount its disk, {restore}, or accept the loss with `swarmctl volume use {volume} --empty --node {node}`"
+        ),
     })
 }
 
@@ -235,6 +264,7 @@ fn damage(account: &Account, standby: &Standby) -> Option<Diagnosis> {
 
 #[cfg(test)]
 mod tests {
+    use skep_model::labels::START_EMPTY;
     use skep_proto::skep::{StoredVolume, VolumeRecord};
     use skep_proto_internal::inventory::{ForeignContainer, VolumeReport};
 
@@ -260,7 +290,7 @@ mod tests {
                 }],
                 ..Default::default()
             });
-            assert_eq!(check(&account).len(), findings);
+            assert_eq!(check(&account, &[]).len(), findings);
         }
     }
 
@@ -282,10 +312,35 @@ mod tests {
         let mut account = Account::default();
         account.0.volumes = vec![copy("old", false), copy("new", true)];
         assert!(
-            check(&account)[0]
+            check(&account, &[])[0]
                 .remedy
                 .contains("volume use data --node old")
         );
+    }
+
+    #[test]
+    fn data_that_a_node_misses_is_a_finding_while_a_service_needs_it() {
+        for (is_missed, user, findings) in [(true, "db", 1), (false, "db", 0), (true, "cache", 0)] {
+            let mut account = Account::default();
+            account.0.volumes.push(LocalVolume {
+                record: Some(VolumeRecord::default()),
+                users: vec![user.into()],
+                main: true,
+                answered: true,
+                ..Default::default()
+            });
+            account.0.volume_reports.push(VolumeReport {
+                is_missed,
+                ..Default::default()
+            });
+            let mut service = Service::default();
+            let annotations = service.spec_mut().annotations_mut();
+            annotations.name = user.into();
+            annotations
+                .labels
+                .insert(START_EMPTY.name.into(), (user == "cache").to_string());
+            assert_eq!(check(&account, &[service]).len(), findings, "{user}");
+        }
     }
 
     #[test]
@@ -305,7 +360,7 @@ mod tests {
                 ..Default::default()
             });
             assert!(
-                check(&account)[0]
+                check(&account, &[])[0]
                     .remedy
                     .contains("volume use data --node n1")
             );
