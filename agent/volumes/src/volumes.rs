@@ -298,7 +298,7 @@ impl Volumes {
         let means = if is_directory(name) {
             "your own tools"
         } else {
-            "`swarmctl volume import`"
+            "`swarmctl volume import` or, from a standby, with `swarmctl volume failover`"
         };
         Err(Status::failed_precondition(format!(
             "the data of the volume {name} is missing on this node; mount the disk of {place}, restore the data with \

@@ -66,7 +66,8 @@ impl fmt::Display for Refusal {
             }
             Problem::OtherData(why) => write!(
                 f,
-                "{node} has other data in a volume {volume}: {why}; remove it with `swarmctl volume rm {volume} --node {node}`"
+                "{node} has other data in a volume {volume}: {why}; continue with that data by `swarmctl volume use {volume} --node {node}`, \
+                 or remove it with `swarmctl volume rm {volume} --node {node}`"
             ),
         }
     }

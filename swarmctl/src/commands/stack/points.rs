@@ -1,7 +1,7 @@
 //! The part of a deploy that concerns the second copies of its data.
 
 use skep_client::Client;
-use skep_model::labels::STANDBY;
+use skep_model::{labels::STANDBY, volume::directory::is_directory};
 use skep_stack::{copies, points};
 
 use super::planner::Planned;
@@ -39,6 +39,10 @@ impl Planned {
         if names.is_empty() || !self.state.history.is_empty() {
             return Ok(());
         }
+        let standby = match names.iter().any(|name| is_directory(name)) {
+            true => "use named volumes instead of host directories, give",
+            false => "give",
+        };
         let more = if names.len() > MAX_NAMED {
             " and more"
         } else {
@@ -46,7 +50,7 @@ impl Planned {
         };
         names.truncate(MAX_NAMED);
         session.print_line(&format!(
-            "Only one server has the data of {}{more}. For a second copy, give the service the label {STANDBY}=1m, \
+            "Only one server has the data of {}{more}. For a second copy, {standby} the service the label {STANDBY}=1m, \
              and make backups with `swarmctl cluster export`.",
             names.join(", ")
         ))
