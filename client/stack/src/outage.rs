@@ -12,7 +12,7 @@ use skep_model::{
     service::{is_global, is_job},
     units::rounded,
     volume::{
-        account::{Account, Loss, Newest, Step},
+        account::{Account, Fault, Loss, Newest, Step},
         standby::{LEASE, MARGIN, age},
         starts_empty,
     },
@@ -63,6 +63,8 @@ pub enum Fate {
     WaitsForQuorum,
     /// The volume loses the writes of up to this time, and continues on its standby.
     LosesWrites(Duration),
+    /// The volume loses the writes that its standby has and its primary lacks.
+    LosesNewerCopy,
     /// No other node has the volume.
     LosesAll {
         /// Its size in bytes.
@@ -85,7 +87,7 @@ impl Fate {
             | Self::WaitsForData(_)
             | Self::WaitsForNode
             | Self::WaitsForQuorum => "waits",
-            Self::LosesWrites(_) => "loses-writes",
+            Self::LosesWrites(_) | Self::LosesNewerCopy => "loses-writes",
             Self::LosesAll { .. } => "lost",
             Self::LosesSnapshots => "loses-snapshots",
         }
@@ -108,6 +110,7 @@ impl fmt::Display for Fate {
             Self::WaitsForNode => f.write_str("waits, because no other server may run it"),
             Self::WaitsForQuorum => f.write_str("waits, because the managers lose their quorum"),
             Self::LosesWrites(time) => write!(f, "loses up to {} of writes", span(time)),
+            Self::LosesNewerCopy => f.write_str("loses the writes that only its standby has"),
             Self::LosesAll { size, backup } => {
                 let size = size
                     .and_then(|size| size.try_into().ok())
@@ -186,10 +189,16 @@ impl Facts<'_> {
             }
             loss => vec![loss],
         });
-        let volumes = by_volume.filter_map(|loss| self.of_loss(loss));
+        let mut effects = Vec::from_iter(services);
+        for effect in by_volume.filter_map(|loss| self.of_loss(loss)) {
+            // A node can have several standbys of one volume.
+            if !effects.contains(&effect) {
+                effects.push(effect);
+            }
+        }
         Outage {
             node: node::name(dead).to_owned(),
-            effects: services.chain(volumes).collect(),
+            effects,
         }
     }
 
@@ -318,7 +327,11 @@ impl Facts<'_> {
             Loss::Primary(copy) => (copy, all(copy)),
             Loss::RecentWrites(copy, standby) => (copy, Fate::LosesWrites(self.lag(standby))),
             Loss::LastStandby(_, name) => {
-                self.account.primary(name).map(|copy| (copy, all(copy)))?
+                let copy = self.account.primary(name)?;
+                match self.account.fault(copy) {
+                    Some(Fault::Behind) => (copy, Fate::LosesNewerCopy),
+                    _ => (copy, all(copy)),
+                }
             }
             Loss::Snapshots(standby) => (
                 self.account.primary(standby.volumes.first()?)?,

@@ -6,6 +6,9 @@ use skep_proto::{
     skep::{LocalVolume, PointSource, Standby, StandbyPoint, StoredVolume, VolumeRecord},
     v1::{NodeRole, Task, TaskState},
 };
+use skep_proto_internal::inventory::{
+    CopyHistory, Inventory, StandbyReport, SyncCount, VolumeGroup, VolumeReport,
+};
 
 use super::{compose::World, *};
 use crate::{outage::Facts, planned_volumes};
@@ -94,6 +97,10 @@ fn a_standby_is_not_tied_to_the_directory_of_a_sidecar_and_its_limits_are_named(
 
 /// Returns the fates of `db`, `web` and the volumes, which all are on n1.
 fn outage(dead: usize, managers: usize, edit: fn(&mut Standby)) -> String {
+    outage_of(dead, managers, |account| edit(&mut account.standbys[0]))
+}
+
+fn outage_of(dead: usize, managers: usize, edit: impl FnOnce(&mut Inventory)) -> String {
     let mut cluster = Cluster::new().with_nodes();
     cluster.deploy(FILE, &World::default());
     let mut state = cluster.0;
@@ -121,7 +128,7 @@ fn outage(dead: usize, managers: usize, edit: fn(&mut Standby)) -> String {
             ..Default::default()
         })
         .into();
-    let mut standby = Standby {
+    let standby = Standby {
         id: "s".into(),
         node_id: "n2".into(),
         source_node_id: "n1".into(),
@@ -137,9 +144,9 @@ fn outage(dead: usize, managers: usize, edit: fn(&mut Standby)) -> String {
         answered: true,
         ..Default::default()
     };
-    edit(&mut standby);
     let mut account = Account::default();
     (account.0.volumes, account.0.standbys) = (names.map(primary).into(), vec![standby]);
+    edit(&mut account.0);
     if account.standbys[0].source_is_down {
         account
             .0
@@ -177,6 +184,38 @@ fn an_outage_follows_the_weakest_volume_and_the_quorum() {
         outage(0, 3, |standby| drop(standby.volumes.pop())),
         "waits restarts loses-writes lost"
     );
+}
+
+#[test]
+fn an_outage_names_once_what_only_the_standbys_of_a_restored_primary_have() {
+    let history = |count| CopyHistory {
+        volume: "shop_rows".into(),
+        syncs: vec![SyncCount {
+            standby_id: "s".into(),
+            count,
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let restore = |all: &mut Inventory| {
+        all.standbys.push(all.standbys[0].clone());
+        all.groups.push(VolumeGroup {
+            node_id: "n1".into(),
+            members: all.standbys[0].point.clone().unwrap().sources,
+        });
+        all.volume_reports.push(VolumeReport {
+            name: "shop_rows".into(),
+            node_id: "n1".into(),
+            history: Some(history(1)),
+            ..Default::default()
+        });
+        all.standby_reports.push(StandbyReport {
+            standby_id: "s".into(),
+            histories: vec![history(2)],
+            ..Default::default()
+        });
+    };
+    assert_eq!(outage_of(1, 3, restore), "stays-up stays-up loses-writes");
 }
 
 #[test]
