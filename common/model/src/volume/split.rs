@@ -62,10 +62,11 @@ pub fn remedy(
         .into_iter()
         .find(|(replaced, kept)| has_left(replaced, kept, records))
     else {
+        // The records do not show a copy that no task has used. A move would refuse to overwrite it.
+        let (name, node) = (&other.name, node_name(&one.node_id));
         return format!(
-            "run `swarmctl volume move {} --to {}`",
-            other.name,
-            node_name(&one.node_id)
+            "run `swarmctl volume move {name} --to {node}`, or `swarmctl volume use {name} --node {node}` if {node} \
+             already has the right data"
         );
     };
     let (name, old, new) = (
@@ -105,6 +106,7 @@ mod tests {
             (&data, &wal, &replaced[..], "use wal --node new"),
             (&wal, &data, &replaced, "use wal --node new"),
             (&data, &wal, &[], "move wal --to old"),
+            (&data, &wal, &[], "use wal --node old` if old already has"),
             (
                 &data,
                 &record("wal", "gone", "db"),
