@@ -194,6 +194,13 @@ def test_a_disk_that_was_restored_does_not_overwrite_its_standby(app: App) -> No
     assert not app.cluster.findings(app.pattern, "before-failover")
 
 
+def test_a_snapshot_is_available_as_soon_as_a_failover_has_ended(app: App) -> None:
+    app.deploy(labels=STANDBY)
+    app.write("honey")
+    point = app.snapshot()
+    assert point in app.ctl(f"volume failover {app.data} --yes >/dev/null 2>&1; swarmctl volume points {app.data}")
+
+
 def test_a_task_does_not_start_empty_beside_the_standby_of_a_deleted_volume(app: App) -> None:
     app.deploy(labels=STANDBY)
     app.write("honey")

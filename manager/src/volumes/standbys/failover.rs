@@ -9,8 +9,8 @@ use skep_orchestrator::{
     volumes::{Cause, Switch, replacements},
 };
 use skep_proto::skep::{PromotePoint, StandbyPoint, VolumeContent, standby_call::Step};
-use skep_store::Snapshot;
-use tokio::time::sleep;
+use skep_store::{Kind, Route, Snapshot};
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tracing::warn;
 
@@ -26,6 +26,8 @@ use crate::{
 
 /// The time for which a failover reads the standby. The last scrub vouches for the remaining files.
 const VERIFICATION: Duration = Duration::from_secs(5);
+/// The time for which the command waits until the snapshots of its standby are available again.
+const CLEARING: Duration = Duration::from_secs(10);
 
 /// Keeps tasks from getting a lease until it is dropped.
 struct Revocation {
@@ -164,7 +166,22 @@ pub(super) async fn by_hand(
     term.run(sleep(left)).await?;
     // No round may patch the files of the standby before the transaction has ended.
     let finished = promotion.finish(revocation, move |_| Ok(_ = &turn));
-    finished.await.map(|()| point)
+    finished.await?;
+    // The failover has succeeded, even if its node is slow or the leader changes now.
+    let _ = term.run(timeout(CLEARING, cleared(term, standby_id))).await;
+    Ok(point)
+}
+
+/// Waits until a promoted standby offers its older recovery points again.
+async fn cleared(term: &Term, standby_id: &str) {
+    let (_, mut changes) = term.store.watch([Route::Kind(Kind::Resource)]);
+    let is_promoted = |standby: &Standby| standby.id == standby_id && standby.promoted;
+    while standbys::all(&term.store.snapshot())
+        .iter()
+        .any(is_promoted)
+    {
+        let _ = changes.next().await;
+    }
 }
 
 /// Fails over if the leases of these tasks have ended. Otherwise it does nothing.
