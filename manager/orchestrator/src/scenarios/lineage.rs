@@ -1,7 +1,7 @@
 //! The copies that a move may replace.
 
 use skep_model::{reason::Hold, volume::has_stale_copy};
-use skep_proto::v1::{Placement, Service};
+use skep_proto::v1::{Placement, Service, node_status};
 
 use super::volumes::{commit, named, nodes, nodes_of, with_volumes, world};
 use crate::{
@@ -91,6 +91,14 @@ fn only_the_copy_that_an_unaided_failover_has_left_tells_of_it() {
     );
     switch(&mut world, "n1", "n0", Cause::Replacement).unwrap();
     assert_eq!(times(&world), [None; 2]);
+}
+
+#[test]
+fn no_content_is_replaced_under_the_task_of_a_node_that_is_down() {
+    let mut world = world(1, &["data"]);
+    world.node_state("n0", node_status::State::Down);
+    let refusal = switch(&mut world, "n0", "n0", Cause::Replacement).unwrap_err();
+    assert!(refusal.contains("may still use"), "{refusal}");
 }
 
 #[test]

@@ -244,6 +244,18 @@ pub fn switch(snapshot: &Snapshot, switches: &[Switch], staging_id: &str) -> Res
             !is_down(snapshot.get::<Node>(id).map(|it| &**it))
                 && tasks_on(snapshot, &switch.name, id).next().is_some()
         };
+        // On the node with the new content, such a task would write to files that are about to be deleted.
+        if is_down(snapshot.get::<Node>(&switch.to).map(|node| &**node))
+            && tasks_on(snapshot, &switch.name, &switch.to)
+                .next()
+                .is_some()
+        {
+            return Err(format!(
+                "{} is down, and its task may still use the volume {}; try again when that node is back",
+                node_name(snapshot, &switch.to),
+                switch.name
+            ));
+        }
         let is_new = from.is_none()
             && to.is_none_or(|it| it.outdated)
             && all
