@@ -178,6 +178,8 @@ impl Oracle {
 
     pub fn announce(&mut self, announcement: Announcement) {
         self.announcements.push(announcement);
+        // The question can name a copy that a failover has renamed since the last audit.
+        self.give_up(&disk::scan());
     }
 
     /// Checks the records after a commit.
