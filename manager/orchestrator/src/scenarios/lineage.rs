@@ -5,8 +5,8 @@ use skep_proto::v1::{Placement, Service, node_status};
 
 use super::volumes::{commit, named, nodes, nodes_of, with_volumes, world};
 use crate::{
-    volumes::{self, Cause, Switch},
-    world::{World, service},
+    volumes::{self, Cause, Switch, Users},
+    world::{SERVICE, World, service},
 };
 
 fn switch(world: &mut World, from: &str, to: &str, cause: Cause) -> Result<(), String> {
@@ -99,6 +99,33 @@ fn no_content_is_replaced_under_the_task_of_a_node_that_is_down() {
     world.node_state("n0", node_status::State::Down);
     let refusal = switch(&mut world, "n0", "n0", Cause::Replacement).unwrap_err();
     assert!(refusal.contains("may still use"), "{refusal}");
+}
+
+#[test]
+fn the_volumes_of_a_removed_service_stay_one_group_on_two_nodes() {
+    let mut world = world(1, &["data", "wal"]);
+    world.remove::<Service>(SERVICE);
+    world.rest();
+    let plan = volumes::hold(
+        &world.snapshot(),
+        [("data", "n0")].into_iter(),
+        &Hold::Replacement,
+    );
+    commit(&mut world, plan.unwrap());
+    let switch = Switch {
+        name: "data".to_owned(),
+        from: Some("n0".to_owned()),
+        to: "n1".to_owned(),
+        stored: 0,
+        cause: Cause::Replacement,
+    };
+    let plan = volumes::switch(&world.snapshot(), &[switch], "staged");
+    commit(&mut world, plan.unwrap());
+    let snapshot = world.snapshot();
+    for name in ["data", "wal"] {
+        let groups = volumes::groups(&snapshot, &Users::of(&snapshot), &[name.to_owned()]);
+        assert_eq!(groups[0].members.len(), 2, "{name}");
+    }
 }
 
 #[test]

@@ -108,6 +108,28 @@ impl Group {
         former
     }
 
+    /// Returns the volumes of its removed services that were beside it once, and are on other nodes now.
+    ///
+    /// No task shows any more that they belong together. The volumes of different replicas have never met.
+    fn separated(&self, snapshot: &Snapshot, users: &Users<'_>) -> Vec<Recorded> {
+        let is_removed = |name: &String| snapshot.find::<Service>(By::name(name)).next().is_none();
+        let belong_together = |own: &Recorded, other: &Recorded| {
+            own.services
+                .iter()
+                .any(|name| other.services.contains(name) && is_removed(name))
+                && copies(snapshot, &own.name)
+                    .iter()
+                    .any(|copy| copy_on(snapshot, &other.name, &copy.node_id).is_some())
+        };
+        let (mut here, mut elsewhere): (Vec<_>, Vec<_>) = users
+            .unused()
+            .iter()
+            .partition(|copy| copy.node_id == self.node_id);
+        here.retain(|copy| self.names.contains(&copy.name));
+        elsewhere.retain(|other| here.iter().any(|own| belong_together(own, other)));
+        elsewhere.into_iter().cloned().collect()
+    }
+
     /// Returns the part that a standby must take over: the volumes, and the tasks of these services.
     pub(crate) fn essential(&self, services: &[String]) -> Self {
         let mut part = self.clone();
@@ -203,6 +225,7 @@ pub fn groups(snapshot: &Snapshot, users: &Users<'_>, names: &[String]) -> Vec<V
                     copy_on(snapshot, &name, &part.node_id).map(|copy| (name, copy.source())),
                 );
             }
+            parts.extend(part.separated(snapshot, users));
             parts.extend(part.apart);
             parts.retain(|copy| !members.contains_key(&copy.name));
         }

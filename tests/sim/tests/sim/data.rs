@@ -118,6 +118,13 @@ fn a_command_warns_before_it_mixes_the_moments_of_a_group() {
 }
 
 #[test]
+fn a_command_warns_before_it_mixes_the_split_group_of_a_removed_stack() {
+    passes("file plain; swarmctl volume export shop_wal shop_wal.tar --frozen; swarmctl stack rm shop;
+        swarmctl volume use shop_wal --empty --node THIRD; expect success volume import shop_wal shop_wal.tar --node FIRST;
+        expect success deploy; wait 5");
+}
+
+#[test]
 fn a_replacement_that_has_waited_for_a_move_is_refused() {
     passes("file plain; swarmctl stack stop shop;
         swarmctl volume move shop_data --to SECOND & 100 expect meanwhile volume use shop_data --empty --node THIRD");
