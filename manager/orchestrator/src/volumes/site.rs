@@ -119,6 +119,8 @@ impl Site {
                 name: copy.name.clone(),
                 node: node_of(copy),
             },
+            // The remedies for a closed copy would name a node that has left.
+            None if snapshot.get::<Node>(&first.node_id).is_none() => return None,
             None if self.closed.iter().any(|id| id.as_str() == first.node_id) => Obstacle::Closed,
             None => return None,
         };

@@ -151,6 +151,8 @@ fn the_doctor_has_a_remedy_that_works() {
         "file plain; swarmctl volume use shop_wal --empty --node THIRD; swarmctl stack rm shop;
          swarmctl volume rm shop_wal --node THIRD; swarmctl deploy --detach",
         "file plain; swarmctl stack rm shop; swarmctl node rm FIRST --force; swarmctl cluster export cluster.tar",
+        "file plain; swarmctl volume use shop_wal --empty --node THIRD; swarmctl stack rm shop;
+         swarmctl volume rm shop_wal --node THIRD; swarmctl deploy --detach; power-off FIRST; swarmctl node rm FIRST --force",
         "file standby; swarmctl stack stop shop; delete-files PRIMARY",
         "file standby; swarmctl node drain SECOND THIRD; swarmctl volume rm shop_data --standby",
         "file standby; swarmctl stack stop shop; unmount PRIMARY; swarmctl volume rm shop_data --standby",
