@@ -37,6 +37,9 @@ const PAUSE: Duration = Duration::from_secs(15);
 const MAX_SILENT: usize = 10;
 const MAX_RUNS: usize = 60;
 
+/// The number of refusals in a row whose advice the user follows. A deploy can need a move, and that move free space.
+const MAX_REFUSALS: usize = 2;
+
 /// The advice that the user can follow.
 static ADVICE: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"swarmctl( [\w=-]+(\.[\w-]+)?)+|on node\d: systemctl start|mount (its|the) disk|free up space|add a node|joined again|deploy again").expect("it is valid")
@@ -76,8 +79,9 @@ pub(super) async fn run(cluster: &Cluster) {
             .map(describe)
             .inspect(|text| cluster.oracle.lock().note(format_args!("doctor: {text}")));
         // A command may refuse, and name the step that must come first.
-        if let Err(refusals) = follow(cluster, texts.collect()).await {
-            let _ = follow(cluster, refusals).await;
+        let mut advice = texts.collect();
+        for _ in 0..=MAX_REFUSALS {
+            advice = follow(cluster, advice).await.err().unwrap_or_default();
         }
         sleep(PAUSE).await;
         cluster.oracle.lock().audit();

@@ -144,6 +144,9 @@ impl Oracle {
         {
             self.fail(ONE_MOMENT, format!("{name} finds {pair:?}"));
         }
+        // A recovery point can return to this moment.
+        self.mixtures
+            .extend(Some(pair).filter(|_| pair[0] != pair[1]));
         for (volume, content) in found {
             if self.abandoned.contains(&(task.id.clone(), volume.clone())) {
                 continue;
