@@ -19,6 +19,7 @@ use super::{
     state::Memory,
 };
 use crate::{
+    commit::commit_if_needed,
     node_commands::Term,
     time,
     volumes::operation::{Operation, refused},
@@ -159,6 +160,13 @@ pub(super) async fn by_hand(
         damage,
     ))
     .await?;
+    if damage == Damage::Allowed {
+        // An older recovery point may have the last intact files, so the next standby must not retire it.
+        commit_if_needed(&term.store, |snapshot| {
+            standbys::note_empty(snapshot, &standby.volumes)
+        })
+        .await?;
+    }
     promotion.operation.stop_tasks(&Hold::Replacement).await?;
     // The user has said that the node is off. Where leases can prove that no task runs, they do.
     let leased = standbys::leased_tasks(&term.store.snapshot(), &promotion.switches);

@@ -125,6 +125,12 @@ fn a_command_warns_before_it_mixes_the_split_group_of_a_removed_stack() {
 }
 
 #[test]
+fn an_intact_recovery_point_stays_after_a_failover_to_a_damaged_one() {
+    passes("file plain; file standby; expect success deploy; wait 50; wipe PRIMARY; rot-newest STANDBY;
+        expect success volume failover --allow-damaged shop_data; wait 90");
+}
+
+#[test]
 fn a_replacement_that_has_waited_for_a_move_is_refused() {
     passes("file plain; swarmctl stack stop shop;
         swarmctl volume move shop_data --to SECOND & 100 expect meanwhile volume use shop_data --empty --node THIRD");
