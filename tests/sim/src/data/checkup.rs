@@ -104,7 +104,11 @@ async fn follow(cluster: &Cluster, texts: Vec<String>) -> Result<(), Vec<String>
         .flat_map(|text| ADVICE.find_iter(text))
         .map(|found| found.as_str());
     let (mut remedies, mut errors) = (Vec::from_iter(BTreeSet::from_iter(found)), Vec::new());
-    remedies.retain(|remedy| !READS.iter().any(|read| remedy.contains(read)));
+    remedies.retain(|remedy| {
+        !READS
+            .iter()
+            .any(|read| format!("{remedy} ").contains(&format!("{read} ")))
+    });
     remedies.shuffle(&mut rand::rng());
     for remedy in remedies {
         let Err(error) = apply(cluster, remedy).await else {
