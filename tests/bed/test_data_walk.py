@@ -141,6 +141,9 @@ class Walk(App):
         self.boot()
 
     def lose_the_server(self) -> None:
+        # A task that has started without a standby on another node gets its lease only with the next standby.
+        orders = f"cat /run/skep/wardens-*/{self.cluster.tasks(f'{self.name}_db')[0].id}/orders.json"
+        wait("a lease", lambda: json.loads(self.first.run(orders))["lease"])
         self.save()
         self.first.cut_power()
         wait("a failover", lambda: lines_with(self.ctl("volume ls"), self.data, self.first.name, "outdated"), pause=2)
