@@ -90,6 +90,9 @@ impl Drop for Daemon {
         let pid = rustix::process::Pid::from_child(&self.process);
         let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
         let _ = self.process.wait();
+        // The killed engine has mounted its data directory on itself, and its successor leaves that mount.
+        let data = self.dir.path().join("data");
+        let _ = rustix::mount::unmount(data, rustix::mount::UnmountFlags::DETACH);
     }
 }
 
