@@ -9,7 +9,7 @@ use skep_agent::{
 use skep_proto::v1::TaskState;
 use tokio::time::timeout;
 
-use crate::support::{TIMEOUT, benches, executor, until};
+use crate::support::{Bench, TIMEOUT, benches, executor, scripted_bench, until};
 
 #[tokio::test]
 async fn a_running_container_is_adopted() {
@@ -63,15 +63,32 @@ async fn a_task_that_never_started_is_not_found() {
 #[tokio::test]
 async fn containers_of_unknown_tasks_are_removed() {
     for bench in benches().await {
-        let task = bench.shell("sleep 1000");
-        drop(bench.started(&task).await);
-        let next = executor(bench.dir.path(), None).await;
-        next.resume("node", bench.dir.path(), &[]);
-        let id = task.task.id.as_str();
-        let mounts = || fs::read_to_string("/proc/self/mountinfo").unwrap();
-        until("the container is removed", async || !mounts().contains(id)).await;
-        bench.assert_clean(&task);
+        an_unknown_container_is_removed(&bench).await;
     }
+}
+
+#[tokio::test]
+async fn an_unknown_container_is_removed_although_its_monitor_has_deleted_it_first() {
+    // A real runtime fails in this way if the monitor removes the container's state at the same time.
+    let script = r#"
+        case "$*" in *" delete "*) if mkdir "$0.failed"; then $runc "$@"; exit 1; fi ;; esac
+        exec $runc "$@""#;
+    let dir = tempfile::tempdir().unwrap();
+    if let Some(bench) = scripted_bench(dir.path(), script).await {
+        an_unknown_container_is_removed(&bench).await;
+        assert!(dir.path().join("runc.failed").exists());
+    }
+}
+
+async fn an_unknown_container_is_removed(bench: &Bench) {
+    let task = bench.shell("sleep 1000");
+    drop(bench.started(&task).await);
+    let next = executor(bench.dir.path(), None).await;
+    next.resume("node", bench.dir.path(), &[]);
+    let id = task.task.id.as_str();
+    let mounts = || fs::read_to_string("/proc/self/mountinfo").unwrap();
+    until("the container is removed", async || !mounts().contains(id)).await;
+    bench.assert_clean(&task);
 }
 
 #[tokio::test]

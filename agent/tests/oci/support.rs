@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::Command,
     sync::Arc,
@@ -86,6 +87,18 @@ pub(crate) async fn benches() -> Vec<Bench> {
         None => skip("there is no runc"),
     }
     benches
+}
+
+/// Returns an executor whose runtime is a shell script. The script gets the path of runc in `$runc`.
+pub(crate) async fn scripted_bench(dir: &Path, script: &str) -> Option<Bench> {
+    let Some(runc) = first(RUNC) else {
+        skip("there is no runc");
+        return None;
+    };
+    let path = dir.join("runc");
+    fs::write(&path, format!("#!/bin/sh\nrunc={runc}\n{script}")).unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    bench_with(Some(path)).await
 }
 
 async fn bench_with(runtime: Option<PathBuf>) -> Option<Bench> {

@@ -49,20 +49,14 @@ pub(super) async fn remove(
     for id in unknown {
         tracing::info!(task_id = id, "removing an old container");
         let container = host.container(state_dir, &id, false);
-        let owner = Arc::clone(&host);
-        let removed = tokio::task::spawn_blocking(move || {
-            owner.delete(&container).map_err(io::Error::other)?;
-            memory_dir::remove(&container.id, None)?;
-            scratch::remove(&container.bundle)?;
-            attached::remove(&container.bundle)?;
-            remove_dir(&container.bundle)
-        });
-        match removed.await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => {
-                tracing::warn!(task_id = id, %error, "cannot remove an old container")
+        let deadline = Instant::now() + MONITOR_TIMEOUT;
+        // The monitor of a killed container removes the same files, so an attempt can fail until the monitor has ended.
+        while let Err(error) = remove_container(Arc::clone(&host), container.clone()).await {
+            if Instant::now() >= deadline {
+                tracing::warn!(task_id = id, %error, "cannot remove an old container");
+                break;
             }
-            Err(error) => tracing::error!(task_id = id, %error, "cannot remove an old container"),
+            tokio::time::sleep(PAUSE).await;
         }
     }
     let roots = match host.images.roots().await {
@@ -81,6 +75,18 @@ pub(super) async fn remove(
             tracing::warn!(task_id = id, %error, "cannot remove the root directory of an old container");
         }
     }
+}
+
+/// Kills a container, and removes its files and mounts, except for its root directory.
+async fn remove_container(host: Arc<Host>, container: Container) -> io::Result<()> {
+    tokio::task::spawn_blocking(move || {
+        host.delete(&container).map_err(io::Error::other)?;
+        memory_dir::remove(&container.id, None)?;
+        scratch::remove(&container.bundle)?;
+        attached::remove(&container.bundle)?;
+        remove_dir(&container.bundle)
+    })
+    .await?
 }
 
 /// Kills all containers of the daemon with this state directory, unmounts their root directories, and removes their
