@@ -253,6 +253,8 @@ impl Oracle {
                 }
             }
             (Cause::Replacement, None, None) => return,
+            // `volume use` also confirms a sibling on that node which a task has filled since the question.
+            (Cause::Replacement, None, Some(expected)) if expected == content => return,
             (Cause::Replacement, None, Some(_)) => {
                 self.fail(VISIBLE, format!("no question has named {name}"))
             }
