@@ -50,6 +50,8 @@ impl Announcement {
                 .into_iter()
                 .find(|found| found.volume == volume && self.names_point(found))
                 .map(|found| found.content)
+                // If this point was also the newest one, the revert has read that intact copy of it.
+                .filter(|kept| *kept != Content::Damaged)
         };
         let promised = self
             .archive
