@@ -60,6 +60,14 @@ def books(stack: Books, rented: RentedCluster) -> Iterator[Books]:
     rented.wait_whole()
 
 
+@pytest.fixture
+def default_heartbeat(rented: RentedCluster) -> Iterator[None]:
+    """With the short period, a daemon that hangs and restarts can count as down, which replaces its tasks."""
+    rented.user.swarmctl("cluster update --heartbeatperiod 5s")
+    yield
+    rented.user.swarmctl("cluster update --heartbeatperiod 1s")
+
+
 def ends(books: Books) -> tuple[Rented, Rented]:
     source, keeper = books.ends()
     assert isinstance(source, Rented) and isinstance(keeper, Rented)
@@ -95,6 +103,7 @@ def check_standby(books: Books, keeper: Server) -> int:
         return check_copy(*(Path(directory, volume) for volume in VOLUMES))
 
 
+@pytest.mark.usefixtures("default_heartbeat")
 @pytest.mark.parametrize(("victim", "phase"), KILLS)
 def test_a_kill_harms_neither_copy(books: Books, rented: RentedCluster, victim: str, phase: str) -> None:
     (source, keeper), task = ends(books), books.task()
