@@ -49,9 +49,11 @@ impl Announcement {
             disk::scan()
                 .into_iter()
                 .find(|found| found.volume == volume && self.names_point(found))
-                .map(|found| found.content)
-                // If this point was also the newest one, the revert has read that intact copy of it.
-                .filter(|kept| *kept != Content::Damaged)
+                .map(|found| match content {
+                    Content::Damaged => found.content,
+                    // If this point was also the newest one, the revert may have read that intact copy of it.
+                    _ => Content::before_damage(&found.dir),
+                })
         };
         let promised = self
             .archive

@@ -13,7 +13,7 @@ use skep_model::volume::{NodeVolume, account::BEFORE_FAILOVER, is_name, standby:
 use skep_volumes::{STAGED, VolumeDriver, Writer, beside, blocking, content::duplicate};
 use tonic::Status;
 
-use super::ledger::{Content, FILE};
+use super::ledger::{self, Content, FILE};
 
 /// The nodes that run tasks. Each has a state directory of its name.
 pub(super) const WORKERS: [&str; 3] = ["node1", "node2", "node3"];
@@ -241,9 +241,9 @@ impl Disk {
 
 /// The file gets a new inode, because the kernel's clock decides which recovery points share one.
 fn rot(file: &Path) -> io::Result<()> {
-    let intact = file.metadata()?;
+    let (intact, bytes) = (file.metadata()?, fs::read(file)?);
     fs::remove_file(file)?;
-    fs::write(file, "?".repeat(intact.len() as usize))?;
+    fs::write(file, ledger::damage(&bytes))?;
     File::open(file)?.set_modified(intact.modified()?)
 }
 

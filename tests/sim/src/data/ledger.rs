@@ -25,6 +25,13 @@ impl Content {
         })
     }
 
+    /// Returns the content that a directory has, or had before [`damage`].
+    pub fn before_damage(dir: &Path) -> Self {
+        fs::read(dir.join(FILE)).map_or(Self::Empty, |bytes| {
+            Self::find(&bytes.to_ascii_lowercase()).unwrap_or(Self::Damaged)
+        })
+    }
+
     /// Searches a file or an archive.
     pub fn find(bytes: &[u8]) -> Option<Self> {
         let text = String::from_utf8_lossy(bytes);
@@ -40,6 +47,11 @@ impl Content {
 /// Returns the file after a write.
 pub(super) fn text(number: usize) -> String {
     format!("{PREFIX}{number:0DIGITS$}")
+}
+
+/// Returns a file of the same length that no application can read.
+pub(super) fn damage(bytes: &[u8]) -> Vec<u8> {
+    bytes.to_ascii_uppercase()
 }
 
 struct Write {
