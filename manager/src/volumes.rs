@@ -195,7 +195,7 @@ impl VolumeCopies for CommandBroker {
             node_ids: &[],
         };
         let Account(inventory) = match depth {
-            InventoryDepth::Estimate => query.run(&term).await,
+            InventoryDepth::Estimate | InventoryDepth::Compare => query.run(&term).await,
             _ => query.with_standbys(&term).await,
         };
         Ok(Response::new(inventory))

@@ -4,6 +4,7 @@ Both nodes have a Docker engine. Only node2 runs its tasks there.
 """
 
 import json
+import os
 import re
 from collections.abc import Iterator
 
@@ -162,6 +163,54 @@ def test_a_node_that_does_not_use_its_engine_names_the_volume_there(cluster: Clu
         node.run(f"cd /run; {pack}; {load} --yes")
     stack.ctl("deploy")
     assert stack.run("cat /data/order") == "honey"
+
+
+@pytest.mark.slow
+def test_a_change_after_the_import_is_found_among_a_million_files(cluster: Cluster, stack: Stack) -> None:
+    node, volume = cluster.manager, f"{stack.name}_data"
+    node.run(f"{DOCKER} volume create {volume}")
+    data = node.path(f"/var/lib/docker/volumes/{volume}/_data")
+    for number in range(100):
+        directory = data / str(number)
+        directory.mkdir()
+        (directory / "order").write_text("wax")
+        (directory / "page").touch()
+        for link in range(10_000):
+            os.link(directory / "page", directory / str(link))
+    stack.write("data")
+    [pack, load] = re.findall(r"`(tar .*?|swarmctl volume import .*?)`", stack.ctl("deploy", fails=True))
+    node.run(f"cd /run; {pack.replace(' -C', ' --exclude ./*/[0-9]* -C')}; {load} --yes")
+    # A walk reaches this directory last.
+    (data / os.listdir(data)[-1] / "order").write_text("honey")
+    [go_on] = re.findall(r"`swarmctl (volume use .*?)`", stack.ctl("deploy", fails=True))
+    stack.ctl(f"{go_on} --yes")
+    stack.ctl("deploy")
+    assert stack.run("cat /data/0/order") == "wax"
+
+
+def test_the_volume_of_an_unused_engine_is_found_while_the_engine_hangs(cluster: Cluster, stack: Stack) -> None:
+    node = cluster.manager
+    node.run(f"{DOCKER} run --rm --network none --volume {stack.name}_data:/data {PROBE_IMAGE} touch /data/order")
+    stack.write("data")
+    node.run("kill -STOP $(cat /run/dockerd.id)")
+    try:
+        assert "Docker on node1 has files" in stack.ctl("deploy --dry-run", fails=True)
+    finally:
+        node.run("kill -CONT $(cat /run/dockerd.id)")
+
+
+def test_the_volume_of_a_stopped_engine_is_found_in_its_data_root(cluster: Cluster, stack: Stack) -> None:
+    node, data = cluster.manager, f"/opt/docker/volumes/{stack.name}_data/_data"
+    stack.write("data")
+    node.kill("dockerd", "TERM")
+    try:
+        node.run(f"mkdir -p /etc/docker {data}; touch {data}/order")
+        node.path("/etc/docker/daemon.json").write_text(json.dumps({"data-root": "/opt/docker"}))
+        assert data in stack.ctl("deploy", fails=True)
+    finally:
+        node.run("rm /etc/docker/daemon.json")
+        node.start_engine()
+        wait("the engine", lambda: node.api("info", ENGINE))
 
 
 def test_the_doctor_finds_data_that_the_first_deploy_could_not_see(cluster: Cluster, stack: Stack) -> None:

@@ -16,6 +16,7 @@ mod tests;
 
 use std::{
     collections::HashSet,
+    io,
     path::Path,
     time::{Instant, SystemTime, UNIX_EPOCH},
 };
@@ -52,13 +53,16 @@ pub fn size(directory: &Path, deadline: Instant) -> Option<u64> {
     Some(sum)
 }
 
-/// Whether anything in a directory has changed after `time`. It looks only until the deadline.
-pub(crate) fn has_changed_since(directory: &Path, time: SystemTime, deadline: Instant) -> bool {
+/// Whether anything in a directory has changed after `time`.
+pub(crate) fn has_changed_since(directory: &Path, time: SystemTime) -> io::Result<bool> {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     let since = (since.as_secs(), u64::from(since.subsec_nanos()));
-    let entries = Walk::open(directory).into_iter().flatten().flatten();
-    // Programs can set the time of a modification, but not this one.
-    entries
-        .take_while(|_| Instant::now() < deadline)
-        .any(|entry| (entry.stat.st_ctime.unsigned_abs(), entry.stat.st_ctime_nsec) > since)
+    for entry in Walk::open(directory)? {
+        let stat = entry?.stat;
+        // Programs can set the time of a modification, but not this one.
+        if (stat.st_ctime.unsigned_abs(), stat.st_ctime_nsec) > since {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use skep_model::volume::NodeVolume;
 use skep_proto::v1::Task;
 use skep_proto_internal::inventory::ForeignContainer;
-use tokio::task::spawn_blocking;
+use tokio::{task::spawn_blocking, time::Instant};
 use tonic::Status;
 
 /// A running container of a Docker engine that has a writable mount.
@@ -42,9 +42,14 @@ pub trait VolumeDriver: Send + Sync + 'static {
     /// Returns the containers of this host's Docker engine that can write to a volume or a host directory.
     fn writers<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<Writer>, Status>>;
 
-    /// Returns the volume with this name in the host's Docker engine, if tasks cannot mount it.
-    fn in_unused_engine<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Option<NodeVolume>> {
-        let _ = name;
+    /// Returns the volume with this name in the host's Docker engine, if tasks cannot mount it. After the deadline, it
+    /// no longer waits for the engine.
+    fn in_unused_engine<'a>(
+        &'a self,
+        name: &'a str,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Option<NodeVolume>> {
+        let _ = (name, deadline);
         Box::pin(async { None })
     }
 

@@ -29,10 +29,9 @@ const ESTIMATING: Duration = Duration::from_millis(2);
 const RECOUNTING: Duration = Duration::from_millis(200);
 /// The time for which the size of a large volume serves as its estimate before it is counted again.
 const ESTIMATE_AGE: Duration = Duration::from_secs(600);
-/// The time in which an engine must list the containers on the volumes. The leader waits for this and [`COUNTING`].
+/// The time in which an engine must list the containers on the volumes, and the same for its own volumes. The leader waits
+/// for both, or for the first and [`COUNTING`].
 const ENGINE_TIMEOUT: Duration = Duration::from_millis(2500);
-/// The time in which the volumes of an unused engine are searched for changes.
-const COMPARING: Duration = Duration::from_secs(2);
 /// The number of open requests to the engine.
 const PARALLEL: usize = 4;
 /// The largest number of volumes in an answer. More would not fit into a message.
@@ -75,7 +74,7 @@ impl Inspector {
     ) -> Result<(), Status> {
         let (depth, is_named) = (request.depth(), !request.names.is_empty());
         let counting = match depth {
-            InventoryDepth::Describe | InventoryDepth::Search => None,
+            InventoryDepth::Describe | InventoryDepth::Search | InventoryDepth::Compare => None,
             InventoryDepth::Estimate => Some(ESTIMATING),
             InventoryDepth::Measure | InventoryDepth::Verify => Some(COUNTING),
         };
@@ -114,16 +113,17 @@ impl Inspector {
         for name in missed.iter().take(MAX_LISTED) {
             report_of(&mut reply.reports.volumes, name).is_missed = true;
         }
-        if depth == InventoryDepth::Search {
-            let search = self.search_engine(&request.names, &mut reply.reports.volumes);
-            // A broken engine must not stop the deploys of a node that does not use it.
-            let _ = timeout(ENGINE_TIMEOUT, search).await;
+        if matches!(depth, InventoryDepth::Search | InventoryDepth::Compare) {
+            self.search_engine(&request.names, &mut reply.reports.volumes)
+                .await;
+        }
+        if depth == InventoryDepth::Compare {
             let (stored, mut reports) = (
                 reply.answer.volumes.clone(),
                 take(&mut reply.reports.volumes),
             );
             reply.reports.volumes = blocking(move || {
-                compare_with_engine(&stored, &mut reports);
+                compare_with_engine(&stored, &mut reports)?;
                 Ok(reports)
             })
             .await?;
@@ -133,8 +133,10 @@ impl Inspector {
 
     /// Adds the volumes with files in an engine that does not run this node's tasks.
     async fn search_engine(&self, names: &[String], reports: &mut Vec<VolumeReport>) {
+        // A broken engine must not stop the deploys of a node that does not use it.
+        let deadline = tokio::time::Instant::now() + ENGINE_TIMEOUT;
         for name in names.iter().filter(|name| is_name(name)) {
-            let found = self.volumes.driver().in_unused_engine(name).await;
+            let found = self.volumes.driver().in_unused_engine(name, deadline).await;
             let Some(NodeVolume { path, .. }) = found.filter(NodeVolume::is_local) else {
                 continue;
             };
@@ -240,18 +242,16 @@ fn report_of<'a>(reports: &'a mut Vec<VolumeReport>, name: &str) -> &'a mut Volu
 }
 
 /// Marks the volumes that a container has gone on using in the engine, after their import.
-fn compare_with_engine(stored: &[StoredVolume], reports: &mut [VolumeReport]) {
-    let deadline = Instant::now() + COMPARING;
+fn compare_with_engine(stored: &[StoredVolume], reports: &mut [VolumeReport]) -> io::Result<()> {
     for report in reports
         .iter_mut()
         .filter(|report| !report.engine_path.is_empty())
     {
-        report.engine_is_newer = own_copy(stored, &report.name)
-            .and_then(|own| own.installed_at())
-            .is_some_and(|time| {
-                content::has_changed_since(report.engine_path.as_ref(), time, deadline)
-            });
+        if let Some(time) = own_copy(stored, &report.name).and_then(|own| own.installed_at()) {
+            report.engine_is_newer = content::has_changed_since(report.engine_path.as_ref(), time)?;
+        }
     }
+    Ok(())
 }
 
 fn describe(volume: NodeVolume, deadline: Option<Instant>) -> StoredVolume {

@@ -9,6 +9,7 @@ mod domains;
 mod existing;
 mod findings;
 mod images;
+mod imports;
 mod names;
 mod sharing;
 mod storage;

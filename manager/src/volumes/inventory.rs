@@ -36,7 +36,7 @@ fn time_limit(depth: InventoryDepth) -> Duration {
         InventoryDepth::Estimate => Duration::from_millis(500),
         InventoryDepth::Describe => Duration::from_secs(4),
         InventoryDepth::Search | InventoryDepth::Measure => Duration::from_secs(8),
-        InventoryDepth::Verify => STALLED,
+        InventoryDepth::Verify | InventoryDepth::Compare => STALLED,
     }
 }
 
@@ -160,7 +160,7 @@ impl Query<'_> {
         let records = records(snapshot, names).into_iter();
         let ids: BTreeSet<String> = match (self.node_ids, self.depth) {
             ([_, ..], _) => self.node_ids.iter().map(ToString::to_string).collect(),
-            ([], InventoryDepth::Estimate) => records
+            ([], InventoryDepth::Estimate | InventoryDepth::Compare) => records
                 .filter(|copy| !copy.outdated)
                 .map(|copy| copy.node_id.clone())
                 .collect(),

@@ -11,10 +11,11 @@ use bollard::{
     query_parameters::{ListContainersOptionsBuilder, ListVolumesOptions, RemoveVolumeOptions},
 };
 use futures_util::future::{BoxFuture, FutureExt as _};
+use serde_json::Value;
 use skep_model::volume::NodeVolume;
 use skep_proto::v1::Task;
 use skep_volumes::{VolumeDriver, Writer};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
 use super::{
@@ -25,8 +26,10 @@ use crate::executor::{Failure, container::LABEL_TASK};
 
 /// The label of the volumes that an engine has named itself.
 const ANONYMOUS: &str = "com.docker.volume.anonymous";
-/// The directory of an engine's volumes, unless it has another `data-root`.
-const DEFAULT_DIRECTORY: &str = "/var/lib/docker/volumes";
+/// The file with an engine's settings.
+const CONFIGURATION: &str = "/etc/docker/daemon.json";
+/// The directory of an engine's data, unless it has another `data-root`.
+const DEFAULT_DATA_ROOT: &str = "/var/lib/docker";
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -48,19 +51,38 @@ fn convert(volume: Volume) -> NodeVolume {
     }
 }
 
-/// Returns a volume of the engine at `host`. If no engine runs there, it is the directory that a stopped one would have.
-pub(crate) async fn find_at(host: &str, name: &str) -> Option<NodeVolume> {
-    match Engine::connect(host).await {
-        Ok(engine) if !engine.is_skep().await => {
-            engine.docker().inspect_volume(name).await.ok().map(convert)
+/// Returns a volume of the engine at `host`. If no engine answers by the deadline, it is the directory that the engine's
+/// configuration would give the volume.
+pub(crate) async fn find_at(host: &str, name: &str, deadline: Instant) -> Option<NodeVolume> {
+    let answer = async {
+        let engine = Engine::connect(host).await.ok()?;
+        if engine.is_skep().await {
+            return None;
         }
-        _ => Some(NodeVolume {
-            name: name.to_owned(),
-            path: Path::new(DEFAULT_DIRECTORY).join(name).join("_data"),
-            driver: "local".to_owned(),
-            ..NodeVolume::default()
-        }),
+        found(engine.docker().inspect_volume(name).await, "volume").ok()
+    };
+    if let Ok(Some(volume)) = timeout_at(deadline, answer).await {
+        return volume.map(convert);
     }
+    let configuration = tokio::fs::read(CONFIGURATION).await.unwrap_or_default();
+    Some(NodeVolume {
+        name: name.to_owned(),
+        path: data_root(&configuration)
+            .join("volumes")
+            .join(name)
+            .join("_data"),
+        driver: "local".to_owned(),
+        ..NodeVolume::default()
+    })
+}
+
+/// Returns the directory of an engine's data, from the content of its `daemon.json`.
+fn data_root(configuration: &[u8]) -> PathBuf {
+    let settings: Value = serde_json::from_slice(configuration).unwrap_or_default();
+    let chosen = settings["data-root"]
+        .as_str()
+        .filter(|path| !path.is_empty());
+    chosen.unwrap_or(DEFAULT_DATA_ROOT).into()
 }
 
 impl Engine {
@@ -218,5 +240,21 @@ impl VolumeDriver for EngineVolumes {
             Ok(name.map(|it| format!("the container {}", it.trim_start_matches('/'))))
         }
         .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_data_root_comes_from_the_configuration_or_is_the_default() {
+        assert_eq!(
+            data_root(br#"{"data-root": "/mnt/docker"}"#),
+            Path::new("/mnt/docker")
+        );
+        for silent in ["", "{", "[]", "{}", r#"{"data-root": ""}"#] {
+            assert_eq!(data_root(silent.as_bytes()), Path::new(DEFAULT_DATA_ROOT));
+        }
     }
 }

@@ -13,7 +13,9 @@ use tonic::{Code, Response, Status};
 
 use super::{
     answers::{Findings, Questions},
-    domains, images, storage, uploads,
+    domains, images,
+    imports::{add_comparison, imported},
+    storage, uploads,
     wanted::Wishes,
 };
 use crate::{Error, State};
@@ -63,6 +65,16 @@ async fn search(client: &Client, names: Vec<String>) -> Result<Account, Error> {
     }
 }
 
+/// Finds out which imported volumes have changed in their Docker engines. That takes as long as the volumes need.
+async fn compare_imports(client: &Client, account: &mut Account) -> Result<(), Error> {
+    let names = imported(account);
+    if names.is_empty() {
+        return Ok(());
+    }
+    let compared = inventory::read(client, names, InventoryDepth::Compare).await?;
+    add_comparison(account, &Account(compared))
+}
+
 impl Findings {
     /// Asks the nodes. With `is_final`, the deploy follows, so the next tasks may replace the files that the user has asked
     /// to overwrite.
@@ -88,6 +100,7 @@ impl Findings {
         self.images
             .extend(images.buffer_unordered(PARALLEL).collect::<Vec<_>>().await);
         self.account = search(client, Vec::from_iter(questions.places)).await?;
+        compare_imports(client, &mut self.account).await?;
         let uploads = stream::iter(questions.uploads).map(|mut request| async move {
             request.overwrite &= is_final;
             let volume = request.volume.clone();

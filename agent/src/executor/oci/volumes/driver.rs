@@ -15,6 +15,7 @@ use skep_model::{
 };
 use skep_proto::v1::Task;
 use skep_volumes::{STAGED, VolumeDriver, Writer, blocking};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::{Driver, MAX_FILE, Options, Volume, lock};
@@ -145,8 +146,12 @@ impl VolumeDriver for Directories {
         }
     }
 
-    fn in_unused_engine<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Option<NodeVolume>> {
-        async { volumes::find_at(self.docker_host.as_ref()?, name).await }.boxed()
+    fn in_unused_engine<'a>(
+        &'a self,
+        name: &'a str,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Option<NodeVolume>> {
+        async move { volumes::find_at(self.docker_host.as_ref()?, name, deadline).await }.boxed()
     }
 
     fn anonymous<'a>(
