@@ -34,6 +34,8 @@ pub use self::{
 
 /// The greatest depth of a directory. Each level needs an open file.
 const MAX_DEPTH: usize = 256;
+/// The number of directories above which a tree counts as data, even without a file.
+const MAX_DIRECTORIES: usize = 10_000;
 /// The unit of `st_blocks` in bytes.
 const STAT_BLOCK: u64 = 512;
 
@@ -51,6 +53,14 @@ pub fn size(directory: &Path, deadline: Instant) -> Option<u64> {
         }
     }
     Some(sum)
+}
+
+/// Whether a tree may have more than directories. Those also remain of deleted files, and are on a new disk or a mount point.
+pub(crate) fn has_files(directory: &Path) -> io::Result<bool> {
+    // Each directory is entered and left.
+    Ok(Walk::open(directory)?.enumerate().any(|(step, entry)| {
+        step >= 2 * MAX_DIRECTORIES || entry.map_or(true, |entry| entry.event == Event::File)
+    }))
 }
 
 /// Whether anything in a directory has changed after `time`.

@@ -19,22 +19,20 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use skep_host::{
-    disk,
-    walk::{Event, Walk},
-};
+use skep_host::disk;
 use skep_model::volume::history::OtherCopy;
 use skep_proto::skep::VolumeRecord;
 
-use crate::description::{Description, beside, history, remove_file, reset_history};
+use crate::{
+    content,
+    description::{Description, beside, history, remove_file, reset_history},
+};
 
 /// The suffix of the directory with the staged content of a volume.
 pub const STAGED: &str = "~staged";
 
 const STATE: &str = "~state";
 const MAX_STATE: u64 = 4096;
-/// The number of directories above which a tree counts as data, even without a file.
-const MAX_MOUNT_POINTS: usize = 64;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct State {
@@ -120,7 +118,13 @@ impl LocalCopy {
         Description::default().store(&self.dir, disk::write)
     }
 
+    /// Whether it is a directory without any file. It may have further directories.
     pub fn is_empty(&self) -> bool {
+        self.dir.is_dir() && !self.has_files()
+    }
+
+    /// Whether it is a directory with nothing in it.
+    pub fn has_no_entries(&self) -> bool {
         fs::read_dir(&self.dir).is_ok_and(|mut it| it.next().is_none())
     }
 
@@ -135,15 +139,9 @@ impl LocalCopy {
             .map_or(Ok(()), |_| reset_history(&self.dir))
     }
 
-    /// Whether there is more than the empty directories that bind mounts create while a disk is not mounted.
+    /// Whether there is more than directories.
     pub fn has_files(&self) -> bool {
-        let Ok(walk) = Walk::open(&self.dir) else {
-            return self.dir.exists();
-        };
-        // Each directory is entered and left.
-        walk.enumerate().any(|(step, entry)| {
-            step >= 2 * MAX_MOUNT_POINTS || entry.map_or(true, |entry| entry.event == Event::File)
-        })
+        content::has_files(&self.dir).unwrap_or_else(|_| self.dir.exists())
     }
 
     pub fn staged(&self, id: &str) -> PathBuf {
@@ -372,6 +370,19 @@ mod tests {
             assert_eq!(problem(Some(&copy), 5).unwrap(), None);
             assert_eq!(fs::read_to_string(copy.dir.join("file")).unwrap(), "old");
         }
+    }
+
+    #[test]
+    fn a_copy_with_only_directories_is_empty() {
+        let parent = tempfile::tempdir().unwrap();
+        let copy = LocalCopy::at(parent.path().join("data"));
+        assert!(!copy.is_empty() && !copy.has_files(), "it is missing");
+        for number in 0..300 {
+            fs::create_dir_all(copy.dir.join(format!("base/{number}"))).unwrap();
+        }
+        assert!(copy.is_empty() && !copy.has_no_entries());
+        fs::write(copy.dir.join("base/7/rows"), "").unwrap();
+        assert!(!copy.is_empty() && copy.has_files());
     }
 
     #[test]

@@ -54,7 +54,7 @@ impl Volumes {
     ) -> Result<PathBuf, Status> {
         let copy = LocalCopy::at(local_dir(self.find(name).await?)?);
         let (staged, dir) = (copy.staged(staging_id), copy.dir.clone());
-        if blocking(move || Ok(copy.is_empty())).await? {
+        if blocking(move || Ok(copy.has_no_entries())).await? {
             return Ok(staged);
         }
         self.check_unused(name).await?;

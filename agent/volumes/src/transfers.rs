@@ -88,7 +88,8 @@ impl<S: Session> Transfers<S> {
                 && let Some(NodeVolume { path, .. }) = self.volumes.list(&name).await?.pop()
             {
                 let (copy, volume) = (LocalCopy::at(path.clone()), Uploaded(path));
-                let is_written = blocking(move || Ok(!copy.is_empty() && volume.is_written()));
+                let is_written =
+                    blocking(move || Ok(!copy.has_no_entries() && volume.is_written()));
                 written.extend(is_written.await?.then_some(name));
             }
         }
@@ -261,7 +262,7 @@ impl<S: Session> Transfers<S> {
                     result?;
                     if copy.clean(|id| active.lock().contains(id))?
                         && record.is_none()
-                        && copy.is_empty()
+                        && copy.has_no_entries()
                     {
                         abandoned.push(name);
                     }

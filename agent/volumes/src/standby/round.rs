@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
+    fs::File,
     io::{self, BufWriter, Read, Seek as _, Write},
     path::{Path, PathBuf},
     time::Duration,
@@ -21,7 +21,7 @@ use skep_proto_internal::inventory::VolumeReport;
 
 use super::{room::Bounded, store::Store};
 use crate::{
-    content::Sender,
+    content::{self, Sender},
     description::{self, Description},
     session::Pause,
 };
@@ -90,7 +90,7 @@ impl Round {
     pub fn empty(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for (name, volume) in &self.volumes {
-            if fs::read_dir(&volume.dir)?.next().is_none() {
+            if !content::has_files(&volume.dir)? {
                 names.push(name.clone());
             }
         }

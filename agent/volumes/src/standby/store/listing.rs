@@ -14,6 +14,7 @@ use skep_host::disk;
 use skep_proto::skep::StandbyPoint;
 
 use super::{COMMITTED, MAX_POINT, POINT, POINTS, TREE};
+use crate::content;
 
 /// Returns the point in a directory, unless it is absent or damaged for good.
 pub(super) fn read_point(dir: &Path) -> io::Result<Option<StandbyPoint>> {
@@ -53,10 +54,7 @@ pub(in crate::standby) fn kept(dir: &Path) -> io::Result<Vec<StandbyPoint>> {
 
 /// Whether a tree has files. One that cannot be read may have some.
 pub(super) fn may_have_files(tree: &Path) -> bool {
-    match fs::read_dir(tree) {
-        Ok(mut entries) => entries.next().is_some(),
-        Err(error) => error.kind() != ErrorKind::NotFound,
-    }
+    content::has_files(tree).unwrap_or_else(|error| error.kind() != ErrorKind::NotFound)
 }
 
 /// Returns the names of the volumes of which the newest point surely has no file.
