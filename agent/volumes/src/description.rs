@@ -7,6 +7,7 @@ use std::{
     fs,
     io::{self, ErrorKind, Read, Write},
     path::{Path, PathBuf},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use prost::Message;
@@ -137,9 +138,16 @@ pub(crate) fn was_synced(dir: &Path) -> bool {
 
 /// Starts the history of a directory anew. Standbys and stale copies then keep the earlier data.
 pub(crate) fn reset_history(dir: &Path) -> io::Result<()> {
+    let old = history(dir)?.unwrap_or_default();
+    // The clock may have gone back, or the old history is from another node.
+    let begun_at = old
+        .begun_at
+        .and_then(|time| SystemTime::try_from(time).ok());
+    let later = begun_at.unwrap_or(UNIX_EPOCH) + Duration::from_nanos(1);
     let history = CopyHistory {
-        volume: history(dir)?.unwrap_or_default().volume,
+        volume: old.volume,
         reset_id: skep_proto::id::random(),
+        begun_at: Some(SystemTime::now().max(later).into()),
         ..CopyHistory::default()
     };
     disk::write(&beside(dir, HISTORY), &encode_checked(&history))
@@ -153,10 +161,11 @@ pub(crate) fn upload(dir: &Path) -> io::Result<Option<Base>> {
 /// Changes the history of a volume durably. An error is only logged, because data must also get off a full disk.
 pub(crate) fn change_history(name: &str, dir: &Path, change: impl FnOnce(&mut CopyHistory)) {
     let changed = history(dir).and_then(|history| {
-        let mut history = CopyHistory {
-            volume: name.to_owned(),
-            ..history.unwrap_or_default()
-        };
+        let mut history = history.unwrap_or_else(|| CopyHistory {
+            begun_at: Some(SystemTime::now().into()),
+            ..CopyHistory::default()
+        });
+        name.clone_into(&mut history.volume);
         change(&mut history);
         disk::write(&beside(dir, HISTORY), &encode_checked(&history))
     });

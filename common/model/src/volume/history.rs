@@ -103,11 +103,14 @@ pub fn compare(
         .histories
         .iter()
         .find(|theirs| theirs.volume == source.name);
-    let Some(needed) = theirs.and_then(|theirs| find(theirs, &standby.standby_id)) else {
+    let Some((theirs, needed)) =
+        theirs.and_then(|theirs| Some((theirs, find(theirs, &standby.standby_id)?)))
+    else {
         return Relation::Continues;
     };
-    // A reset has deleted the counts.
-    let history = history.filter(|own| own.reset_id.is_empty() || !own.syncs.is_empty());
+    // A later history has lost the standby's counts. It may have its own, from syncs that have failed.
+    let begun_at = |history: &CopyHistory| history.begun_at.map(|time| (time.seconds, time.nanos));
+    let history = history.filter(|own| begun_at(own) <= begun_at(theirs));
     match history.map(|history| find(history, &standby.standby_id)) {
         Some(Some(own))
             if own.first_point_id == needed.first_point_id && own.count >= needed.count =>
@@ -160,6 +163,10 @@ mod tests {
                 '-' => {
                     history = CopyHistory {
                         reset_id: point.to_string(),
+                        begun_at: Some(skep_proto::Timestamp {
+                            seconds: point as i64,
+                            nanos: 0,
+                        }),
                         ..Default::default()
                     }
                 }
@@ -191,9 +198,10 @@ mod tests {
             (0, Some("a"), Relation::Behind),
             (0, Some("abbbb"), Relation::Behind),
             (0, Some("ccc"), Relation::Behind),
-            (0, Some("a-aaa"), Relation::Behind),
             (0, Some(""), Relation::Behind),
             (0, Some("aa-"), Relation::Unrelated),
+            (0, Some("aa-a"), Relation::Unrelated),
+            (0, Some("a-aaa"), Relation::Unrelated),
             (1, Some("a"), Relation::Unrelated),
             (0, None, Relation::Unrelated),
         ] {
@@ -213,6 +221,29 @@ mod tests {
                 compare(&source, history.as_ref(), &point, &StandbyReport::default()),
                 Relation::Continues
             );
+        }
+    }
+
+    #[test]
+    fn a_disk_from_before_a_reset_is_behind() {
+        let source = PointSource::default();
+        let point = StandbyPoint {
+            sources: vec![source.clone()],
+            ..Default::default()
+        };
+        let report = StandbyReport {
+            standby_id: "a".into(),
+            histories: vec![after("a-aaa-a")],
+            ..Default::default()
+        };
+        for (syncs, expected) in [
+            ("a", Relation::Behind),
+            ("a-aaa", Relation::Behind),
+            ("a-aaa-", Relation::Behind),
+            ("a-aaa-aa", Relation::Continues),
+        ] {
+            let found = compare(&source, Some(&after(syncs)), &point, &report);
+            assert_eq!(found, expected, "{syncs}");
         }
     }
 
