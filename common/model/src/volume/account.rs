@@ -11,7 +11,7 @@ mod loss;
 mod tests;
 
 pub use self::{
-    choice::Mismatch,
+    choice::{Mismatch, WrongDirectory},
     copies::{Account, Fault, Newest},
     emptied::Emptied,
     loss::{Divergence, Loss, Step},

@@ -4,7 +4,10 @@ use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::lookup;
 use skep_model::{
     reason::CopyState,
-    volume::account::{Account, Newest},
+    volume::{
+        account::{Account, Newest},
+        directory::is_directory,
+    },
 };
 use skep_proto::skep::{BindLocalVolumesRequest, LocalVolume, UseLocalVolumeRequest};
 use skep_proto_internal::inventory::InventoryDepth;
@@ -23,7 +26,7 @@ pub(crate) struct Use {
     /// The node on which the tasks run afterwards
     #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
     node: String,
-    /// Start with an empty volume. A copy that this node has is deleted
+    /// Start with an empty volume. A copy that this node has is deleted. A host directory must have no files
     #[arg(long)]
     empty: bool,
     #[command(flatten)]
@@ -46,6 +49,9 @@ impl Use {
             .into());
         }
         self.consent.check_known(&account, &node.id)?;
+        account
+            .check_chosen_directory(&name, &node.id, self.empty)
+            .map_err(|wrong| Status::failed_precondition(wrong.to_string()))?;
         let own = account.copy(&name, &node.id);
         let others = match self.empty {
             true => Vec::new(),
@@ -54,11 +60,11 @@ impl Use {
                 .map_err(|mismatch| Status::failed_precondition(mismatch.to_string()))?,
         };
         let mut question = match (self.empty, own) {
-            (true, Some(own)) => format!(
+            (true, Some(own)) if !is_directory(&name) => format!(
                 "This deletes {}, and its tasks start empty there.",
                 describe(&account, own)
             ),
-            (true, None) => format!("The tasks of {name} start empty on {}.", node_name(&node)),
+            (true, _) => format!("The tasks of {name} start empty on {}.", node_name(&node)),
             (false, Some(own)) => format!("Tasks get {}.", describe(&account, own)),
             (false, None) => format!(
                 "Tasks get the volume {name} of {}, which the cluster has not seen there.",

@@ -34,7 +34,58 @@ impl fmt::Display for Mismatch {
     }
 }
 
+/// A choice of a host directory that would give tasks something else than the user has asked for.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WrongDirectory {
+    /// The tasks would start empty.
+    #[error(
+        "{node} has no {path}; copy the data there first, or start empty with `swarmctl volume use {path} --empty --node {node}`"
+    )]
+    Missing {
+        /// The path of the directory.
+        path: String,
+        /// The name of the node.
+        node: String,
+    },
+    /// The tasks would not start empty.
+    #[error(
+        "{path} has files on {node}, and Skep deletes none in a host directory; remove them yourself, or leave out --empty"
+    )]
+    HasFiles {
+        /// The path of the directory.
+        path: String,
+        /// The name of the node.
+        node: String,
+    },
+}
+
 impl Account {
+    /// Checks a host directory on the node that the user has chosen for it.
+    ///
+    /// # Errors
+    /// Fails if it is missing and should have data, or has files and should be empty.
+    pub fn check_chosen_directory(
+        &self,
+        name: &str,
+        node_id: &str,
+        wants_empty: bool,
+    ) -> Result<(), WrongDirectory> {
+        if !is_directory(name) || self.node_state(node_id) != Some(State::Answered) {
+            return Ok(());
+        }
+        let (path, node) = (name.to_owned(), self.node_name(node_id).to_owned());
+        match self
+            .copy(name, node_id)
+            .and_then(|copy| copy.stored.as_ref())
+        {
+            None if !wants_empty => Err(WrongDirectory::Missing { path, node }),
+            Some(stored) if wants_empty && !stored.empty && !stored.external => {
+                Err(WrongDirectory::HasFiles { path, node })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the other copies on a node that tasks must get together with its copy of a volume.
     ///
     /// Host directories are never among them, because only the user knows what they contain.

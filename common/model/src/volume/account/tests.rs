@@ -311,3 +311,24 @@ fn tasks_wait_only_if_all_files_of_a_move_are_gone_and_a_stale_copy_has_them() {
         );
     }
 }
+
+#[test]
+fn a_host_directory_is_chosen_only_as_it_is() {
+    for (stored, wants_empty, is_allowed) in [
+        (None, false, false),
+        (None, true, true),
+        (Some(true), false, true),
+        (Some(true), true, true),
+        (Some(false), false, true),
+        (Some(false), true, false),
+    ] {
+        let mut inventory = moved();
+        inventory.volumes[0].name = "/srv/db".into();
+        inventory.volumes[0].stored = stored.map(|empty| StoredVolume {
+            empty,
+            ..Default::default()
+        });
+        let checked = Account(inventory).check_chosen_directory("/srv/db", "n1", wants_empty);
+        assert_eq!(checked.is_ok(), is_allowed, "{stored:?} {wants_empty}");
+    }
+}
