@@ -303,7 +303,7 @@ impl Facts<'_> {
     }
 
     fn of_loss(&self, loss: Loss<'_>) -> Option<Effect> {
-        let all = |copy: &LocalVolume| {
+        let all = |copy: &LocalVolume, size: Option<u64>| {
             let time = self
                 .backups
                 .volumes
@@ -311,7 +311,7 @@ impl Facts<'_> {
                 .filter(|_| copy.main)
                 .and_then(|backup| backup.time);
             Fate::LosesAll {
-                size: copy.stored.as_ref().and_then(|stored| stored.size),
+                size,
                 backup: time.map(|time| {
                     Duration::from_secs(
                         self.now
@@ -324,13 +324,17 @@ impl Facts<'_> {
             }
         };
         let (copy, fate) = match loss {
-            Loss::Primary(copy) => (copy, all(copy)),
+            Loss::Primary(copy) => {
+                let size = copy.stored.as_ref().and_then(|stored| stored.size);
+                (copy, all(copy, size))
+            }
             Loss::RecentWrites(copy, standby) => (copy, Fate::LosesWrites(self.lag(standby))),
             Loss::LastStandby(_, name) => {
                 let copy = self.account.primary(name)?;
                 match self.account.fault(copy) {
                     Some(Fault::Behind) => (copy, Fate::LosesNewerCopy),
-                    _ => (copy, all(copy)),
+                    // The size of this primary is not that of the standby.
+                    _ => (copy, all(copy, None)),
                 }
             }
             Loss::Snapshots(standby) => (

@@ -164,9 +164,12 @@ fn mounted(plan: &Plan) -> BTreeMap<String, Content> {
                     && mounted.sharing != Sharing::Neighbour
                     && mounted.is_recorded(spec)
             };
+            // A volume with `o: bind` is listed by its path.
+            let is_local =
+                |name: &str| volume::local(spec.task()).any(|(mount, _)| mount.source == name);
             for mounted in volume::named_of_task(&task, None)
                 .into_iter()
-                .filter(is_listed)
+                .filter(|mounted| is_listed(mounted) && !is_local(&mounted.name))
             {
                 all.entry(mounted.name).or_insert(Content::Shared);
             }
