@@ -92,6 +92,28 @@ def test_a_host_directory_waits_for_its_disk_after_a_clean_stop(cluster: Cluster
     stack.run("test ! -e /data/order")
 
 
+def test_a_host_directory_is_chosen_only_as_it_is(cluster: Cluster, stack: Stack) -> None:
+    path = f"/opt/{stack.name}"
+    stack.write(path)
+    cluster.manager.run(f"mkdir {path}; echo honey >{path}/order")
+    stack.ctl("deploy")
+    assert "--empty" in stack.ctl(f"volume use {path} --node node2 --yes", fails=True)
+    assert "has files" in stack.ctl(f"volume use {path} --empty --node node1 --yes", fails=True)
+    assert stack.run("cat /data/order") == "honey"
+    cluster.nodes[1].run(f"mkdir {path}; echo wax >{path}/order")
+    stack.ctl(f"volume use {path} --node node2 --yes")
+    wait("the other files", lambda: stack.run("cat /data/order") == "wax")
+
+
+def test_a_deploy_tells_that_docker_has_deleted_a_volume(cluster: Cluster, stack: Stack) -> None:
+    node, volume = cluster.nodes[1], f"{stack.name}_data"
+    stack.write("data", node)
+    stack.ctl("deploy")
+    stack.stop()
+    wait("the removal", lambda: node.run(f"{DOCKER} volume rm {volume}"), pause=1)
+    assert lines_with(stack.ctl("deploy --dry-run"), volume, "node2", "starts empty")
+
+
 @pytest.mark.parametrize(("index", "source"), [(1, "data"), (1, "/opt/live"), (0, "/opt/live")])
 def test_no_task_starts_beside_docker_compose(cluster: Cluster, stack: Stack, index: int, source: str) -> None:
     node, container = cluster.nodes[index], f"{stack.name}-db-1"
@@ -148,7 +170,7 @@ def test_the_user_chooses_among_several_copies(cluster: Cluster, stack: Stack) -
     remedy = f"volume create {stack.name}_data --node"
     assert lines_with(stack.ctl("deploy", fails=True), "node1", "node2", remedy)
     stack.ctl(f"{remedy} node2")
-    stack.ctl("deploy")
+    assert lines_with(stack.ctl("deploy"), "node1", "no task sees")
     assert stack.run("cat /data/origin") == "node2"
 
 

@@ -125,6 +125,44 @@ impl Existing<'_> {
         ))
     }
 
+    /// Tells what the services get from a recorded volume that Docker has deleted, or that hides files on another node.
+    pub fn review_primary(&self, users: &[User<'_>], extras: &mut Extras) {
+        let Self {
+            state,
+            name,
+            account,
+        } = *self;
+        let has_writer = users
+            .iter()
+            .any(|user| !is_global(user.spec) && user.needs_one_copy(name));
+        let Some(primary) = account
+            .primary(name)
+            .filter(|copy| has_writer && copy.answered && !is_directory(name))
+        else {
+            return;
+        };
+        let node = state.node_name(&primary.node_id);
+        for other in account.hidden_by(primary) {
+            let there = state.node_name(&other.node_id);
+            extras.warnings.push(format!(
+                "{there} has files in {name} that no task sees, because the tasks get the copy on {node}; to switch, run \
+                 `swarmctl volume use {name} --node {there}`"
+            ));
+        }
+        if !account.is_created_anew(primary) {
+            return;
+        }
+        match users.iter().any(|user| user.declares_external(name)) {
+            true => extras.errors.push(format!(
+                "the external volume {name} no longer exists on {node}; restore it with `swarmctl volume import {name} FILE --node {node}`, \
+                 or start empty with `swarmctl volume use {name} --empty --node {node}`"
+            )),
+            false => extras.warnings.push(format!(
+                "{name} is not on the disk of {node}, so it starts empty"
+            )),
+        }
+    }
+
     /// Chooses the node whose copy the services get. The data has no record yet.
     pub fn locate(&self, mut users: Vec<User<'_>>, extras: &mut Extras) {
         let Self {

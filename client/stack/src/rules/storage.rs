@@ -87,7 +87,10 @@ pub(super) fn complete(
         };
         existing.check_writers(&users, extras);
         if state.copies(&name).next().is_some() {
-            extras.errors.extend(existing.check_primary(&users));
+            match existing.check_primary(&users) {
+                Some(refusal) => extras.errors.push(refusal),
+                None => existing.review_primary(&users, extras),
+            }
             continue;
         }
         let is_external = account

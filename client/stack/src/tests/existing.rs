@@ -212,3 +212,45 @@ fn a_first_deploy_stops_if_shared_data_is_on_several_nodes() {
         .to_string();
     assert!(error.contains("volume create shop_bb --node n2"), "{error}");
 }
+
+#[test]
+fn a_deploy_tells_what_a_recorded_volume_lacks() {
+    for (declared, is_missed, holder, expected) in [
+        ("", false, None, "so it starts empty"),
+        ("", true, None, "[]"),
+        ("external: true", false, None, "no longer exists on n1"),
+        (
+            "",
+            false,
+            Some("n2"),
+            "n2 has files in own that no task sees",
+        ),
+    ] {
+        let file = format!(
+            "services: {{app: {{image: app, volumes: ['own:/a']}}}}\nvolumes: {{own: {{name: own, {declared}}}}}"
+        );
+        let (mut cluster, mut world) = (Cluster::new().with_nodes(), World::default());
+        cluster.record("own", "n1");
+        world.holder_of.extend(holder.map(|id| ("own", id)));
+        world.inventory.volumes.push(LocalVolume {
+            name: "own".to_owned(),
+            node_id: "n1".to_owned(),
+            record: Some(Default::default()),
+            stored: holder.map(|_| StoredVolume::default()),
+            main: true,
+            answered: true,
+            ..Default::default()
+        });
+        world.inventory.volume_reports.push(VolumeReport {
+            name: "own".to_owned(),
+            node_id: "n1".to_owned(),
+            is_missed,
+            ..Default::default()
+        });
+        let told = cluster.ruled(&file, &world).map_or_else(
+            |error| error.to_string(),
+            |plan| format!("{:?}", plan.warnings),
+        );
+        assert!(told.contains(expected), "{told}");
+    }
+}

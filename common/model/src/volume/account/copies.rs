@@ -2,7 +2,7 @@
 
 use std::ops::Deref;
 
-use skep_proto::skep::{LocalVolume, PointSource, Standby};
+use skep_proto::skep::{LocalVolume, PointSource, Standby, VolumeRecord};
 use skep_proto_internal::inventory::{
     Inventory, StandbyReport, VolumeGroup, VolumeReport, inventory_node::State,
 };
@@ -202,6 +202,14 @@ impl Account {
             Some(_) => standby.point.as_ref()?.sources.iter().all(is_emptied),
         };
         is_lost.then_some(standby)
+    }
+
+    /// Whether a copy is missing, and its node would create an empty one instead of keeping the tasks waiting.
+    pub fn is_created_anew(&self, copy: &LocalVolume) -> bool {
+        let is_original = |record: &VolumeRecord| record.generation == 0;
+        self.fault(copy) == Some(Fault::Missing)
+            && copy.record.as_ref().is_some_and(is_original)
+            && self.report(copy).is_none_or(|report| !report.is_missed)
     }
 
     /// Checks a copy that tasks use against its disk and its standbys.
