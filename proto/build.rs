@@ -21,7 +21,7 @@ const FILES: [&str; 12] = [
 ];
 
 /// The files of our own package, with messages that SwarmKit does not have.
-const OWN_FILES: [&str; 24] = [
+const OWN_FILES: [&str; 23] = [
     "access",
     "backup",
     "checkpoint",
@@ -32,7 +32,6 @@ const OWN_FILES: [&str; 24] = [
     "forecast",
     "https",
     "image",
-    "inventory",
     "kept_logs",
     "network",
     "node",
@@ -47,6 +46,9 @@ const OWN_FILES: [&str; 24] = [
     "user",
     "volume",
 ];
+
+/// More files of our own package. The crate in `internal/` has their Rust types.
+const INTERNAL_FILES: [&str; 4] = ["adoption", "inventory", "preflight", "variables"];
 
 /// Messages with secrets. `src/hidden.rs` implements their `Debug`. A name without a leading dot does not
 /// include the messages that are declared inside of the message.
@@ -86,8 +88,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=swarmkit");
     println!("cargo:rerun-if-changed=skep");
     let theirs = FILES.iter().map(|name| format!("swarmkit/{name}.proto"));
-    let own = OWN_FILES.iter().map(|name| format!("skep/{name}.proto"));
-    let mut descriptors = protox::compile(theirs.chain(own), ["."])?;
+    let path = |name: &str| format!("skep/{name}.proto");
+    let (own, internal) = (OWN_FILES.map(path), INTERNAL_FILES.map(path));
+    let mut descriptors = protox::compile(theirs.chain(own).chain(internal.clone()), ["."])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     let mut without_comments = descriptors.clone();
     without_comments
@@ -98,10 +101,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         out.join("descriptors.bin"),
         without_comments.encode_to_vec(),
     )?;
-    // The crate in `internal/` has the Rust types of this file.
     descriptors
         .file
-        .retain(|file| file.name() != "skep/inventory.proto");
+        .retain(|file| internal.iter().all(|name| name != file.name()));
     share_task_spec(&mut descriptors)?;
     tonic_prost_build::configure()
         // Maps are sorted, so that equal objects have equal bytes.

@@ -1,26 +1,55 @@
 //! Compiles the `.proto` files whose Rust types `skep-proto` leaves out.
 
+use std::{env, error::Error, fs, path::PathBuf};
+
 use tonic_prost_build::manual::{Builder, Method, Service};
 
-const FILE: &str = "skep/inventory.proto";
-/// The messages of other files that it uses.
-const RELEASED: [&str; 3] = ["LocalVolume", "PointSource", "Standby"];
+/// Each file becomes a module with its name.
+const FILES: [&str; 4] = ["adoption", "inventory", "preflight", "variables"];
+/// Messages with secrets. `src/hidden.rs` implements their `Debug`.
+const HIDING: [&str; 3] = [
+    "skep.v1.AdoptionResult",
+    "skep.v1.ComposeContainer",
+    "skep.v1.Variable",
+];
 const CODEC: &str = "skep_proto::codec::OwnCodec";
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    println!("cargo:rerun-if-changed=../{FILE}");
-    let mut descriptors = protox::compile([FILE], [".."])?;
-    descriptors.file.retain(|file| file.name() == FILE);
-    let mut builder = tonic_prost_build::configure().bytes(".").codec_path(CODEC);
-    for name in RELEASED {
-        builder = builder.extern_path(
-            format!(".skep.v1.{name}"),
-            format!("::skep_proto::skep::{name}"),
-        );
-    }
-    builder.compile_fds(descriptors)?;
+fn main() -> Result<(), Box<dyn Error>> {
+    FILES.into_iter().try_for_each(generate)?;
     generate_node_calls();
     Ok(())
+}
+
+fn generate(module: &str) -> Result<(), Box<dyn Error>> {
+    let path = format!("skep/{module}.proto");
+    println!("cargo:rerun-if-changed=../{path}");
+    let mut descriptors = protox::compile([&path], [".."])?;
+    // All files have the same package, which names the generated file.
+    let directory = PathBuf::from(env::var("OUT_DIR")?).join(module);
+    fs::create_dir_all(&directory)?;
+    let mut builder = tonic_prost_build::configure()
+        .out_dir(directory)
+        .btree_map(".")
+        .bytes(".")
+        .skip_debug(HIDING)
+        .codec_path(CODEC)
+        .extern_path(".docker.swarmkit.v1", "::skep_proto::v1");
+    // `skep-proto` has the types and services of the imported files.
+    for file in descriptors
+        .file
+        .iter_mut()
+        .filter(|file| file.package() == "skep.v1" && file.name() != path)
+    {
+        file.service.clear();
+        let messages = file.message_type.iter().map(|message| message.name());
+        for name in messages.chain(file.enum_type.iter().map(|values| values.name())) {
+            builder = builder.extern_path(
+                format!(".skep.v1.{name}"),
+                format!("::skep_proto::skep::{name}"),
+            );
+        }
+    }
+    Ok(builder.compile_fds(descriptors)?)
 }
 
 /// Generates `NodeCalls` a second time, with the request type of `src/reply.rs`.

@@ -70,6 +70,15 @@ pub const PROCESSORS: Feature = Feature("processors");
 /// The node gets the [lease](crate::volume::standby::NEEDS_LEASE) of a task before it starts the task.
 pub const EARLY_LEASES: Feature = Feature("early-leases");
 
+/// As a manager, the node stores [variables](crate::variables), and hides their values from viewers.
+pub const VARIABLES: Feature = Feature("variables");
+
+/// The node checks the specs of a deploy before they apply. As a leader, it passes these checks on.
+pub const PREFLIGHT: Feature = Feature("preflight");
+
+/// The node finds and hands over projects of Docker Compose. As a leader, it passes these calls on.
+pub const ADOPTION: Feature = Feature("adoption");
+
 /// The features of this version.
 pub const ALL: &[Feature] = &[
     MODES,
@@ -89,6 +98,9 @@ pub const ALL: &[Feature] = &[
     HTTPS,
     PROCESSORS,
     EARLY_LEASES,
+    VARIABLES,
+    PREFLIGHT,
+    ADOPTION,
 ];
 
 /// Returns the value of [`FEATURES`] for this version.

@@ -349,7 +349,8 @@ pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
         .chain(unknown.filter_map(|label| mistyped(label)))
 }
 
-fn names(owner: Owner) -> impl Iterator<Item = &'static str> {
+/// Returns the names of the labels that users set on an object.
+pub fn names(owner: Owner) -> impl Iterator<Item = &'static str> {
     let settings = SETTINGS.iter().filter(move |it| it.owners.contains(&owner));
     settings.map(|it| it.name)
 }

@@ -348,6 +348,17 @@ static RPCS: &[(&str, &[Rpc])] = {
         rpc("DescribeImage",         Managers, LeaderForSocket, Unary,        Other,  Checked),
         rpc("CompareUpload",         Managers, LeaderForSocket, Unary,        Other,  Checked),
     ]),
+    ("skep.v1.Variables", &[
+        rpc("ListVariables",         Managers, LeaderForSocket, Read,         Other,  Checked),
+        rpc("ChangeVariables",       Managers, LeaderForSocket, Unary,        Change, Checked),
+    ]),
+    ("skep.v1.Preflight", &[
+        rpc("CheckService",          Managers, LeaderForSocket, Unary,        Other,  Checked),
+    ]),
+    ("skep.v1.Adoptions", &[
+        rpc("FindProject",           Managers, LeaderForSocket, Unary,        Other,  Checked),
+        rpc("RunAdoptionStep",       Managers, LeaderForSocket, Unary,        Change, Refused),
+    ]),
     ("skep.v1.Backups", &[
         rpc("CreateBackup",          Managers, LeaderForSocket, ServerStream, Change, Refused).with_data(),
         rpc("CompareWithNodes",      Managers, LeaderForSocket, Unary,        Other,  Refused),
@@ -437,12 +448,13 @@ mod tests {
     }
 
     #[test]
-    fn leases_explanations_and_reads_of_the_control_api_and_of_the_unlock_key_must_be_current() {
+    fn leases_explanations_variables_and_reads_of_the_control_api_and_of_the_unlock_key_must_be_current()
+     {
         for (path, rpc) in table() {
             let is_read = match path.strip_prefix("/docker.swarmkit.v1.") {
                 Some("CA/GetUnlockKey") => true,
                 Some(rpc) => rpc.starts_with("Control/Get") || rpc.starts_with("Control/List"),
-                None => [".Forecast/", ".Explain/", ".Leases/"]
+                None => [".Forecast/", ".Explain/", ".Leases/", "/ListVariables"]
                     .iter()
                     .any(|service| path.contains(service)),
             };
@@ -452,7 +464,7 @@ mod tests {
 
     #[test]
     fn a_call_of_users_whose_name_says_so_is_a_change() {
-        let verbs = "Create Update Remove Restore Move Use Bind Export Import Resume Enter Run Take Fail Return";
+        let verbs = "Create Update Remove Restore Move Use Bind Export Import Resume Enter Run Take Fail Return Change";
         for (path, rpc) in table() {
             let is_of_users = matches!(rpc.callers, Callers::Managers | Callers::LocalUsers);
             let has_verb = verbs.split(' ').any(|verb| rpc.method.starts_with(verb));
