@@ -141,7 +141,8 @@ impl Inspector {
                 continue;
             };
             let engine_path = path.display().to_string();
-            if !blocking(move || Ok(LocalCopy::at(path).has_files()))
+            // An adoption leaves a note in the place of the directory.
+            if !blocking(move || Ok(path.is_dir() && LocalCopy::at(path).has_files()))
                 .await
                 .unwrap_or(false)
             {

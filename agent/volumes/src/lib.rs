@@ -8,6 +8,7 @@
 //! - A task waits while a volume that this node has had is missing, unless a command has removed it.
 //! - New content is staged beside a volume, and replaces it only after the cluster has recorded that.
 
+pub mod adopted;
 mod calls;
 pub mod content;
 mod copy;

@@ -55,6 +55,12 @@ pub struct Volumes {
     creating: Arc<Mutex<BTreeSet<String>>>,
 }
 
+fn in_use(name: &str, user: &str) -> Status {
+    Status::failed_precondition(format!(
+        "the volume {name} is in use by {user}; stop it first"
+    ))
+}
+
 fn has(local: &TaskUse, name: &str) -> bool {
     volume::named(local.task.spec()).any(|mount| mount.source == name)
 }
@@ -317,22 +323,34 @@ impl Volumes {
         Ok(writers.into_iter().map(|writer| writer.container).collect())
     }
 
-    pub(crate) async fn check_unused(&self, name: &str) -> Result<(), Status> {
-        let task = self
-            .tasks
-            .all()
+    /// Checks that this node has the current data of a volume, and that no task uses it.
+    ///
+    /// # Errors
+    /// Says why the data must not be taken.
+    pub async fn check_current(&self, name: &str) -> Result<(), Status> {
+        let copy = LocalCopy::at(self.find_present(name).await?.path);
+        if let Some(problem) = blocking(move || copy::problem(Some(&copy), 0)).await? {
+            return Err(Status::failed_precondition(format!(
+                "the copy of the volume {name} on this node {problem}; bring the data here with `swarmctl volume move`"
+            )));
+        }
+        self.check_no_task(name)
+    }
+
+    fn check_no_task(&self, name: &str) -> Result<(), Status> {
+        let tasks = self.tasks.all();
+        let user = tasks
             .iter()
-            .find(|local| has(local, name) && !local.has_ended)
-            .map(|it| skep_model::task::name(&it.task));
-        let user = match task {
-            None => self.driver.container_on(name.to_owned()).await?,
-            task => task,
-        };
+            .find(|local| has(local, name) && !local.has_ended);
         user.map_or(Ok(()), |user| {
-            Err(Status::failed_precondition(format!(
-                "the volume {name} is in use by {user}; stop it first"
-            )))
+            Err(in_use(name, &skep_model::task::name(&user.task)))
         })
+    }
+
+    pub(crate) async fn check_unused(&self, name: &str) -> Result<(), Status> {
+        self.check_no_task(name)?;
+        let container = self.driver.container_on(name.to_owned()).await?;
+        container.map_or(Ok(()), |user| Err(in_use(name, &user)))
     }
 }
 
