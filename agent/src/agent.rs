@@ -113,6 +113,7 @@ impl Agent {
         let managers = config.managers.into_iter().map(Remote::from);
         let remotes = Remotes::open(path.clone(), managers)
             .map_err(|source| Error::State { path, source })?;
+        crate::preflight::clean(&config.state_dir);
         let (store, stored) = if config.ephemeral {
             (TaskStore::in_memory(&config.state_dir), Vec::new())
         } else {

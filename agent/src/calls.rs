@@ -2,6 +2,8 @@
 
 use std::{collections::HashMap, future::pending, sync::Arc};
 
+use bytes::Bytes;
+use prost::Message;
 use skep_model::{service::container, task::short_name, volume};
 use skep_proto::{
     skep::{ListenCallsRequest, NodeCall, RunningTask, node_call::Call},
@@ -12,8 +14,8 @@ use tokio::task::{AbortHandle, JoinSet};
 use tonic::{Code, Status, transport::Channel};
 
 use crate::{
-    access, cluster_images, error::Error, executor::Executor, kept_logs::Readers, usage::Meter,
-    volumes::session::VolumeCalls, worker,
+    access, adoption::Adoptions, cluster_images, error::Error, executor::Executor,
+    kept_logs::Readers, preflight, usage::Meter, volumes::session::VolumeCalls, worker,
 };
 
 const CALL: &str = "calls";
@@ -32,6 +34,7 @@ pub(crate) struct Callee {
     pub data: Channel,
     /// `None` if the executor has no volumes.
     pub volumes: Option<VolumeCalls>,
+    pub adoptions: Option<Adoptions>,
     pub readers: Readers,
 }
 
@@ -78,6 +81,10 @@ async fn answer(
     }
     reply.answer.id = call.id;
     client.answer_call(reply).await.map(drop)
+}
+
+fn decode<M: Message + Default>(encoded: Bytes) -> Result<M, Status> {
+    M::decode(encoded).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 impl Callee {
@@ -129,6 +136,20 @@ impl Callee {
             }
             Some(Call::Access(call)) => access::open(&self.worker, data, call).await?,
             Some(Call::ListBlobs(_)) => answer.blobs = cluster_images::list(blobs).await?,
+            Some(Call::CheckTask(encoded)) => {
+                let executor = Arc::clone(&self.executor);
+                let checked =
+                    preflight::check(executor, &self.meter.state_dir, decode(encoded)?).await?;
+                reply.reports.result = checked.encode_to_vec().into();
+            }
+            // Without volumes, the node has no projects either.
+            Some(Call::AdoptionStep(encoded)) => {
+                if let Some(adoptions) = &self.adoptions {
+                    let result =
+                        Box::pin(adoptions.answer(&*self.executor, decode(encoded)?)).await?;
+                    reply.reports.result = result.encode_to_vec().into();
+                }
+            }
             Some(Call::ListVolumes(_) | Call::InspectVolumes(_)) if self.volumes.is_none() => {}
             Some(call) => {
                 Box::pin(

@@ -123,6 +123,12 @@ pub trait Executor: Send + Sync + 'static {
         std::future::ready(Ok(ImageFacts::default())).boxed()
     }
 
+    /// Returns the address of this host's Docker engine, which need not exist or run the tasks.
+    #[doc(hidden)]
+    fn docker_host(&self) -> Option<&str> {
+        None
+    }
+
     /// Receives the connection of each new session, for the executor's own calls to managers.
     fn connected(&self, channel: &Channel) {
         let _ = channel;
@@ -184,6 +190,13 @@ pub struct LogLine {
 pub trait Controller: Send + 'static {
     /// Checks that the task can run on this node, and prepares its start.
     fn prepare(&mut self) -> BoxFuture<'_, Result<(), Failure>>;
+
+    /// Looks after [`Self::prepare`] for a reason why the start would fail. The real task has mounts at `covered`.
+    #[doc(hidden)]
+    fn check_start(&mut self, covered: Vec<PathBuf>) -> BoxFuture<'_, Result<(), Failure>> {
+        let _ = covered;
+        std::future::ready(Ok(())).boxed()
+    }
 
     /// Starts the task and waits until it runs. If the task has a health check, this also waits until it is healthy.
     ///

@@ -26,6 +26,7 @@
 //! This crate knows nothing about Raft and the store, and does not decide which tasks should exist.
 
 mod access;
+mod adoption;
 mod agent;
 mod assignments;
 mod backoff;
@@ -49,6 +50,7 @@ mod local_tasks;
 mod logs;
 mod metrics;
 mod overlays;
+mod preflight;
 mod remotes;
 mod reporter;
 mod session;

@@ -265,6 +265,10 @@ impl Sessions {
             worker: self.worker.clone(),
             meter: self.meter.clone(),
             readers: Default::default(),
+            adoptions: self
+                .volumes
+                .as_ref()
+                .map(|storage| storage.adoptions.clone()),
             volumes: self
                 .volumes
                 .clone()

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use skep_model::labels::STACK;
 use skep_proto::v1;
 
-use super::local::resources;
+use super::{Failure, local::resources};
 
 /// The label with the ID of the container's task.
 pub(crate) const LABEL_TASK: &str = "com.docker.swarm.task.id";
@@ -65,6 +65,13 @@ pub(crate) fn tmpfs_options(text: &str) -> Vec<Vec<String>> {
         .filter(|word| !word.is_empty())
         .map(|word| word.splitn(2, '=').map(str::to_owned).collect())
         .collect()
+}
+
+/// Returns the failure for a program that an image does not have.
+pub(crate) fn missing_program(program: &str) -> Failure {
+    Failure::Fatal(format!(
+        "the image has no program {program:?}; correct `command` or `entrypoint`"
+    ))
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 
 mod checkpoint;
 mod completion;
+pub(crate) mod compose_project;
 mod controller;
 mod engine;
 mod engine_info;
@@ -20,9 +21,10 @@ mod plugin;
 mod ports;
 mod request;
 mod sockets;
-pub(super) mod volumes;
+mod start_check;
+pub(crate) mod volumes;
 mod watch;
-pub(super) mod writers;
+pub(crate) mod writers;
 
 use std::{path::Path, sync::Arc};
 
@@ -113,6 +115,10 @@ impl Executor for DockerExecutor {
         request: DescribeImageRequest,
     ) -> BoxFuture<'_, Result<ImageFacts, Failure>> {
         image::describe(&self.engine, request).boxed()
+    }
+
+    fn docker_host(&self) -> Option<&str> {
+        Some(self.engine.host())
     }
 
     fn connected(&self, channel: &Channel) {

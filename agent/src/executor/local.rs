@@ -54,6 +54,12 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
     /// Checks that the task can run on this host, and prepares its start.
     fn prepare(&self, spec: Self::Spec) -> BoxFuture<'static, Result<(), Failure>>;
 
+    /// See [`Controller::check_start`](super::Controller::check_start). Blocks.
+    fn check_start(&self, covered: &[std::path::PathBuf]) -> Result<(), Failure> {
+        let _ = covered;
+        Ok(())
+    }
+
     /// See [`Controller::share_network`](super::Controller::share_network).
     fn share_network(&mut self, task_id: &str) {
         let _ = task_id;

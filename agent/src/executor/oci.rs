@@ -249,6 +249,10 @@ impl Executor for OciExecutor {
             .boxed()
     }
 
+    fn docker_host(&self) -> Option<&str> {
+        self.docker_host.as_deref()
+    }
+
     fn connected(&self, channel: &tonic::transport::Channel) {
         self.host.fetcher.connected(channel);
     }

@@ -6,6 +6,7 @@ use skep_volumes::{Standbys, VolumeDriver, Volumes, freezer::Freezers};
 
 use super::uploads::Uploads;
 use crate::{
+    adoption::Adoptions,
     cluster_images,
     leases::{Leases, freezers},
     local_tasks::LocalTasks,
@@ -20,6 +21,7 @@ pub(crate) struct Storage {
     pub uploads: Arc<Uploads>,
     pub freezers: Freezers,
     pub leases: Leases,
+    pub adoptions: Adoptions,
 }
 
 impl Storage {
@@ -33,6 +35,7 @@ impl Storage {
             turns: Default::default(),
         };
         Self {
+            adoptions: Adoptions::new(volumes.clone(), state_dir),
             volumes,
             standbys: Standbys::new(state_dir),
             tasks,

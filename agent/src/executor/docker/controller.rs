@@ -460,6 +460,14 @@ impl Controller for DockerController {
         self.shutdown().boxed()
     }
 
+    fn check_start(&mut self, covered: Vec<PathBuf>) -> BoxFuture<'_, Result<(), Failure>> {
+        async move {
+            let id = self.find().await?.ok_or_else(gone)?;
+            super::start_check::check(&self.engine, &id, &covered).await
+        }
+        .boxed()
+    }
+
     fn remove(&mut self) -> BoxFuture<'_, Result<(), Failure>> {
         self.remove().boxed()
     }

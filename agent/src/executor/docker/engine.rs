@@ -1,6 +1,6 @@
 //! Calls to the Docker engine's API, and the meaning of its errors for a task.
 
-use std::{collections::HashMap, io::Read, path::Path, time::Duration};
+use std::{collections::HashMap, io::Read, path::Path, sync::Arc, time::Duration};
 
 use bollard::{
     API_DEFAULT_VERSION, ClientVersion, Docker,
@@ -38,6 +38,7 @@ const PULL_TIMEOUT: u64 = 600;
 #[derive(Clone, Debug)]
 pub struct Engine {
     docker: Docker,
+    host: Arc<str>,
 }
 
 /// The current state of a container.
@@ -80,7 +81,12 @@ impl Engine {
             .map_err(|why| error(why.to_string()))?;
         let docker = docker.negotiate_version().await;
         let docker = docker.map_err(|why| error(text(&why)))?;
-        Ok(Self { docker })
+        let host = host.into();
+        Ok(Self { docker, host })
+    }
+
+    pub(super) fn host(&self) -> &str {
+        &self.host
     }
 
     /// Whether the socket belongs to a Skep daemon instead of an engine.

@@ -33,7 +33,7 @@ const DEFAULT_DATA_ROOT: &str = "/var/lib/docker";
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-fn status(failure: Failure) -> Status {
+pub(crate) fn status(failure: Failure) -> Status {
     match failure {
         Failure::Temporary(why) => Status::unavailable(why),
         Failure::Fatal(why) => Status::failed_precondition(why),

@@ -18,21 +18,35 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::engine::{Engine, failure};
-use crate::{executor::container::LABEL_TASK, host_paths};
+use crate::{
+    executor::{Failure, container::LABEL_TASK},
+    host_paths,
+};
 
 /// The label with the name of a container's Compose project.
-const LABEL_PROJECT: &str = "com.docker.compose.project";
+pub(super) const LABEL_PROJECT: &str = "com.docker.compose.project";
 
 /// The time in which an engine that runs no tasks must answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Connects to the engine of a host that need not have one.
+pub(crate) async fn engine_at(host: &str) -> Result<Option<Engine>, Failure> {
+    match timeout(CONNECT_TIMEOUT, Engine::connect(host)).await {
+        Ok(Ok(engine)) if !engine.is_skep().await => Ok(Some(engine)),
+        Ok(_) => Ok(None),
+        Err(_) => Err(Failure::Temporary(format!(
+            "the Docker engine at {host} does not answer"
+        ))),
+    }
+}
+
 /// Like [`find`], for a host that need not have an engine.
 pub(crate) async fn find_at(host: &str, name: &str) -> Result<Vec<Writer>, Status> {
-    match timeout(CONNECT_TIMEOUT, Engine::connect(host)).await {
-        Ok(Ok(engine)) if !engine.is_skep().await => find(&engine, name).await,
-        Ok(_) => Ok(Vec::new()),
-        Err(_) => Err(Status::unavailable(format!(
-            "the Docker engine at {host} does not answer, and its containers may write to {name}; restart or stop it"
+    match engine_at(host).await {
+        Ok(Some(engine)) => find(&engine, name).await,
+        Ok(None) => Ok(Vec::new()),
+        Err(failure) => Err(Status::unavailable(format!(
+            "{failure}, and its containers may write to {name}; restart or stop it"
         ))),
     }
 }

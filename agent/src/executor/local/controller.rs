@@ -421,6 +421,14 @@ impl<B: Backend> Controller for LocalController<B> {
         self.start().boxed()
     }
 
+    fn check_start(
+        &mut self,
+        covered: Vec<std::path::PathBuf>,
+    ) -> BoxFuture<'_, Result<(), Failure>> {
+        let backend = self.backend.clone();
+        async move { blocking(move || Ok(backend.check_start(&covered))).await? }.boxed()
+    }
+
     fn wait(&mut self) -> BoxFuture<'_, Result<Exit, Failure>> {
         self.wait().boxed()
     }

@@ -274,6 +274,12 @@ impl Backend for OciBackend {
         self.clone().prepare(setup).boxed()
     }
 
+    fn check_start(&self, covered: &[PathBuf]) -> Result<(), Failure> {
+        self.lacking_program(covered).map_or(Ok(()), |program| {
+            Err(crate::executor::container::missing_program(&program))
+        })
+    }
+
     fn start(&self, setup: &ContainerSetup) -> Result<(ProcessHandle, Option<Pipes>), String> {
         let prepared = self.ensure_prepared(setup)?;
         let starting = self.host.residents.start(&self.resident, &self.host.images);

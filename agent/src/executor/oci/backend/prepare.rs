@@ -12,6 +12,7 @@ use skep_images::{Credentials, Image, Platform};
 use skep_model::{
     cluster_image,
     image::{Reference, without_digest},
+    preflight::program_paths,
     volume::anonymous,
 };
 use tokio::{runtime::Handle, time::sleep};
@@ -256,6 +257,18 @@ impl OciBackend {
         store(&self.prepared_file(), serde_json::to_vec(&prepared))?;
         *self.prepared.lock() = Some(prepared);
         Ok(())
+    }
+
+    /// Returns the program of the prepared container, if its image does not have it. Blocks.
+    pub(super) fn lacking_program(&self, covered: &[PathBuf]) -> Option<String> {
+        let root = self.load_prepared()?.root;
+        let config =
+            oci_spec::runtime::Spec::load(self.container.bundle.join("config.json")).ok()?;
+        let process = config.process().as_ref()?;
+        let program = process.args().as_ref()?.first()?;
+        let paths = program_paths(program, process.env().as_deref()?, process.cwd(), covered)?;
+        let exists = |path: &PathBuf| rootfs::locate(&root, path).is_ok_and(|path| path.exists());
+        (!paths.iter().any(exists)).then(|| program.clone())
     }
 
     fn has_run(&self) -> bool {
