@@ -27,6 +27,7 @@ pub(crate) mod testing;
 mod unsupported;
 mod usage;
 mod users;
+pub(crate) mod variables;
 mod volume;
 
 use std::{fmt, sync::Arc};

@@ -18,11 +18,11 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 
 pub(crate) use self::upkeep::keep_images;
 use crate::{
-    broker::Messages,
+    broker::{Guard, Messages},
     commit::commit,
     dispatcher::caller,
     node_commands::{
-        CommandBroker,
+        CommandBroker, Term,
         pipes::{MAX_CHUNK, MAX_PIPES, Pipe},
     },
 };
@@ -38,6 +38,15 @@ struct Transfers {
     pushes: HashMap<String, Push>,
     /// A copy needs two pipes. Half of all pipes stay free for other calls.
     slots: Arc<Semaphore>,
+    /// The fetches that open preflight checks need.
+    permits: Vec<Permit>,
+}
+
+/// Lets a node fetch an image without a task.
+#[derive(Clone, PartialEq)]
+struct Permit {
+    node_id: String,
+    image_id: String,
 }
 
 struct Push {
@@ -52,8 +61,28 @@ impl Default for Transfers {
         Self {
             pushes: HashMap::new(),
             slots: Arc::new(Semaphore::new(MAX_PIPES / 4)),
+            permits: Vec::new(),
         }
     }
+}
+
+/// Lets a node fetch an image until the result is dropped.
+pub(crate) fn permit_fetch(term: &Arc<Term>, node_id: &str, image_id: &str) -> Guard {
+    let permit = Permit {
+        node_id: node_id.to_owned(),
+        image_id: image_id.to_owned(),
+    };
+    term.state
+        .lock()
+        .part::<Transfers>()
+        .permits
+        .push(permit.clone());
+    term.guard(move |state| {
+        let permits = &mut state.part::<Transfers>().permits;
+        if let Some(position) = permits.iter().position(|other| *other == permit) {
+            permits.swap_remove(position);
+        }
+    })
 }
 
 fn checked(store: &skep_store::Store, image: Option<ClusterImage>) -> Result<ClusterImage, Status> {
@@ -216,7 +245,12 @@ impl Images for CommandBroker {
     ) -> Result<Response<Self::FetchImageStream>, Status> {
         let (term, (node_id, _)) = (self.term()?, caller(&request)?);
         let (snapshot, wanted) = (term.store.snapshot(), request.into_inner().id);
-        let used = images::of_tasks(&snapshot, &node_id);
+        let mut used = images::of_tasks(&snapshot, &node_id);
+        let permits = term.state.lock().part::<Transfers>().permits.clone();
+        let own = permits
+            .into_iter()
+            .filter(|permit| permit.node_id == node_id);
+        used.extend(own.map(|permit| permit.image_id));
         let stored = used
             .iter()
             .filter_map(|image_id| images::get(&snapshot, image_id));

@@ -22,6 +22,7 @@
 //! Decisions are in `skep_orchestrator`, replication is in `skep_raft`, and running tasks is in
 //! `skep_agent`.
 
+mod adoptions;
 pub mod audit;
 pub mod backup;
 mod batch;
@@ -47,6 +48,7 @@ mod networks;
 mod node_commands;
 pub mod observer;
 mod overlays;
+mod preflight;
 mod reconcile;
 mod resource_allocator;
 mod roles;

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use prost::Message;
 use skep_model::{
-    cluster_image, labels::STACK, node, resource::Kind, rights, team::quota::Measure, volume,
+    cluster_image, labels::STACK, node, resource::Kind, rights, team::quota::Measure, variables,
+    volume,
 };
 use skep_proto::{
     Any,
@@ -15,6 +16,10 @@ use skep_proto::{
         Annotations, Config, CreateResourceRequest, Network, Node, RemoveNetworkRequest, Resource,
         Secret, Service, UpdateResourceRequest, UpdateSecretRequest,
     },
+};
+use skep_proto_internal::{
+    adoption::{AdoptionStep, adoption_step::Step},
+    variables::ChangeVariablesRequest,
 };
 use skep_store::{By, Snapshot, Task};
 
@@ -97,7 +102,9 @@ impl Subject {
                     ..Self::stored(snapshot, request.secret_id)
                 }
             }
-            "CheckDeploy" => Self {
+            "ChangeVariables" => Self::of_variables(ChangeVariablesRequest::decode(request).ok()?),
+            "RunAdoptionStep" => Self::of_adoption(AdoptionStep::decode(request).ok()?)?,
+            "CheckDeploy" | "ListVariables" | "FindProject" => Self {
                 stack: String::from_utf8(first(request)?.into()).ok()?,
                 ..Self::default()
             },
@@ -108,6 +115,41 @@ impl Subject {
         };
         subject.is_routine |= matches!(method, "CreateExtension" | "ImportBlob");
         Some(subject)
+    }
+
+    /// Names the variables. A name that is not valid may be a part of a value.
+    fn of_variables(request: ChangeVariablesRequest) -> Self {
+        let set = request.set.iter().map(|variable| ("", &variable.name));
+        let removed = request.remove.iter().map(|variable| ("-", &variable.name));
+        let valid = set
+            .chain(removed)
+            .filter(|(_, name)| variables::is_name(name));
+        let name = match request.purge {
+            true => "all variables".to_owned(),
+            false => Vec::from_iter(valid.map(|(sign, name)| format!("{sign}{name}"))).join(", "),
+        };
+        Self {
+            given: name.clone(),
+            name,
+            stack: request.stack,
+            ..Self::default()
+        }
+    }
+
+    fn of_adoption(request: AdoptionStep) -> Option<Self> {
+        let (name, is_routine) = match request.step? {
+            Step::ReadFile(path) => (format!("read {path}"), false),
+            Step::Switch(_) => ("stop the Compose project".to_owned(), false),
+            Step::HandBack(_) => ("hand the data back".to_owned(), false),
+            _ => ("the Compose project".to_owned(), true),
+        };
+        Some(Self {
+            given: name.clone(),
+            name,
+            stack: request.project,
+            is_routine,
+            ..Self::default()
+        })
     }
 
     fn new(object: &Annotations) -> Self {

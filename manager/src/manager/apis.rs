@@ -26,7 +26,10 @@ use skep_proto::{
     },
 };
 use skep_proto_internal::{
-    inventory::volume_copies_server::VolumeCopiesServer, reply::NodeCallsServer,
+    adoption::adoptions_server::AdoptionsServer,
+    inventory::volume_copies_server::VolumeCopiesServer,
+    preflight::preflight_server::PreflightServer, reply::NodeCallsServer,
+    variables::variables_server::VariablesServer,
 };
 use skep_raft::{Raft, RaftService, Status as RaftStatus};
 use skep_security::{PeerStream, Tls, control_incoming, tls_incoming};
@@ -119,6 +122,7 @@ impl Apis {
                 store: store.clone(),
             }))
             .add_service(JobsServer::new(control.clone()))
+            .add_service(VariablesServer::new(control.clone()))
             .add_service(TakeoverServer::new(control.clone()))
             .add_service(RaftStatusServer::new(raft_status))
             .add_service(SurroundingsServer::new(SurroundingsService {
@@ -276,6 +280,8 @@ pub(super) fn node_services(broker: &CommandBroker) -> Routes {
         .add_service(ExportsServer::new(broker.clone()))
         .add_service(ImagesServer::new(broker.clone()))
         .add_service(DeploysServer::new(broker.clone()))
+        .add_service(PreflightServer::new(broker.clone()))
+        .add_service(AdoptionsServer::new(broker.clone()))
         .add_service(UsageServer::new(broker.clone()))
         .add_service(UsageHistoryServer::new(broker.clone()))
         .add_service(KeptLogsServer::new(broker.clone()))

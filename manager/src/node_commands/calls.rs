@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use prost::Message;
 use skep_model::{
     features::VOLUMES,
     volume::{directory::is_directory, is_name},
@@ -42,6 +43,18 @@ impl Term {
         call: Call,
     ) -> Result<CallAnswer, Status> {
         Ok(self.call_with_reports(node_id, call).await?.answer)
+    }
+
+    /// Like [`Self::call`], for a call whose result is an encoded message.
+    pub(crate) async fn ask<M: Message + Default>(
+        self: &Arc<Self>,
+        node_id: &str,
+        call: Call,
+    ) -> Result<M, Status> {
+        let result = self.call_with_reports(node_id, call).await?.reports.result;
+        M::decode(result).map_err(|error| {
+            Status::internal(format!("a node has sent an unusable result: {error}"))
+        })
     }
 
     /// Like [`Self::call`], with the reports that newer nodes add.

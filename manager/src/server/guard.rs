@@ -5,6 +5,7 @@
 //! forwarded, because an older leader or an engine checks nothing. `SECURITY.md` has the threat model.
 
 mod changes;
+mod deploys;
 mod facts;
 mod images;
 mod neighbours;
@@ -202,6 +203,8 @@ impl Guard {
             "CreateImage" => unary!(create_image),
             "RemoveImage" => unary!(remove_image),
             "DescribeImage" => unary!(describe_image),
+            "CheckService" => unary!(check_service),
+            "FindProject" => unary!(find_project),
             "ListLocalVolumes" => unary!(list_local_volumes),
             "GetInventory" => unary!(get_inventory),
             "ListStandbys" => unary!(list_standbys),
@@ -239,6 +242,8 @@ impl Guard {
             "RunJob" => self.check_run(decode(first)?).await,
             "ExplainService" => self.check_explain(decode(first)?).await,
             "ReadUsageHistory" => self.check_usage_history(decode(first)?).await,
+            "ListVariables" => self.check_variable_list(&decode(first)?),
+            "ChangeVariables" => self.check_variable_change(&decode(first)?),
             "CreateExtension" => self.check_extension(&decode(first)?),
             "RemoveResource" => self.check_resource_removal(decode(first)?).await,
             // A blob is checked against its digest, and goes unless an image gets it.

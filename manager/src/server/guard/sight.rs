@@ -13,14 +13,17 @@ use skep_model::{
 use skep_proto::{
     skep::{ClusterImage, SharedNetwork, StackLimits, StackRevision, User},
     v1::{
-        Config, Driver, Network, Resource, Secret, Service, ServiceSpec, Task, TaskSpec, Volume,
-        task_spec::Runtime,
+        Config, ContainerSpec, Driver, Network, Resource, Secret, Service, ServiceSpec, Task,
+        TaskSpec, TaskState, Volume, task_spec::Runtime,
     },
 };
 use skep_store::Snapshot;
 
 use super::{owners, stack_of};
-use crate::users::{record, records};
+use crate::{
+    control::variables,
+    users::{record, records},
+};
 
 /// Stands for a value that the caller must not see.
 pub(super) const HIDDEN: &str = "(hidden)";
@@ -138,6 +141,13 @@ impl<'a> Sight<'a> {
             .any(|own| own.covers(others) || others.covers(own))
     }
 
+    /// Whether any text of a spec with these labels may hold a stored variable that the caller must not read.
+    fn conceals(&self, labels: &Labels) -> bool {
+        !self.may(Level::Reader, labels)
+            && stack_of(labels)
+                .is_some_and(|stack| variables::secret_of(&self.snapshot, stack).is_some())
+    }
+
     fn hide(&self, task: &mut TaskSpec, labels: &Labels) {
         let has_values = self.may(Level::Reader, labels);
         let options = task.log_driver.iter_mut().filter(|_| !has_values);
@@ -155,6 +165,9 @@ impl<'a> Sight<'a> {
         logins.filter(|login| !login.is_empty()).for_each(hide);
         if has_values {
             return;
+        }
+        if self.conceals(labels) {
+            conceal(container);
         }
         for variable in &mut container.env {
             if let Some((name, _)) = variable.split_once('=') {
@@ -181,9 +194,14 @@ impl<'a> Sight<'a> {
     }
 
     fn hide_all<'b>(&self, specs: impl Iterator<Item = &'b mut ServiceSpec>, labels: &Labels) {
-        specs
-            .flat_map(|spec| &mut spec.task)
-            .for_each(|task| self.hide(task, labels));
+        for spec in specs {
+            spec.task
+                .iter_mut()
+                .for_each(|task| self.hide(task, labels));
+            if self.conceals(labels) {
+                conceal_labels(&mut spec.annotations_mut().labels);
+            }
+        }
     }
 
     /// Whether one of the stacks that the caller may deploy can run an image.
@@ -222,6 +240,39 @@ impl<'a> Sight<'a> {
 
 fn hide(value: &mut String) {
     HIDDEN.clone_into(value);
+}
+
+/// Hides the free texts of a container. Only the names of objects stay, such as images and volumes.
+fn conceal(container: &mut ContainerSpec) {
+    let check = container
+        .healthcheck
+        .iter_mut()
+        .flat_map(|check| check.test.iter_mut().skip(1));
+    let lists = [
+        &mut container.command,
+        &mut container.args,
+        &mut container.hosts,
+    ];
+    let singles = [
+        &mut container.hostname,
+        &mut container.user,
+        &mut container.dir,
+    ];
+    let texts = lists.into_iter().flatten().chain(check).chain(singles);
+    texts
+        .chain(container.sysctls.values_mut())
+        .filter(|text| !text.is_empty())
+        .for_each(hide);
+    conceal_labels(&mut container.labels);
+}
+
+/// Clients need the labels of Skep and Docker to show a stack.
+fn conceal_labels(labels: &mut Labels) {
+    let is_free = |name: &str| !name.starts_with("skep.") && !name.starts_with("com.docker.");
+    labels
+        .iter_mut()
+        .filter(|(name, _)| is_free(name))
+        .for_each(|(_, value)| hide(value));
 }
 
 macro_rules! owned {
@@ -276,6 +327,18 @@ impl Owned for Task {
         if is_seen {
             sight.hide(self.spec_mut(), &labels);
             sight.hide_of_cluster(&mut self.log_driver);
+            if sight.conceals(&labels) {
+                conceal_labels(&mut self.service_annotations_mut().labels);
+                // The error of a start quotes the command.
+                let ended = self
+                    .status
+                    .iter_mut()
+                    .filter(|status| status.state() > TaskState::Running);
+                ended
+                    .map(|status| &mut status.err)
+                    .filter(|error| error.contains('"'))
+                    .for_each(hide);
+            }
         }
         is_seen
     }
