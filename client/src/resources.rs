@@ -1,10 +1,10 @@
 //! Reads and writes objects of Skep's own kinds. This also works while the leader is a Docker engine.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 pub use skep_model::resource::Kind;
 use skep_model::{
-    labels::STACK,
+    labels::{Labels, STACK},
     resource::{self, Record},
 };
 use skep_proto::v1::{
@@ -56,6 +56,32 @@ async fn list_matching<K: Kind>(
     Ok(all)
 }
 
+/// Returns the labels of the objects that belong to a stack, by the names of the objects.
+///
+/// # Errors
+/// [`Error::Disconnected`] and [`Error::Refused`]
+pub async fn labels_of_stack<K: Kind>(
+    client: &Client,
+    stack: &str,
+) -> Result<BTreeMap<String, Labels>, Error> {
+    let labels = [(STACK.to_owned(), stack.to_owned())].into();
+    let (found, prefix) = (
+        find::<K>(
+            client,
+            Filters {
+                labels,
+                ..Default::default()
+            },
+        )
+        .await?,
+        resource::name::<K>(""),
+    );
+    let all = found.into_iter().filter_map(|found| found.annotations);
+    Ok(all
+        .map(|own| (own.name.replacen(&prefix, "", 1), own.labels))
+        .collect())
+}
+
 /// Returns an object, if it exists and the caller sees it.
 ///
 /// # Errors
@@ -97,6 +123,20 @@ pub async fn change_if<K: Kind>(
     stack: Option<&str>,
     change: impl FnOnce(&mut K) -> bool,
 ) -> Result<K, Error> {
+    change_with_labels(client, name, stack, Labels::new(), change).await
+}
+
+/// As [`change_if`], and also adds labels to the object.
+///
+/// # Errors
+/// The same as for [`change`].
+pub async fn change_with_labels<K: Kind>(
+    client: &Client,
+    name: &str,
+    stack: Option<&str>,
+    labels: Labels,
+    change: impl FnOnce(&mut K) -> bool,
+) -> Result<K, Error> {
     let (name, mut control) = (resource::name::<K>(name), client.control());
     let found = find::<K>(client, by_name(name.clone())).await?.pop();
     let old = found.map(|found| Record::<K>::of(&Arc::new(found)));
@@ -109,11 +149,12 @@ pub async fn change_if<K: Kind>(
         return Ok(value);
     }
     if let Some(old) = old {
-        let changed = old.with(&value).map_err(unusable)?;
+        let (mut changed, has_labels) = (old.with(&value).map_err(unusable)?, !labels.is_empty());
+        changed.annotations_mut().labels.extend(labels);
         let request = UpdateResourceRequest {
             resource_version: changed.meta().version,
             resource_id: changed.id,
-            annotations: None,
+            annotations: changed.annotations.filter(|_| has_labels),
             payload: changed.payload,
         };
         control.update_resource(request).await?;
@@ -131,12 +172,14 @@ pub async fn change_if<K: Kind>(
     {
         return Err(status.into());
     }
+    let mut new = resource::new(name, &value, stack);
+    new.annotations_mut().labels.extend(labels);
     let Resource {
         annotations,
         kind,
         payload,
         ..
-    } = resource::new(name, &value, stack);
+    } = new;
     let request = CreateResourceRequest {
         annotations,
         kind,
