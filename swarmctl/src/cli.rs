@@ -22,6 +22,7 @@ use crate::{
         docker::Docker,
         doctor::Doctor,
         documents::{Completion, Man},
+        env::EnvCommand,
         events::Events,
         https::HttpsCommand,
         image::ImageCommand,
@@ -151,6 +152,9 @@ pub(crate) enum Command {
     /// Manage the reverse proxy for HTTPS domains, and its TLS certificates
     #[command(subcommand, arg_required_else_help = true)]
     Https(HttpsCommand),
+    /// Manage the variables that the cluster stores for a stack, in place of .env
+    #[command(subcommand, arg_required_else_help = true)]
+    Env(EnvCommand),
     /// Manage secrets: confidential data for services
     #[command(subcommand, arg_required_else_help = true)]
     Secret(SecretCommand),

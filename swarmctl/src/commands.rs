@@ -8,7 +8,9 @@ mod dial_stdio;
 pub(crate) mod docker;
 pub(crate) mod doctor;
 pub(crate) mod documents;
+pub(crate) mod env;
 pub(crate) mod events;
+mod git;
 pub(crate) mod https;
 pub(crate) mod image;
 pub(crate) mod inside;
@@ -53,6 +55,7 @@ pub(crate) async fn run(cli: Cli, io: &mut Io) -> Result<(), Error> {
     match command {
         Command::Service(command) => Box::pin(command.run(&mut session)).await,
         Command::Deploy(command) => Box::pin(command.run(&mut session)).await,
+        Command::Env(command) => Box::pin(command.run(&mut session)).await,
         Command::Run(command) => Box::pin(command.run(&mut session)).await,
         Command::Stack(command) => Box::pin(command.run(&mut session)).await,
         Command::Image(command) => Box::pin(command.run(&mut session)).await,

@@ -114,7 +114,7 @@ impl From<skep_stack::Error> for Error {
             Stack::Client(error) => error.into(),
             Stack::Object(object, error) => Self::Stack(format!("{object}: {}", Self::from(error))),
             Stack::Refused(text) => Self::Stack(text),
-            Stack::Rollout(text) => Self::Rollout(text),
+            Stack::Rollout(_) | Stack::Failed { .. } => Self::Rollout(error.to_string()),
             Stack::Unknown(service, reason) => Self::NotConverged { service, reason },
         }
     }

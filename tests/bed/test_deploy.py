@@ -218,7 +218,8 @@ def test_the_log_is_printed_and_the_exit_code_fails_also_after_a_rollback(projec
     project.compose(
         "services: {app: {image: IMAGE, stop_grace_period: 0s}, new: {image: IMAGE-missing, deploy: *quick}}"
     )
-    assert "fail repeatedly" in project.run("deploy", 4)
+    assert "No service was changed" in project.run("deploy", 4)
+    assert "fail repeatedly" in project.run("deploy --no-preflight", 4)
 
 
 def test_the_service_sees_only_the_files_of_the_user_as_uploads(project: Project) -> None:
@@ -332,7 +333,7 @@ def test_a_deploy_after_a_rejection_does_not_wait_for_the_next_restart(project: 
               restart_policy: {delay: 1h}
               placement: {constraints: [node.role == manager]}
     """)
-    assert "stack rollback" not in project.run("deploy --timeout 3s", 4)
+    assert "stack rollback" not in project.run("deploy --no-preflight --timeout 3s", 4)
     project.cluster.manager.run("mkdir /run/later")
     assert lines_with(project.run("deploy --timeout 30s"), "another attempt")
 
@@ -387,7 +388,7 @@ def test_no_deploy_starts_a_scheduled_job_and_a_rollback_restores_its_schedule(p
             services:
               backup:
                 image: IMAGE
-                command: "true"
+                command: sleep 0
                 deploy: {{mode: replicated-job, labels: {{skep.schedule: "{schedule}"}}}}
         """)
         project.run(f"deploy {flags}")

@@ -120,7 +120,9 @@ def test_no_task_starts_beside_docker_compose(cluster: Cluster, stack: Stack, in
     compose = f"cd /run/{stack.name}; DOCKER_HOST=unix://{ENGINE} {COMPOSE} -p {stack.name}"
     stack.write(source.replace("live", stack.name), node)
     node.run(f"{compose} up --detach; {DOCKER} exec {container} sh -c 'echo honey >/data/order'")
-    assert lines_with(stack.ctl("deploy", fails=True), node.name, container, f"compose -p {stack.name} down")
+    assert lines_with(stack.ctl("deploy", fails=True), node.name, container, "deploy --adopt")
+    refusal = stack.ctl("deploy --no-adopt", fails=True)
+    assert lines_with(refusal, node.name, container, f"compose -p {stack.name} down")
     assert not cluster.api("services")
     node.run(f"{compose} down")
     stack.ctl("deploy")

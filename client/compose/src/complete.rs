@@ -6,10 +6,11 @@ use std::{
 };
 
 use crate::{
-    context::Variables,
+    Variables,
     context::{Context, Scope},
-    dotenv,
+    dotenv::{self, Layer},
     problem::{Place, Result, did_you_mean},
+    stored::Precedence,
     tree::{Map, Node, Value},
 };
 
@@ -167,7 +168,18 @@ fn read_variables(
                     place: file.place.clone(),
                 })
             };
-            if file.get("required").is_some_and(Node::is_zero) && !context.exists(path) {
+            let layer = if from == "env_file" {
+                Layer::Storable
+            } else {
+                Layer::Plain
+            };
+            let is_stored = layer == Layer::Storable
+                && (context.precedence == Precedence::Files
+                    || context.stored.contains_key(&context.stored_path(path)));
+            if file.get("required").is_some_and(Node::is_zero)
+                && !is_stored
+                && !context.exists(path)
+            {
                 omissions.extend(omission(None));
                 continue;
             }
@@ -175,6 +187,7 @@ fn read_variables(
                 path,
                 named_at: &file.place,
                 is_raw: file.text("format") == "raw",
+                layer,
             };
             let unset = dotenv::read(&source, &[scope.variables, &own], &mut found, context)?;
             omissions.extend(unset.into_iter().map(Some).filter_map(omission));

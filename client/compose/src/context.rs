@@ -8,14 +8,14 @@ use std::{
     sync::Arc,
 };
 
+use skep_model::variables::DOTENV;
+
 use crate::{
     expanded::Expanded,
     files::{self, Files},
     problem::{Place, Problem, Result},
+    stored::{Precedence, VariableFiles, Variables},
 };
-
-/// Variables by their names.
-pub type Variables = BTreeMap<String, String>;
 
 /// The size of the largest Compose file or file of variables, in bytes.
 const MAX_FILE_BYTES: usize = 4 << 20;
@@ -52,6 +52,15 @@ pub(crate) struct Context<'a> {
     pub warnings: BTreeSet<Problem>,
     /// The variables from files whose own values use unset variables.
     pub incomplete: BTreeMap<String, Arc<Expanded>>,
+    /// The variables that the cluster has for the files of the project.
+    pub stored: VariableFiles,
+    pub precedence: Precedence,
+    /// The variables that the same files have on this machine.
+    pub local: VariableFiles,
+    /// The directory to which the paths of those files are relative.
+    pub project_directory: PathBuf,
+    /// The texts of the Compose files.
+    pub texts: Vec<String>,
     bytes: usize,
     reads: usize,
 }
@@ -63,6 +72,11 @@ impl<'a> Context<'a> {
             directory,
             warnings: BTreeSet::new(),
             incomplete: BTreeMap::new(),
+            stored: VariableFiles::new(),
+            precedence: Precedence::default(),
+            local: VariableFiles::new(),
+            project_directory: directory.to_owned(),
+            texts: Vec::new(),
             bytes: 0,
             reads: 0,
         }
@@ -100,6 +114,16 @@ impl<'a> Context<'a> {
         match relative.unwrap_or(path).to_string_lossy() {
             name if name.is_empty() => ".".to_owned(),
             name => name.into_owned(),
+        }
+    }
+
+    /// Returns the path under which the cluster stores the variables of a file.
+    pub(crate) fn stored_path(&self, path: &Path) -> String {
+        match path == self.directory.join(DOTENV) {
+            true => DOTENV.to_owned(),
+            false => files::relative(&self.project_directory, path)
+                .to_string_lossy()
+                .into_owned(),
         }
     }
 

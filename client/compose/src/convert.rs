@@ -48,6 +48,8 @@ pub struct Stack {
     pub spec: StackSpec,
     /// The secrets and configs that are not external.
     pub payloads: Vec<Payload>,
+    /// The secrets whose files are missing, by their positions in `payloads`. Only one that exists can stay as it is.
+    pub missing: BTreeMap<usize, Problem>,
     /// The images to build, each once.
     pub builds: Vec<Build>,
     /// The files to upload. The upload of a mount has its position here as its ID.
@@ -95,6 +97,7 @@ struct Converter<'a> {
     locals: Locals,
     builds: Vec<Build>,
     payloads: Vec<Payload>,
+    missing: BTreeMap<usize, Problem>,
     /// The positions in `payloads`, by their kind and their key or path.
     positions: BTreeMap<(&'static str, String), usize>,
 }
@@ -159,6 +162,7 @@ impl Project {
             locals: Locals::default(),
             builds: Vec::new(),
             payloads: Vec::new(),
+            missing: BTreeMap::new(),
             positions: BTreeMap::new(),
         };
         converter.survey_locals();
@@ -202,6 +206,7 @@ impl Project {
             spec,
             builds: converter.builds,
             payloads: converter.payloads,
+            missing: converter.missing,
             sources: converter.locals.sources,
             earlier,
             chosen,

@@ -7,6 +7,7 @@ use crate::{
     context::Context,
     expanded::Expanded,
     problem::{Place, Result},
+    stored::Precedence,
     tree::NODE_BYTES,
     variables::expand,
 };
@@ -17,6 +18,16 @@ pub(crate) struct Source<'a> {
     pub named_at: &'a Place,
     /// Whether quotes and dollar signs are part of the values, as for `docker run --env-file`.
     pub is_raw: bool,
+    pub layer: Layer,
+}
+
+/// The relation of a file to the variables of the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Layer {
+    /// The cluster can store variables in its place.
+    Storable,
+    /// Only its own content counts.
+    Plain,
 }
 
 /// Adds the variables of a file to `found`. A value can use those of `outer`, and else earlier ones.
@@ -28,7 +39,20 @@ pub(crate) fn read(
     found: &mut Variables,
     context: &mut Context<'_>,
 ) -> Result<Vec<String>> {
-    let mut unset = Vec::new();
+    let (mut unset, mut stored) = (Vec::new(), Variables::new());
+    let path = (source.layer == Layer::Storable).then(|| context.stored_path(source.path));
+    if let Some(path) = &path {
+        stored = context.stored.get(path).cloned().unwrap_or_default();
+        let sizes = stored.iter().map(|(name, value)| name.len() + value.len());
+        context.spend(sizes.sum(), source.named_at)?;
+        found.extend(stored.clone());
+        context.local.entry(path.clone()).or_default();
+        if (!stored.is_empty() || context.precedence == Precedence::Files)
+            && !context.exists(source.path)
+        {
+            return Ok(unset);
+        }
+    }
     let (text, file) = context.read_text(source.path, source.named_at)?;
     let (mut rest, mut place) = (text.as_str(), file.at(1));
     while !rest.is_empty() {
@@ -51,7 +75,7 @@ pub(crate) fn read(
                 return Err(place
                     .problem("expected NAME=VALUE; a name has no spaces or special characters"));
             }
-            let sources = [outer, &[found]].concat();
+            let (sources, has_value) = ([outer, &[found]].concat(), !value.is_empty());
             let value = match value.get(1..) {
                 None => outer
                     .iter()
@@ -77,11 +101,19 @@ pub(crate) fn read(
             };
             match value {
                 Some(value) => {
-                    context
-                        .incomplete
-                        .extend(value.if_incomplete().map(|gaps| (name.to_owned(), gaps)));
-                    found.insert(name.to_owned(), value.text);
+                    let local = path.as_ref().and_then(|path| context.local.get_mut(path));
+                    // A name alone passes on a variable of the shell, which does not belong to the file.
+                    if let Some(local) = local.filter(|_| has_value) {
+                        local.insert(name.to_owned(), value.text.clone());
+                    }
+                    if context.precedence == Precedence::Files || !stored.contains_key(name) {
+                        context
+                            .incomplete
+                            .extend(value.if_incomplete().map(|gaps| (name.to_owned(), gaps)));
+                        found.insert(name.to_owned(), value.text);
+                    }
                 }
+                None if stored.contains_key(name) => {}
                 None => {
                     context.spend(NODE_BYTES, &place)?;
                     unset.push(name.to_owned());

@@ -64,7 +64,7 @@ impl Files for BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Returns `path`, seen from `directory`, without `.` and `..`.
-pub(crate) fn join(directory: &Path, path: impl AsRef<Path>) -> PathBuf {
+pub fn join(directory: &Path, path: impl AsRef<Path>) -> PathBuf {
     let mut joined = PathBuf::new();
     for part in directory.join(path).components() {
         match part {
@@ -74,6 +74,14 @@ pub(crate) fn join(directory: &Path, path: impl AsRef<Path>) -> PathBuf {
         }
     }
     joined
+}
+
+/// Reverses [`join`].
+pub fn relative(directory: &Path, path: &Path) -> PathBuf {
+    let mut above = directory.ancestors().enumerate();
+    let found = above.find_map(|(steps, base)| Some((steps, path.strip_prefix(base).ok()?)));
+    let (steps, below) = found.unwrap_or((0, path));
+    Path::new(&"../".repeat(steps)).join(below)
 }
 
 /// Decodes a text file as the editors of any system write it. Lines of the result end with `\n`.

@@ -25,18 +25,19 @@ mod scalar;
 mod schema;
 mod shape;
 mod short;
+mod stored;
 mod tree;
 mod variables;
 mod yaml;
 
 pub use complete::Omission;
-pub use context::Variables;
 pub use convert::{Build, Chosen, Payload, PayloadKind, Source, Stack};
 pub use expanded::Expanded;
-pub use files::{Entry, Files, Owner};
+pub use files::{Entry, Files, Owner, join, relative};
 pub use gaps::{Gap, Setting};
 pub use problem::{Place, Problem};
-pub use project::{Options, Project};
+pub use project::{Location, Options, PROJECT_NAME, Project};
+pub use stored::{Confidential, Difference, Precedence, VariableFiles, Variables, Winner};
 
 #[cfg(test)]
 mod tests;

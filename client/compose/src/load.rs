@@ -6,10 +6,13 @@ use std::{
     rc::Rc,
 };
 
+use skep_model::variables::DOTENV;
+
 use crate::{
     Variables,
     context::{Context, Scope},
-    dotenv, files,
+    dotenv::{self, Layer},
+    files,
     merge::{merge, settle},
     problem::{Place, Result, did_you_mean},
     schema::{PROJECT, SERVICE},
@@ -40,33 +43,41 @@ pub(crate) fn parse(
             ));
         }
         documents.extend(found);
+        context.texts.push(text);
     }
     Ok(documents)
 }
 
 /// Returns `outer` with the variables of `env_files`, or else with those of `.env` in `directory`. `outer` wins.
+/// `layer` is that of `env_files`. Plain ones add to the stored variables of `.env`.
 pub(crate) fn variables(
     outer: &Variables,
     env_files: &[PathBuf],
+    layer: Layer,
     directory: &Path,
     named_at: &Place,
     context: &mut Context<'_>,
 ) -> Result<Variables> {
-    let default = directory.join(".env");
+    let default = directory.join(DOTENV);
     // A virtual environment of Python can have this name too.
     let is_file = matches!(
         context.files.entry(&default, true),
         Ok(files::Entry::File(_) | files::Entry::Other)
     );
-    let mut found = Variables::new();
-    for path in env_files
-        .iter()
-        .chain((env_files.is_empty() && is_file).then_some(&default))
+    let stored = context.stored.get(&context.stored_path(&default));
+    let mut found = stored
+        .filter(|_| env_files.is_empty() || layer == Layer::Plain)
+        .cloned()
+        .unwrap_or_default();
+    let named = env_files.iter().map(|path| (path, layer));
+    for (path, layer) in
+        named.chain((env_files.is_empty() && is_file).then_some((&default, Layer::Storable)))
     {
         let source = dotenv::Source {
             path,
             named_at,
             is_raw: false,
+            layer,
         };
         dotenv::read(&source, &[outer], &mut found, context)?;
     }
@@ -144,6 +155,7 @@ fn include(
     let variables = &variables(
         outer.variables,
         &paths("env_file"),
+        Layer::Storable,
         &directory,
         &entry.place,
         context,

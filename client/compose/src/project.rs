@@ -1,6 +1,6 @@
 //! A Compose project: its files, its name and its tree.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use skep_model::validate;
 
@@ -8,9 +8,11 @@ use crate::{
     Variables,
     complete::{self, Omission},
     context::{Context, Scope},
+    dotenv::{self, Layer},
     files::{self, Files},
     json, load,
     problem::{Place, Problem, Result},
+    stored::{self, Confidential, Difference, Precedence, VariableFiles},
     tree::Node,
     variables::expand,
 };
@@ -23,7 +25,8 @@ const DEFAULT_FILES: [&str; 4] = [
     "docker-compose.yaml",
 ];
 
-const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
+/// The variable with the name of the stack.
+pub const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
 /// The user's choices. The `COMPOSE_…` variables apply to those that are empty.
 #[derive(Clone, Debug, Default)]
@@ -40,6 +43,10 @@ pub struct Options {
     pub name: Option<String>,
     /// The active profiles. `*` stands for all.
     pub profiles: Vec<String>,
+    /// The variables that the cluster stores. They win over those of their files, but not over the shell or `env_files`.
+    pub stored: VariableFiles,
+    /// Changes that order.
+    pub precedence: Precedence,
 }
 
 /// The files of an application, merged and checked.
@@ -55,9 +62,26 @@ pub struct Project {
     pub warnings: Vec<Problem>,
     /// The files of variables that may provide more on another machine.
     pub omissions: Vec<Omission>,
+    /// The variables that `.env` and each `env_file` have on this machine. A missing file has none.
+    pub variable_files: VariableFiles,
+    /// Whether the cluster stores any variable for it.
+    pub has_stored_variables: bool,
+    /// The stored variables that have other values on this machine.
+    pub differences: Vec<Difference>,
+    /// The stored values that no output may contain.
+    pub confidential: Confidential,
     pub(crate) tree: Node,
     pub(crate) variables: Variables,
     pub(crate) working_directory: PathBuf,
+    /// The directory at which relative paths start.
+    pub directory: PathBuf,
+}
+
+/// The identity of a project.
+#[derive(Debug)]
+pub struct Location {
+    /// The name of the stack.
+    pub name: String,
     /// The directory at which relative paths start.
     pub directory: PathBuf,
 }
@@ -97,6 +121,7 @@ impl Opened {
             let variables = load::variables(
                 &options.variables,
                 &env_files,
+                Layer::Plain,
                 &options.directory,
                 &nowhere,
                 context,
@@ -109,9 +134,11 @@ impl Opened {
         // A pipe has no directory of its own.
         let first = paths.first().filter(|it| !it.starts_with("/dev"));
         let directory = first.map_or_else(|| options.directory.clone(), |it| files::join(it, ".."));
+        context.project_directory.clone_from(&directory);
         let mut variables = load::variables(
             &options.variables,
             &env_files,
+            Layer::Plain,
             &directory,
             &nowhere,
             context,
@@ -121,6 +148,7 @@ impl Opened {
             variables.extend(load::variables(
                 &options.variables,
                 &env_files,
+                Layer::Plain,
                 &options.directory,
                 &nowhere,
                 context,
@@ -163,12 +191,17 @@ impl Opened {
 }
 
 impl Project {
-    /// Returns the name of a project, even if its services have mistakes.
+    /// Returns the name and the directory of a project, even if its services have mistakes.
     ///
     /// # Errors
     /// Fails if there is no Compose file, or it is no YAML.
-    pub fn name_of(options: &Options, files: &dyn Files) -> Result<String> {
-        Ok(Opened::new(options, &mut Context::new(files, &options.directory))?.name)
+    pub fn locate(options: &Options, files: &dyn Files) -> Result<Location> {
+        let context = &mut Context::new(files, &options.directory);
+        context.stored.clone_from(&options.stored);
+        let Opened {
+            name, directory, ..
+        } = Opened::new(options, context)?;
+        Ok(Location { name, directory })
     }
 
     /// Reads a project.
@@ -177,6 +210,14 @@ impl Project {
     /// Returns the first mistake.
     pub fn load(options: &Options, files: &dyn Files) -> Result<Self> {
         let context = &mut Context::new(files, &options.directory);
+        (context.stored, context.precedence) = (options.stored.clone(), options.precedence);
+        Self::read(options, context).map_err(|problem| Problem {
+            text: Confidential::new(&options.stored, &context.texts).hide(&problem.text),
+            ..problem
+        })
+    }
+
+    fn read(options: &Options, context: &mut Context<'_>) -> Result<Self> {
         let Opened {
             name,
             paths,
@@ -197,8 +238,18 @@ impl Project {
         let mut omissions = Vec::new();
         let inactive =
             complete::complete(&mut tree, &name, &profiles, &scope, &mut omissions, context)?;
+        context.texts.push(name.clone());
         Ok(Self {
             name,
+            has_stored_variables: !options.stored.is_empty(),
+            differences: stored::differences(
+                &options.stored,
+                &context.local,
+                &options.variables,
+                &variables,
+            ),
+            confidential: Confidential::new(&options.stored, &context.texts),
+            variable_files: std::mem::take(&mut context.local),
             files: paths.iter().map(|it| context.name(it)).collect(),
             inactive,
             omissions,
@@ -208,6 +259,41 @@ impl Project {
             working_directory: options.directory.clone(),
             variables,
         })
+    }
+
+    /// Reads a file of variables that need not belong to a project.
+    ///
+    /// # Errors
+    /// Returns the first mistake.
+    pub fn read_variables(path: &Path, options: &Options, files: &dyn Files) -> Result<Variables> {
+        let (path, mut found) = (files::join(&options.directory, path), Variables::new());
+        let source = dotenv::Source {
+            path: &path,
+            named_at: &Place::default(),
+            is_raw: false,
+            layer: Layer::Plain,
+        };
+        dotenv::read(
+            &source,
+            &[&options.variables],
+            &mut found,
+            &mut Context::new(files, &options.directory),
+        )?;
+        Ok(found)
+    }
+
+    /// Returns the path of a file relative to the project directory. `path` is absolute, or relative to the working directory.
+    pub fn relative(&self, path: &Path) -> PathBuf {
+        files::relative(&self.directory, &files::join(&self.working_directory, path))
+    }
+
+    /// Returns the absolute paths of the files from which secrets come.
+    pub fn secret_files(&self) -> impl Iterator<Item = &Path> {
+        let files = self
+            .tree
+            .entries("secrets")
+            .map(|(_, secret)| secret.text("file"));
+        files.filter(|file| !file.is_empty()).map(Path::new)
     }
 
     /// Returns the project as one Compose file, in the form of `docker compose config --format json`.

@@ -3,14 +3,15 @@
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skep_client::Client;
 use skep_compose::{Payload, PayloadKind};
+use skep_model::labels::Labels;
 use skep_proto::{
     skep::{CreateLocalVolumeRequest, stack_revision::Outcome},
     v1::{CreateConfigRequest, CreateNetworkRequest, CreateSecretRequest},
 };
 
 use crate::{
-    Error, Event, Lock, Options, Plan, State, history, remove, rollout, rules::Home, summary,
-    versions,
+    Error, Event, Lock, Options, Plan, State, history, remove, retry, rollout, rules::Home,
+    summary, versions,
 };
 
 /// The number of secrets and configs that are sent at a time.
@@ -48,11 +49,12 @@ pub async fn apply(
     let stack = &state.stack;
     lock.renew().await?;
     for network in &plan.networks {
-        let spec = Some(network.clone());
-        let created = client
-            .control()
-            .create_network(CreateNetworkRequest { spec })
-            .await;
+        let request = &CreateNetworkRequest {
+            spec: Some(network.clone()),
+        };
+        let created =
+            retry::write(|| async move { client.control().create_network(request.clone()).await })
+                .await;
         created.map_err(|status| Error::about("network", &network.annotations().name, status))?;
     }
     let creations = stream::iter(plan.payloads.clone()).map(|it| create(client, it));
@@ -61,22 +63,28 @@ pub async fn apply(
         .try_collect::<()>()
         .await?;
     for Home { name, node_id } in plan.homes.iter().cloned() {
-        let request = CreateLocalVolumeRequest {
+        let request = &CreateLocalVolumeRequest {
             name: name.clone(),
             node_id,
             ..Default::default()
         };
-        let created = client.local_volumes().create_local_volume(request).await;
+        let created = retry::write(|| async move {
+            client
+                .local_volumes()
+                .create_local_volume(request.clone())
+                .await
+        })
+        .await;
         created.map_err(|status| Error::about("volume", &name, status))?;
     }
     let mut revision = history::next(state, plan, &lock.user);
     if let Some(by_hand) = history::by_hand(state)
         .filter(|by_hand| *by_hand.spec() != plan.record && !plan.changes_nothing())
     {
-        history::write(client, stack, &by_hand).await?;
+        history::write(client, stack, &by_hand, &Labels::new()).await?;
         revision.number = by_hand.number.saturating_add(1);
     }
-    history::write(client, stack, &revision).await?;
+    history::write(client, stack, &revision, &history::labels(plan)).await?;
     // A renamed service needs the ports and the volumes of its old name.
     remove::remove_services(client, &plan.removed).await?;
 
@@ -96,17 +104,12 @@ pub async fn apply(
         Err(_) => Outcome::Failed,
     });
     if let Err(error) = &result {
-        let text = error.to_string();
-        // The last of several lines is the advice.
-        let cause = text
-            .rsplit_once('\n')
-            .map_or(&*text, |(cause, _)| cause)
-            .replace('\n', ". ");
+        let cause = plan.confidential.hide(&error.cause()).replace('\n', ". ");
         cause[..cause.floor_char_boundary(MAX_ERROR)].clone_into(&mut revision.error);
     }
     let finished = async {
         lock.renew().await?;
-        history::write(client, stack, &revision).await?;
+        history::write(client, stack, &revision, &Labels::new()).await?;
         clean(client, stack).await
     };
     let finished = finished.await;
@@ -116,39 +119,40 @@ pub async fn apply(
 
 /// Adds to the error of a rollout what runs now.
 async fn summarized(client: &Client, stack: &str, result: Result<(), Error>) -> Result<(), Error> {
-    let Err(Error::Rollout(text)) = result else {
+    let Err(Error::Failed { cause, mut advice }) = result else {
         return result;
     };
-    let lines = State::read(client, stack)
-        .await
-        .map(|state| summary::lines(&state));
-    Err(Error::Rollout(match lines {
-        Ok(lines) => format!("{text}\nThe services of {stack} now:\n{}", lines.join("\n")),
-        Err(_) => text,
-    }))
+    if let Ok(state) = State::read(client, stack).await {
+        advice += &format!(
+            "\nThe services of {stack} now:\n{}",
+            summary::lines(&state).join("\n")
+        );
+    }
+    Err(Error::Failed { cause, advice })
 }
 
 async fn create(client: &Client, payload: Payload) -> Result<(), Error> {
-    let (kind, name) = (payload.kind, payload.spec.annotations().name.clone());
-    let refusal = match kind {
-        PayloadKind::Secret => {
-            let spec = Some(payload.spec);
-            client
-                .control()
-                .create_secret(CreateSecretRequest { spec })
+    let payload = &payload;
+    let created = retry::write(|| async move {
+        let mut control = client.control();
+        match payload.kind {
+            PayloadKind::Secret => control
+                .create_secret(CreateSecretRequest {
+                    spec: Some(payload.spec.clone()),
+                })
                 .await
-                .err()
-        }
-        PayloadKind::Config => {
-            let spec = Some(payload.config());
-            client
-                .control()
-                .create_config(CreateConfigRequest { spec })
+                .map(drop),
+            PayloadKind::Config => control
+                .create_config(CreateConfigRequest {
+                    spec: Some(payload.config()),
+                })
                 .await
-                .err()
+                .map(drop),
         }
-    };
-    refusal.map_or(Ok(()), |status| Err(Error::about(kind, &name, status)))
+    });
+    created
+        .await
+        .map_err(|error| Error::about(payload.kind, &payload.spec.annotations().name, error))
 }
 
 /// Removes old revisions, and the versions that only they have needed.

@@ -20,6 +20,14 @@ pub enum Error {
     /// A service did not start. The text says why, and what has not been changed.
     #[error("{0}")]
     Rollout(String),
+    /// Some services have changed, and at least one did not start.
+    #[error("{cause}\n{advice}")]
+    Failed {
+        /// The services that did not start, and why.
+        cause: String,
+        /// The remedy, and what runs now.
+        advice: String,
+    },
     /// The progress of the service with this name cannot be read.
     #[error("{1}")]
     Unknown(String, NotConverged),
@@ -50,6 +58,14 @@ impl Error {
         match error.into() {
             error if error.is_transient() => error.into(),
             error => Self::Object(format!("the {kind} {name}"), error),
+        }
+    }
+
+    /// Returns the text without the advice and the summary that follow a failed rollout.
+    pub(crate) fn cause(&self) -> String {
+        match self {
+            Self::Failed { cause, .. } => cause.clone(),
+            other => other.to_string(),
         }
     }
 

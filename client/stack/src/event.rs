@@ -7,6 +7,8 @@ pub enum Event {
     Locked(String),
     /// The standby of this volume takes a point.
     Point(String),
+    /// A step begins that concerns the whole stack.
+    Note(String),
     /// The deploy goes on, with this warning.
     Warning(String),
     /// The state of a service has changed.

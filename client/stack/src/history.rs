@@ -6,7 +6,7 @@ use std::{
 };
 
 use skep_client::{Client, resources};
-use skep_model::{service::container, stack::BY_HAND};
+use skep_model::{labels::Labels, service::container, stack::BY_HAND};
 use skep_proto::{
     skep::{StackRevision, stack_revision::Outcome},
     v1::ServiceSpec,
@@ -15,6 +15,7 @@ use skep_proto::{
 use crate::{
     Error, Plan, compare,
     plan::runs_in_deploy,
+    retry::outlast,
     rules::container_mut,
     state::{self, State},
     versions::references,
@@ -22,6 +23,12 @@ use crate::{
 
 /// The number of revisions that a stack keeps.
 const KEPT: usize = 10;
+/// The label of a revision with the names of the variables that it has changed.
+const CHANGED_VARIABLES: &str = "skep.changed-variables";
+/// The number of names in that label.
+const MAX_VARIABLES: usize = 100;
+/// The label of a revision that was made with stored variables.
+const STORED_VARIABLES: &str = "skep.stored-variables";
 
 /// Returns the record of a deploy. One that repeats the last deploy takes its place.
 pub(crate) fn next(state: &State, plan: &Plan, user: &str) -> StackRevision {
@@ -193,19 +200,69 @@ pub(crate) fn take_old(history: &mut Vec<StackRevision>) -> Vec<StackRevision> {
         .collect()
 }
 
+/// Returns the labels of the revision for a plan. They hold what the released message has no field for.
+pub(crate) fn labels(plan: &Plan) -> Labels {
+    let names = Vec::from_iter(
+        plan.variables
+            .keys()
+            .take(MAX_VARIABLES)
+            .map(String::as_str),
+    );
+    let changed = (!names.is_empty()).then(|| (CHANGED_VARIABLES.to_owned(), names.join(", ")));
+    let stored = plan
+        .uses_stored_variables
+        .then(|| (STORED_VARIABLES.to_owned(), String::new()));
+    changed.into_iter().chain(stored).collect()
+}
+
+async fn stored_labels(client: &Client, stack: &str) -> Result<BTreeMap<u64, Labels>, Error> {
+    let found = resources::labels_of_stack::<StackRevision>(client, stack)
+        .await?
+        .into_iter();
+    Ok(found
+        .filter_map(|(name, labels)| Some((name.rsplit_once('/')?.1.parse().ok()?, labels)))
+        .collect())
+}
+
+/// Returns the names of the variables that each revision has changed, separated by commas.
+pub async fn changed_variables(
+    client: &Client,
+    stack: &str,
+) -> Result<BTreeMap<u64, String>, Error> {
+    let all = stored_labels(client, stack).await?.into_iter();
+    Ok(all
+        .filter_map(|(number, mut labels)| Some((number, labels.remove(CHANGED_VARIABLES)?)))
+        .collect())
+}
+
+/// Whether a revision was made with stored variables.
+pub(crate) async fn has_stored_variables(client: &Client, stack: &str) -> Result<bool, Error> {
+    Ok(stored_labels(client, stack)
+        .await?
+        .values()
+        .any(|labels| labels.contains_key(STORED_VARIABLES)))
+}
+
 pub(crate) async fn write(
     client: &Client,
     stack: &str,
     revision: &StackRevision,
+    labels: &Labels,
 ) -> Result<(), Error> {
     let name = format!("{stack}/{}", revision.number);
-    resources::change(client, &name, Some(stack), |it| revision.clone_into(it)).await?;
+    let replace = |stored: &mut StackRevision| {
+        revision.clone_into(stored);
+        true
+    };
+    outlast(|_| resources::change_with_labels(client, &name, Some(stack), labels.clone(), replace))
+        .await?;
     Ok(())
 }
 
 /// Removes a revision of a stack.
 pub async fn remove(client: &Client, stack: &str, revision: &StackRevision) -> Result<(), Error> {
-    Ok(resources::remove::<StackRevision>(client, &format!("{stack}/{}", revision.number)).await?)
+    let name = format!("{stack}/{}", revision.number);
+    outlast(|_| resources::remove::<StackRevision>(client, &name)).await
 }
 
 #[cfg(test)]

@@ -1,16 +1,20 @@
 //! Deploys a stack, returns it to an earlier revision, and removes it.
 //!
-//! A client reads the [`State`] of the cluster, and lets [`prepare`] choose the versions of secrets, configs and images.
-//! The [`rules`] add what only the nodes know. [`Plan::new`] decides what changes. With the [`Lock`] of the stack, [`apply`] makes these changes in their order.
+//! The [`planner`] reads the [`State`] of the cluster, and chooses the versions of secrets, configs and images. The [`rules`]
+//! add what only the nodes know. [`Plan::new`] decides what changes. With the [`Lock`] of the stack, the [`preflight`] checks
+//! these changes on the nodes, and [`apply`] makes them in their order.
 //!
 //! # Rules
 //! - A plan is a pure function of the stored and the wanted state. So a repeated deploy continues an interrupted one.
 //! - A plan that the cluster would refuse in part is refused as a whole, before any change.
 //! - This crate prints nothing and reads no file. It reports its progress as [`Event`]s.
 
+pub mod adoption;
 mod apply;
+pub mod builds;
 pub mod bypasses;
 mod compare;
+pub mod consent;
 pub mod copies;
 mod error;
 mod event;
@@ -25,11 +29,14 @@ pub mod outage;
 mod ownership;
 mod plan;
 pub mod planned_volumes;
+pub mod planner;
 pub mod points;
 mod power;
+pub mod preflight;
 pub mod processors;
 mod remove;
 mod replication;
+pub mod retry;
 pub mod rights;
 mod rollout;
 pub mod rules;
@@ -42,6 +49,7 @@ mod taken_domains;
 #[cfg(test)]
 mod tests;
 pub mod unset;
+pub mod variables;
 mod versions;
 mod volumes;
 mod watch;
@@ -54,8 +62,6 @@ pub use plan::{Choices, Plan, runs_in_deploy};
 pub use power::{Switch, switch};
 pub use remove::{KeptPayload, Removal, remove, remove_services, volumes_of};
 pub use rollout::Options;
-pub use selection::select;
 pub use state::State;
 pub use step::{Action, Step};
 pub use summary::revision_of;
-pub use versions::prepare;

@@ -9,15 +9,15 @@ use skep_client::{Client, resources};
 use skep_proto::skep::StackLock;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Error, Event};
+use crate::{
+    Error, Event,
+    retry::{MAX_OUTAGE, PAUSE},
+};
 
 /// The time between two renewals.
 const RENEWAL: Duration = Duration::from_secs(2);
 /// The time after which a lock without renewals is free. A change of the leader takes less.
 const EXPIRY: Duration = Duration::from_secs(15);
-/// The time for which a client tries to renew its lock while no manager answers.
-const MAX_OUTAGE: Duration = Duration::from_secs(30);
-const RETRY: Duration = Duration::from_millis(250);
 
 /// The lock of a stack. Its holder must [keep](Self::keep_during) it while it works.
 pub struct Lock {
@@ -46,7 +46,7 @@ impl Lock {
     /// # Errors
     /// Also fails if another client renews it.
     pub async fn take(&self, report: &mut impl FnMut(Event)) -> Result<(), Error> {
-        let (mut seen, mut conflicts) = (None::<(StackLock, Instant)>, 0);
+        let (mut seen, mut conflicts, start) = (None::<(StackLock, Instant)>, 0, Instant::now());
         loop {
             let take = |lock: &mut StackLock| {
                 let has_expired = seen
@@ -75,11 +75,13 @@ impl Lock {
                     )));
                 }
                 (Ok(_), _) => {}
+                (Err(error), _)
+                    if error.is_transient() && start.elapsed() < EXPIRY + MAX_OUTAGE => {}
                 // Another client has written the lock between the read and the write. The next read shows it.
                 (Err(_), _) if conflicts < 2 => conflicts += 1,
                 (Err(error), _) => return Err(error.into()),
             }
-            sleep(RETRY).await;
+            sleep(PAUSE).await;
         }
     }
 
@@ -124,7 +126,7 @@ impl Lock {
                     )));
                 }
                 Err(error) if error.is_transient() && start.elapsed() < MAX_OUTAGE => {
-                    sleep(RETRY).await
+                    sleep(PAUSE).await
                 }
                 Err(_) if conflicts < 2 => conflicts += 1,
                 Err(error) => return Err(error.into()),

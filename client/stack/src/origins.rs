@@ -13,7 +13,7 @@ use skep_proto::{
 };
 use tonic::Status;
 
-use crate::Error;
+use crate::{Error, retry::outlast};
 
 const PUSHED: &str = "skep.image.pushed";
 const BUILT_BY: &str = "skep.image.built-by";
@@ -88,7 +88,7 @@ pub async fn record(
         return Ok(());
     }
     for _ in 1..ATTEMPTS {
-        if label(client, image, built_by).await.is_ok() {
+        if outlast(|_| label(client, image, built_by)).await.is_ok() {
             return Ok(());
         }
     }

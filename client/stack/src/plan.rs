@@ -5,7 +5,7 @@ use std::{
     mem::discriminant,
 };
 
-use skep_compose::Payload;
+use skep_compose::{Confidential, Payload};
 use skep_model::{
     https::PROXY,
     labels::DOMAIN,
@@ -42,6 +42,9 @@ pub struct Choices {
     pub rollback_to: Option<u64>,
 }
 
+/// The names of the services in which a variable changes, by the variable's name.
+pub type VariableChanges = BTreeMap<String, BTreeSet<String>>;
+
 /// The changes of a deploy.
 #[derive(Debug, Default)]
 pub struct Plan {
@@ -61,6 +64,11 @@ pub struct Plan {
     pub doubled: BTreeSet<String>,
     /// The Git commit of the files, for the history.
     pub commit: String,
+    /// The variables that change, with their services.
+    pub variables: VariableChanges,
+    /// The values that no message and no record may contain.
+    pub confidential: Confidential,
+    pub(crate) uses_stored_variables: bool,
     /// The spec that the history records.
     pub(crate) record: StackSpec,
     pub(crate) rollback_to: Option<u64>,
@@ -76,6 +84,17 @@ impl Plan {
         wanted: StackSpec,
         payloads: Vec<Payload>,
         choices: Choices,
+    ) -> Result<Self, Error> {
+        Self::of_services(state, wanted, payloads, choices, None)
+    }
+
+    /// Like [`Self::new`]. A mistake in another service than those of `only` is a warning, because that service stays.
+    pub(crate) fn of_services(
+        state: &State,
+        wanted: StackSpec,
+        payloads: Vec<Payload>,
+        choices: Choices,
+        only: Option<&BTreeSet<String>>,
     ) -> Result<Self, Error> {
         let (mut plan, mut errors) = (
             Self {
@@ -130,6 +149,7 @@ impl Plan {
             }
             if !(choices.rollback_to.is_some() && runs_in_deploy(service.spec())) {
                 let step = plan.step(state, service, choices);
+                let before = errors.len();
                 errors.extend(plan.conflicts(state, &step));
                 errors.extend(ownership::foreign_volumes(state, &step.spec));
                 if choices.rollback_to.is_some() {
@@ -138,6 +158,9 @@ impl Plan {
                 errors.extend(writers.conflicts(&step));
                 errors.extend(standby_label::refusal(state, &step));
                 errors.extend(volumes::stranded(state, &step));
+                if only.is_some_and(|names| !names.contains(step.name())) {
+                    plan.warnings.extend(errors.drain(before..));
+                }
                 plan.warnings.extend(standby_label::ended(&step));
                 plan.warnings
                     .extend(standby_label::no_failover(state, &step));
@@ -156,8 +179,23 @@ impl Plan {
         if choices.rollback_to.is_some() {
             ignore_kept(&mut plan.steps);
         }
-        errors.extend(plan.port_conflicts(state));
-        errors.extend(taken_domains::conflicts(state, &plan.steps, &left));
+        let shared = |plan: &Self| {
+            [
+                plan.port_conflicts(state),
+                taken_domains::conflicts(state, &plan.steps, &left),
+            ]
+            .concat()
+        };
+        let mut conflicts = shared(&plan);
+        if let Some(names) = only {
+            plan.steps.retain(|step| names.contains(step.name()));
+            let all = std::mem::replace(&mut conflicts, shared(&plan));
+            plan.warnings.extend(
+                all.into_iter()
+                    .filter(|conflict| !conflicts.contains(conflict)),
+            );
+        }
+        errors.append(&mut conflicts);
         errors.sort();
         errors.dedup();
         if errors.is_empty() {

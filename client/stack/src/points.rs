@@ -3,7 +3,11 @@
 use skep_client::{Client, standbys};
 use skep_proto::skep::{ListLocalVolumesRequest, Standby, StandbyPoint, TakePointRequest};
 
-use crate::{Error, Event, Plan, State, copies, standby_label::asks};
+use crate::{
+    Error, Event, Plan, State, copies,
+    retry::{RECONNECT_TIMEOUT, outlast, outlast_for},
+    standby_label::asks,
+};
 
 /// Has the standbys keep the data as it is before a plan is applied.
 ///
@@ -22,14 +26,14 @@ pub async fn take(
     for wanted in copies::wanted(state, plan, &standbys) {
         let (volume, note) = (wanted.volume.to_owned(), wanted.note);
         report(Event::Point(volume.clone()));
-        let request = TakePointRequest { volume, note };
-        let Err(status) = standbys::stub(client).take_point(request).await else {
+        let request = &TakePointRequest { volume, note };
+        let take = |_| async move { standbys::stub(client).take_point(request.clone()).await };
+        let Err(error) = outlast_for(RECONNECT_TIMEOUT, take).await else {
             continue;
         };
         let problem = format!(
-            "the standby of {} has no recovery point for this deploy: {}",
-            wanted.volume,
-            status.message()
+            "the standby of {} has no recovery point for this deploy: {error}",
+            wanted.volume
         );
         if wanted.is_needed && !is_unused(client, wanted.standby).await {
             return Err(Error::Refused(format!(
@@ -64,7 +68,7 @@ async fn is_unused(client: &Client, standby: &Standby) -> bool {
 
 async fn list(client: &Client, state: &State) -> Result<Vec<Standby>, Error> {
     match state.own_services().any(|service| asks(service.spec())) {
-        true => Ok(standbys::list(client, "").await?),
+        true => outlast(|_| standbys::list(client, "")).await,
         false => Ok(Vec::new()),
     }
 }

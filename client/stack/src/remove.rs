@@ -13,15 +13,15 @@ use skep_model::{
 use skep_proto::{
     skep::{StackRevision, VolumeRecord},
     v1::{
-        ListNodesRequest, RemoveConfigRequest, RemoveNetworkRequest, RemoveSecretRequest,
-        RemoveServiceRequest, Service, TaskState, node_status,
+        RemoveConfigRequest, RemoveNetworkRequest, RemoveSecretRequest, RemoveServiceRequest,
+        Service, TaskState, node_status,
     },
 };
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::{
-    Error, Lock,
+    Error, Lock, retry,
     state::{self, State, Stored},
     versions,
 };
@@ -86,11 +86,14 @@ pub async fn remove(client: &Client, stack: &str, lock: &Lock) -> Result<Removal
         }
     }
     for network in networks {
-        let request = RemoveNetworkRequest {
+        let request = &RemoveNetworkRequest {
             network_id: network.id.clone(),
             ..Default::default()
         };
-        if let Err(status) = client.control().remove_network(request).await {
+        if let Err(status) =
+            retry::write(|| async move { client.control().remove_network(request.clone()).await })
+                .await
+        {
             failures.push(Error::about(
                 "network",
                 &network.spec().annotations().name,
@@ -161,20 +164,22 @@ pub fn volumes_of(state: &State) -> Vec<&VolumeRecord> {
 }
 
 pub(crate) async fn payload(client: &Client, stored: Stored<'_>) -> Result<(), Error> {
-    let (id, mut control) = (stored.id.to_owned(), client.control());
-    let refusal = match stored.kind {
-        PayloadKind::Secret => control
-            .remove_secret(RemoveSecretRequest { secret_id: id })
-            .await
-            .err(),
-        PayloadKind::Config => control
-            .remove_config(RemoveConfigRequest { config_id: id })
-            .await
-            .err(),
-    };
-    refusal.map_or(Ok(()), |status| {
-        Err(Error::about(stored.kind, &stored.annotations.name, status))
-    })
+    let removed = retry::write(|| async move {
+        let (id, mut control) = (stored.id.to_owned(), client.control());
+        match stored.kind {
+            PayloadKind::Secret => control
+                .remove_secret(RemoveSecretRequest { secret_id: id })
+                .await
+                .map(drop),
+            PayloadKind::Config => control
+                .remove_config(RemoveConfigRequest { config_id: id })
+                .await
+                .map(drop),
+        }
+    });
+    removed
+        .await
+        .map_err(|error| Error::about(stored.kind, &stored.annotations.name, error))
 }
 
 /// Removes services, and waits until their tasks have stopped. A new task could otherwise write to the same volume.
@@ -183,22 +188,21 @@ pub(crate) async fn payload(client: &Client, stored: Stored<'_>) -> Result<(), E
 /// Also fails if a task does not stop.
 pub async fn remove_services(client: &Client, services: &[Service]) -> Result<(), Error> {
     for service in services {
-        match client
-            .control()
-            .remove_service(RemoveServiceRequest {
-                service_id: service.id.clone(),
-            })
-            .await
-        {
-            Err(status) if status.code() != Code::NotFound => {
-                return Err(Error::about(
-                    "service",
-                    &service.spec().annotations().name,
-                    status,
-                ));
+        let removed = retry::write(|| async move {
+            match client
+                .control()
+                .remove_service(RemoveServiceRequest {
+                    service_id: service.id.clone(),
+                })
+                .await
+            {
+                Err(status) if status.code() == Code::NotFound => Ok(()),
+                result => result.map(drop),
             }
-            _ => {}
-        }
+        });
+        removed
+            .await
+            .map_err(|error| Error::about("service", &service.spec().annotations().name, error))?;
     }
     wait_stopped(client, services).await
 }
@@ -213,19 +217,16 @@ pub(crate) async fn wait_stopped(client: &Client, services: &[Service]) -> Resul
         STOP_TIMEOUT.saturating_add(periods.max().unwrap_or_default()),
     );
     loop {
-        let mut tasks =
-            state::tasks(client, services.iter().map(|it| it.id.clone()).collect()).await?;
+        let mut tasks = retry::outlast(|_| {
+            state::tasks(client, services.iter().map(|it| it.id.clone()).collect())
+        })
+        .await?;
         tasks.retain(|it| it.status().state() <= TaskState::Running);
         if tasks.is_empty() {
             return Ok(());
         }
         // A node that is down reports nothing.
-        let nodes = client
-            .control()
-            .list_nodes(ListNodesRequest::default())
-            .await?
-            .into_inner()
-            .nodes;
+        let nodes = state::nodes(client).await?;
         let is_up = |id: &str| {
             nodes
                 .iter()

@@ -6,7 +6,7 @@ use skep_model::{cluster_image, image::without_digest, service::container};
 use skep_proto::skep::{CheckDeployRequest, CheckDeployResponse, rights_client::RightsClient};
 use tonic::Code;
 
-use crate::{Action, Error, Plan, Step};
+use crate::{Action, Error, Plan, Step, retry::outlast};
 
 /// Checks the changes of a plan. `rebuilt` has the names of images that are about to be pushed, and change their services.
 ///
@@ -58,6 +58,13 @@ pub(crate) fn of_steps(stack: &str, steps: &[Step]) -> CheckDeployRequest {
 }
 
 pub(crate) async fn ask(
+    client: &Client,
+    request: CheckDeployRequest,
+) -> Result<CheckDeployResponse, Error> {
+    outlast(|_| ask_once(client, request.clone())).await
+}
+
+async fn ask_once(
     client: &Client,
     request: CheckDeployRequest,
 ) -> Result<CheckDeployResponse, Error> {

@@ -12,8 +12,8 @@ use skep_model::service::is_job;
 use skep_proto::{
     skep::{ExplainServiceRequest, explain_client::ExplainClient},
     v1::{
-        CreateServiceRequest, LogSelector, LogSubscriptionOptions, Service, Task, TaskState,
-        UpdateServiceRequest,
+        CreateServiceRequest, GetServiceRequest, LogSelector, LogSubscriptionOptions, Service,
+        ServiceSpec, Task, TaskState, UpdateServiceRequest,
     },
     warnings,
 };
@@ -24,6 +24,7 @@ use crate::{
     Action, Error, Event, Lock, Plan, Step, compare, history,
     order::{self, Begun},
     remove,
+    retry::{Attempt, outlast},
     state::{self, State},
     watch::{self, Failures},
 };
@@ -133,6 +134,17 @@ pub(crate) async fn run(
                 }
                 other => other?,
             }
+            if is_suspect
+                && !service.is_done
+                && watch::stays_degraded(state, service.step, &service.progress)
+            {
+                let name = service.step.name();
+                report(Event::Warning(format!(
+                    "{name} is unchanged, and has only {}; `swarmctl service ps {name}` shows why",
+                    service.progress
+                )));
+                service.is_done = true;
+            }
         }
         // The user must learn how the updates end that have begun.
         let is_updating = |service: &Followed<'_>| {
@@ -162,10 +174,10 @@ fn failure(state: &State, plan: &Plan, mut lines: Vec<String>, waiting: &[&Step]
     } else {
         "deploy again".to_owned()
     };
-    lines.push(format!(
-        "The other changes stay. Correct the cause and {remedy}."
-    ));
-    Error::Rollout(lines.join("\n"))
+    Error::Failed {
+        cause: lines.join("\n"),
+        advice: format!("The other changes stay. Correct the cause and {remedy}."),
+    }
 }
 
 /// Sends the change of a service, and returns its ID.
@@ -176,43 +188,101 @@ pub(crate) async fn send(
     report: &mut impl FnMut(Event),
 ) -> Result<String, Error> {
     let spec = compare::by_id(state, step.spec.clone());
-    Ok(match (&step.action, &step.stored) {
-        (Action::Keep | Action::Update(_), Some(stored)) => {
-            if step.action != Action::Keep {
-                let request = |service: Service| {
-                    ready(Ok(UpdateServiceRequest {
-                        service_version: service.meta().version,
-                        service_id: service.id,
-                        spec: Some(spec.clone()),
-                        ..Default::default()
-                    }))
-                };
-                let updated = Box::pin(update_service(client, stored.clone(), request)).await;
-                let updated = updated.map_err(|error: skep_client::Error| {
-                    Error::about("service", step.name(), error)
-                })?;
-                updated
-                    .warnings
-                    .into_iter()
-                    .map(Event::Warning)
-                    .for_each(report);
-            }
-            stored.id.clone()
+    let sent = match (&step.action, &step.stored) {
+        (Action::Keep, Some(stored)) => return Ok(stored.id.clone()),
+        (Action::Update(_), Some(stored)) => {
+            outlast(|attempt| update(client, stored, &spec, attempt)).await
         }
         (_, stored) => {
             remove::remove_services(client, stored.as_slice()).await?;
-            let reply = client
-                .control()
-                .create_service(CreateServiceRequest { spec: Some(spec) })
-                .await;
-            let reply = reply.map_err(|status| Error::about("service", step.name(), status))?;
-            warnings::read(reply.metadata())
-                .into_iter()
-                .map(Event::Warning)
-                .for_each(report);
-            let created: Option<Service> = reply.into_inner().service;
-            created.ok_or_else(|| Error::answer("no service"))?.id
+            outlast(|attempt| create(client, &state.stack, &spec, attempt)).await
         }
+    };
+    let Sent { id, warnings } = sent.map_err(|error| match error {
+        Error::Client(error) => Error::about("service", step.name(), error),
+        other => other,
+    })?;
+    warnings.into_iter().map(Event::Warning).for_each(report);
+    Ok(id)
+}
+
+/// A service that the managers have accepted.
+struct Sent {
+    id: String,
+    warnings: Vec<String>,
+}
+
+async fn update(
+    client: &Client,
+    stored: &Service,
+    spec: &ServiceSpec,
+    attempt: Attempt,
+) -> Result<Sent, Error> {
+    let id = stored.id.clone();
+    // A second update would make the new spec the one to which a failure rolls back.
+    if attempt == Attempt::Repeated {
+        let request = GetServiceRequest {
+            service_id: id.clone(),
+            insert_defaults: false,
+        };
+        let now = client
+            .control()
+            .get_service(request)
+            .await?
+            .into_inner()
+            .service;
+        if now.is_some_and(|now| now.spec_version != stored.spec_version) {
+            return Ok(Sent {
+                id,
+                warnings: Vec::new(),
+            });
+        }
+    }
+    let request = |service: Service| {
+        ready(Ok::<_, Error>(UpdateServiceRequest {
+            service_version: service.meta().version,
+            service_id: service.id,
+            spec: Some(spec.clone()),
+            ..Default::default()
+        }))
+    };
+    let warnings = Box::pin(update_service(client, stored.clone(), request))
+        .await?
+        .warnings;
+    Ok(Sent { id, warnings })
+}
+
+async fn create(
+    client: &Client,
+    stack: &str,
+    spec: &ServiceSpec,
+    attempt: Attempt,
+) -> Result<Sent, Error> {
+    if attempt == Attempt::Repeated {
+        let mut services = state::all_services(client, Some(stack)).await?.into_iter();
+        if let Some(Service { id, .. }) =
+            services.find(|own| own.spec().annotations().name == spec.annotations().name)
+        {
+            return Ok(Sent {
+                id,
+                warnings: Vec::new(),
+            });
+        }
+    }
+    let reply = client
+        .control()
+        .create_service(CreateServiceRequest {
+            spec: Some(spec.clone()),
+        })
+        .await?;
+    let warnings = warnings::read(reply.metadata());
+    let created = reply
+        .into_inner()
+        .service
+        .ok_or_else(|| Error::answer("no service"))?;
+    Ok(Sent {
+        id: created.id,
+        warnings,
     })
 }
 
@@ -225,7 +295,7 @@ async fn begin<'a>(
 ) -> Result<Followed<'a>, Error> {
     let failures = match (&step.action, &step.stored) {
         (Action::Keep | Action::Update(_), Some(stored)) => {
-            Failures::ignoring(&state::tasks(client, vec![stored.id.clone()]).await?)
+            Failures::ignoring(&outlast(|_| state::tasks(client, vec![stored.id.clone()])).await?)
         }
         _ => Failures::default(),
     };

@@ -3,6 +3,7 @@
 //! [`settle`] decides which services keep the rules of Swarm. [`Questions`] names what the nodes must tell about the others,
 //! and [`complete`] applies their [`Findings`]. Only `findings.rs` does I/O.
 
+pub(crate) mod adopted;
 mod answers;
 mod deletions;
 mod domains;
@@ -154,6 +155,9 @@ pub fn complete(
     images::complete(state, stack, wishes, findings, &mut extras);
     extras.deletions = deletions::find(state, stack, wishes, findings);
     uploads::complete(state, stack, wishes, findings, &mut extras);
+    if let Some(project) = &wishes.adopted {
+        adopted::complete(state, stack, project, &mut extras);
+    }
     storage::complete(state, stack, wishes, findings, &mut extras);
     sharing::complete(state, stack, &mut extras);
     updates::complete(state, stack, &mut extras);

@@ -2,15 +2,47 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_compose::Stack;
+use skep_compose::{Project, Stack};
 use skep_model::upload::{self, Mode};
 use skep_proto::skep::StackService;
 
-use crate::{State, plan::runs_in_deploy};
+use crate::{Error, State, plan::runs_in_deploy};
+
+/// Like [`select`], for the names that a user has written. `None` stands for all services.
+pub(crate) fn of_names(
+    state: &State,
+    project: &Project,
+    stack: &Stack,
+    names: &[String],
+) -> Result<Option<BTreeSet<String>>, Error> {
+    let all = BTreeSet::from_iter(
+        stack
+            .spec
+            .services
+            .iter()
+            .map(|service| &service.spec().annotations().name),
+    );
+    let full = names.iter().map(|name| {
+        match [project.full_name(name), name.clone()]
+            .into_iter()
+            .find(|full| all.contains(full))
+        {
+            Some(full) => Ok(full),
+            None if project.inactive.contains(name) => Err(Error::Refused(format!(
+                "the service {name} has a profile; select the profile with --profile"
+            ))),
+            None => Err(Error::Refused(format!(
+                "the file has no service {name}; if you meant the name of the stack, use --name"
+            ))),
+        }
+    });
+    let full = full.collect::<Result<Vec<_>, _>>()?;
+    Ok((!full.is_empty()).then(|| select(state, stack, full)))
+}
 
 /// Returns the named services, with those that they cannot do without: the jobs that they wait for, their dependencies that
 /// do not exist yet, and the services that see the same uploaded files.
-pub fn select(
+pub(crate) fn select(
     state: &State,
     stack: &Stack,
     names: impl IntoIterator<Item = String>,

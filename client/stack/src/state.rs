@@ -7,7 +7,9 @@ use skep_client::{Client, resources};
 use skep_compose::PayloadKind;
 use skep_model::{
     ability::Ability,
-    cluster_image, https,
+    cluster_image,
+    features::Feature,
+    https,
     labels::STACK,
     node,
     rights::Stacks,
@@ -20,8 +22,8 @@ use skep_proto::{
     },
     v1::{
         Annotations, Config, ListConfigsRequest, ListNetworksRequest, ListNodesRequest,
-        ListSecretsRequest, ListServicesRequest, ListTasksRequest, Network, Node, Secret, Service,
-        ServiceSpec, Task, TaskState, list_services_request, list_tasks_request,
+        ListSecretsRequest, ListServicesRequest, ListTasksRequest, Network, Node, NodeRole, Secret,
+        Service, ServiceSpec, Task, TaskState, list_services_request, list_tasks_request,
         node_spec::Availability, node_status::State as NodeState, task_spec::Runtime,
     },
 };
@@ -29,6 +31,7 @@ use skep_proto::{
 use crate::{
     Error,
     origins::{self, Origin},
+    retry::outlast,
 };
 
 /// The objects of all stacks, and the records of one. They are read at slightly different moments.
@@ -77,7 +80,7 @@ pub(crate) struct Stored<'a> {
 impl State {
     /// Reads the cluster.
     pub async fn read(client: &Client, stack: &str) -> Result<Self, Error> {
-        Box::pin(Self::read_all(client, stack)).await
+        outlast(|_| Self::read_all(client, stack)).await
     }
 
     async fn read_all(client: &Client, stack: &str) -> Result<Self, Error> {
@@ -391,6 +394,24 @@ pub async fn services(client: &Client, stack: &str) -> Result<Vec<Service>, Erro
         services if services.is_empty() || stack.is_empty() => Err(unknown(stack)),
         services => Ok(services),
     }
+}
+
+/// Returns all nodes.
+pub async fn nodes(client: &Client) -> Result<Vec<Node>, Error> {
+    let listed = outlast(|_| async {
+        client
+            .control()
+            .list_nodes(ListNodesRequest::default())
+            .await
+    });
+    Ok(listed.await?.into_inner().nodes)
+}
+
+/// Whether a manager lacks a feature.
+pub(crate) fn has_old_manager(nodes: &[Node], feature: Feature) -> bool {
+    nodes
+        .iter()
+        .any(|node| node.role() == NodeRole::Manager && !feature.is_on(node))
 }
 
 pub(crate) fn unknown(stack: &str) -> Error {

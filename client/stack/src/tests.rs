@@ -8,6 +8,9 @@ mod domains;
 mod existing;
 mod image_names;
 mod order;
+mod planner;
+mod preflight;
+mod projects;
 mod rollback;
 mod unset;
 mod versions;
@@ -75,7 +78,7 @@ impl Cluster {
             Some(same.annotations.name.clone())
         });
         let found = found.collect();
-        crate::versions::rename(&self.0, &mut stack, found);
+        crate::versions::rename(&self.0, &mut stack, found).unwrap();
         stack
     }
 
@@ -215,9 +218,17 @@ fn _deploy(
     options: crate::Options,
 ) -> impl Future<Output = Result<u64, Error>> + Send {
     Box::pin(async move {
-        let (state, mut wanted) = (State::read(&client, "shop").await?, Stack::default());
-        crate::prepare(&client, &state, &mut wanted, &[]).await?;
+        let state = State::read(&client, "shop").await?;
         lock.take(&mut drop).await?;
+        crate::preflight::run(
+            &client,
+            &state,
+            &Plan::default(),
+            None,
+            options.timeout,
+            &mut drop,
+        )
+        .await?;
         Box::pin(crate::apply(
             &client,
             &state,

@@ -16,29 +16,18 @@ use skep_proto::{
 
 use crate::{
     Error, image_names,
+    retry::outlast,
     state::{State, Stored},
 };
 
-/// Makes the specs from the files refer to what the cluster has: the versions of secrets and configs with their content,
-/// and the stored `images`. Leaves only the missing versions in the payloads of `stack`.
-///
-/// # Errors
-/// Also fails if a service needs an image of the cluster that is neither among `images` nor built by the stack.
-pub async fn prepare(
+/// Returns the name of the stored version that has the content of each secret and config of a stack.
+pub(crate) async fn find_all(
     client: &Client,
     state: &State,
-    stack: &mut Stack,
-    images: &[ClusterImage],
-) -> Result<(), Error> {
-    let found = try_join_all(
-        stack
-            .payloads
-            .iter()
-            .map(|payload| find(client, state, payload)),
-    )
-    .await?;
-    rename(state, stack, found);
-    pin_images(state, stack, images)
+    stack: &Stack,
+) -> Result<Vec<Option<String>>, Error> {
+    let find = |payload| outlast(move |_| find(client, state, payload));
+    try_join_all(stack.payloads.iter().map(find)).await
 }
 
 /// Makes the specs refer to the stored `images`.
@@ -180,8 +169,44 @@ fn is_version_of(name: &str, first: &str) -> bool {
     name == first || rotation::split(name).0 == first
 }
 
-/// `found` has the stored version of each payload.
-pub(crate) fn rename(state: &State, stack: &mut Stack, found: Vec<Option<String>>) {
+/// Returns the version of a secret that the stack uses. Without services, that is the newest one.
+fn present<'a>(state: &'a State, payload: &Payload) -> Option<&'a str> {
+    let used = BTreeSet::from_iter(
+        state
+            .own_services()
+            .flat_map(|service| references(service.spec())),
+    );
+    let own = state
+        .payloads()
+        .filter(|stored| stored.kind == payload.kind && state.owns(stored.annotations));
+    let names = own.map(|stored| &*stored.annotations.name);
+    let versions = names.filter(|name| is_version_of(name, &payload.spec.annotations().name));
+    versions.max_by_key(|name| {
+        (
+            used.contains(&(payload.kind, *name)),
+            rotation::split(name).1,
+        )
+    })
+}
+
+/// Makes the specs refer to the versions of their secrets and configs, and leaves only the missing versions in the
+/// payloads. `found` has the stored version of each payload. Returns warnings.
+pub(crate) fn rename(
+    state: &State,
+    stack: &mut Stack,
+    mut found: Vec<Option<String>>,
+) -> Result<Vec<String>, Error> {
+    let (mut warnings, mut errors) = (Vec::new(), Vec::new());
+    for (position, problem) in std::mem::take(&mut stack.missing) {
+        found[position] = present(state, &stack.payloads[position]).map(str::to_owned);
+        match &found[position] {
+            Some(name) => warnings.push(format!("{problem}, so the secret {name} stays as it is")),
+            None => errors.push(problem),
+        }
+    }
+    if !errors.is_empty() {
+        return Err(Error::mistakes(errors));
+    }
     let (mut names, mut new) = (Vec::new(), Vec::<Payload>::new());
     for (mut payload, found) in stack.payloads.drain(..).zip(found) {
         names.push(found.unwrap_or_else(|| {
@@ -227,6 +252,7 @@ pub(crate) fn rename(state: &State, stack: &mut Stack, found: Vec<Option<String>
             name.clone_from(version);
         }
     }
+    Ok(warnings)
 }
 
 /// Returns the kind and the name of each reference.

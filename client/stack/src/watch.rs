@@ -3,12 +3,20 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use skep_client::{Progress, convergence::Stage};
-use skep_proto::v1::{Task, TaskState};
+use skep_model::service::is_job;
+use skep_proto::{
+    skep::stack_revision::Outcome,
+    v1::{Task, TaskState},
+};
+
+use crate::{Action, State, Step, compare};
 
 /// The number of failed tasks of one slot after which a deploy gives up.
 const MAX_FAILURES: usize = 3;
 /// The time for which tasks may exit before that counts. Many programs exit until their database answers.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// The time for which a deploy waits for the missing tasks of an unchanged service.
+const DEGRADED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether all tasks run, although perhaps not yet for the monitor period.
 pub(crate) fn is_ready(progress: &Progress) -> bool {
@@ -16,6 +24,26 @@ pub(crate) fn is_ready(progress: &Progress) -> bool {
         progress.stage,
         Stage::Stability { .. } | Stage::Update | Stage::Converged
     )
+}
+
+/// Whether an unchanged service runs with some of its tasks, and has done so for a while. Its other tasks may wait for
+/// a node that is down, which must not hold up the release of another service.
+pub(crate) fn stays_degraded(state: &State, step: &Step, progress: &Progress) -> bool {
+    let good = state
+        .history
+        .iter()
+        .rfind(|revision| revision.outcome() == Outcome::Done);
+    let mut specs = good
+        .into_iter()
+        .flat_map(|revision| &revision.spec().services)
+        .map(|service| service.spec());
+    step.action == Action::Keep
+        && !is_job(&step.spec)
+        && (1..progress.wanted).contains(&progress.ready)
+        && progress.unchanged_for >= DEGRADED_TIMEOUT
+        && specs.any(|spec| {
+            spec.annotations().name == step.name() && compare::update(spec, &step.spec).1.is_empty()
+        })
 }
 
 pub(crate) fn has_failed(task: &Task) -> bool {

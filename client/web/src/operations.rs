@@ -127,7 +127,7 @@ impl Operation {
             Event::Point(volume) => self.add(&format!(
                 "Taking a recovery point of {volume} on its standby."
             )),
-            Event::Warning(text) => self.add(&text),
+            Event::Note(text) | Event::Warning(text) => self.add(&text),
             Event::Log { service, lines, .. } => {
                 self.add(&format!("The last lines of {service}:"));
                 lines.iter().for_each(|line| self.add(line));

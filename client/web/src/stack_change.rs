@@ -139,6 +139,7 @@ impl Request {
         if plan.is_done(&state) {
             return Ok(skep_stack::confirm(client, &state, &plan, OPTIONS, report).await?);
         }
+        skep_stack::preflight::run(client, &state, &plan, None, OPTIONS.timeout, report).await?;
         points::take(client, &state, &plan, report).await?;
         skep_stack::apply(client, &state, &plan, lock, OPTIONS, report).await?;
         Ok(())

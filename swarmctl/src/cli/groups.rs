@@ -10,7 +10,9 @@ const GROUPS: &[(&str, &[&str])] = &[
     ),
     (
         "Application resources",
-        &["volume", "secret", "config", "image", "network", "https"],
+        &[
+            "env", "volume", "secret", "config", "image", "network", "https",
+        ],
     ),
     (
         "Monitoring and debugging",

@@ -1,11 +1,13 @@
 //! The Compose project of the working directory, and the access to the files of this machine.
 
 use std::{
+    collections::BTreeMap,
     env,
     fs::{self, File},
     io::{self, Read as _},
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
-    path::Path,
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
 };
 
 use skep_compose::{Entry, Files, Options, Owner, Project};
@@ -36,7 +38,9 @@ pub(crate) fn this_stack() -> Option<String> {
         .variables
         .get("COMPOSE_FILE")
         .is_some_and(|files| files.contains("/dev/"));
-    (!is_piped).then(|| Project::name_of(&options, &Disk).ok())?
+    (!is_piped)
+        .then(|| Project::locate(&options, &Disk).ok())?
+        .map(|location| location.name)
 }
 
 /// Returns the stack that the user has named, or else that of the working directory.
@@ -50,10 +54,16 @@ pub(super) struct Disk;
 
 impl Files for Disk {
     fn read(&self, path: &Path, limit: usize) -> io::Result<Vec<u8>> {
-        let mut data = Vec::new();
-        File::open(path)?
-            .take(limit as u64)
-            .read_to_end(&mut data)?;
+        // A deploy loads its project more than once, and a pipe gives its content only once.
+        static PIPED: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
+        let mut piped = PIPED.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(data) = piped.get(path) {
+            return Ok(data[..limit.min(data.len())].to_vec());
+        }
+        let (file, mut data) = (File::open(path)?, Vec::new());
+        let is_pipe = !file.metadata()?.is_file() || path == Path::new("/dev/stdin");
+        file.take(limit as u64).read_to_end(&mut data)?;
+        piped.extend(is_pipe.then(|| (path.to_owned(), data.clone())));
         Ok(data)
     }
 

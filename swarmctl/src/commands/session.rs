@@ -3,6 +3,7 @@
 use std::sync::OnceLock;
 
 use skep_client::Client;
+use skep_compose::Confidential;
 use skep_model::rights::{Level, Rights};
 use skep_proto::skep::{Greeting, User};
 
@@ -21,6 +22,8 @@ pub(crate) struct Session<'a> {
     pub manager: ManagerFlags,
     pub format: Format,
     pub io: &'a mut Io,
+    /// The values that progress lines and warnings must not contain.
+    pub confidential: Confidential,
     /// The manager's answer to the user's key. A session without a key has none.
     greeting: OnceLock<Greeting>,
 }
@@ -31,6 +34,7 @@ impl<'a> Session<'a> {
             manager,
             format,
             io,
+            confidential: Confidential::default(),
             greeting: OnceLock::new(),
         }
     }
@@ -118,13 +122,17 @@ impl<'a> Session<'a> {
 
     /// Prints a progress line on stderr. Control characters are replaced, because the text may be untrusted.
     pub(crate) fn print_line(&mut self, line: &str) -> Result<(), Error> {
-        Ok(writeln!(self.io.err, "{}", harmless(line.as_bytes()))?)
+        Ok(writeln!(
+            self.io.err,
+            "{}",
+            harmless(self.confidential.hide(line).as_bytes())
+        )?)
     }
 
     /// Prints warnings on stderr. Control characters are replaced, because the text may be untrusted.
     pub(crate) fn print_warnings(&mut self, warnings: &[String]) -> Result<(), Error> {
         for warning in warnings {
-            let warning = harmless(warning.as_bytes());
+            let warning = harmless(self.confidential.hide(warning).as_bytes());
             writeln!(self.io.err, "warning: {warning}")?;
         }
         Ok(())

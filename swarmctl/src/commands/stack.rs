@@ -1,28 +1,30 @@
 //! `swarmctl deploy` and `swarmctl stack`: their flags, builds and output. The rules are in `skep_stack`.
 
 mod builds;
-mod consent;
 mod deletions;
 mod deploy;
+mod flags;
+mod hand_back;
 mod history;
 mod limit;
 mod lock;
 mod ls;
 mod outage;
-mod planner;
 mod points;
 mod power;
+mod release;
 mod rm;
 mod run;
 mod scan;
 mod show;
 mod source;
 mod uploads;
+mod workspace;
 
 use clap::{Args, Subcommand};
 use skep_stack::{State, Switch, state::services};
 
-pub(crate) use self::{deploy::Deploy, lock::user, run::Run};
+pub(crate) use self::{deploy::Deploy, lock::user, run::Run, source::mistake};
 use super::{Session, list::ListFlags, logs::Logs, project::or_this_stack, service};
 use crate::Error;
 
@@ -33,6 +35,8 @@ pub(crate) enum StackCommand {
     Config(source::Source),
     /// The same as `swarmctl deploy`
     Deploy(Deploy),
+    /// Return an adopted stack to Docker Compose
+    HandBack(hand_back::HandBack),
     /// List the deploys of a stack
     History(history::History),
     Limit(limit::Limit),
@@ -77,6 +81,7 @@ impl StackCommand {
                 session.print_values(&project.to_json(), || project.to_yaml())
             }
             Self::Deploy(command) => Box::pin(command.run(session)).await,
+            Self::HandBack(command) => Box::pin(command.run(session)).await,
             Self::History(command) => command.run(session).await,
             Self::Limit(command) => command.run(session).await,
             Self::Logs(command) => command.of_stack(session).await,

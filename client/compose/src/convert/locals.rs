@@ -11,9 +11,11 @@ use skep_model::{
     labels::STACK,
     service::container,
     upload::{Mode, Upload},
-    volume::anonymous::name_part,
+    volume::{anonymous::name_part, directory},
 };
-use skep_proto::v1::{ContainerSpec, Mount, mount::Type};
+use skep_proto::v1::{
+    ContainerSpec, Mount, SecretReference, mount::Type, secret_reference::Target,
+};
 
 use super::{Converter, view::View};
 use crate::{Entry, Place, files, problem::Result, tree::Value};
@@ -31,6 +33,10 @@ pub struct Source {
     pub path: PathBuf,
     /// Its path for people.
     pub name: String,
+    /// Whether it is a single file.
+    pub is_file: bool,
+    /// Whether its first mount names it by its absolute path, so that the user may mean that path of a node.
+    pub is_absolute: bool,
     /// The volume that it fills. `None` for a read-only copy.
     pub volume: Option<String>,
     /// The relative paths in it that no container sees, because other mounts are there.
@@ -54,15 +60,33 @@ pub(super) struct Locals {
     positions: BTreeMap<PathBuf, usize>,
 }
 
-/// Returns the path of a mount of the user's files.
-fn local_path(entry: View<'_>) -> Option<&Path> {
-    match &entry.node?.get("source")?.value {
-        Value::Local(path) => Some(Path::new(path)),
-        _ => None,
-    }
+/// Whether the file has written the source of a mount as an absolute path.
+fn is_absolute(entry: View<'_>) -> bool {
+    let source = entry.node.and_then(|node| node.get("source"));
+    source.is_some_and(|source| matches!(source.value, Value::Text(_)))
 }
 
 impl<'a> Converter<'a> {
+    /// Returns the path of a mount of the user's files. A path inside the project counts however it is written.
+    fn local_path<'b>(&self, entry: View<'b>) -> Option<&'b Path> {
+        let directory = &self.project.directory;
+        match &entry.node?.get("source")?.value {
+            Value::Local(path) => Some(Path::new(path)),
+            // The cluster has recorded the data of an earlier stack, or of the user, in this directory of a node.
+            Value::Text(path)
+                if directory::name(path).is_some_and(|name| self.written.contains(&name)) =>
+            {
+                None
+            }
+            Value::Text(path) if entry.peek("type") == "bind" && !path.ends_with(".sock") => {
+                let is_inside = directory.parent().is_some()
+                    && files::join(directory, path).starts_with(directory);
+                is_inside.then_some(Path::new(path))
+            }
+            _ => None,
+        }
+    }
+
     /// Decides which paths get volumes.
     pub(super) fn survey_locals(&mut self) {
         let running = self
@@ -77,7 +101,7 @@ impl<'a> Converter<'a> {
         let services = self.root.part("services").entries();
         let mut paths = Vec::new();
         for entry in services.flat_map(|(_, service)| service.items("volumes")) {
-            match local_path(entry) {
+            match self.local_path(entry) {
                 Some(path) if bound.contains(path) => {
                     self.locals.of_nodes.insert(path.to_owned());
                 }
@@ -122,7 +146,8 @@ impl<'a> Converter<'a> {
 
     /// Whether a mount is one of the user's files, and not of the node's.
     pub(super) fn is_local(&self, entry: View<'_>) -> bool {
-        local_path(entry).is_some_and(|path| !self.locals.of_nodes.contains(path))
+        self.local_path(entry)
+            .is_some_and(|path| !self.locals.of_nodes.contains(path))
     }
 
     /// Returns the path whose volume has `path`. Data stays in the volume that has it, whatever the file mounts later.
@@ -161,6 +186,7 @@ impl<'a> Converter<'a> {
     /// Adds the mount of a local path. All mounts inside it must be in `container` already.
     pub(super) fn add_local(
         &mut self,
+        service: &str,
         entry: View<'a>,
         mount: Mount,
         container: &mut ContainerSpec,
@@ -178,6 +204,14 @@ impl<'a> Converter<'a> {
                 )));
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                if let Some(secret) = self.present_secret(service, &mount) {
+                    self.context.warn(entry.problem(format!(
+                        "{name} does not exist, so the secret {} stays as it is",
+                        secret.secret_name
+                    )));
+                    container.secrets.push(secret);
+                    return Ok(());
+                }
                 if !mount
                     .bind_options
                     .is_some_and(|options| options.createmountpoint)
@@ -230,6 +264,19 @@ impl<'a> Converter<'a> {
         Ok(())
     }
 
+    /// Returns the secret that an earlier deploy has made of a mounted file, such as `.env`. A clean clone lacks it.
+    fn present_secret(&self, service: &str, mount: &Mount) -> Option<SecretReference> {
+        let running = self
+            .running(service)
+            .filter(|_| mount.readonly && self.project.has_stored_variables)?;
+        let is_there = |secret: &&SecretReference| matches!(&secret.target, Some(Target::File(file)) if file.name == mount.target);
+        let found = running.secrets.iter().find(is_there)?;
+        Some(SecretReference {
+            secret_id: String::new(),
+            ..found.clone()
+        })
+    }
+
     fn is_small(&self, path: &Path) -> bool {
         let data = self.context.files.read(path, MAX_PAYLOAD + 1);
         !data.is_ok_and(|data| data.len() > MAX_PAYLOAD)
@@ -248,6 +295,7 @@ impl<'a> Converter<'a> {
         let volume = root.as_deref().map(|root| self.volume_name(root));
         let root = root.unwrap_or_else(|| path.to_owned());
         let below = path.strip_prefix(&root).unwrap_or(path);
+        let is_file = matches!(self.context.files.entry(&root, true), Ok(Entry::File(_)));
         let targets = container
             .mounts
             .iter()
@@ -264,6 +312,8 @@ impl<'a> Converter<'a> {
             self.locals.sources.push(Source {
                 name: self.context.name(&root),
                 path: root.clone(),
+                is_file,
+                is_absolute: is_absolute(entry),
                 volume: volume.clone(),
                 hidden: covered.clone(),
                 place: entry.place.clone(),
@@ -280,7 +330,6 @@ impl<'a> Converter<'a> {
         };
         let options = mount.volume_options.get_or_insert_default();
         // The upload of a file is a directory with that file.
-        let is_file = matches!(self.context.files.entry(&root, true), Ok(Entry::File(_)));
         let subpath = root
             .file_name()
             .filter(|_| is_file)

@@ -4,10 +4,10 @@ use skep_model::{
     executor::PROCESS_IMAGE,
     https,
     labels::{
-        AFFINITIES, COMPOSE, DOMAIN, DOMAIN_PORT, FAILOVER, NETWORK_OF, PAUSE, SHARED, STACK,
-        STANDBY,
+        self, AFFINITIES, COMPOSE, DOMAIN, DOMAIN_PORT, FAILOVER, NETWORK_OF, Owner, PAUSE, SHARED,
+        STACK, STANDBY,
     },
-    service::is_job,
+    service::{container, is_job},
     template,
     volume::{anonymous, is_single},
 };
@@ -17,6 +17,15 @@ use skep_proto::v1::{
 
 use super::{Converter, container_of, view::View};
 use crate::problem::Result;
+
+/// The labels of a service that have had their effect under `labels` in all releases with the rules of Compose.
+const ALWAYS_MOVED: [&str; 5] = [
+    STANDBY.name,
+    PAUSE.name,
+    FAILOVER.name,
+    DOMAIN.name,
+    DOMAIN_PORT.name,
+];
 
 /// The parts of the update policy that a file has chosen. A deploy chooses the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,26 +64,12 @@ impl<'a> Converter<'a> {
         }
         self.fix_addresses(service, spec)?;
         let shared = spec.annotations_mut().labels.remove(SHARED.name);
+        self.move_service_labels(service, spec);
         let owner = self.network_owner(service, spec)?;
         let (name, stack) = (
             spec.annotations().name.clone(),
             spec.annotations().labels.get(STACK).cloned(),
         );
-        // A file without `deploy:` has only these labels, and adding that key would change its restarts.
-        for label in [
-            STANDBY.name,
-            PAUSE.name,
-            FAILOVER.name,
-            DOMAIN.name,
-            DOMAIN_PORT.name,
-        ] {
-            if let Some(value) = container_of(spec).labels.remove(label) {
-                spec.annotations_mut()
-                    .labels
-                    .entry(label.to_owned())
-                    .or_insert(value);
-            }
-        }
         if !https::domains(spec).is_empty()
             && https::port(spec).is_none()
             && let Some(port) = https::choose_exposed(&service.texts("expose"))
@@ -118,6 +113,32 @@ impl<'a> Converter<'a> {
             ));
         }
         Ok(())
+    }
+
+    /// Gives the service its labels from under `labels`. A file without `deploy:` has only those, and adding that key
+    /// would change its restarts.
+    fn move_service_labels(&mut self, service: View<'a>, spec: &mut ServiceSpec) {
+        let running = self.running.get(&*spec.annotations().name);
+        let running = running.and_then(|stored| container(stored.spec().task()));
+        for label in labels::names(Owner::Service) {
+            let Some(value) = container_of(spec).labels.get(label).cloned() else {
+                continue;
+            };
+            // An unchanged file must not begin to move tasks or to run jobs.
+            if !ALWAYS_MOVED.contains(&label)
+                && running.is_some_and(|old| old.labels.get(label) == Some(&value))
+            {
+                self.context.warn(service.part("labels").problem(format!(
+                    "the label {label} has had no effect here so far; to apply it, change its value or move it to `deploy.labels`"
+                )));
+                continue;
+            }
+            container_of(spec).labels.remove(label);
+            spec.annotations_mut()
+                .labels
+                .entry(label.to_owned())
+                .or_insert(value);
+        }
     }
 
     fn fix_addresses(&mut self, service: View<'a>, spec: &mut ServiceSpec) -> Result<()> {

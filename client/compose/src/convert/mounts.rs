@@ -127,7 +127,7 @@ impl<'a> Converter<'a> {
         uploads
             .into_iter()
             .try_for_each(|(entry, mount)| match self.rules {
-                Rules::Compose => self.add_local(entry, mount, container),
+                Rules::Compose => self.add_local(name, entry, mount, container),
                 Rules::Swarm => self.copy(entry, &mount, container),
             })
     }
@@ -151,7 +151,7 @@ impl<'a> Converter<'a> {
             && Path::new(&mount.source).starts_with(directory)
         {
             self.context.warn(entry.problem(format!(
-                "{} is a path of the nodes; to upload your own files, write a relative path",
+                "{} stays a path of the nodes, because the cluster has its data there; your own files are not uploaded",
                 mount.source
             )));
         }

@@ -1,6 +1,6 @@
 //! Secrets and configs.
 
-use std::path::Path;
+use std::{io::ErrorKind, path::Path};
 
 use skep_model::{template::GOLANG, validate};
 use skep_proto::v1::{
@@ -165,6 +165,16 @@ impl<'a> Converter<'a> {
             ..Default::default()
         };
         match (given.next(), given.next()) {
+            (Some(("file", file)), None)
+                if kind == "secrets" && !self.context.exists(Path::new(file.as_str())) =>
+            {
+                let problem = self.context.unreadable(
+                    Path::new(file.as_str()),
+                    &ErrorKind::NotFound.into(),
+                    file.place,
+                );
+                self.missing.insert(self.payloads.len(), problem);
+            }
             (Some(("file", file)), None) => {
                 spec.data = self
                     .context

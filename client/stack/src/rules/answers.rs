@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::volume::account::Account;
 use skep_proto::skep::{CompareUploadRequest, DescribeImageRequest, ImageFacts, UploadChanges};
 
+use crate::adoption::Comparison;
+
 /// The questions for one plan.
 #[derive(Debug, Default)]
 pub struct Questions {
@@ -24,4 +26,6 @@ pub struct Findings {
     pub(crate) account: Account,
     /// By the name of the volume.
     pub(crate) uploads: BTreeMap<String, Result<UploadChanges, String>>,
+    /// The differences between the user's files and those of an adopted project.
+    pub(crate) comparisons: Vec<Comparison>,
 }

@@ -1,7 +1,5 @@
 //! Asks the nodes.
 
-use std::time::Duration;
-
 use futures_util::{StreamExt as _, stream};
 use skep_client::{Client, inventory};
 use skep_compose::Stack;
@@ -18,14 +16,14 @@ use super::{
     storage, uploads,
     wanted::Wishes,
 };
-use crate::{Error, State};
+use crate::{
+    Error, State,
+    planner::Purpose,
+    retry::{PAUSE, RECONNECT_TIMEOUT, outlast, outlast_for},
+};
 
 /// The number of questions that are open at a time.
 const PARALLEL: usize = 8;
-
-/// The time for which a node is asked again. It needs a moment to connect after an election or a restart.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(8);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Questions {
     /// Returns what [`complete`](super::complete) must know about a stack.
@@ -40,10 +38,14 @@ impl Questions {
     }
 }
 
-fn or_reason<T>(answer: Result<Response<T>, Status>) -> Result<T, String> {
+/// Asks a node through the leader. An error is the reason why there is no answer.
+async fn ask_node<T, F: Future<Output = Result<Response<T>, Status>>>(
+    mut call: impl FnMut() -> F,
+) -> Result<T, String> {
+    let answer = outlast_for(RECONNECT_TIMEOUT, |_| call()).await;
     answer
         .map(Response::into_inner)
-        .map_err(|status| status.message().to_owned())
+        .map_err(|error| error.to_string())
 }
 
 async fn search(client: &Client, names: Vec<String>) -> Result<Account, Error> {
@@ -52,7 +54,8 @@ async fn search(client: &Client, names: Vec<String>) -> Result<Account, Error> {
     }
     let deadline = Instant::now() + RECONNECT_TIMEOUT;
     loop {
-        let found = inventory::read(client, names.clone(), InventoryDepth::Search).await?;
+        let found =
+            outlast(|_| inventory::read(client, names.clone(), InventoryDepth::Search)).await?;
         if found
             .nodes
             .iter()
@@ -61,7 +64,7 @@ async fn search(client: &Client, names: Vec<String>) -> Result<Account, Error> {
         {
             return Ok(Account(found));
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(PAUSE).await;
     }
 }
 
@@ -71,12 +74,13 @@ async fn compare_imports(client: &Client, account: &mut Account) -> Result<(), E
     if names.is_empty() {
         return Ok(());
     }
-    let compared = inventory::read(client, names, InventoryDepth::Compare).await?;
+    let compared =
+        outlast(|_| inventory::read(client, names.clone(), InventoryDepth::Compare)).await?;
     add_comparison(account, &Account(compared))
 }
 
 impl Findings {
-    /// Asks the nodes. With `is_final`, the deploy follows, so the next tasks may replace the files that the user has asked
+    /// Asks the nodes. If the deploy follows, the next tasks may replace the files that the user has asked
     /// to overwrite.
     ///
     /// # Errors
@@ -85,16 +89,17 @@ impl Findings {
         &mut self,
         client: &Client,
         mut questions: Questions,
-        is_final: bool,
+        purpose: Purpose,
     ) -> Result<(), Error> {
         let deploys = || DeploysClient::new(client.channel());
         questions
             .images
             .retain(|reference, _| !self.images.contains_key(reference));
         let images = stream::iter(questions.images).map(|(reference, request)| async move {
+            let request = &request;
             (
                 reference,
-                or_reason(deploys().describe_image(request).await),
+                ask_node(|| async move { deploys().describe_image(request.clone()).await }).await,
             )
         });
         self.images
@@ -102,13 +107,18 @@ impl Findings {
         self.account = search(client, Vec::from_iter(questions.places)).await?;
         compare_imports(client, &mut self.account).await?;
         let uploads = stream::iter(questions.uploads).map(|mut request| async move {
-            request.overwrite &= is_final;
-            let volume = request.volume.clone();
-            match deploys().compare_upload(request).await {
-                // A volume has its record before a task creates it.
-                Err(status) if status.code() == Code::NotFound => (volume, Ok(Default::default())),
-                answer => (volume, or_reason(answer)),
-            }
+            request.overwrite &= purpose == Purpose::Apply;
+            let request = &request;
+            let compare = || async move {
+                match deploys().compare_upload(request.clone()).await {
+                    // A volume has its record before a task creates it.
+                    Err(status) if status.code() == Code::NotFound => {
+                        Ok(Response::new(Default::default()))
+                    }
+                    answer => answer,
+                }
+            };
+            (request.volume.clone(), ask_node(compare).await)
         });
         self.uploads = uploads.buffer_unordered(PARALLEL).collect().await;
         Ok(())

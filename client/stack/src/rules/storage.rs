@@ -85,8 +85,18 @@ pub(super) fn complete(
             name: &name,
             account,
         };
-        existing.check_writers(&users, extras);
-        if state.copies(&name).next().is_some() {
+        let project = wishes
+            .adopted
+            .as_ref()
+            .filter(|_| extras.adopted.contains(&name));
+        let is_recorded = state.copies(&name).next().is_some();
+        match project {
+            Some(_) if is_recorded => continue,
+            // Its containers stop before any task starts.
+            Some(_) => {}
+            None => existing.check_writers(&users, extras),
+        }
+        if is_recorded {
             match existing.check_primary(&users) {
                 Some(refusal) => extras.errors.push(refusal),
                 None => existing.review_primary(&users, extras),
@@ -99,6 +109,9 @@ pub(super) fn complete(
             .any(|stored| stored.external);
         if is_external {
             shared.extend(directory::is_directory(&name).then_some(name));
+        } else if let Some(project) = project {
+            let node_id = project.node_id.clone();
+            extras.homes.insert(Home { name, node_id });
         } else {
             existing.locate(users, extras);
         }

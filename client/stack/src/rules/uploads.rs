@@ -79,7 +79,7 @@ pub(super) fn complete(
                 scanned,
                 volume,
                 stored: stored.get(&**volume),
-                exists: state.copies(volume).next().is_some(),
+                exists: state.copies(volume).next().is_some() || wishes.adopted.is_some(),
             };
             case.decide(findings.uploads.get(volume), extras)
         }
@@ -104,7 +104,7 @@ struct Case<'a> {
     scanned: &'a Scanned,
     volume: &'a str,
     stored: Option<&'a Upload>,
-    /// Whether a node has the volume.
+    /// Whether a node has the volume, or gets it from an adopted project.
     exists: bool,
 }
 
@@ -162,6 +162,14 @@ impl Case<'_> {
                 stored.clone()
             }
             _ if self.exists => once(""),
+            _ if scanned.has_database && !scanned.is_requested && source.is_absolute => {
+                let path = source.path.display();
+                extras.errors.push(tell(format!(
+                    "{name} is inside the project, and holds a database; to upload it, stop the process that uses it and add \
+                     --upload {name}. To use that directory of a node, run `swarmctl volume create {path} --node NODE`"
+                )));
+                once("")
+            }
             _ if scanned.has_database && !scanned.is_requested => {
                 extras.warnings.push(tell(format!(
                     "{name} holds a database, which is not uploaded, so the service starts empty; to start with it, \

@@ -15,6 +15,7 @@ use skep_model::{
 use skep_proto::v1::{
     ContainerSpec, Node, ServiceSpec, Task, service_spec::Mode, task_spec::Runtime,
 };
+use skep_proto_internal::adoption::{ComposeProject, DataTransfer};
 
 /// What the user asks for besides the file, and the user's files.
 #[derive(Debug, Default)]
@@ -27,6 +28,8 @@ pub struct Wishes {
     pub only: Option<BTreeSet<String>>,
     /// The content of each source of the stack, in their order.
     pub sources: Vec<Scanned>,
+    /// The Compose project whose data the stack takes over.
+    pub adopted: Option<ComposeProject>,
 }
 
 impl Wishes {
@@ -111,6 +114,10 @@ pub struct Extras {
     pub doubled: BTreeSet<String>,
     /// The warnings that a client shows before the deploy.
     pub warnings: Vec<String>,
+    /// The directories and files of an adopted project that become volumes.
+    pub(crate) transfers: Vec<DataTransfer>,
+    /// The names of the volumes and directories that come from that project.
+    pub(super) adopted: BTreeSet<String>,
     pub(super) errors: Vec<String>,
 }
 

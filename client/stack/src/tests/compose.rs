@@ -436,7 +436,8 @@ fn a_named_service_brings_its_jobs_and_its_missing_dependencies() {
       web: {image: app, depends_on: {cache: {condition: service_started}, migrate: {condition: service_completed_successfully}}}";
     let mut cluster = Cluster::new().with_nodes();
     for expected in ["shop_cache shop_migrate shop_web", "shop_migrate shop_web"] {
-        let names = crate::select(&cluster.0, &cluster.convert(file), ["shop_web".to_owned()]);
+        let names =
+            crate::selection::select(&cluster.0, &cluster.convert(file), ["shop_web".to_owned()]);
         assert_eq!(Vec::from_iter(names).join(" "), expected);
         cluster.deploy(file, &World::default());
     }

@@ -28,7 +28,7 @@ volumes: {{data: {{name: 'data$KEY'}}}}"
         .stack(&files, &cluster.0.services, &Default::default())
         .unwrap();
     let found = vec![None; stack.payloads.len()];
-    crate::versions::rename(&cluster.0, &mut stack, found);
+    crate::versions::rename(&cluster.0, &mut stack, found).unwrap();
     let plan = Plan::new(&cluster.0, stack.spec, stack.payloads, Choices::default()).unwrap();
     let losses = crate::unset::losses(&cluster.0, &plan, &project);
     cluster.apply(&plan, Outcome::Done);

@@ -8,7 +8,7 @@ use skep_client::Client;
 use skep_model::{ability::Ability, cluster_image, constraint::go_architecture, node};
 use skep_proto::{
     skep::{Blob, ClusterImage},
-    v1::{ListNodesRequest, Node},
+    v1::Node,
 };
 use skep_stack::{origins, processors::can_join};
 
@@ -84,12 +84,7 @@ pub(crate) struct Pusher {
 
 impl Pusher {
     pub(crate) async fn new(client: &Client) -> Result<Self, Error> {
-        let nodes = client
-            .control()
-            .list_nodes(ListNodesRequest::default())
-            .await?
-            .into_inner()
-            .nodes;
+        let nodes = skep_stack::state::nodes(client).await?;
         let mut counts = BTreeMap::<String, usize>::new();
         for node in nodes.iter().filter(|it| Ability::ClusterImages.is_on(it)) {
             *counts

@@ -2,11 +2,12 @@
 
 use clap::Args;
 use skep_client::Client;
-use skep_compose::Build;
-use skep_model::{cluster_image, image::without_digest, service::container};
-use skep_proto::{Timestamp, skep::ClusterImage};
+use skep_model::cluster_image;
+use skep_proto::skep::ClusterImage;
 use skep_stack::{
-    State, image_names, origins,
+    State,
+    builds::{BuildPolicy, Order},
+    image_names, origins,
     processors::{Need, Target},
 };
 
@@ -36,68 +37,12 @@ pub(super) struct BuildFlags {
 }
 
 impl BuildFlags {
-    /// Leaves the builds that a deploy runs. Returns warnings about others.
-    ///
-    /// # Errors
-    /// If an image that only has a default name does not exist. A registry would have that of a stranger.
-    pub(super) fn choose(
-        &self,
-        builds: &mut Vec<Build>,
-        stored: &[ClusterImage],
-    ) -> Result<Vec<String>, Error> {
-        let (mut warnings, mut chosen) = (Vec::new(), Vec::new());
-        for build in builds.drain(..) {
-            let image = &build.image;
-            if self.no_build {
-                let name = cluster_image::name(image).unwrap_or_default();
-                if !build.is_named && !stored.iter().any(|it| it.names.contains(&name)) {
-                    return Err(Error::Stack(format!(
-                        "the cluster has no image {image}; push it, or deploy without --no-build"
-                    )));
-                }
-            } else if build.is_pulled && !self.build {
-                warnings.push(format!(
-                    "{image} still comes from its registry; --build builds it here"
-                ));
-            } else {
-                chosen.push(build);
-            }
+    pub(super) fn policy(&self) -> BuildPolicy {
+        match (self.build, self.no_build) {
+            (true, _) => BuildPolicy::All,
+            (_, true) => BuildPolicy::Nothing,
+            _ => BuildPolicy::Own,
         }
-        *builds = chosen;
-        Ok(warnings)
-    }
-
-    /// Returns the images to which a rollback has returned, under their names. Without a build, the next deploy keeps
-    /// them, unless another one was pushed since.
-    pub(super) fn restored(&self, state: &State) -> Vec<ClusterImage> {
-        let Some(last) = state
-            .history
-            .iter()
-            .rfind(|revision| self.no_build && revision.rollback_to != 0)
-        else {
-            return Vec::new();
-        };
-        let seconds = |time: Option<Timestamp>| time.map(|time| time.seconds);
-        let restored = state.own_services().filter_map(|service| {
-            let reference = &container(service.spec().task())?.image;
-            let (name, id) = (
-                cluster_image::name(without_digest(reference))?,
-                cluster_image::parse(reference)?.digest?,
-            );
-            let named = state
-                .images
-                .iter()
-                .find(|image| image.names.contains(&name))?;
-            let running = state
-                .images
-                .iter()
-                .find(|image| cluster_image::id(image) == id)?;
-            (seconds(named.pushed) <= seconds(last.time)).then(|| ClusterImage {
-                names: vec![name],
-                ..running.clone()
-            })
-        });
-        restored.collect()
     }
 
     /// Builds all images, and changes nothing in the cluster.
@@ -113,7 +58,7 @@ impl BuildFlags {
         session.io.out.flush()?;
         let mut built = Built::default();
         for order in orders {
-            let (image, results) = (&order.build.image, order.run(session, builder, quiet)?);
+            let (image, results) = (&order.build.image, build(session, order, builder, quiet)?);
             let name = cluster_image::name(image).unwrap_or_default();
             let find = |mut ids: Vec<String>| {
                 ids.sort();
@@ -159,73 +104,55 @@ fn part_ids(image: &ClusterImage) -> Vec<String> {
     ids
 }
 
-/// An image to build, with its processors.
-pub(super) struct Order {
-    pub build: Build,
-    pub targets: Vec<Target>,
-}
-
 /// The result of the build for one processor.
 struct Made<'a> {
     target: &'a Target,
     id: String,
 }
 
-fn is_built(target: &Target) -> bool {
-    matches!(target.need, Need::Required | Need::Optional)
-}
-
-impl Order {
-    /// Names the nodes for which it is not built.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        let left = self.targets.iter().filter(|target| !is_built(target));
-        left.map(|target| target.left_out(&self.build.image))
-    }
-
-    /// Builds it. An optional processor may fail if another one succeeds.
-    fn run(
-        &self,
-        session: &mut Session<'_>,
-        builder: Builder,
-        quiet: bool,
-    ) -> Result<Vec<Made<'_>>, Error> {
-        let (mut made, mut failed) = (Vec::new(), Vec::new());
-        let targets = Vec::from_iter(self.targets.iter().filter(|target| is_built(target)));
-        for &target in &targets {
-            let built = builder
-                .build(&self.build, &target.platform, quiet)
-                .and_then(|id| {
-                    // With a base image that lacks the platform, builders only warn.
-                    let found = (targets.len() > 1)
-                        .then(|| builder.architecture(&id))
-                        .flatten();
-                    match found.filter(|found| found != target.architecture()) {
-                        Some(other) => Err(Error::Image(format!(
-                            "the base image of {} is only for {other}",
-                            self.build.image
-                        ))),
-                        None => Ok(id),
-                    }
-                });
-            match built {
-                Ok(id) => made.push(Made { target, id }),
-                Err(_) if target.need == Need::Optional && failed.len() + 1 < targets.len() => {
-                    failed.push(target.left_out(&self.build.image));
+/// Builds an image. An optional processor may fail if another one succeeds.
+fn build<'a>(
+    session: &mut Session<'_>,
+    order: &'a Order,
+    builder: Builder,
+    quiet: bool,
+) -> Result<Vec<Made<'a>>, Error> {
+    let (mut made, mut failed) = (Vec::new(), Vec::new());
+    let targets = Vec::from_iter(order.built_targets());
+    for &target in &targets {
+        let built = builder
+            .build(&order.build, &target.platform, quiet)
+            .and_then(|id| {
+                // With a base image that lacks the platform, builders only warn.
+                let found = (targets.len() > 1)
+                    .then(|| builder.architecture(&id))
+                    .flatten();
+                match found.filter(|found| found != target.architecture()) {
+                    Some(other) => Err(Error::Image(format!(
+                        "the base image of {} is only for {other}",
+                        order.build.image
+                    ))),
+                    None => Ok(id),
                 }
-                Err(error) if targets.len() > 1 && target.need == Need::Required => {
-                    return Err(Error::Image(format!(
-                        "{error}. The service needs {} for {}; a builder needs QEMU for other architectures, and \
-                         `platform` in the file chooses one",
-                        target.platform,
-                        target.nodes.join(", ")
-                    )));
-                }
-                Err(error) => return Err(error),
+            });
+        match built {
+            Ok(id) => made.push(Made { target, id }),
+            Err(_) if target.need == Need::Optional && failed.len() + 1 < targets.len() => {
+                failed.push(target.left_out(&order.build.image));
             }
+            Err(error) if targets.len() > 1 && target.need == Need::Required => {
+                return Err(Error::Image(format!(
+                    "{error}. The service needs {} for {}; a builder needs QEMU for other architectures, and \
+                         `platform` in the file chooses one",
+                    target.platform,
+                    target.nodes.join(", ")
+                )));
+            }
+            Err(error) => return Err(error),
         }
-        session.print_warnings(&failed)?;
-        Ok(made)
     }
+    session.print_warnings(&failed)?;
+    Ok(made)
 }
 
 /// The images of a deploy.

@@ -2,20 +2,19 @@
 
 use std::{
     collections::BTreeSet,
-    io::{Seek as _, Write as _},
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use skep_stack::rules::{Deleted, Deletion};
 
-use super::{consent::Loss, scan::is_placeholder};
+use super::scan::is_placeholder;
+use crate::commands::git::run as git;
 
 /// The number of files that a message names.
 const MAX_NAMED: usize = 10;
 
-/// Returns the loss of data that a deletion can cause.
-pub(super) fn loss(Deletion { source, deleted }: &Deletion) -> Option<Loss> {
+/// Describes the loss of data that a deletion can cause.
+pub(super) fn loss(Deletion { source, deleted }: &Deletion) -> Option<String> {
     let name = &source.name;
     let text = match deleted {
         Deleted::Files(files) => {
@@ -43,10 +42,7 @@ pub(super) fn loss(Deletion { source, deleted }: &Deletion) -> Option<Loss> {
             "{name} has changed and its node cannot compare it, so the deploy might delete data; repeat it when `swarmctl node ls` shows that node as ready"
         ),
     };
-    Some(Loss {
-        flag: "--allow-delete",
-        text: source.place.problem(text).to_string(),
-    })
+    Some(source.place.problem(text).to_string())
 }
 
 /// Returns those of the missing `files` of a directory that a commit has had. `None` if Git cannot tell.
@@ -91,26 +87,10 @@ fn paths(output: &str) -> BTreeSet<PathBuf> {
     output.split_terminator('\0').map(PathBuf::from).collect()
 }
 
-fn git(directory: &Path, arguments: &str, input: &[PathBuf]) -> Option<String> {
-    let mut file = tempfile::tempfile().ok()?;
-    input
-        .iter()
-        .try_for_each(|path| write!(file, "{}\0", path.display()))
-        .ok()?;
-    file.rewind().ok()?;
-    let output = Command::new("git")
-        .args(arguments.split(' '))
-        .current_dir(directory)
-        .stdin(file)
-        .output()
-        .ok()?;
-    // `check-ignore` exits with 1 if no path is ignored.
-    matches!(output.status.code(), Some(0 | 1))
-        .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
     use super::*;
 
     #[test]
@@ -145,6 +125,8 @@ mod tests {
             let source = skep_compose::Source {
                 path: root.path().join(path),
                 name: path.to_owned(),
+                is_file: false,
+                is_absolute: false,
                 volume: None,
                 hidden: BTreeSet::new(),
                 place: Default::default(),

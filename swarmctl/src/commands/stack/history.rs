@@ -36,10 +36,14 @@ impl History {
         if session.format == Format::Json {
             return session.print_lines(&history);
         }
+        let variables = history::changed_variables(&client, &stack).await?;
         let mut table = Table::new(["REVISION", "DEPLOYED", "BY", "RESULT", "COMMIT", "CHANGES"]);
         for (index, revision) in history.iter().enumerate() {
             let [time, outcome] = summary(revision);
-            let changes = changes(revision, history.get(index + 1));
+            let mut changes = changes(revision, history.get(index + 1));
+            if let Some(names) = variables.get(&revision.number) {
+                changes += &format!("; variables {names}");
+            }
             table.row([
                 revision.number.to_string(),
                 time,

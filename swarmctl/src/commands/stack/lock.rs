@@ -63,6 +63,7 @@ pub(super) fn print(session: &mut Session<'_>, stack: &str, width: usize, event:
         Event::Point(volume) => session.print_line(&format!(
             "Taking a recovery point of {volume} on its standby."
         )),
+        Event::Note(text) => session.print_line(&text),
         Event::Warning(text) => session.print_warnings(&[text]),
         Event::Progress { service, text } => {
             session.print_line(&format!("{service:width$}  {}", one_line(&text)))

@@ -3,11 +3,14 @@
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::{Client, resources};
 use skep_model::{cluster_image, rights::Level};
-use skep_proto::{
-    skep::{ClusterImage, RemoveImageRequest, RemoveLocalVolumeRequest, VolumeRecord},
-    v1::ListNodesRequest,
+use skep_proto::skep::{ClusterImage, RemoveImageRequest, RemoveLocalVolumeRequest, VolumeRecord};
+use skep_proto_internal::variables::ChangeVariablesRequest;
+use skep_stack::{
+    KeptPayload, Lock, Removal, State,
+    retry::{self, outlast},
+    state,
+    variables::{self, Detail},
 };
-use skep_stack::{KeptPayload, Lock, Removal, State, state};
 
 use super::lock::with_lock;
 use crate::{
@@ -18,7 +21,7 @@ use crate::{
 /// Removes stacks with their history, and waits until their tasks have stopped.
 #[derive(Debug, Args)]
 pub(crate) struct Rm {
-    /// Also delete the volumes of the stack with their data, and its own images. External volumes and directories of nodes stay
+    /// Also delete the volumes of the stack with their data, its stored variables, and its own images. External volumes and directories of nodes stay
     #[arg(short, long)]
     volumes: bool,
     /// Do not ask before data is deleted
@@ -37,13 +40,26 @@ impl Rm {
         let (client, mut many) = (session.connect().await?, Many::default());
         for stack in &self.stacks {
             session.require(Level::Admin, Some(stack))?;
-            let doomed = self.doomed(session, &client, stack).await?;
+            let stored = variables::list(&client, stack, Detail::Names).await?;
+            let count = stored.as_ref().map_or(0, Vec::len);
+            let doomed = self.doomed(session, &client, stack, count).await?;
             let work = async |session: &mut Session<'_>, lock: &_| {
-                remove(session, &client, stack, &doomed, lock).await?;
-                match self.volumes {
-                    true => remove_images(&client, stack).await,
-                    false => Ok(()),
+                let has_remains = !doomed.is_empty() || self.volumes && count > 0;
+                remove(session, &client, stack, &doomed, has_remains, lock).await?;
+                if self.volumes {
+                    remove_images(&client, stack).await?;
                 }
+                if self.volumes && stored.is_some() {
+                    let request = ChangeVariablesRequest {
+                        stack: stack.clone(),
+                        purge: true,
+                        ..Default::default()
+                    };
+                    variables::change(&client, request).await?;
+                } else if count > 0 {
+                    session.print_line(&format!("The stored variables stay. `swarmctl stack rm --volumes {stack}` deletes them with the data."))?;
+                }
+                Ok(())
             };
             match with_lock(session, &client, stack, work).await {
                 Ok(()) => writeln!(session.io.out, "{stack}")?,
@@ -60,6 +76,7 @@ impl Rm {
         session: &mut Session<'_>,
         client: &Client,
         stack: &str,
+        variables: usize,
     ) -> Result<Vec<VolumeRecord>, Error> {
         if !self.volumes {
             return Ok(Vec::new());
@@ -69,11 +86,12 @@ impl Rm {
         let names = copies
             .iter()
             .map(|copy| format!("{} on {}", copy.name, state.node_name(&copy.node_id)));
-        if !copies.is_empty() && !self.yes {
-            session.io.confirm(&format!(
-                "Delete all data in {}?",
-                Vec::from_iter(names).join(", ")
-            ))?;
+        let stored = (variables > 0).then(|| format!("the stored variables of {stack}"));
+        let names = Vec::from_iter(names.chain(stored));
+        if !names.is_empty() && !self.yes {
+            session
+                .io
+                .confirm(&format!("Delete all data in {}?", names.join(", ")))?;
         }
         Ok(copies)
     }
@@ -81,17 +99,15 @@ impl Rm {
 
 /// Removes the images that only this stack can run.
 async fn remove_images(client: &Client, stack: &str) -> Result<(), Error> {
-    let names = resources::list::<ClusterImage>(client)
+    let names = outlast(|_| resources::list::<ClusterImage>(client))
         .await?
         .into_iter()
         .flat_map(|(_, image)| image.names);
     for name in
         names.filter(|name| cluster_image::owner(name).is_some_and(|(owner, _)| owner == stack))
     {
-        client
-            .images()
-            .remove_image(RemoveImageRequest { name })
-            .await?;
+        let request = &RemoveImageRequest { name };
+        retry::write(|| async move { client.images().remove_image(request.clone()).await }).await?;
     }
     Ok(())
 }
@@ -101,6 +117,7 @@ async fn remove(
     client: &Client,
     stack: &str,
     doomed: &[VolumeRecord],
+    has_remains: bool,
     lock: &Lock,
 ) -> Result<(), Error> {
     let Removal {
@@ -109,9 +126,9 @@ async fn remove(
         failures,
         mut history,
     } = match skep_stack::remove(client, stack, lock).await {
-        // An earlier command has left only the volumes.
+        // An earlier command has left only the volumes or the variables.
         Err(skep_stack::Error::Refused(_))
-            if !doomed.is_empty() && state::all_services(client, Some(stack)).await?.is_empty() =>
+            if has_remains && state::all_services(client, Some(stack)).await?.is_empty() =>
         {
             Removal::default()
         }
@@ -121,23 +138,25 @@ async fn remove(
     failures
         .into_iter()
         .for_each(|error| many.failed(error.into()));
-    let nodes = client
-        .control()
-        .list_nodes(ListNodesRequest::default())
-        .await?
-        .into_inner()
-        .nodes;
+    let nodes = state::nodes(client).await?;
     for copy in doomed {
-        let request = RemoveLocalVolumeRequest {
+        let request = &RemoveLocalVolumeRequest {
             name: copy.name.clone(),
             node_id: copy.node_id.clone(),
             // A node that has left can never delete its copy.
             force: nodes.iter().all(|node| node.id != copy.node_id),
         };
-        match client.local_volumes().remove_local_volume(request).await {
-            Ok(_) => drop(volumes.remove(&copy.name)),
-            Err(status) => {
-                many.failed(status.into());
+        match retry::write(|| async move {
+            client
+                .local_volumes()
+                .remove_local_volume(request.clone())
+                .await
+        })
+        .await
+        {
+            Ok(()) => drop(volumes.remove(&copy.name)),
+            Err(error) => {
+                many.failed(error.into());
                 // The revisions stay for the next attempt.
                 history.clear();
             }

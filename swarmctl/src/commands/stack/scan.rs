@@ -278,6 +278,8 @@ mod tests {
         let source = Source {
             path: path.to_owned(),
             name: "dir".to_owned(),
+            is_file: false,
+            is_absolute: false,
             volume: Some("dir".to_owned()),
             hidden: [PathBuf::from("hidden")].into(),
             place: Default::default(),

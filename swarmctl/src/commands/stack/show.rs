@@ -1,14 +1,19 @@
 //! Prints the plan of a deploy.
 
 use serde_json::json;
+use skep_client::Client;
 use skep_model::service::{container, is_job};
 use skep_stack::{
     Action,
-    planned_volumes::{Content, PlannedVolume},
+    builds::Order,
+    history,
+    planned_volumes::{self, Content, PlannedVolume},
+    planner::{Goal, Planned},
     rules::Copied,
+    variables,
 };
 
-use super::{builds::Order, planner::Planned};
+use super::uploads::Uploads;
 use crate::{
     Error,
     commands::Session,
@@ -18,15 +23,152 @@ use crate::{
 /// The number of changed files of a volume that a plan names.
 const MAX_COPIED: usize = 50;
 
-pub(super) fn plan(
+/// A line of the plan.
+struct Row {
+    action: String,
+    kind: String,
+    name: String,
+    details: String,
+}
+
+fn row(action: &str, kind: &str, name: &str, details: &str) -> Row {
+    let [action, kind, name, details] = [action, kind, name, details].map(str::to_owned);
+    Row {
+        action,
+        kind,
+        name,
+        details,
+    }
+}
+
+pub(super) async fn plan(
     session: &mut Session<'_>,
+    client: &Client,
+    goal: &Goal,
     planned: &Planned,
-    uploads: &[&str],
+    uploads: &Uploads,
+) -> Result<(), Error> {
+    let Planned {
+        state,
+        plan,
+        origin,
+        ..
+    } = planned;
+    session.print_warnings(&plan.warnings)?;
+    session.print_line(&format!("Stack {}, from {origin}", state.stack))?;
+    if let Goal::Revision(_) = goal {
+        session.print_warnings(&[history::rollback_warning(state)])?;
+    }
+    let uploads = Vec::from_iter(
+        uploads
+            .missing(state, plan)
+            .into_iter()
+            .map(|position| uploads.name(position)),
+    );
+    let mut volumes = Box::pin(planned_volumes::read(client, state, plan)).await;
+    let transfers = Vec::from_iter(
+        planned
+            .takeover
+            .iter()
+            .flat_map(|takeover| &takeover.transfers),
+    );
+    volumes.retain(|volume| {
+        transfers
+            .iter()
+            .all(|transfer| transfer.volume != volume.name)
+    });
+    let mut all = adoption_rows(goal, planned);
+    all.extend(variable_rows(planned));
+    all.extend(rows(planned, &uploads));
+    for row in &mut all {
+        row.details = plan.confidential.hide(&row.details);
+        if row.kind == "image" {
+            row.name = plan.confidential.hide(&row.name);
+        }
+    }
+    print(session, &state.stack, all, &volumes)?;
+    let changed = plan.steps.iter().filter(|step| step.action != Action::Keep);
+    let doubled = Vec::from_iter(
+        changed
+            .map(|step| step.name())
+            .filter(|name| plan.doubled.contains(*name)),
+    );
+    if !doubled.is_empty() {
+        session.print_line(&format!(
+            "An update briefly runs the old and the new task side by side in {}. To prevent that, set `deploy.update_config.order: stop-first`.",
+            doubled.join(", ")
+        ))?;
+    }
+    Ok(())
+}
+
+fn adoption_rows(goal: &Goal, planned: &Planned) -> Vec<Row> {
+    let Some((adoption, takeover)) = goal.adoption().zip(planned.takeover.as_ref()) else {
+        return Vec::new();
+    };
+    let node = planned.state.node_name(&adoption.project.node_id);
+    let containers = adoption.project.containers.iter();
+    let stopped = containers.map(|container| {
+        row(
+            "stop",
+            "container",
+            &container.name,
+            &format!("on {node}, for good"),
+        )
+    });
+    let stored = variables::flatten(&adoption.variables).into_iter();
+    let stored = stored.map(|variable| {
+        row(
+            "store",
+            "variable",
+            &variable.name,
+            &format!("from {}", variable.file),
+        )
+    });
+    let transfers = takeover.transfers.iter();
+    let adopted = transfers.map(|transfer| {
+        row(
+            "adopt",
+            "volume",
+            &transfer.volume,
+            &format!("from {} on {node}", transfer.source),
+        )
+    });
+    stored.chain(stopped).chain(adopted).collect()
+}
+
+fn variable_rows(planned: &Planned) -> Vec<Row> {
+    let differences = planned.differences.iter();
+    let sources = differences.map(|difference| {
+        row(
+            "use",
+            "variable",
+            &difference.name,
+            &difference.winner.to_string(),
+        )
+    });
+    let changes = planned.plan.variables.iter().map(|(name, services)| {
+        let services = Vec::from_iter(services.iter().map(String::as_str)).join(", ");
+        row("change", "variable", name, &format!("in {services}"))
+    });
+    sources.chain(changes).collect()
+}
+
+fn print(
+    session: &mut Session<'_>,
+    stack: &str,
+    rows: Vec<Row>,
     volumes: &[PlannedVolume],
 ) -> Result<(), Error> {
-    let (stack, rows) = (&planned.state.stack, rows(planned, uploads));
     if session.format == Format::Json {
-        let changes = rows.iter().map(|[action, kind, name, details]| json!({ "action": action, "kind": kind, "name": name, "details": details }));
+        let changes = rows.iter().map(
+            |Row {
+                 action,
+                 kind,
+                 name,
+                 details,
+             }| json!({ "action": action, "kind": kind, "name": name, "details": details }),
+        );
         let volumes = volumes.iter().map(|volume| json!({ "name": volume.name, "node": volume.node, "details": volume.to_string() }));
         session.print_values(
             &json!({ "stack": stack, "plan": changes.collect::<Vec<_>>(), "volumes": volumes.collect::<Vec<_>>() }),
@@ -34,7 +176,8 @@ pub(super) fn plan(
         )?;
     } else {
         let mut table = Table::new(["ACTION", "KIND", "NAME", "DETAILS"]);
-        rows.into_iter().for_each(|row| table.row(row));
+        rows.into_iter()
+            .for_each(|row| table.row([row.action, row.kind, row.name, row.details]));
         for volume in volumes {
             let action = match volume.content {
                 Content::Empty | Content::Uploaded => "create",
@@ -47,7 +190,7 @@ pub(super) fn plan(
     Ok(session.io.out.flush()?)
 }
 
-fn rows(planned: &Planned, uploads: &[&str]) -> Vec<[String; 4]> {
+fn rows(planned: &Planned, uploads: &[&str]) -> Vec<Row> {
     let Planned {
         plan,
         builds,
@@ -55,7 +198,8 @@ fn rows(planned: &Planned, uploads: &[&str]) -> Vec<[String; 4]> {
         ..
     } = planned;
     let mut rows = Vec::new();
-    let mut add = |row: [&str; 4]| rows.push(row.map(str::to_owned));
+    let mut add =
+        |[action, kind, name, details]: [&str; 4]| rows.push(row(action, kind, name, details));
     for Order { build, .. } in builds {
         add([
             "build",

@@ -38,27 +38,33 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Reads the project, and prints its warnings.
-    pub(super) fn load(self, session: &mut Session<'_>) -> Result<Project, Error> {
-        let path = |it: PathBuf| {
+    pub(super) fn options(&self) -> Result<Options, Error> {
+        let path = |it: &PathBuf| {
             if it.as_os_str() == "-" {
                 "/dev/stdin".into()
             } else {
-                it
+                it.clone()
             }
         };
-        let options = Options {
-            files: self.files.into_iter().map(path).collect(),
-            env_files: self.env_files,
-            name: self.name,
-            profiles: self.profiles,
+        Ok(Options {
+            files: self.files.iter().map(path).collect(),
+            env_files: self.env_files.clone(),
+            name: self.name.clone(),
+            profiles: self.profiles.clone(),
             ..options()?
-        };
-        let project =
-            Project::load(&options, &Disk).map_err(|problem| Error::Stack(problem.to_string()))?;
+        })
+    }
+
+    /// Reads the project without its stored variables, and prints its warnings.
+    pub(super) fn load(self, session: &mut Session<'_>) -> Result<Project, Error> {
+        let project = Project::load(&self.options()?, &Disk).map_err(mistake)?;
         warn(session, &project.warnings)?;
         Ok(project)
     }
+}
+
+pub(crate) fn mistake(problem: Problem) -> Error {
+    Error::Stack(problem.to_string())
 }
 
 pub(super) fn warn(session: &mut Session<'_>, warnings: &[Problem]) -> Result<(), Error> {

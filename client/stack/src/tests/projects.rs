@@ -1,0 +1,215 @@
+//! Deploys beside a project of Docker Compose on the node `n2`.
+
+use skep_model::service::container;
+use skep_proto_internal::adoption::{
+    AdoptionJournal, ComposeContainer, ComposeMount, ComposeProject, FindProjectResponse,
+    adoption_journal::Phase, compose_mount::Kind,
+};
+
+use super::{planner::Laptop, *};
+use crate::{
+    adoption::{Adoption, search},
+    planner::{DeployOptions, Planned},
+};
+
+/// Reads `SOURCE:TARGET[:ro]`. A source without a slash is a volume.
+fn mount(text: &str) -> ComposeMount {
+    let parts = Vec::from_iter(text.split(':'));
+    let is_bind = parts[0].starts_with('/');
+    ComposeMount {
+        kind: if is_bind { Kind::Bind } else { Kind::Volume }.into(),
+        name: if is_bind { "" } else { parts[0] }.to_owned(),
+        source: if is_bind {
+            parts[0].to_owned()
+        } else {
+            format!("/docker/{}", parts[0])
+        },
+        target: parts[1].to_owned(),
+        is_writable: parts.len() == 2,
+    }
+}
+
+fn project(mounts: &str, is_running: bool) -> ComposeProject {
+    let container = ComposeContainer {
+        name: "shop-app-1".into(),
+        service: "app".into(),
+        number: 1,
+        image: "docker.io/library/db:1".into(),
+        digest: format!("sha256:{}", "a".repeat(64)),
+        mounts: mounts.split_whitespace().map(mount).collect(),
+        is_running,
+        ..Default::default()
+    };
+    ComposeProject {
+        node_id: "n2".into(),
+        directory: "/srv/shop".into(),
+        containers: vec![container],
+        ..Default::default()
+    }
+}
+
+fn adopt(project: ComposeProject, settings: &str) -> Result<Planned, Error> {
+    let file = format!("services: {{app: {{{settings}}}}}\nvolumes: {{data: {{}}}}");
+    let choices = DeployOptions {
+        adoption: Some(Adoption {
+            project,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    Cluster::new().with_nodes().plan_from(
+        Laptop::new(&[("compose.yaml", &file)]),
+        Default::default(),
+        &choices,
+    )
+}
+
+#[test]
+fn each_mount_with_data_finds_its_place_or_stops_the_adoption() {
+    for (old, new, expected) in [
+        ("shop_data:/d", "data:/d", Ok("/docker/shop_data>shop_data")),
+        ("abc:/anonymous", "", Ok("/docker/abc>shop_app.anonymous.1")),
+        (
+            "/srv/shop/data:/d",
+            "./data:/d",
+            Ok("/srv/shop/data>shop_local.data"),
+        ),
+        (
+            "/srv/shop/data:/d /srv/shop/data/db:/db:ro",
+            "./data:/d, './data/db:/db:ro'",
+            Ok("/srv/shop/data>shop_local.data"),
+        ),
+        (
+            "/srv/shop/data:/d",
+            "data:/d",
+            Ok("/srv/shop/data>shop_data"),
+        ),
+        (
+            "/mnt/db:/d /var/run/docker.sock:/s /srv/shop/conf:/c:ro",
+            "/mnt/db:/d",
+            Ok(""),
+        ),
+        ("/srv/shop/data:/d", "", Err("would not get that data")),
+        (
+            "/mnt/db:/d",
+            "/mnt/other:/d",
+            Err("would not get that data"),
+        ),
+        (
+            "abc:/d/inner /srv/shop/data:/d",
+            "./data:/d",
+            Err("abc at /d/inner"),
+        ),
+        (
+            "/srv/shop/a:/a /srv/shop/b:/b",
+            "data:/a, data:/b",
+            Err("use the same mounts"),
+        ),
+        (
+            "/srv/shop/data:/d /srv/shop/data/x:/x",
+            "./data:/d, /srv/shop/data/x:/x",
+            Err("by its absolute path"),
+        ),
+    ] {
+        match (
+            adopt(
+                project(old, true),
+                &format!("image: 'db:1', volumes: [{new}]"),
+            ),
+            expected,
+        ) {
+            (Ok(planned), Ok(expected)) => {
+                let transfers = planned.takeover.unwrap().transfers.into_iter();
+                let transfers = Vec::from_iter(
+                    transfers.map(|transfer| format!("{}>{}", transfer.source, transfer.volume)),
+                );
+                assert_eq!(transfers.join(" "), expected);
+                assert!(
+                    !planned.plan.homes.is_empty()
+                        && planned.plan.homes.iter().all(|home| home.node_id == "n2"),
+                    "{old}"
+                );
+            }
+            (Err(error), Err(expected)) => {
+                assert!(error.to_string().contains(expected), "{old}: {error}")
+            }
+            (found, _) => panic!("{old}: {:?}", found.map(|planned| planned.takeover)),
+        }
+    }
+}
+
+#[test]
+fn the_stack_keeps_the_image_variables_and_node_of_a_container() {
+    for (image, is_kept) in [("db:1", true), ("db:2", false)] {
+        let planned = adopt(project("", true), &format!("image: '{image}'")).unwrap();
+        assert_eq!(
+            container(planned.plan.steps[0].spec.task())
+                .unwrap()
+                .image
+                .contains('@'),
+            is_kept
+        );
+        assert_eq!(planned.takeover.unwrap().keeps_images, is_kept);
+    }
+    for (entries, losses) in [("'KEY={{a}}', NEW=1", 0), ("KEY=b", 1), ("NEW=1", 1)] {
+        let mut old = project("", true);
+        old.containers[0].environment = [("KEY".to_owned(), "{{a}}".to_owned())].into();
+        assert_eq!(
+            adopt(old, &format!("image: a, environment: [{entries}]"))
+                .unwrap()
+                .losses
+                .len(),
+            losses,
+            "{entries}"
+        );
+    }
+    let error = adopt(project("", true), "image: a, network_mode: host").unwrap_err();
+    assert!(error.to_string().contains("node.hostname == n2"), "{error}");
+}
+
+#[test]
+fn a_project_blocks_a_new_stack_unless_it_has_been_replaced() {
+    let found = |is_running, phase: Option<Phase>| {
+        let journal = phase.map(|phase| AdoptionJournal {
+            phase: phase.into(),
+            ..Default::default()
+        });
+        FindProjectResponse {
+            projects: vec![ComposeProject {
+                journal,
+                ..project("", is_running)
+            }],
+            ..Default::default()
+        }
+    };
+    // The last two columns tell whether a plain deploy goes on, and whether `--adopt` adopts.
+    for (is_running, phase, has_volumes, passes, adopts) in [
+        (true, None, false, false, true),
+        (false, None, false, false, true),
+        (false, None, true, true, true),
+        (true, None, true, false, true),
+        (false, Some(Phase::Stopping), true, false, true),
+        (false, Some(Phase::Switched), true, false, true),
+        (false, Some(Phase::Done), false, true, false),
+        (true, Some(Phase::Done), true, false, true),
+    ] {
+        let mut state = Cluster::new().with_nodes().0;
+        state
+            .labelled
+            .extend(has_volumes.then(|| "shop_data".to_owned()));
+        let found = found(is_running, phase);
+        assert_eq!(
+            search::check_absent(&state, &found).is_ok(),
+            passes,
+            "{found:?}"
+        );
+        assert_eq!(
+            search::choose(&state, found.clone()).unwrap().is_some(),
+            adopts,
+            "{found:?}"
+        );
+    }
+    let existing = Cluster::after(&["services: {app: {image: a}}"]).0;
+    assert!(search::choose(&existing, found(true, None)).is_err());
+    assert!(search::choose(&existing, FindProjectResponse::default()).is_err());
+}
