@@ -1,0 +1,190 @@
+"""`deploy --adopt` takes a project over from Docker Compose, and `stack hand-back` returns it.
+
+Both nodes have a Docker engine. Only node2 runs its tasks there. Projects in /var/lib are on the file system of the
+volumes, and those in /opt are not.
+"""
+
+import contextlib
+import http.client
+import itertools
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from cluster import ENGINE, Cluster, Node, lines_with, request
+from compose.targets import COMPOSE
+from laptops import Checkout
+from oracle.image import image
+from waiting import Load, wait
+
+ONLY_KINDS = "docker+docker"
+PLACES = ["/files", "/named", "/anonymous", "/host"]
+SERVER = {"Cmd": ["httpd", "-f", "-p", "80", "-h", "/www"], "StopSignal": "SIGKILL", "Env": ["PATH=/bin"]}
+ORDER = f"""#!/bin/sh
+for place in {" ".join(PLACES)}; do echo $QUERY_STRING >>$place/orders || exit; done
+printf 'Content-Type: application/json\\r\\n\\r\\n"%s"' "$PASSWORD $TOKEN $(cat /run/secrets/key)"
+"""
+NUMBERS = itertools.count(1)
+
+
+@pytest.fixture(scope="module")
+def cluster(booted: Cluster) -> Cluster:
+    booted.manager.settings["SWARM_EXECUTOR"] = "oci"
+    return booted.start()
+
+
+class Shop:
+    """A project that Compose runs. Its variables, its secret and its data are only on its server."""
+
+    def __init__(self, cluster: Cluster, node: Node, parent: str) -> None:
+        number = next(NUMBERS)
+        self.cluster, self.node, self.name, self.port = cluster, node, f"shop{number}", 8000 + number
+        self.directory, self._items = f"{parent}/{self.name}", itertools.count()
+        self.orders: list[str] = []
+        self.laptop = self.clone("admin")
+        files = {"compose.yaml": json.dumps(self.file()), "order": ORDER, ".env": "PASSWORD=beeswax\n"}
+        node.run(f"mkdir -p {self.directory}")
+        for name, text in (files | {"app.env": "TOKEN=propolis\n", "key": "pollen"}).items():
+            node.path(f"{self.directory}/{name}").write_text(text)
+        self.compose("up --detach", before="chmod +x order")
+        self.check()
+
+    def file(self, **changes: object) -> dict[str, Any]:
+        mounts = ["./data:/files", "named:/named", f"/opt/{self.name}-host:/host", "./order:/www/cgi-bin/order:ro"]
+        app = {
+            "image": image(SERVER | {"Volumes": {"/anonymous": {}}}),
+            "restart": "always",
+            "environment": {"PASSWORD": "${PASSWORD:?}"},
+            "env_file": "app.env",
+            "secrets": ["key"],
+            "ports": [f"{self.port}:80"],
+            "volumes": mounts,
+            "deploy": {"update_config": {"monitor": "1s"}},
+        }
+        return {"services": {"app": app | changes}, "volumes": {"named": {}}, "secrets": {"key": {"file": "key"}}}
+
+    def clone(self, user: str, role: str = "admin") -> Checkout:
+        checkout = Checkout(self.cluster, self.name, user, role)
+        checkout.write("compose.yaml", self.file())
+        checkout.write("order", ORDER)
+        checkout.shell("chmod +x order")
+        return checkout
+
+    def compose(self, arguments: str, before: str = "true") -> str:
+        return self.node.run(f"cd {self.directory}; {before}; DOCKER_HOST=unix://{ENGINE} {COMPOSE} {arguments}")
+
+    def order(self) -> str:
+        item = f"jar{next(self._items)}"
+        answer = request(self.cluster.client.connect(self.node.address, self.port, timeout=2), f"/cgi-bin/order?{item}")
+        self.orders.append(item)
+        return str(answer)
+
+    def try_order(self) -> None:
+        with contextlib.suppress(OSError, ValueError, AssertionError, http.client.HTTPException):
+            self.order()
+
+    def runs_under_compose(self) -> bool:
+        return bool(self.compose("ps --quiet --status running"))
+
+    def check(self) -> None:
+        """The shop must answer with its passwords, and have each acknowledged order in each place."""
+        assert wait("the shop", self.order) == "beeswax propolis pollen"
+        acknowledged = set(self.orders)
+        for place in PLACES:
+            if self.runs_under_compose():
+                stored = self.compose(f"exec -T app cat {place}/orders </dev/null")
+            else:
+                stored = self.laptop.run(f"exec -n app -- cat {place}/orders")
+            assert not acknowledged - set(stored.split()), place
+
+
+@pytest.fixture
+def shop(cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[Shop]:
+    index, parent = getattr(request, "param", (1, "/var/lib"))
+    shop = Shop(cluster, cluster.nodes[index], parent)
+    with Load(shop.try_order):
+        yield shop
+    cluster.manager.run(f"swarmctl stack rm {shop.name}", check=False)
+    shop.compose("down")
+
+
+@pytest.mark.parametrize("shop", [(1, "/var/lib"), (0, "/opt")], ids=["docker-rename", "oci-copy"], indirect=True)
+def test_a_project_moves_in_is_deployed_from_clones_and_moves_out(shop: Shop) -> None:
+    laptop, pipeline = shop.laptop, shop.clone("ci", "deployer")
+    for checkout in laptop, pipeline:
+        assert lines_with(checkout.run("deploy", 1), shop.node.name, "running Compose project", "deploy --adopt")
+    laptop.write(".env", "PASSWORD=development\n")
+    plan = laptop.run("deploy --adopt --dry-run")
+    assert lines_with(plan, "adopt", f"{shop.name}_local.data", f"{shop.directory[1:]}/data"), plan
+    assert shop.runs_under_compose() and "PASSWORD" not in laptop.run("env ls")
+
+    output = laptop.run("deploy --adopt")
+    assert not shop.runs_under_compose() and not lines_with(output, "(beeswax|propolis|pollen)")
+    shop.check()
+    for checkout in laptop, pipeline:
+        assert "is up to date" in checkout.run("deploy")
+    laptop.run("deploy --adopt --check")
+    assert "No problems" in wait("a healthy cluster", lambda: laptop.run("doctor"), pause=1)
+
+    assert "--start" not in laptop.run("stack hand-back")
+    shop.check()
+    assert shop.runs_under_compose() and shop.node.path(f"{shop.directory}/data/orders").exists()
+    assert "running Compose project" in pipeline.run("deploy", 1)
+
+
+def test_a_stack_that_does_not_come_up_gives_way_only_if_that_is_safe(shop: Shop) -> None:
+    laptop, failing = shop.laptop, {"command": "sh -c 'touch /files/migrated; exit 3'", "restart": "no"}
+    laptop.write("compose.yaml", shop.file(**failing))
+    assert "are started again" in laptop.run("deploy --adopt", 4)
+    shop.check()
+    assert shop.runs_under_compose()
+
+    newer = image(SERVER | {"Volumes": {"/anonymous": {}}, "Labels": {"version": "2"}})
+    laptop.write("compose.yaml", shop.file(image=newer, command="false", restart="no"))
+    assert "are started again" in laptop.run("deploy --adopt", 4)
+    shop.check()
+
+    laptop.write("compose.yaml", shop.file(image=newer, **failing))
+    assert lines_with(laptop.run("deploy --adopt", 4), "stack hand-back --start")
+    assert not shop.runs_under_compose() and "has not been completed" in laptop.run("deploy", 1)
+    assert "add --start" in laptop.run("stack hand-back", 1)
+    laptop.write("compose.yaml", shop.file(image=newer))
+    laptop.run("deploy --adopt")
+    shop.check()
+
+
+def test_what_the_stack_would_lose_stops_the_adoption_while_compose_serves(shop: Shop) -> None:
+    laptop, mounts = shop.laptop, shop.file()["services"]["app"]["volumes"]
+    for changes, words, code in [
+        ({"volumes": mounts[1:]}, "would not get that data", 1),
+        ({"environment": {"PASSWORD": "other"}}, "--allow-change", 1),
+        ({"image": image(SERVER)}, "at /anonymous", 1),
+        ({"command": "mistyped"}, "no program", 4),
+    ]:
+        laptop.write("compose.yaml", shop.file(**changes))
+        assert words in laptop.run("deploy --adopt", code)
+    laptop.write("compose.yaml", shop.file())
+    for path, words in ("data/orders", "data for development"), ("key", "--allow-change"):
+        laptop.write(path, "development")
+        assert words in laptop.run("deploy --adopt", 1)
+        laptop.shell(f"rm {path}")
+    assert shop.runs_under_compose()
+    shop.check()
+
+
+@pytest.mark.parametrize("shop", [(1, "/opt")], ids=["docker-copy"], indirect=True)
+def test_a_killed_adoption_continues_and_a_reboot_starts_no_old_container(shop: Shop) -> None:
+    for text in "Preparing the data", "Stopping the containers", " out of ":
+        shop.laptop.kill_at("deploy --adopt", text)
+    shop.laptop.run("deploy --adopt")
+    shop.check()
+    for step in Node.cut_power, Node.boot, Node.start_engine, Node.start_swarmd:
+        step(shop.node)
+    wait("the task", lambda: shop.laptop.run("exec -n app -- echo up"), pause=1)
+    assert not shop.runs_under_compose()
+    shop.check()
+    shop.laptop.run("stack rm")
+    shop.laptop.write("key", "pollen")
+    shop.laptop.run("deploy")
+    shop.check()
