@@ -48,7 +48,14 @@ const OWN_FILES: [&str; 23] = [
 ];
 
 /// More files of our own package. The crate in `internal/` has their Rust types.
-const INTERNAL_FILES: [&str; 4] = ["adoption", "inventory", "preflight", "variables"];
+const INTERNAL_FILES: [&str; 6] = [
+    "adoption",
+    "expiry",
+    "image_cache",
+    "inventory",
+    "preflight",
+    "variables",
+];
 
 /// Messages with secrets. `src/hidden.rs` implements their `Debug`. A name without a leading dot does not
 /// include the messages that are declared inside of the message.

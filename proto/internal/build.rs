@@ -5,7 +5,14 @@ use std::{env, error::Error, fs, path::PathBuf};
 use tonic_prost_build::manual::{Builder, Method, Service};
 
 /// Each file becomes a module with its name.
-const FILES: [&str; 4] = ["adoption", "inventory", "preflight", "variables"];
+const FILES: [&str; 6] = [
+    "adoption",
+    "expiry",
+    "image_cache",
+    "inventory",
+    "preflight",
+    "variables",
+];
 /// Messages with secrets. `src/hidden.rs` implements their `Debug`.
 const HIDING: [&str; 3] = [
     "skep.v1.AdoptionResult",

@@ -40,11 +40,13 @@ pub enum Ability {
     ClusterImages,
     /// The rules of [Compose](crate::compose).
     Compose,
+    /// The [commands](crate::labels::Hooks) after the start and before the stop of a container.
+    Hooks,
 }
 
 impl Ability {
     /// All abilities.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::HostAccess,
         Self::Terminal,
         Self::VolumeOptions,
@@ -57,6 +59,7 @@ impl Ability {
         Self::ReadOnlySocket,
         Self::ClusterImages,
         Self::Compose,
+        Self::Hooks,
     ];
 
     /// Returns the word in the label, the name for users, and the nodes that have the ability.
@@ -93,6 +96,11 @@ impl Ability {
                 "the rules of Compose",
                 "a current swarmd, because engines in a swarm would lose its data",
             ),
+            Self::Hooks => (
+                "hooks",
+                "post_start or pre_stop",
+                "a current swarmd, because engines in a swarm would not run them",
+            ),
         }
     }
 
@@ -115,6 +123,9 @@ impl Ability {
         let (privileges, log) = (spec.privileges.as_ref(), task.log_driver.as_ref());
         match self {
             Self::Compose => crate::compose::follows(task),
+            Self::Hooks => crate::labels::HOOKS
+                .iter()
+                .any(|name| spec.labels.contains_key(*name)),
             Self::HostAccess => !HostAccess::asked(spec).is_empty(),
             Self::ReadOnlySocket => crate::docker_socket::is_read_only(spec),
             Self::ClusterImages => crate::cluster_image::parse(&spec.image).is_some(),
@@ -157,6 +168,7 @@ impl Ability {
                             | Self::ReadOnlySocket
                             | Self::ClusterImages
                             | Self::Compose
+                            | Self::Hooks
                     )
             }
         }

@@ -28,12 +28,17 @@ pub const DOMAIN: &str = "skep.internal";
 /// rewriting the record.
 const OF_STACK: &str = "skep-stack/";
 
+/// The label of an image's record after `image push`. Older leaders keep labels when they rewrite the record.
+pub const PUSHED: &str = "skep.image.pushed";
+/// The label of an image's record with the stack whose deploy has stored it first.
+pub const BUILT_BY: &str = "skep.image.built-by";
+
 /// The largest number of layers of an image. Docker has the same limit.
 const MAX_LAYERS: usize = 128;
 /// The largest number of processors of an image.
 const MAX_PROCESSORS: usize = 8;
 /// The largest number of names of an image.
-const MAX_NAMES: usize = 64;
+pub const MAX_NAMES: usize = 64;
 /// The largest blob in bytes.
 const MAX_BLOB: u64 = 64 << 30;
 

@@ -79,6 +79,15 @@ pub const PREFLIGHT: Feature = Feature("preflight");
 /// The node finds and hands over projects of Docker Compose. As a leader, it passes these calls on.
 pub const ADOPTION: Feature = Feature("adoption");
 
+/// The node exports and removes the images of its executor. As a leader, it keeps [copies](crate::image_copy) of them.
+pub const IMAGE_CACHE: Feature = Feature("image-cache");
+
+/// As a leader, the node removes the stacks that have [expired](crate::stack::expiry), and copies volumes.
+pub const PREVIEWS: Feature = Feature("previews");
+
+/// As a leader, the node gives tasks with [hooks](crate::labels::Hooks) only to nodes that run them.
+pub const HOOKS: Feature = Feature("hooks");
+
 /// The features of this version.
 pub const ALL: &[Feature] = &[
     MODES,
@@ -101,6 +110,9 @@ pub const ALL: &[Feature] = &[
     VARIABLES,
     PREFLIGHT,
     ADOPTION,
+    IMAGE_CACHE,
+    PREVIEWS,
+    HOOKS,
 ];
 
 /// Returns the value of [`FEATURES`] for this version.

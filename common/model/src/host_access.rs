@@ -66,16 +66,17 @@ impl HostAccess {
     }
 }
 
-/// Returns the first label of Skep that a container has, with any value, besides those that only mark its rules or size
+/// Returns the labels of Skep that a container has, with any value, besides those that only mark its rules or size
 /// its `/dev/shm`.
-pub fn first_label(spec: &ContainerSpec) -> Option<&'static str> {
+pub fn labels(spec: &ContainerSpec) -> impl Iterator<Item = &'static str> {
     let settings = SETTINGS.iter();
-    let mut settings = settings.filter(|setting| {
+    let settings = settings.filter(|setting| {
         setting.owners.contains(&Owner::Container)
             && ![COMPOSE.name, SHM_SIZE.name].contains(&setting.name)
     });
-    let found = settings.find(|it| spec.labels.contains_key(it.name));
-    found.map(|it| it.name)
+    settings
+        .map(|setting| setting.name)
+        .filter(|name| spec.labels.contains_key(*name))
 }
 
 /// The settings that give rights on the host, or in the network of another task.

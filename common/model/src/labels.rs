@@ -3,6 +3,7 @@
 
 mod devices;
 pub(crate) mod domain;
+mod hooks;
 pub(crate) mod schedule;
 pub(crate) mod socket;
 pub(crate) mod times;
@@ -16,6 +17,7 @@ use skep_proto::v1::{Annotations, ServiceSpec};
 
 pub use self::{
     devices::{Device, Size},
+    hooks::Hooks,
     values::Value,
 };
 use self::{
@@ -148,6 +150,8 @@ settings! {
         "After a write to an uploaded directory, a failed update pauses and is not undone. A deploy sets it.";
     IMAGE_FACTS: String = "skep.image", Service,
         "The digest, the volumes and the health check that a deploy has found in the image.";
+    COPY_IMAGE: bool = "skep.image.copy", Service | Cluster,
+        "With `false`, the cluster keeps no copy of an image from a registry. The cluster's value is the default of all services.";
     STOPPED: String = "skep.stopped", Service,
         "The replicas that `swarmctl stack start` gives back to the service.";
     STRATEGY: Strategy = skep_proto::placement::STRATEGY, Service | Cluster,
@@ -172,6 +176,10 @@ settings! {
         "These volumes and directories of the host are the same on all nodes, so they bind no task.";
     NETWORK_OF: String = "skep.network-of", Container,
         "The container shares the network of a task of this service. A deploy sets it for `network_mode`.";
+    POST_START: Hooks = "skep.post-start", Container,
+        "These commands run in the container after its start. A deploy sets it for `post_start`.";
+    PRE_STOP: Hooks = "skep.pre-stop", Container,
+        "These commands run in the container before its stop signal. A deploy sets it for `pre_stop`.";
     PRIVILEGED: bool = "skep.privileged", Container,
         "The container has all capabilities and devices of its node, as with `docker run --privileged`.";
     DEVICES: Vec<Device> = "skep.devices", Container,
@@ -190,6 +198,9 @@ settings! {
     LOG_SPACE: Size = "skep.logs.space", Node,
         "Retained logs use at most this much of the node's disk. The default is 1 GiB.";
 }
+
+/// The labels with commands, whose values can hold passwords.
+pub const HOOKS: [&str; 2] = [POST_START.name, PRE_STOP.name];
 
 /// The engine labels that nodes report, with their values.
 pub const REPORTED: [(&str, &str); 19] = [

@@ -1,5 +1,7 @@
 //! The records of stacks.
 
+pub mod expiry;
+
 use skep_proto::skep::{StackLock, StackRevision};
 
 use crate::resource::Kind;

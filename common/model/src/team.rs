@@ -240,7 +240,10 @@ fn check_container<'a>(
         "containers with the label of another stack",
         label.is_some_and(|label| label != stack),
     )?;
-    if let Some(label) = host_access::first_label(container) {
+    // A hook can do nothing that the command could not.
+    if let Some(label) =
+        host_access::labels(container).find(|label| !crate::labels::HOOKS.contains(label))
+    {
         refuse(
             &format!("the label {label}, or the key of a Compose file that sets it"),
             true,

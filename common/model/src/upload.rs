@@ -85,6 +85,29 @@ pub fn of_task(task: &TaskSpec) -> impl Iterator<Item = (&Mount, Upload)> {
     mounts.filter_map(|mount| Some((mount, Upload::of(mount)?)))
 }
 
+/// The user and the group of a container, as numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Writer {
+    /// Never 0, because root needs no ownership.
+    pub uid: u32,
+    /// `None` if the spec names no number.
+    pub gid: Option<u32>,
+}
+
+/// Returns the user as which a task writes to an upload, if its spec has a number for that.
+pub fn writer(task: &TaskSpec, id: &str) -> Option<Writer> {
+    of_task(task)
+        .find(|(mount, upload)| upload.id == id && upload.mode != Mode::Copy && !mount.readonly)?;
+    let mut numbers = container(task)?
+        .user
+        .split(':')
+        .map(|number| number.parse().ok());
+    Some(Writer {
+        uid: numbers.next()?.filter(|uid| *uid != 0)?,
+        gid: numbers.next().flatten(),
+    })
+}
+
 /// Whether a record is that of an upload, and not of an image.
 pub fn is_upload(image: &ClusterImage) -> bool {
     image.architecture == ARCHITECTURE

@@ -322,6 +322,7 @@ static RPCS: &[(&str, &[Rpc])] = {
     ("skep.v1.VolumeCopies", &[
         rpc("GetInventory",          Managers, LeaderForSocket, Unary,        Other,  Checked),
         rpc("RemovePoint",           Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("CopyVolumes",           Managers, LeaderForSocket, Unary,        Change, Checked),
     ]),
     ("skep.v1.Standbys", &[
         rpc("ListStandbys",          Managers, LeaderForSocket, Unary,        Other,  Checked),
@@ -343,6 +344,10 @@ static RPCS: &[(&str, &[Rpc])] = {
         rpc("CreateImage",           Managers, LeaderForSocket, Unary,        Change, Checked),
         rpc("RemoveImage",           Managers, LeaderForSocket, Unary,        Change, Checked),
         rpc("FetchImage",            Nodes,    Leader,          ServerStream, Other,  Refused),
+    ]),
+    ("skep.v1.ImageCaches", &[
+        rpc("FetchImageCopy",        Nodes,    Leader,          ServerStream, Other,  Refused),
+        rpc("RemoveUnusedImages",    Managers, LeaderForSocket, Unary,        Change, Refused),
     ]),
     ("skep.v1.Deploys", &[
         rpc("DescribeImage",         Managers, LeaderForSocket, Unary,        Other,  Checked),
@@ -464,7 +469,7 @@ mod tests {
 
     #[test]
     fn a_call_of_users_whose_name_says_so_is_a_change() {
-        let verbs = "Create Update Remove Restore Move Use Bind Export Import Resume Enter Run Take Fail Return Change";
+        let verbs = "Create Update Remove Restore Move Use Bind Export Import Resume Enter Run Take Fail Return Change Copy";
         for (path, rpc) in table() {
             let is_of_users = matches!(rpc.callers, Callers::Managers | Callers::LocalUsers);
             let has_verb = verbs.split(' ').any(|verb| rpc.method.starts_with(verb));

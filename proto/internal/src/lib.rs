@@ -9,6 +9,18 @@ pub mod adoption {
     tonic::include_proto!("adoption/skep.v1");
 }
 
+/// The record of a stack that expires.
+#[allow(missing_docs, clippy::all)]
+pub mod expiry {
+    tonic::include_proto!("expiry/skep.v1");
+}
+
+/// The images on nodes, and the service `ImageCaches`.
+#[allow(missing_docs, clippy::all)]
+pub mod image_cache {
+    tonic::include_proto!("image_cache/skep.v1");
+}
+
 /// The copies of volumes, and the service `VolumeCopies`.
 #[allow(missing_docs, clippy::all)]
 pub mod inventory {

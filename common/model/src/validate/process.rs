@@ -19,7 +19,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), Error> {
         )));
     }
     let mut beyond = executor::container_only_settings(container);
-    beyond.extend(crate::host_access::first_label(container));
+    beyond.extend(crate::host_access::labels(container).next());
     let mut ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     // A process listens on the ports of the host directly, so nothing can translate port numbers.
     if ports.any(|port| {

@@ -19,3 +19,6 @@ pub use self::{
 
 /// The part of a volume's name that marks it as a stale copy which a failover has renamed.
 pub const BEFORE_FAILOVER: &str = ".before-failover-";
+
+/// The part of a volume's name that marks the content that a copy of another stack's data has replaced.
+pub const BEFORE_COPY: &str = ".before-copy-";
