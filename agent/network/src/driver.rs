@@ -412,6 +412,7 @@ impl Driver {
                     .attachments
                     .retain(|it| !old.attachments.contains(it));
                 sandbox.attachments.splice(..0, old.attachments.clone());
+                sandbox.host_address = sandbox.host_address.or(old.host_address);
             }
             _ => self.detach(&sandbox.id, None),
         }
@@ -446,7 +447,9 @@ impl Driver {
                 .overlays
                 .get(&attachment.network_id)
                 .filter(|it| it.is_applied());
-            is_complete &= overlay.map_or(Ok(false), |it| attachment.connect(it, &namespace))?;
+            is_complete &= overlay.map_or(Ok(false), |it| {
+                attachment.connect(it, &namespace, sandbox.host_address.is_some())
+            })?;
         }
         sandbox.load_rules()?;
         self.resolver.serve(sandbox)?;

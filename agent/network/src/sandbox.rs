@@ -24,7 +24,7 @@ use crate::{
     },
     overlay::{Overlay, REPLIES, route_replies},
     plan::{self, ipv6, mac},
-    rules,
+    rules::{self, RETURN_MARK},
     table::{Network, is_file_name},
 };
 
@@ -72,7 +72,12 @@ impl Attachment {
 
     /// Creates the interface if it is missing, and its routes. Returns `false` if a Docker engine has not finished
     /// the interface yet.
-    pub(crate) fn connect(&self, overlay: &Overlay, namespace: &File) -> io::Result<bool> {
+    pub(crate) fn connect(
+        &self,
+        overlay: &Overlay,
+        namespace: &File,
+        has_host_address: bool,
+    ) -> io::Result<bool> {
         let address = self.address.addr();
         let is_new = !overlay.has_port(address);
         if is_new {
@@ -98,6 +103,17 @@ impl Attachment {
             return others
                 .try_for_each(|it| kernel.add_route(link.index, *it))
                 .map(|()| true);
+        }
+        if has_host_address {
+            route_replies(
+                &kernel,
+                link.index,
+                address.into(),
+                Selector::Marked(RETURN_MARK),
+            )?;
+            inside(namespace, || {
+                sysctl(&format!("ipv4/conf/{name}/src_valid_mark"), "1")
+            })?;
         }
         for own in overlay.both_families(address) {
             if own.is_ipv6() {
@@ -169,6 +185,9 @@ pub struct Sandbox {
     pub(crate) upstream: Upstream,
     /// Names are looked up in this order.
     pub(crate) attachments: Vec<Attachment>,
+    /// The address of the container's host name. A server that listens only there also gets the clients of other addresses.
+    #[serde(default)]
+    pub(crate) host_address: Option<Ipv4Addr>,
 }
 
 /// A port at which a relay takes the IPv6 clients of a container that listens only on IPv4.
@@ -177,6 +196,7 @@ pub(crate) struct Relayed {
     pub(crate) address: Ipv4Addr,
     pub(crate) port: u16,
     pub(crate) target: u16,
+    pub(crate) host_address: Option<Ipv4Addr>,
 }
 
 impl Sandbox {
@@ -201,7 +221,42 @@ impl Sandbox {
             path,
             upstream,
             attachments,
+            host_address: None,
         })
+    }
+
+    /// Sets the address of the container's host name.
+    #[must_use]
+    pub fn with_host_address(self, host_address: Option<Ipv4Addr>) -> Self {
+        Self {
+            host_address,
+            ..self
+        }
+    }
+
+    /// Returns the chains that lead a client to the address of the host name, if nothing listens where it has arrived.
+    fn host_redirection(&self) -> String {
+        let Some(host) = self.host_address else {
+            return String::new();
+        };
+        let ingress = self
+            .attachments
+            .iter()
+            .filter(|attachment| attachment.address.prefix_len() == 32);
+        let marks = String::from_iter(ingress.map(|attachment| {
+            let address = attachment.address.addr();
+            format!("ct status dnat ct original ip daddr {address} meta mark set meta mark | {RETURN_MARK}\n")
+        }));
+        // The priority is behind that of the container's own rules. The mark routes replies through the routing mesh.
+        format!(
+            "chain hostname {{
+                type nat hook prerouting priority -90;
+                socket transparent 0 accept
+                meta l4proto {{ tcp, udp }} ip daddr != {host} fib daddr type local dnat ip to {host}
+            }}
+            chain hostname_requests {{ type filter hook prerouting priority -80; {marks} }}
+            chain hostname_replies {{ type route hook output priority -150; {marks} }}"
+        )
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -236,6 +291,7 @@ impl Sandbox {
                 address,
                 port,
                 target,
+                host_address: self.host_address,
             })
     }
 
@@ -257,6 +313,7 @@ impl Sandbox {
                  address,
                  port,
                  target,
+                 ..
              }| {
                 let address = ipv6(address);
                 format!(
@@ -265,9 +322,10 @@ impl Sandbox {
             },
         );
         let relayed: String = relayed.collect();
-        let names = self.upstream.redirection();
+        let (names, host) = (self.upstream.redirection(), self.host_redirection());
         let content = format!(
             "{names}
+            {host}
             chain unanswered {{
                 type filter hook output priority 0;
                 ip saddr {RESOLVER} icmp type destination-unreachable drop

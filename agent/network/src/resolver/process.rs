@@ -134,7 +134,7 @@ impl State {
             if !container.relayed_ports.contains(&it.port)
                 && let Ok(socket) = sockets.listen(it.protocol, (ipv6(it.address), it.port).into())
             {
-                let to = (it.address, it.target).into();
+                let to = (it.host_address.unwrap_or(it.address), it.target).into();
                 container.tasks.spawn(relay::serve(
                     it.protocol,
                     socket,

@@ -57,6 +57,9 @@ pub(super) struct ContainerState {
     pub(super) checked_at: Option<std::time::SystemTime>,
     /// The ports of the host that lead to the container.
     pub(super) ports: Vec<v1::PortConfig>,
+    pub(super) hostname: String,
+    /// The place of its `/etc/hosts` on the engine's host.
+    pub(super) hosts_file: std::path::PathBuf,
 }
 
 impl Engine {
@@ -271,6 +274,11 @@ impl Engine {
                     .filter(|it| !matches!(it, HealthStatusEnum::EMPTY | HealthStatusEnum::NONE)),
                 checked_at,
                 ports: ports.map(published).unwrap_or_default(),
+                hostname: container
+                    .config
+                    .and_then(|config| config.hostname)
+                    .unwrap_or_default(),
+                hosts_file: container.hosts_path.unwrap_or_default().into(),
             }
         }))
     }

@@ -223,7 +223,11 @@ impl Plugin {
     }
 
     /// Adds the routes of a task's container, which needs the interfaces that the engine has configured by now.
-    pub(super) async fn complete(&self, task_id: &str) -> Result<(), Failure> {
+    pub(super) async fn complete(
+        &self,
+        task_id: &str,
+        host_address: Option<std::net::Ipv4Addr>,
+    ) -> Result<(), Failure> {
         let own = |it: &&Endpoint| it.task_id == task_id;
         let endpoints: Vec<_> = self
             .state
@@ -234,7 +238,10 @@ impl Plugin {
             .cloned()
             .collect();
         for sandbox in endpoints.iter().filter_map(Endpoint::sandbox) {
-            let attached = self.networks.attach(sandbox).await;
+            let attached = self
+                .networks
+                .attach(sandbox.with_host_address(host_address))
+                .await;
             attached.map_err(|error| {
                 Failure::Temporary(format!(
                     "cannot connect the container to its networks: {error}"

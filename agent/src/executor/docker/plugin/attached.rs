@@ -95,7 +95,7 @@ impl Controller for Attached {
                     .await?
                     .remove(id);
             }
-            self.plugin.complete(&self.task_id).await
+            self.plugin.complete(&self.task_id, None).await
         }
         .boxed()
     }

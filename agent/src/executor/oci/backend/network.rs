@@ -7,6 +7,7 @@ use std::{
     os::unix::fs::symlink,
 };
 
+use skep_model::compose;
 use skep_network::{
     Attachment, Sandbox, Upstream,
     bridge::{self, Connection, Port, Request},
@@ -154,11 +155,18 @@ impl OciBackend {
             servers if servers.is_empty() && has_way_out => Upstream::Host,
             servers => Upstream::Servers(servers),
         };
+        // The redirection makes the kernel track all connections, which a container with one way in can spare.
+        let has_other_ways = attachments.len() > 1 || !setup.ports.is_empty();
+        let host_address = request
+            .overlays
+            .first()
+            .copied()
+            .filter(|_| has_other_ways && compose::follows(setup.task.spec()));
         let (id, bundle) = (&self.container.id, &self.container.bundle);
         let namespace = bridge::create_namespace(bundle).and_then(|namespace| {
             let sandbox = Sandbox::new(id, bridge::path(bundle), attachments, upstream)?;
             Handle::current()
-                .block_on(networks.attach(sandbox))
+                .block_on(networks.attach(sandbox.with_host_address(host_address)))
                 .map(|()| namespace)
         });
         let namespace = namespace
