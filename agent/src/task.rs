@@ -5,6 +5,7 @@
 
 pub(crate) mod desired;
 pub(crate) mod errors;
+mod hooks;
 mod network_owner;
 pub(crate) mod orders;
 pub(crate) mod runner;

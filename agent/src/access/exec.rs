@@ -4,6 +4,7 @@ use std::{convert::Infallible, future::pending, path::Path, pin::Pin};
 
 use futures_util::StreamExt as _;
 use skep_access::{Receiver, Stream};
+use skep_model::exec::check;
 use skep_proto::skep::{AccessResult, ExecRequest};
 use tokio::{
     io::{AsyncWrite, AsyncWriteExt as _},
@@ -62,29 +63,6 @@ pub(super) async fn run(
         Err(_) => _ = spawn_blocking(move || open.end()).await,
     }
     result
-}
-
-fn check(request: &ExecRequest) -> Result<(), &'static str> {
-    let mut texts = request
-        .command
-        .iter()
-        .chain(&request.env)
-        .chain([&request.user, &request.dir]);
-    if request.command.first().is_none_or(String::is_empty) {
-        Err("the command is empty")
-    } else if texts.any(|it| it.contains('\0')) {
-        Err("a command and its settings cannot contain a zero byte")
-    } else if request
-        .env
-        .iter()
-        .any(|it| matches!(it.find('='), None | Some(0)))
-    {
-        Err("a variable must have the form NAME=VALUE")
-    } else if !request.dir.is_empty() && !request.dir.starts_with('/') {
-        Err("the working directory must be an absolute path")
-    } else {
-        Ok(())
-    }
 }
 
 /// Returns the exit code that a shell has for such an error.

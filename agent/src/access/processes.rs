@@ -30,14 +30,14 @@ const PATIENCE: u32 = 10;
 const SEARCHES: u32 = 50;
 
 /// A command with a client.
-pub(super) struct OpenCommand {
+pub(crate) struct OpenCommand {
     /// The name of the file is the ID of the command. Its content is the [`Record`] of the first process.
     file: PathBuf,
 }
 
 impl OpenCommand {
     /// Records a command before its start.
-    pub(super) fn begin(task_dir: &Path) -> io::Result<Self> {
+    pub(crate) fn begin(task_dir: &Path) -> io::Result<Self> {
         let dir = task_dir.join(DIR);
         let file = dir.join(skep_proto::id::random());
         // A full disk must not prevent the command that makes room.
@@ -48,7 +48,7 @@ impl OpenCommand {
     }
 
     /// Returns the variable that the command must have.
-    pub(super) fn mark(&self) -> String {
+    pub(crate) fn mark(&self) -> String {
         format!(
             "{MARK}={}",
             self.file.file_name().unwrap_or_default().display()
@@ -56,12 +56,12 @@ impl OpenCommand {
     }
 
     /// Records the first process. Without that record, only the variable finds processes.
-    pub(super) fn add(&self, pid: Option<Pid>) {
+    pub(crate) fn add(&self, pid: Option<Pid>) {
         let record = Record::of(pid.and_then(ProcessIdentity::of));
         let _ = record.and_then(|it| fs::write(&self.file, serde_json::to_vec(&it)?));
     }
 
-    pub(super) fn forget(self) {
+    pub(crate) fn forget(self) {
         let _ = fs::remove_file(self.file);
     }
 

@@ -22,6 +22,7 @@ use tokio::{
 use super::{
     Outcome, Step,
     desired::{DesiredTask, Teardown, unless_stopped},
+    hooks::TaskHooks,
     network_owner, next,
     orders::{self, TaskOrder},
 };
@@ -92,6 +93,7 @@ pub(crate) struct Runner {
     /// The secrets and configs, with their templates expanded for this task.
     dependencies: Dependencies,
     withdrawal: Withdrawal,
+    hooks: Option<Box<TaskHooks>>,
     volumes: Option<Use>,
     /// The task whose network this one shares.
     owner: Option<LocalTask>,
@@ -128,6 +130,7 @@ impl Runner {
                         shared.store.dir(&task.id),
                     )
                 }),
+                hooks: TaskHooks::of(&task, shared.store.dir(&task.id)),
                 owner: None,
                 was_interrupted: origin == Origin::Disk && is_before_boot(&status),
                 shared,
@@ -356,11 +359,14 @@ impl Runner {
         Some(Outcome::of(state, done, result))
     }
 
-    async fn shut_down(&self, controller: &mut dyn Controller) -> Result<(), Failure> {
+    async fn shut_down(&mut self, controller: &mut dyn Controller) -> Result<(), Failure> {
         if let Some(volumes) = &self.volumes {
             volumes.kill_if_expired().await;
         }
         self.withdrawal.run().await;
+        if let (Some(hooks), Some(entrance)) = (&mut self.hooks, self.entrance.get()) {
+            Box::pin(hooks.before_stop(entrance, &self.id)).await;
+        }
         controller.shutdown().await
     }
 
@@ -394,7 +400,14 @@ impl Runner {
             volumes.begin().await?;
             controller.set_patience(volumes.patience().await);
         }
-        controller.start().await?;
+        // A task that continues from a checkpoint has had its start.
+        let is_new = self.hooks.is_some() && !self.checkpoints().exist();
+        match (&mut self.hooks, self.entrance.get()) {
+            (Some(hooks), Some(entrance)) if is_new => {
+                Box::pin(hooks.start(controller, entrance)).await?
+            }
+            _ => controller.start().await?,
+        }
         if let Some(volumes) = &self.volumes {
             // A Docker engine creates a missing host directory only now.
             volumes.remember().await;

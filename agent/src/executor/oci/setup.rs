@@ -169,6 +169,7 @@ pub(super) fn abilities(is_built_in: bool) -> impl Iterator<Item = Ability> {
             | Ability::ReadOnlySocket
             | Ability::ClusterImages
             | Ability::Compose
+            | Ability::Hooks
             | Ability::LogOptions => true,
             Ability::SeccompProfiles | Ability::SharedMounts => !is_built_in,
             Ability::Selinux | Ability::SyslogTls | Ability::Windows => false,

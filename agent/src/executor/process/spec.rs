@@ -65,7 +65,7 @@ impl ProcessSpec {
             ));
         }
         let mut unsupported = beyond_process(task, spec);
-        unsupported.extend(skep_model::host_access::first_label(spec));
+        unsupported.extend(skep_model::host_access::labels(spec).next());
         if !unsupported.is_empty() {
             return Err(format!(
                 "the process executor cannot give a task: {}; use a node with the docker executor",
