@@ -63,6 +63,33 @@ impl Adoptions {
         }
     }
 
+    /// Returns the place of a project's file. An interrupted adoption may have moved its directory into a volume.
+    async fn present_place(&self, file: &JournalFile, path: &Path) -> Result<PathBuf, Status> {
+        let transfers = file.load().await?.unwrap_or_default().transfers;
+        let mut moved = transfers
+            .iter()
+            .filter(|transfer| !transfer.is_file && !transfer.keeps_source && !path.exists());
+        let Some((name, inside)) = moved.find_map(|transfer| {
+            Some((&transfer.volume, path.strip_prefix(&transfer.source).ok()?))
+        }) else {
+            return Ok(path.to_owned());
+        };
+        let root = self
+            .volumes
+            .list(name)
+            .await?
+            .pop()
+            .and_then(|volume| Path::new(&volume.path).canonicalize().ok());
+        // A task may have put a link there.
+        let found = root.and_then(|root| {
+            root.join(inside)
+                .canonicalize()
+                .ok()
+                .filter(|found| found.starts_with(root))
+        });
+        Ok(found.unwrap_or_else(|| path.to_owned()))
+    }
+
     pub async fn answer(
         &self,
         executor: &dyn Executor,
@@ -86,7 +113,8 @@ impl Adoptions {
         match step {
             Step::Find(_) => find(engine, &name, &file).await,
             Step::ReadFile(path) => {
-                let content = blocking(move || files::read(Path::new(&path))).await?;
+                let path = self.present_place(&file, Path::new(&path)).await?;
+                let content = blocking(move || files::read(&path)).await?;
                 Ok(AdoptionResult {
                     content: content.map(Into::into),
                     ..Default::default()

@@ -215,7 +215,7 @@ impl Places {
     pub fn prepare(&self, sender: &mut Sender) -> io::Result<()> {
         let (source, volume) = (self.source.display(), &self.transfer.volume);
         let found = fs::metadata(&self.source)
-            .map_err(|error| refusal(format!("cannot read {source}: {error}")))?;
+            .map_err(|error| refusal(format!("cannot read {source}: {error}; mount its disk, or create it if the project has no data there")))?;
         if self.is_volume_filled() {
             return Err(refusal(format!(
                 "{source} would become the volume {volume}, which has files already; if you do not need those, delete them with `swarmctl volume rm {volume}`"

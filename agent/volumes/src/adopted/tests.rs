@@ -4,7 +4,7 @@ use super::*;
 fn setup(is_far: bool, is_file: bool, keeps_source: bool) -> (Places, [tempfile::TempDir; 2]) {
     let near = tempfile::tempdir_in("/dev/shm").unwrap();
     let home = if is_far {
-        std::env::current_exe().unwrap().with_file_name("")
+        std::path::PathBuf::from("/var/tmp")
     } else {
         "/dev/shm".into()
     };
