@@ -9,13 +9,24 @@ use skep_proto::{
     skep::{ListenCallsRequest, NodeCall, RunningTask, node_call::Call},
     v1::{Task, TaskState},
 };
-use skep_proto_internal::reply::{NodeCallsClient, Reply};
+use skep_proto_internal::{
+    image_cache::RemoveUnusedImagesResponse,
+    reply::{NodeCallsClient, Reply},
+};
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::{Code, Status, transport::Channel};
 
 use crate::{
-    access, adoption::Adoptions, cluster_images, error::Error, executor::Executor,
-    kept_logs::Readers, preflight, usage::Meter, volumes::session::VolumeCalls, worker,
+    access,
+    adoption::Adoptions,
+    cluster_images,
+    error::Error,
+    executor::{Executor, Failure},
+    kept_logs::Readers,
+    preflight,
+    usage::Meter,
+    volumes::session::VolumeCalls,
+    worker,
 };
 
 const CALL: &str = "calls";
@@ -99,6 +110,8 @@ impl Callee {
             cluster_images::blobs(&self.meter.state_dir),
             self.data.clone(),
         );
+        let cache = self.executor.image_cache(&self.meter.state_dir);
+        let failed = |failure: Failure| Status::failed_precondition(failure.to_string());
         match call {
             Some(Call::FindBlobs(call)) => {
                 answer.blobs = cluster_images::find(blobs, call).await?;
@@ -107,16 +120,33 @@ impl Callee {
             Some(Call::SendBlob(call)) => cluster_images::send(blobs, data, call).await?,
             Some(Call::StoreBlob(call)) => cluster_images::store(blobs, data, call).await?,
             Some(Call::DescribeImage(request)) => {
-                answer.image = Some(
-                    match cluster_images::describe(blobs, &request.reference).await? {
-                        Some(facts) => facts,
-                        None => self
-                            .executor
-                            .describe_image(request)
-                            .await
-                            .map_err(|failure| Status::not_found(failure.to_string()))?,
-                    },
-                );
+                let stored = cluster_images::describe(blobs, &request.reference).await?;
+                answer.image = Some(match (stored, cache) {
+                    (None, Some(cache)) => cache
+                        .describe(request)
+                        .await
+                        .map_err(|failure| Status::not_found(failure.to_string()))?,
+                    (stored, _) => stored.unwrap_or_default(),
+                });
+            }
+            Some(Call::ExportImage(encoded)) => {
+                if let Some(cache) = cache {
+                    let copy = cache
+                        .export(&self.meter.state_dir, decode(encoded)?)
+                        .await
+                        .map_err(failed)?;
+                    reply.reports.result = copy.encode_to_vec().into();
+                }
+            }
+            Some(Call::SweepImages(encoded)) => {
+                if let Some(cache) = cache {
+                    let removed = cache.sweep(decode(encoded)?).await.map_err(failed)?;
+                    let response = RemoveUnusedImagesResponse {
+                        removed,
+                        ..Default::default()
+                    };
+                    reply.reports.result = response.encode_to_vec().into();
+                }
             }
             Some(Call::ListRunningTasks(_)) => answer.tasks = self.running_tasks().await,
             Some(Call::ReadUsage(request)) => {

@@ -9,11 +9,12 @@ use skep_proto::skep::{
     Blob, FetchImageRequest, FindBlobsCall, ImageFacts, TransferBlobCall,
     images_client::ImagesClient, node_commands_client::NodeCommandsClient,
 };
+use skep_proto_internal::image_cache::{ImageUse, image_caches_client::ImageCachesClient};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, transport::Channel};
 
-use crate::{commands::pipes, executor::Failure};
+use crate::{commands::pipes, failure::Failure};
 
 /// Returns the blobs of a node.
 pub(crate) fn blobs(state_dir: &Path) -> Blobs {
@@ -116,15 +117,17 @@ impl Fetcher {
         *self.channel.lock() = Some(channel.clone());
     }
 
-    /// Makes sure that an executor has an image. Unless it `has` it, `add` receives the digests of its blobs.
-    pub(crate) async fn ensure<H, A>(
+    /// Makes sure that an executor has an image. Unless it `has` it, `add` receives the digests of the blobs that `fetch` brings.
+    pub(crate) async fn ensure<F, H, A>(
         &self,
         blobs: &Blobs,
         image: Reference<'_>,
+        fetch: F,
         has: H,
         add: impl FnOnce(Vec<String>) -> A,
     ) -> Result<(), Failure>
     where
+        F: Future<Output = Result<Vec<String>, Status>>,
         H: Future<Output = Result<bool, Failure>>,
         A: Future<Output = Result<(), Failure>>,
     {
@@ -138,7 +141,7 @@ impl Fetcher {
         if has.await? {
             return Ok(());
         }
-        let digests = self.fetch(id).await.map_err(|status| {
+        let digests = fetch.await.map_err(|status| {
             let text = |why: &str| format!("cannot get the image {}: {why}", image.name);
             match status.code() {
                 Code::Unimplemented => {
@@ -166,13 +169,27 @@ impl Fetcher {
         ))
     }
 
+    fn channel(&self) -> Result<Channel, Status> {
+        let channel = self.channel.lock().clone();
+        channel.ok_or_else(|| Status::unavailable("this node is not connected to a manager"))
+    }
+
+    /// Brings the blobs of the cluster's copy of a registry's image to this node, and returns their digests.
+    pub(crate) async fn fetch_copy(&self, used: ImageUse) -> Result<Vec<String>, Status> {
+        let turn = self.turns.of(used.reference.clone());
+        let _turn = turn.lock().await;
+        let mut answers = ImageCachesClient::new(self.channel()?)
+            .fetch_image_copy(used)
+            .await?
+            .into_inner();
+        let image = answers.message().await?.unwrap_or_default();
+        Ok(image.blobs.into_iter().map(|blob| blob.digest).collect())
+    }
+
     /// Brings the blobs of an image or an upload to this node, and returns their digests.
     pub(crate) async fn fetch(&self, id: &str) -> Result<Vec<String>, Status> {
-        let channel = self.channel.lock().clone();
-        let channel = channel
-            .ok_or_else(|| Status::unavailable("this node is not connected to a manager"))?;
         let request = FetchImageRequest { id: id.to_owned() };
-        let mut answers = ImagesClient::new(channel)
+        let mut answers = ImagesClient::new(self.channel()?)
             .fetch_image(request)
             .await?
             .into_inner();

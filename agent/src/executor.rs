@@ -18,11 +18,7 @@ use futures_util::{
     stream::BoxStream,
 };
 use skep_network::Networks;
-use skep_proto::{
-    Timestamp,
-    skep::{DescribeImageRequest, ImageFacts},
-    v1,
-};
+use skep_proto::{Timestamp, v1};
 use skep_volumes::VolumeDriver;
 use tonic::transport::Channel;
 
@@ -34,6 +30,7 @@ use crate::{
 };
 pub use crate::{
     failure::Failure,
+    image_cache::ImageCache,
     overlays::Withdrawal,
     task_store::{RecordWriter, TaskRecord},
 };
@@ -113,14 +110,11 @@ pub trait Executor: Send + Sync + 'static {
         None
     }
 
-    /// Looks an image of a registry up, as a task would.
+    /// Returns the images of this node, if the executor runs containers.
     #[doc(hidden)]
-    fn describe_image(
-        &self,
-        request: DescribeImageRequest,
-    ) -> BoxFuture<'_, Result<ImageFacts, Failure>> {
-        let _ = request;
-        std::future::ready(Ok(ImageFacts::default())).boxed()
+    fn image_cache(&self, state_dir: &Path) -> Option<ImageCache> {
+        let _ = state_dir;
+        None
     }
 
     /// Returns the address of this host's Docker engine, which need not exist or run the tasks.

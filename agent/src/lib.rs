@@ -42,6 +42,7 @@ mod error;
 pub mod executor;
 mod failure;
 mod host_paths;
+mod image_cache;
 mod isolation;
 mod kept_logs;
 mod leases;

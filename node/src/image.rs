@@ -164,6 +164,7 @@ mod tests {
     fn the_table_has_a_line_for_each_name() {
         let now = SystemTime::now();
         let image = |names: &[&str], digit: &str, bytes, age, containers: &[&str]| Summary {
+            is_pulled: true,
             id: format!("sha256:{}", digit.repeat(64)),
             names: names.iter().map(|name| (*name).to_owned()).collect(),
             digests: Vec::new(),

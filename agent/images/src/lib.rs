@@ -58,7 +58,7 @@ pub use skep_archives::{
 };
 use skep_archives::{archive, compression, digest, error, json, manifest, source};
 use skep_host::tree;
-pub use store::{Blobs, Image, Removed, Root, Store, Summary};
+pub use store::{Blobs, Exported, Image, Removed, Root, Store, Summary};
 pub use turns::Turns;
 pub use unpack::unpack_volume;
 pub use user::{User, find_user};

@@ -4,6 +4,7 @@ mod add;
 mod blobs;
 mod changes;
 mod download;
+mod export;
 mod load;
 mod pull;
 mod reclaim;
@@ -22,6 +23,7 @@ use std::{
 use rustix::fs::StatVfs;
 
 pub use blobs::Blobs;
+pub use export::Exported;
 pub(crate) use load::read_images;
 pub use reclaim::Removed;
 pub use roots::Root;
@@ -103,6 +105,8 @@ pub struct Summary {
     pub used: SystemTime,
     /// The containers that use it.
     pub containers: Vec<String>,
+    /// Whether it comes from a registry or from the cluster, and not from an archive.
+    pub is_pulled: bool,
 }
 
 impl Store {
@@ -262,6 +266,7 @@ fn summary(
         bytes: record.bytes,
         used: used.unwrap_or(SystemTime::UNIX_EPOCH),
         containers,
+        is_pulled: record.is_pulled,
     }
 }
 

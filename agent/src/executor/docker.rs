@@ -12,6 +12,7 @@ mod controller;
 mod engine;
 mod engine_info;
 mod entrance;
+mod hosts;
 mod image;
 mod leftovers;
 mod logs;
@@ -33,10 +34,7 @@ use futures_util::{
     stream::BoxStream,
 };
 use skep_network::Networks;
-use skep_proto::{
-    skep::{DescribeImageRequest, ImageFacts},
-    v1,
-};
+use skep_proto::v1;
 use skep_volumes::VolumeDriver;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
@@ -44,7 +42,7 @@ use tonic::transport::Channel;
 use self::{controller::DockerController, leftovers::Leftovers, monitor::Monitor};
 pub use self::{engine::Engine, membership::Membership, plugin::Plugin};
 use super::{Controller, Executor, Failure, LogLine, TaskContext, conditions::Conditions, space};
-use crate::{cluster_images::Fetcher, overlays};
+use crate::{cluster_images::Fetcher, image_cache::ImageCache, overlays};
 
 /// The default address of a Docker engine.
 pub const DEFAULT_HOST: &str = "unix:///var/run/docker.sock";
@@ -110,11 +108,12 @@ impl Executor for DockerExecutor {
         }))
     }
 
-    fn describe_image(
-        &self,
-        request: DescribeImageRequest,
-    ) -> BoxFuture<'_, Result<ImageFacts, Failure>> {
-        image::describe(&self.engine, request).boxed()
+    fn image_cache(&self, state_dir: &Path) -> Option<ImageCache> {
+        Some(ImageCache::new(
+            self.engine.clone(),
+            &self.fetcher,
+            state_dir,
+        ))
     }
 
     fn docker_host(&self) -> Option<&str> {
@@ -160,7 +159,7 @@ impl Executor for DockerExecutor {
         Ok(Box::new(DockerController::new(
             self.engine.clone(),
             self.plugin.clone(),
-            self.fetcher.clone(),
+            ImageCache::new(self.engine.clone(), &self.fetcher, &context.state_dir),
             context,
         )))
     }

@@ -15,6 +15,7 @@ mod criu;
 mod devices;
 mod etc;
 mod host;
+mod images;
 mod leftovers;
 mod monitor;
 mod mounts;
@@ -42,10 +43,7 @@ use rustix::process::geteuid;
 use skep_images::Store;
 use skep_model::{ability, executor};
 use skep_network::Networks;
-use skep_proto::{
-    skep::{DescribeImageRequest, ImageFacts},
-    v1::{self, task_spec},
-};
+use skep_proto::v1::{self, task_spec};
 use skep_volumes::VolumeDriver;
 
 pub(crate) use self::leftovers::{end_leftovers, has_container};
@@ -70,7 +68,7 @@ use super::{
     process::ProcessExecutor,
     space,
 };
-use crate::overlays;
+use crate::{image_cache::ImageCache, overlays};
 
 /// How long an image stays after its last use, however full the disk is. The next task of its service may need it.
 const IMAGE_GRACE: Duration = Duration::from_secs(20);
@@ -225,28 +223,12 @@ impl Executor for OciExecutor {
         Some(self.host.images.clone())
     }
 
-    fn describe_image(
-        &self,
-        request: DescribeImageRequest,
-    ) -> BoxFuture<'_, Result<ImageFacts, Failure>> {
-        let described = async move {
-            let login = skep_images::Credentials::from_registry_auth(&request.registry_auth)?;
-            let platform = skep_images::Platform::host();
-            let (digest, config) = self
-                .host
-                .images
-                .describe(&request.reference, &login, &platform)
-                .await?;
-            Ok(crate::cluster_images::facts(
-                digest.unwrap_or_default(),
-                config,
-            ))
-        };
-        described
-            .map(|facts: Result<_, skep_images::Error>| {
-                facts.map_err(|error| Failure::Fatal(error.to_string()))
-            })
-            .boxed()
+    fn image_cache(&self, state_dir: &Path) -> Option<ImageCache> {
+        Some(ImageCache::new(
+            self.host.images.clone(),
+            &self.host.fetcher,
+            state_dir,
+        ))
     }
 
     fn docker_host(&self) -> Option<&str> {

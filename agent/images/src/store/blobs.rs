@@ -54,6 +54,15 @@ impl Blobs {
         })
     }
 
+    /// Returns a file without a name on the disk of the blobs.
+    ///
+    /// # Errors
+    /// If the directory cannot be written.
+    pub fn scratch(&self) -> Result<File, Error> {
+        let created = skep_files::create_dir(&self.0).and_then(|()| tempfile::tempfile_in(&self.0));
+        created.map_err(|error| Error::io(format!("cannot write to {}", self.0.display()), error))
+    }
+
     /// Stores a blob durably.
     ///
     /// # Errors

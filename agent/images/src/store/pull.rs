@@ -87,6 +87,24 @@ impl Store {
         })
     }
 
+    /// Asks the registry for an image with these credentials, even if the store has it.
+    pub async fn check_access(
+        &self,
+        reference: &str,
+        credentials: &Credentials,
+    ) -> Result<(), Error> {
+        let named = parse_reference(reference)?;
+        let ask = |registry: Arc<Registry>| async move {
+            // A refusal gives no digest, and no error either.
+            match registry.digest(named.version(), SHORT_TIMEOUT).await? {
+                Some(_) => Ok(()),
+                None => registry.manifest(named.version()).await.map(drop),
+            }
+        };
+        let found = Box::pin(self.inner.registries.ask(&named, credentials, ask)).await;
+        found.map_err(|error| error.of(reference))
+    }
+
     /// Pulls an image from its registry. Downloads only the missing layers.
     pub async fn pull(
         &self,

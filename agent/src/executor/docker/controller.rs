@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use bollard::models::{Mount, MountType};
 use futures_util::future::{BoxFuture, FutureExt as _};
-use skep_model::reason::Ended;
+use skep_model::{compose, reason::Ended};
 use skep_proto::v1::{self, TaskState};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -14,14 +14,13 @@ use super::{
     checkpoint::EngineCheckpoints,
     engine::{ContainerState, Engine},
     entrance::EngineEntrance,
-    image,
+    hosts,
     plugin::Plugin,
-    request::ContainerRequest,
+    request::{ContainerRequest, local_name},
     watch::{Event, gone, watch},
 };
 use crate::{
     checkpoint::{CheckpointError, Checkpoints, Description, Draft, Held, Saved},
-    cluster_images::{self, Fetcher},
     dependencies::Dependencies,
     executor::{
         Adopted, Controller, Entrance, Exit, Failure, Patience, Rest, TaskContext, Withdrawal,
@@ -30,6 +29,7 @@ use crate::{
             files::{self, FileError, FileMount},
         },
     },
+    image_cache::ImageCache,
 };
 
 /// How long a task waits for its secrets and configs after a restart of the daemon. Tasks resume before the agent has a
@@ -41,8 +41,7 @@ const UNKNOWN_GRACE: i32 = 10;
 pub(super) struct DockerController {
     engine: Engine,
     plugin: Result<Arc<Plugin>, String>,
-    fetcher: Fetcher,
-    blobs: skep_images::Blobs,
+    images: ImageCache,
     task_id: String,
     task: Arc<v1::Task>,
     withdrawal: Withdrawal,
@@ -77,12 +76,11 @@ impl DockerController {
     pub(super) fn new(
         engine: Engine,
         plugin: Result<Arc<Plugin>, String>,
-        fetcher: Fetcher,
+        images: ImageCache,
         context: TaskContext,
     ) -> Self {
         Self {
-            fetcher,
-            blobs: cluster_images::blobs(&context.state_dir),
+            images,
             engine,
             task_id: context.task.id.clone(),
             request: ContainerRequest::new(&context.task),
@@ -170,7 +168,7 @@ impl DockerController {
                     .await?,
             );
         }
-        image::ensure(&self.engine, &request, &self.fetcher, &self.blobs).await?;
+        request.body.image = Some(local_name(&self.images.provide(&self.task).await?));
         super::completion::keep_volumes(&self.engine, &self.task, &mut request).await?;
         super::completion::create_bind_sources(&self.engine, &mut request).await?;
         if let Some(id) = self.find().await? {
@@ -227,7 +225,9 @@ impl DockerController {
         if let Ok(plugin) = &self.plugin
             && state.running
         {
-            plugin.complete(&self.task_id).await?;
+            let hosts = Some(&state.hosts_file).filter(|_| compose::follows(self.task.spec()));
+            let host_address = hosts.and_then(|path| hosts::own_address(path, &state.hostname));
+            plugin.complete(&self.task_id, host_address).await?;
         }
         if state.health.is_none() {
             return Ok(());

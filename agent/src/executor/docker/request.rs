@@ -51,9 +51,6 @@ const DEFAULT_GRACE: i32 = 10;
 pub(super) struct ContainerRequest {
     /// The name of the container. It is also the name of the task.
     pub(super) name: String,
-    pub(super) image: String,
-    /// The credentials for the registry of the image, as JSON in URL-safe base64. Secret.
-    pub(super) registry_auth: String,
     /// The container, without the mounts of `files`.
     pub(super) body: ContainerCreateBody,
     /// Secrets and configs.
@@ -155,11 +152,8 @@ impl ContainerRequest {
             networking_config: networks.first,
             ..ContainerCreateBody::default()
         };
-        let pull = spec.pull_options.as_ref();
         Ok(Self {
             name,
-            image: spec.image.clone(),
-            registry_auth: pull.map_or_else(String::new, |pull| pull.registry_auth.clone()),
             body,
             files: files::convert(spec)?,
             further: networks.further,

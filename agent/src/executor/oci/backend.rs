@@ -80,7 +80,7 @@ pub(super) struct OciBackend {
     /// The directory for named volumes.
     volumes: PathBuf,
     resident: Arc<Resident>,
-    blobs: skep_images::Blobs,
+    images: crate::image_cache::ImageCache,
     record: TaskRecord,
     dependencies: Dependencies,
     /// The settings that come from the image. `None` until the container was prepared or found.
@@ -104,6 +104,11 @@ impl OciBackend {
         Self {
             container: host.container(&context.state_dir, &context.task.id, has_init),
             resident: host.residents.enter(context),
+            images: crate::image_cache::ImageCache::new(
+                host.images.clone(),
+                &host.fetcher,
+                &context.state_dir,
+            ),
             host,
             networks,
             checkpoints: Checkpoints::new(&context.state_dir, &context.dir),
@@ -113,7 +118,6 @@ impl OciBackend {
             dependencies: context.dependencies.clone(),
             prepared: Arc::default(),
             busy: Arc::default(),
-            blobs: crate::cluster_images::blobs(&context.state_dir),
             failed_pulls: Arc::default(),
             owner: None,
         }

@@ -8,13 +8,9 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use skep_images::{Credentials, Image, Platform};
-use skep_model::{
-    cluster_image,
-    image::{Reference, without_digest},
-    preflight::program_paths,
-    volume::anonymous,
-};
+use skep_images::Image;
+use skep_model::{cluster_image, preflight::program_paths, volume::anonymous};
+use skep_proto::v1::Task;
 use tokio::{runtime::Handle, time::sleep};
 
 use super::{MAX_FILE, OciBackend};
@@ -82,14 +78,9 @@ impl OciBackend {
 
     pub(super) async fn prepare(self, setup: ContainerSetup) -> Result<(), Failure> {
         setup.check_rights().map_err(Failure::Fatal)?;
-        let spec = setup.spec();
-        let login = spec.pull_options.as_ref();
-        let login = login.map_or("", |options| options.registry_auth.as_str());
-        let login = Credentials::from_registry_auth(login)
-            .map_err(|error| Failure::Fatal(error.to_string()))?;
         self.attachments(&setup).await?;
         self.owner_network(&setup).await?;
-        let image = self.pull(&spec.image, &login).await?;
+        let image = self.pull(&setup.task).await?;
         let busy = Arc::clone(&self.busy).lock_owned().await;
         let backend = self.clone();
         let created = tokio::spawn(async move {
@@ -113,39 +104,27 @@ impl OciBackend {
     ///
     /// If the registry does not answer, the first few failures are temporary: the agent reports them and retries. After
     /// that, the task fails, so that the managers can start another one on a node that reaches the registry.
-    async fn pull(&self, name: &str, login: &Credentials) -> Result<Image, Failure> {
+    async fn pull(&self, task: &Task) -> Result<Image, Failure> {
         let failed = self.failed_pulls.load(Ordering::Relaxed);
         if let Some(doublings) = failed.checked_sub(1) {
             sleep(FIRST_PULL_PAUSE * 2_u32.pow(doublings)).await;
         }
-        let images = &self.host.images;
-        if let Some(image) = cluster_image::parse(name) {
-            return self.fetch(name, image).await;
-        }
-        let pulled = images.ensure(name, login, &Platform::host()).await;
-        pulled.map_err(|error| {
-            if error.is_temporary() && failed + 1 < PULL_ATTEMPTS {
-                self.failed_pulls.store(failed + 1, Ordering::Relaxed);
-                Failure::Temporary(error.to_string())
-            } else {
-                Failure::Fatal(error.to_string())
-            }
-        })
-    }
-
-    /// Returns an image that the cluster stores.
-    async fn fetch(&self, name: &str, image: Reference<'_>) -> Result<Image, Failure> {
-        let (images, blobs) = (&self.host.images, &self.blobs);
-        let fatal = |error: skep_images::Error| Failure::Fatal(error.to_string());
-        let has = async { Ok(images.get(name).await.map_err(fatal)?.is_some()) };
-        let add = |digests: Vec<String>| async move {
-            images
-                .add(blobs, without_digest(name), &digests)
-                .await
-                .map_err(fatal)
-        };
-        self.host.fetcher.ensure(blobs, image, has, add).await?;
-        let found = images.get(name).await.map_err(fatal)?;
+        let name = self
+            .images
+            .provide(task)
+            .await
+            .map_err(|failure| match failure {
+                Failure::Temporary(why) if cluster_image::of_task(task.spec()).is_some() => {
+                    Failure::Temporary(why)
+                }
+                Failure::Temporary(why) if failed + 1 < PULL_ATTEMPTS => {
+                    self.failed_pulls.store(failed + 1, Ordering::Relaxed);
+                    Failure::Temporary(why)
+                }
+                Failure::Temporary(why) | Failure::Fatal(why) => Failure::Fatal(why),
+            })?;
+        let found = self.host.images.get(&name).await;
+        let found = found.map_err(|error| Failure::Fatal(error.to_string()))?;
         found.ok_or_else(|| Failure::Temporary(format!("the image {name} was removed meanwhile")))
     }
 
