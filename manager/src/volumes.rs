@@ -1,6 +1,7 @@
 //! The services `LocalVolumes` and `VolumeCopies`. The decisions are in [`skep_orchestrator::volumes`].
 
 mod archives;
+mod copying;
 mod exports;
 mod inventory;
 mod lifecycle;
@@ -21,8 +22,8 @@ use skep_proto::skep::{
     RemoveLocalVolumeRequest, UseLocalVolumeRequest, local_volumes_server::LocalVolumes,
 };
 use skep_proto_internal::inventory::{
-    GetInventoryRequest, Inventory, InventoryDepth, RemovePointRequest, RemovePointResponse,
-    volume_copies_server::VolumeCopies,
+    CopyVolumesRequest, CopyVolumesResponse, GetInventoryRequest, Inventory, InventoryDepth,
+    RemovePointRequest, RemovePointResponse, volume_copies_server::VolumeCopies,
 };
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
@@ -170,6 +171,14 @@ impl LocalVolumes for CommandBroker {
 
 #[async_trait]
 impl VolumeCopies for CommandBroker {
+    async fn copy_volumes(
+        &self,
+        request: Request<CopyVolumesRequest>,
+    ) -> Result<Response<CopyVolumesResponse>, Status> {
+        let kept = copying::copy(self.term()?, request.into_inner().sources).await?;
+        Ok(Response::new(CopyVolumesResponse { kept }))
+    }
+
     async fn get_inventory(
         &self,
         request: Request<GetInventoryRequest>,

@@ -19,6 +19,7 @@ use skep_proto::{
 };
 use skep_proto_internal::{
     adoption::{AdoptionStep, adoption_step::Step},
+    inventory::CopyVolumesRequest,
     variables::ChangeVariablesRequest,
 };
 use skep_store::{By, Snapshot, Task};
@@ -104,6 +105,19 @@ impl Subject {
             }
             "ChangeVariables" => Self::of_variables(ChangeVariablesRequest::decode(request).ok()?),
             "RunAdoptionStep" => Self::of_adoption(AdoptionStep::decode(request).ok()?)?,
+            "CopyVolumes" => {
+                let CopyVolumesRequest { stack, sources } =
+                    CopyVolumesRequest::decode(request).ok()?;
+                let pairs = Vec::from_iter(
+                    sources
+                        .iter()
+                        .map(|(target, source)| format!("{source} to {target}")),
+                );
+                Self {
+                    stack,
+                    ..Self::stored(snapshot, pairs.join(", "))
+                }
+            }
             "CheckDeploy" | "ListVariables" | "FindProject" => Self {
                 stack: String::from_utf8(first(request)?.into()).ok()?,
                 ..Self::default()

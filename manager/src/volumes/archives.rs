@@ -93,12 +93,12 @@ pub(super) async fn export(
     Ok(chunks.chain(end).boxed())
 }
 
-fn replacement(term: &Term, name: &str, node_id: &str) -> Result<Switch, Status> {
+pub(super) fn replacement(term: &Term, name: &str, node_id: &str) -> Result<Switch, Status> {
     let switch = replacements::replace(&term.store.snapshot(), name, node_id).map_err(refused)?;
     term.node(&switch.to).map(|_| switch)
 }
 
-async fn finish(
+pub(super) async fn finish(
     operation: Operation,
     mut switches: Vec<Switch>,
     is_staged: bool,

@@ -55,16 +55,7 @@ impl Exports for CommandBroker {
         let export = Export::plan(self.term()?, request.into_inner())?;
         Ok(Response::new(apart(|out| async move {
             let result = export.run(&out).await;
-            let ends = export.ends("");
-            // The node also deletes the copy at its next session.
-            let _ = timeout(
-                STALLED,
-                ends.ask(
-                    &export.node_id,
-                    ends.standby(AtStandby::Remove(NoArguments {})),
-                ),
-            )
-            .await;
+            export.remove().await;
             result
         })))
     }
@@ -156,16 +147,16 @@ async fn forward<T>(
 }
 
 /// An export through a temporary standby on the node of the original.
-struct Export {
+pub(super) struct Export {
     term: Arc<Term>,
     standby_id: String,
-    node_id: String,
-    names: Vec<String>,
+    pub node_id: String,
+    pub names: Vec<String>,
     pause: Duration,
 }
 
 impl Export {
-    fn plan(term: Arc<Term>, request: ExportFrozenVolumesRequest) -> Result<Self, Status> {
+    pub fn plan(term: Arc<Term>, request: ExportFrozenVolumesRequest) -> Result<Self, Status> {
         check_name(&request.name).map_err(Status::invalid_argument)?;
         let snapshot = term.store.snapshot();
         let users = Users::of(&snapshot);
@@ -225,10 +216,7 @@ impl Export {
             () = out.closed() => return Ok(()),
         };
         for name in &self.names {
-            let export = |id| {
-                self.ends(&point_id)
-                    .standby(AtStandby::Export(pipe(name, id)))
-            };
+            let export = |id| self.send(&point_id, name, id);
             let mut first = name.clone();
             let wrap = |chunk| ExportFrozenVolumesResponse {
                 name: std::mem::take(&mut first),
@@ -239,8 +227,24 @@ impl Export {
         Ok(())
     }
 
+    /// Returns the call that writes the archive of one volume to a pipe.
+    pub fn send(&self, point_id: &str, name: &str, pipe_id: String) -> Call {
+        self.ends(point_id)
+            .standby(AtStandby::Export(pipe(name, pipe_id)))
+    }
+
+    /// Deletes the temporary standby. The node also does that at its next session.
+    pub async fn remove(&self) {
+        let ends = self.ends("");
+        let removed = ends.ask(
+            &self.node_id,
+            ends.standby(AtStandby::Remove(NoArguments {})),
+        );
+        let _ = timeout(STALLED, removed).await;
+    }
+
     /// Returns the ID of the point.
-    async fn copy(&self) -> Result<String, Status> {
+    pub async fn copy(&self) -> Result<String, Status> {
         let mut result = Err(Status::aborted(
             "the volumes have moved during the export; try again",
         ));
