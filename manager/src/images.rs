@@ -1,5 +1,6 @@
 //! The service `Images`. The decisions are in [`skep_orchestrator::images`].
 
+mod caches;
 mod copies;
 mod upkeep;
 
@@ -16,7 +17,6 @@ use skep_proto::skep::{
 use tokio::{sync::Semaphore, time::Instant};
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-pub(crate) use self::upkeep::keep_images;
 use crate::{
     broker::{Guard, Messages},
     commit::commit,
@@ -83,6 +83,22 @@ pub(crate) fn permit_fetch(term: &Arc<Term>, node_id: &str, image_id: &str) -> G
             permits.swap_remove(position);
         }
     })
+}
+
+/// Returns the IDs of the images that a node may fetch without a task.
+fn permitted(term: &Term, node_id: &str) -> Vec<String> {
+    let permits = term.state.lock().part::<Transfers>().permits.clone();
+    let own = permits
+        .into_iter()
+        .filter(|permit| permit.node_id == node_id);
+    own.map(|permit| permit.image_id).collect()
+}
+
+/// Keeps the copies of images, and removes unused ones. Runs until the term ends.
+pub(crate) async fn keep_images(broker: CommandBroker) {
+    if let Ok(term) = broker.term() {
+        tokio::join!(upkeep::keep_blobs(&term), caches::keep_caches(&term));
+    }
 }
 
 fn checked(store: &skep_store::Store, image: Option<ClusterImage>) -> Result<ClusterImage, Status> {
@@ -246,11 +262,7 @@ impl Images for CommandBroker {
         let (term, (node_id, _)) = (self.term()?, caller(&request)?);
         let (snapshot, wanted) = (term.store.snapshot(), request.into_inner().id);
         let mut used = images::of_tasks(&snapshot, &node_id);
-        let permits = term.state.lock().part::<Transfers>().permits.clone();
-        let own = permits
-            .into_iter()
-            .filter(|permit| permit.node_id == node_id);
-        used.extend(own.map(|permit| permit.image_id));
+        used.extend(permitted(&term, &node_id));
         let stored = used
             .iter()
             .filter_map(|image_id| images::get(&snapshot, image_id));

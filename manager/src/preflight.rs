@@ -1,8 +1,8 @@
 //! The service `Preflight`.
 
 use prost::Message as _;
-use skep_model::{cluster_image, features::PREFLIGHT, node, preflight, validate};
-use skep_orchestrator::images;
+use skep_model::{cluster_image, features::PREFLIGHT, image_copy, node, preflight, validate};
+use skep_orchestrator::{image_copies, images};
 use skep_proto::{
     id,
     skep::node_call::Call,
@@ -37,8 +37,17 @@ impl Preflight for CommandBroker {
         validate::service(&spec).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let mut ports = spec.endpoint.take().unwrap_or_default().ports;
         ports.retain(|port| request.ports.contains(&port.published_port));
-        let image_id = cluster_image::of_task(spec.task()).filter(|_| !request.only_ports);
-        let _permit = image_id.map(|id| crate::images::permit_fetch(&term, &node.id, id));
+        let copy = image_copy::use_of(spec.annotations(), spec.task()).and_then(|used| {
+            image_copies::find(
+                &term.store.snapshot(),
+                &used,
+                cluster_image::architecture(&node),
+            )
+        });
+        let image_id = cluster_image::of_task(spec.task()).or(copy.as_ref().map(cluster_image::id));
+        let _permit = image_id
+            .filter(|_| !request.only_ports)
+            .map(|id| crate::images::permit_fetch(&term, &node.id, id));
         let task = (!request.only_ports).then(|| task_on(&term.store.snapshot(), spec, &node.id));
         let call = Call::CheckTask(CheckTaskCall { task, ports }.encode_to_vec().into());
         Ok(Response::new(term.ask(&node.id, call).await?))

@@ -4,6 +4,7 @@
 //! the only copy.
 
 use std::{
+    cell::LazyCell,
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
@@ -11,27 +12,27 @@ use std::{
 
 use skep_model::{
     ability::Ability,
-    cluster_image::{self, DOMAIN, id, needed, owner, parts},
+    cluster_image::{self, BUILT_BY, DOMAIN, MAX_NAMES, PUSHED, id, needed, owner, parts},
     image::without_digest,
     labels::STACK,
     resource::{self, Record},
     service::container,
 };
 use skep_proto::{
-    skep::{ClusterImage, StackRevision},
+    skep::ClusterImage,
     v1::{Node, NodeRole, Resource, Service, ServiceSpec, node_status::State},
 };
 use skep_store::{By, Snapshot, Task};
 
-use crate::{extensions, reconciler::Plan};
+use crate::{extensions, image_needs::Needs, reconciler::Plan};
 
 /// The number of nodes that store each image.
 pub const COPIES: usize = 2;
 
 /// The largest number of blobs in all images. Those of a node must fit into one message.
-const MAX_BLOBS: usize = 40_000;
+pub const MAX_BLOBS: usize = 40_000;
 
-/// The seconds for which an image without a name and a user stays after its push. A deploy may be about to use it.
+/// The seconds for which an unused image stays after its push. A deploy may be about to use it.
 const GRACE: i64 = 600;
 
 fn prefix() -> String {
@@ -182,36 +183,16 @@ fn service_with<'a>(snapshot: &'a Snapshot, name: &str) -> Option<&'a str> {
     Some(&found.annotations().name)
 }
 
-/// Describes something that needs an image.
-pub fn user(snapshot: &Snapshot, image_id: &str) -> Option<String> {
-    let is_it = |task: &_| needed(task).any(|id| id == image_id);
-    let service = snapshot.all::<Service>().find(|it| {
-        let mut specs = it.spec.iter().chain(&it.previous_spec);
-        specs.any(|it| is_it(it.task()))
-    });
-    if let Some(service) = service {
-        return Some(format!("the service {}", service.spec().annotations().name));
-    }
-    let revisions = By::name_prefix(&resource::name::<StackRevision>(""));
-    for record in snapshot.find::<Resource>(revisions) {
-        let stack = record.annotations().labels.get(STACK);
-        // A revision of a newer version may need any image.
-        let needs = resource::read::<StackRevision>(record).map_or(true, |it| {
-            it.spec().services.iter().any(|it| is_it(it.spec().task()))
-        });
-        if needs {
-            let stack = stack.map_or("", String::as_str);
-            return Some(format!("the history of the stack {stack}"));
-        }
-    }
-    let task = snapshot.all::<Task>().find(|it| is_it(it.spec()))?;
-    Some(format!("the task {}", task.id))
+/// Whether only deploys have stored an image, so that it goes with the last revision that needs it.
+fn is_built(record: &Resource) -> bool {
+    let labels = &record.annotations().labels;
+    labels.contains_key(BUILT_BY) && !labels.contains_key(PUSHED)
 }
 
 /// Plans the result of `edit` for each record. An image for which it returns false is removed.
 fn change(
     snapshot: &Snapshot,
-    mut edit: impl FnMut(&mut ClusterImage) -> bool,
+    mut edit: impl FnMut(&mut ClusterImage, &Resource) -> bool,
 ) -> Result<Plan, String> {
     let mut plan = Plan::default();
     for record in snapshot.find::<Resource>(records()) {
@@ -219,7 +200,7 @@ fn change(
         // Without its record, the blobs of an image would be deleted. So a damaged record is not replaced.
         let whole = old.check_writable().and(old.value());
         let mut new = whole.map_err(|error| error.to_string())?.clone();
-        if !edit(&mut new) {
+        if !edit(&mut new, record) {
             plan.remove(record);
         } else if new != *old {
             plan.update(old.with(&new).map_err(|error| error.to_string())?);
@@ -234,11 +215,16 @@ fn change(
 /// If it would exceed a limit, or a record is too new.
 pub fn push(snapshot: &Snapshot, image: &ClusterImage) -> Result<Plan, String> {
     let (mut count, mut is_new, mut whole) = (0, true, image.clone());
-    let mut plan = change(snapshot, |it| {
+    let mut plan = change(snapshot, |it, record| {
         count += it.blobs.len();
         it.names.retain(|name| !image.names.contains(name));
         if id(it) == id(image) {
             is_new = false;
+            // A pipeline gives the same content a new name for each commit.
+            if is_built(record) && it.names.len() + image.names.len() > MAX_NAMES {
+                let needs = Needs::of(snapshot);
+                it.names.retain(|name| needs.has_name(name));
+            }
             whole.names.append(&mut it.names);
             whole.names.sort();
             it.clone_from(&whole);
@@ -271,11 +257,11 @@ pub fn remove(snapshot: &Snapshot, name: &str) -> Result<(Plan, Option<String>),
         ));
     }
     let mut kept_for = None;
-    let plan = change(snapshot, |it| {
+    let plan = change(snapshot, |it, _| {
         if it.names.extract_if(.., |it| it == name).count() == 0 || !it.names.is_empty() {
             return true;
         }
-        kept_for = user(snapshot, id(it));
+        kept_for = Needs::of(snapshot).user(id(it)).map(str::to_owned);
         kept_for.is_some()
     })?;
     Ok((plan, kept_for))
@@ -291,34 +277,57 @@ pub fn set_holder(
     node_id: &str,
     has_it: bool,
 ) -> Result<Plan, String> {
-    change(snapshot, |it| {
-        // Another push may have packed the same image differently.
-        if it.blobs == image.blobs {
-            it.node_ids.retain(|it| it != node_id);
-            it.node_ids.extend(has_it.then(|| node_id.to_owned()));
-        }
+    change(snapshot, |stored, _| {
+        note_holder(stored, image, node_id, has_it);
         true
     })
 }
 
-/// Forgets images that nothing needs, removed nodes, and the copies that are left over after a node has returned. `now`
-/// is in seconds since 1970.
+pub(crate) fn note_holder(
+    stored: &mut ClusterImage,
+    image: &ClusterImage,
+    node_id: &str,
+    has_it: bool,
+) {
+    // Another push may have packed the same image differently.
+    if stored.blobs == image.blobs {
+        stored.node_ids.retain(|it| it != node_id);
+        stored.node_ids.extend(has_it.then(|| node_id.to_owned()));
+    }
+}
+
+/// Forgets spare copies, and the unused images that have no name or come from deploys. `now` is in seconds since 1970.
 ///
 /// # Errors
 /// If a record is too new.
 pub fn tidy(snapshot: &Snapshot, now: i64) -> Result<Plan, String> {
-    change(snapshot, |it| {
-        it.node_ids.retain(|id| snapshot.get::<Node>(id).is_some());
-        // A new leader does not know yet which nodes are down, so only those that are ready count.
-        let is_ready = |id: &&String| {
-            let node = snapshot.get::<Node>(id);
-            node.is_some_and(|it| it.status().state() == State::Ready)
-        };
-        // The newest copies stay, because they were checked last.
-        let ready = it.node_ids.iter().rev().filter(is_ready);
-        let spare: Vec<_> = ready.skip(COPIES).cloned().collect();
-        it.node_ids.retain(|id| !spare.contains(id));
-        let is_recent = now - it.pushed.map_or(0, |it| it.seconds) < GRACE;
-        !it.names.is_empty() || is_recent || user(snapshot, id(it)).is_some()
+    let needs = LazyCell::new(|| Needs::of(snapshot));
+    change(snapshot, |image, record| {
+        forget_spare_holders(snapshot, image);
+        let is_recent = now - image.pushed.map_or(0, |time| time.seconds) < GRACE;
+        if is_recent || !image.names.is_empty() && !is_built(record) {
+            return true;
+        }
+        // A name says which stacks may run the image, so the last ones stay while it is needed.
+        if image.names.iter().any(|name| needs.has_name(name)) {
+            image.names.retain(|name| needs.has_name(name));
+        }
+        needs.user(id(image)).is_some()
     })
+}
+
+/// Forgets removed nodes, and the copies that are left over after a node has returned.
+pub(crate) fn forget_spare_holders(snapshot: &Snapshot, image: &mut ClusterImage) {
+    image
+        .node_ids
+        .retain(|id| snapshot.get::<Node>(id).is_some());
+    // A new leader does not know yet which nodes are down, so only those that are ready count.
+    let is_ready = |id: &&String| {
+        let node = snapshot.get::<Node>(id);
+        node.is_some_and(|it| it.status().state() == State::Ready)
+    };
+    // The newest copies stay, because they were checked last.
+    let ready = image.node_ids.iter().rev().filter(is_ready);
+    let spare: Vec<_> = ready.skip(COPIES).cloned().collect();
+    image.node_ids.retain(|id| !spare.contains(id));
 }

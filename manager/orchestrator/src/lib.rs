@@ -29,6 +29,8 @@ pub mod features;
 pub mod forecast;
 pub mod heartbeat;
 pub mod ids;
+pub mod image_copies;
+pub mod image_needs;
 pub mod images;
 pub mod leftovers;
 pub mod live_move;

@@ -8,16 +8,20 @@ use std::{
 
 use futures_util::{StreamExt as _, stream};
 use skep_model::cluster_image::id;
-use skep_orchestrator::images::{self, COPIES};
+use skep_orchestrator::{
+    image_copies,
+    images::{self, COPIES},
+};
 use skep_proto::{Timestamp, skep::ClusterImage};
+use skep_store::Snapshot;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tracing::{info, warn};
 
 use super::{PUSH_TIME, Transfers, copies};
 use crate::{
-    commit::commit,
-    node_commands::{CommandBroker, PARALLEL, Term},
+    commit::commit_if_needed,
+    node_commands::{PARALLEL, Term},
 };
 
 /// The pause between two looks at the records.
@@ -28,26 +32,51 @@ const REPEAT: Duration = Duration::from_secs(60);
 /// The last question to each node: its time, the session of the node, and the IDs of the images.
 type Asked = HashMap<String, (Instant, Option<String>, Vec<String>)>;
 
+/// Returns the pushed images, and the copies of images from registries.
+fn stored(snapshot: &Snapshot) -> Vec<ClusterImage> {
+    let copies = image_copies::all(snapshot)
+        .into_iter()
+        .filter_map(|copy| copy.image);
+    images::all(snapshot).into_iter().chain(copies).collect()
+}
+
+async fn set_holder(
+    term: &Term,
+    image: &ClusterImage,
+    node_id: &str,
+    has_it: bool,
+) -> Result<(), Status> {
+    commit_if_needed(&term.store, |snapshot| {
+        images::set_holder(snapshot, image, node_id, has_it)
+    })
+    .await?;
+    commit_if_needed(&term.store, |snapshot| {
+        Ok(image_copies::set_holder(snapshot, image, node_id, has_it))
+    })
+    .await
+}
+
+async fn tidy(term: &Term) -> Result<(), Status> {
+    let now = Timestamp::from(SystemTime::now()).seconds;
+    commit_if_needed(&term.store, |snapshot| images::tidy(snapshot, now)).await?;
+    commit_if_needed(&term.store, |snapshot| Ok(image_copies::tidy(snapshot))).await
+}
+
 /// Runs until the term ends.
-pub(crate) async fn keep_images(broker: CommandBroker) {
-    let Ok(term) = broker.term() else { return };
+pub(super) async fn keep_blobs(term: &Arc<Term>) {
     let (mut asked, mut failed) = (Asked::new(), HashMap::<String, Instant>::new());
     while term.run(sleep(LOOK)).await.is_ok() {
         if !images::are_known(&term.store.snapshot()) {
             continue;
         }
-        check_nodes(&term, &mut asked).await;
-        let now = Timestamp::from(SystemTime::now()).seconds;
-        // A commit costs a round of Raft, even if it is empty.
-        if images::tidy(&term.store.snapshot(), now).is_ok_and(|it| !it.writes.is_empty())
-            && let Err(status) = commit(&term.store, || true, |it| images::tidy(it, now)).await
-        {
+        check_nodes(term, &mut asked).await;
+        if let Err(status) = tidy(term).await {
             warn!(error = status.message(), "cannot forget unused images");
         }
         failed.retain(|_, it| it.elapsed() < REPEAT);
-        for image in images::all(&term.store.snapshot()) {
+        for image in stored(&term.store.snapshot()) {
             if !failed.contains_key(id(&image))
-                && let Err(status) = repair(&term, &image).await
+                && let Err(status) = repair(term, &image).await
             {
                 warn!(
                     image = id(&image),
@@ -65,12 +94,7 @@ async fn repair(term: &Arc<Term>, image: &ClusterImage) -> Result<(), Status> {
     if images::holders(&term.store.snapshot(), image).len() < COPIES
         && let Some(node_id) = copies::spread(term, image).await?
     {
-        commit(
-            &term.store,
-            || true,
-            |it| images::set_holder(it, image, &node_id, true),
-        )
-        .await?;
+        set_holder(term, image, &node_id, true).await?;
         info!(
             image = id(image),
             node_id, "stored another copy of an image"
@@ -82,7 +106,7 @@ async fn repair(term: &Arc<Term>, image: &ClusterImage) -> Result<(), Status> {
 /// Tells the nodes which blobs they must keep, and strikes those that have lost some from the records.
 async fn check_nodes(term: &Arc<Term>, asked: &mut Asked) {
     let snapshot = term.store.snapshot();
-    let all = images::all(&snapshot);
+    let all = stored(&snapshot);
     let pushed: Vec<_> = {
         let mut state = term.state.lock();
         let pushes = &mut state.part::<Transfers>().pushes;
@@ -135,12 +159,7 @@ async fn check_node(
                 image = id(image),
                 node_id, "a node has lost a part of an image"
             );
-            commit(
-                &term.store,
-                || true,
-                |it| images::set_holder(it, image, &node_id, false),
-            )
-            .await?;
+            set_holder(term, image, &node_id, false).await?;
         }
     }
     Ok(())

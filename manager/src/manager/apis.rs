@@ -27,6 +27,7 @@ use skep_proto::{
 };
 use skep_proto_internal::{
     adoption::adoptions_server::AdoptionsServer,
+    image_cache::image_caches_server::ImageCachesServer,
     inventory::volume_copies_server::VolumeCopiesServer,
     preflight::preflight_server::PreflightServer, reply::NodeCallsServer,
     variables::variables_server::VariablesServer,
@@ -280,6 +281,7 @@ pub(super) fn node_services(broker: &CommandBroker) -> Routes {
         .add_service(ExportsServer::new(broker.clone()))
         .add_service(ImagesServer::new(broker.clone()))
         .add_service(DeploysServer::new(broker.clone()))
+        .add_service(ImageCachesServer::new(broker.clone()))
         .add_service(PreflightServer::new(broker.clone()))
         .add_service(AdoptionsServer::new(broker.clone()))
         .add_service(UsageServer::new(broker.clone()))

@@ -1,13 +1,23 @@
 //! The records of the images that the cluster stores.
 
-use skep_model::{cluster_image::id, resource};
+use skep_model::{
+    ability,
+    cluster_image::{BUILT_BY, MAX_NAMES, PUSHED, id},
+    features,
+    labels::{COMPOSE, COPY_IMAGE, STACK},
+    resource,
+};
 use skep_proto::{
     skep::{Blob, ClusterImage, StackRevision, StackService, StackSpec},
-    v1::{Node, Platform, Resource, ServiceSpec, node_status::State, service_spec::Mode},
+    v1::{
+        Node, Platform, Resource, ServiceSpec, node_status::State, service_spec::Mode,
+        task_spec::Runtime,
+    },
 };
+use skep_proto_internal::image_cache::{ImageCopy, ImageUse};
 
 use crate::{
-    images,
+    image_copies, images,
     reconciler::Plan,
     world::{SERVICE, World, service},
 };
@@ -165,4 +175,118 @@ fn a_global_service_leaves_out_the_processors_that_its_image_lacks() {
         .all::<skep_store::Task>()
         .map(|task| &*task.node_id);
     assert_eq!(Vec::from_iter(nodes), ["aarch64"]);
+}
+
+fn label(world: &mut World, image: &ClusterImage, name: &str) {
+    let snapshot = world.snapshot();
+    let mut records = snapshot.find::<Resource>(images::records());
+    let record = records
+        .find(|record| record.annotations().name.ends_with(id(image)))
+        .unwrap();
+    world.change::<Resource>(&record.id, |record| {
+        drop(
+            record
+                .annotations_mut()
+                .labels
+                .insert(name.to_owned(), String::new()),
+        )
+    });
+}
+
+#[test]
+fn a_built_image_and_its_names_go_with_their_last_user() {
+    let mut world = World::with_nodes(2);
+    let [built, pushed] = ["a", "b"].map(|digit| push(&mut world, digit, &format!("app:{digit}")));
+    push(&mut world, "c", "app:older");
+    for (image, name) in [(&built, BUILT_BY), (&pushed, BUILT_BY), (&pushed, PUSHED)] {
+        label(&mut world, image, name);
+    }
+    world.create(service(0));
+    world.set_image(&format!("skep.internal/app:a@{}", id(&built)));
+    for commit in 0..2 * MAX_NAMES {
+        push(&mut world, "a", &format!("app:{commit}"));
+    }
+    assert_eq!(count_after_tidying(&mut world, LATER), 3);
+    assert_eq!(
+        images::get(&world.snapshot(), id(&built)).unwrap().names,
+        ["app:a"]
+    );
+    world.remove::<skep_proto::v1::Service>(SERVICE);
+    assert_eq!(count_after_tidying(&mut world, 1), 3);
+    assert_eq!(count_after_tidying(&mut world, LATER), 2);
+    assert!(images::get(&world.snapshot(), id(&built)).is_none());
+}
+
+#[test]
+fn a_copy_serves_only_the_stack_that_has_run_it_and_goes_with_its_service() {
+    let mut world = World::with_nodes(2);
+    for node_id in ["n0", "n1"] {
+        world.change::<Node>(node_id, |node| {
+            let description = node.description.get_or_insert_default();
+            let labels = &mut description.engine.get_or_insert_default().labels;
+            labels.insert(features::FEATURES.to_owned(), features::of_this_version());
+            ability::report(description, ability::Ability::ALL);
+        });
+    }
+    let mut app = service(1);
+    app.spec_mut()
+        .annotations_mut()
+        .labels
+        .insert(STACK.to_owned(), "shop".to_owned());
+    if let Some(Runtime::Container(container)) = &mut app.spec_mut().task_mut().runtime {
+        container
+            .labels
+            .insert(COMPOSE.name.to_owned(), "true".to_owned());
+    }
+    world.create(app);
+    world.settle();
+    let originals = |world: &World| image_copies::originals(&world.snapshot(), i64::MAX / 2);
+    let original = originals(&world).pop().unwrap();
+    let exported = |digit: &str| ImageCopy {
+        image: Some(ClusterImage {
+            blobs: vec![Blob {
+                digest: format!("sha256:{}", digit.repeat(64)),
+                size: 1,
+            }],
+            ..Default::default()
+        }),
+        source_id: digit.to_owned(),
+        uses: Vec::new(),
+    };
+    let found = |world: &World, stack: &str| {
+        let used = ImageUse {
+            stack: stack.to_owned(),
+            ..original.used.clone()
+        };
+        image_copies::find(&world.snapshot(), &used, &original.architecture)
+            .map(|image| id(&image)[7..8].to_owned())
+    };
+    // The tag moves, and a later task has the new image.
+    for digit in ["a", "b"] {
+        apply(&mut world, |snapshot| {
+            image_copies::save(snapshot, &original, &exported(digit))
+        });
+        apply(&mut world, |snapshot| Ok(image_copies::tidy(snapshot)));
+        assert_eq!(
+            (found(&world, "shop").as_deref(), found(&world, "blog")),
+            (Some(digit), None)
+        );
+        assert_eq!(image_copies::all(&world.snapshot()).len(), 1);
+    }
+    assert!(image_copies::is_assigned(
+        &world.snapshot(),
+        &original.node_id,
+        &original.used
+    ));
+    world.update_service(|service| {
+        drop(
+            service
+                .spec_mut()
+                .annotations_mut()
+                .labels
+                .insert(COPY_IMAGE.name.to_owned(), "false".to_owned()),
+        )
+    });
+    apply(&mut world, |snapshot| Ok(image_copies::tidy(snapshot)));
+    assert!(originals(&world).is_empty() && image_copies::all(&world.snapshot()).is_empty());
 }

@@ -1,6 +1,8 @@
-//! Changes of resources. A caller with limits writes only the locks and revisions of its stacks, and their users.
+//! Changes of resources. A caller with limits writes only the locks, revisions and expiries of its stacks, the origins of
+//! their images, and their users.
 
 use skep_model::{
+    cluster_image::{BUILT_BY, PUSHED, owner},
     resource::{self, Kind},
     rights::Level,
     stack::BY_HAND,
@@ -9,13 +11,14 @@ use skep_model::{
 };
 use skep_proto::{
     Any,
-    skep::{StackLock, StackRevision, StackService, User},
+    skep::{ClusterImage, StackLock, StackRevision, StackService, User, VolumeRecord},
     v1::{
         Annotations, CreateExtensionRequest, CreateResourceRequest, CreateResourceResponse,
         GetResourceRequest, RemoveResourceRequest, Resource, UpdateResourceRequest,
         UpdateResourceResponse,
     },
 };
+use skep_proto_internal::expiry::StackExpiry;
 use tonic::Status;
 
 use super::{Guard, denied, facts::Facts, sight::Owned as _};
@@ -40,7 +43,7 @@ impl Guard {
             name: name.to_owned(),
             ..Default::default()
         };
-        match [StackLock::NAME, StackRevision::NAME]
+        match [StackLock::NAME, StackRevision::NAME, StackExpiry::NAME]
             .iter()
             .any(|name| request.annotations == Some(plain(name)))
         {
@@ -85,7 +88,11 @@ impl Guard {
         &self,
         mut request: UpdateResourceRequest,
     ) -> Result<UpdateResourceResponse, Status> {
-        let stored = self.writable_record(&request.resource_id).await?;
+        let stored = self.visible_record(&request.resource_id).await?;
+        if self.is_own_origin(&stored, &request) {
+            return Ok(self.control().update_resource(request).await?.into_inner());
+        }
+        self.check_record(&stored)?;
         let new = Resource {
             annotations: request.annotations.clone().or(stored.annotations),
             payload: request.payload.take().or(stored.payload),
@@ -99,11 +106,42 @@ impl Guard {
         &self,
         request: RemoveResourceRequest,
     ) -> Result<(), Status> {
-        self.writable_record(&request.resource_id).await.map(drop)
+        let stored = self.visible_record(&request.resource_id).await?;
+        if stored.kind == StackExpiry::NAME {
+            self.require_for(Level::Admin, stored.labels())?;
+        }
+        self.check_record(&stored)
     }
 
-    /// Returns a stored record that the caller may change.
-    async fn writable_record(&self, id: &str) -> Result<Resource, Status> {
+    /// Whether an update only notes the origin of an image whose names all belong to the caller's stacks.
+    fn is_own_origin(&self, stored: &Resource, request: &UpdateResourceRequest) -> bool {
+        let without_origin = |mut annotations: Annotations| {
+            annotations
+                .labels
+                .retain(|name, _| name != PUSHED && name != BUILT_BY);
+            annotations
+        };
+        let is_own = |name: &String| {
+            owner(name).is_some_and(|(stack, _)| self.rights().may(Level::Deployer, Some(stack)))
+        };
+        let Some(new) = request
+            .annotations
+            .as_ref()
+            .filter(|_| request.payload.is_none())
+        else {
+            return false;
+        };
+        resource::read(stored).is_ok_and(|image: ClusterImage| {
+            !image.names.is_empty() && image.names.iter().all(is_own)
+        }) && stored
+            .labels()
+            .iter()
+            .all(|(name, value)| new.labels.get(name) == Some(value))
+            && without_origin(new.clone()) == without_origin(stored.annotations().clone())
+    }
+
+    /// Returns a stored record that the caller sees.
+    async fn visible_record(&self, id: &str) -> Result<Resource, Status> {
         self.require_any(Level::Deployer)?;
         let request = GetResourceRequest {
             resource_id: id.to_owned(),
@@ -118,7 +156,6 @@ impl Guard {
         if !self.rights().is_full() && !stored.clone().show(&self.sight()) {
             return Err(super::objects::not_found("resource", id));
         }
-        self.check_record(&stored)?;
         Ok(stored)
     }
 
@@ -131,7 +168,9 @@ impl Guard {
             .unwrap_or_default();
         let is_in_place = match &*record.kind {
             _ if self.rights().is_full() => return Ok(()),
-            StackLock::NAME => name == self.require_for(Level::Deployer, record.labels())?,
+            StackLock::NAME | StackExpiry::NAME => {
+                name == self.require_for(Level::Deployer, record.labels())?
+            }
             StackRevision::NAME => {
                 let stack = self.require_for(Level::Deployer, record.labels())?;
                 resource::read(record).is_ok_and(|revision: StackRevision| {
@@ -184,6 +223,9 @@ impl Guard {
                 }
                 resource::payload(&revision)
             }
+            StackExpiry::NAME if has_limits => {
+                resource::payload(&self.admit_expiry(&record, read(&payload)?).await?)
+            }
             User::NAME => {
                 let user: User = read(&payload)?;
                 self.rights().check_new_user(&user).map_err(denied)?;
@@ -198,6 +240,43 @@ impl Guard {
             _ => return Ok(record),
         });
         Ok(record)
+    }
+
+    /// An expiry deletes data without an admin. So it must be older than its stack, and spare the volumes that are older.
+    async fn admit_expiry(
+        &self,
+        record: &Resource,
+        mut expiry: StackExpiry,
+    ) -> Result<StackExpiry, Status> {
+        let stack = self.require_for(Level::Deployer, record.labels())?;
+        if !record.id.is_empty() {
+            let stored = resource::read::<StackExpiry>(&self.visible_record(&record.id).await?);
+            expiry.older_volumes = stored
+                .map_err(|error| denied(error.to_string()))?
+                .older_volumes;
+            return Ok(expiry);
+        }
+        let start = format!("{stack}/");
+        let (facts, history, volumes) = tokio::try_join!(
+            self.facts(stack),
+            self.stored::<StackRevision>(&start),
+            self.stored::<VolumeRecord>("")
+        )?;
+        if !history.is_empty() || facts.own_services().next().is_some() {
+            return Err(denied(format!(
+                "the stack {stack} was created without an expiry"
+            )));
+        }
+        let names = volumes
+            .iter()
+            .filter_map(|found| resource::read::<VolumeRecord>(found).ok())
+            .map(|volume| volume.name);
+        expiry
+            .older_volumes
+            .extend(names.filter(|name| team::is_volume_of(name, stack)));
+        expiry.older_volumes.sort();
+        expiry.older_volumes.dedup();
+        Ok(expiry)
     }
 
     /// Returns `added_by` for a user that `author` writes.

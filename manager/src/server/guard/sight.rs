@@ -17,6 +17,7 @@ use skep_proto::{
         TaskSpec, TaskState, Volume, task_spec::Runtime,
     },
 };
+use skep_proto_internal::image_cache::ImageCopy;
 use skep_store::Snapshot;
 
 use super::{owners, stack_of};
@@ -168,6 +169,9 @@ impl<'a> Sight<'a> {
         }
         if self.conceals(labels) {
             conceal(container);
+        }
+        for name in skep_model::labels::HOOKS {
+            container.labels.get_mut(name).into_iter().for_each(hide);
         }
         for variable in &mut container.env {
             if let Some((name, _)) = variable.split_once('=') {
@@ -378,6 +382,8 @@ impl Owned for Resource {
                 })
             }
             ClusterImage::NAME => rewrite(self, |image| sight.show_image(image)),
+            // With the digest of a layer, a deployer could put it into an image of its own.
+            ImageCopy::NAME => false,
             _ if is_own => true,
             SharedNetwork::NAME => rewrite(self, |shared: &mut SharedNetwork| {
                 shared

@@ -13,7 +13,7 @@ use skep_proto::{
     v1::Service,
 };
 use skep_proto_internal::inventory::{
-    GetInventoryRequest, Inventory, InventoryDepth, RemovePointRequest,
+    CopyVolumesRequest, GetInventoryRequest, Inventory, InventoryDepth, RemovePointRequest,
     volume_copies_client::VolumeCopiesClient,
 };
 use skep_store::Snapshot;
@@ -71,6 +71,7 @@ impl Guard {
                 Admin,
                 Group(decode::<ExportFrozenVolumesRequest>(first)?.name),
             ),
+            "CopyVolumes" => return self.check_copy(decode(first)?),
             "FailOver" => (Admin, Standby(decode::<FailOverRequest>(first)?.standby_id)),
             "ReturnToPoint" => (
                 Admin,
@@ -86,9 +87,20 @@ impl Guard {
             ),
             _ => return self.require(Admin, None),
         };
+        self.check_target(level, &target)
+    }
+
+    fn check_copy(&self, request: CopyVolumesRequest) -> Result<(), Status> {
+        self.require(Level::Admin, Some(&request.stack))?;
+        let mut names = request.sources.into_iter().flat_map(<[String; 2]>::from);
+        names.try_for_each(|name| self.check_target(Level::Admin, &Target::Group(name)))
+    }
+
+    fn check_target(&self, level: Level, target: &Target) -> Result<(), Status> {
+        use Target::{Group, One, Standby};
         self.require_any(level)?;
         let snapshot = self.shared.store.snapshot();
-        let names = match &target {
+        let names = match target {
             One(name) | Group(name) => vec![name.clone()],
             Standby(id) => standbys::find(&snapshot, id)
                 .map(|standby| standby.volumes.clone())

@@ -15,7 +15,12 @@ use skep_proto::{
     skep::{grant::Role, *},
     v1::*,
 };
-use skep_proto_internal::inventory::{GetInventoryRequest, RemovePointRequest};
+use skep_proto_internal::{
+    adoption::FindProjectRequest,
+    inventory::{CopyVolumesRequest, GetInventoryRequest, RemovePointRequest},
+    preflight::CheckServiceRequest,
+    variables::{ChangeVariablesRequest, ListVariablesRequest},
+};
 use skep_security::Rpc;
 use skep_tests::{
     cluster::Cluster,
@@ -47,7 +52,7 @@ const FOR_THE_CLUSTER: &str = "
     MoveLeadership CreateCheckpoint ListCheckpoints RestoreCheckpoint RemoveCheckpoint MoveTask ListenCommands
     ReportCommand SendCheckpoint ReceiveCheckpoint ListenCalls AnswerCall ServeAccess DescribeSurroundings RenewLeases
     ExportBlob FetchImage CreateBackup CompareWithNodes ResumeCluster WatchTable ReportNetwork ListNetworkReports Unlock
-    CreateWebLogin";
+    CreateWebLogin RunAdoptionStep FetchImageCopy RemoveUnusedImages";
 
 /// The objects of a stack.
 struct Stack {
@@ -206,6 +211,10 @@ fn rows(cluster: &Cluster, of: &Stack) -> Vec<(&'static str, Level, Scope, Vec<u
         SubscribeLogs       Viewer   Object SubscribeLogsRequest { selector: LogSelector { service_ids: vec![id.to_owned()], ..Default::default() } }
         ReadKeptLogs        Viewer   Object LogQuery { stack: stack }
         Watch               Viewer   Any    WatchRequest { entries: watched, resume_from: Version { index: 1 } }
+        ListVariables       Viewer   Object ListVariablesRequest { stack: stack }
+        ChangeVariables     Deployer Object ChangeVariablesRequest { stack: stack }
+        FindProject         Deployer Object FindProjectRequest { name: stack }
+        CheckService        Deployer Object CheckServiceRequest { spec: spec(stack, "maybe", |_| {}), node_id: cluster.id("manager-1") }
         CheckDeploy         Deployer Object CheckDeployRequest { stack: stack }
         ForecastService     Deployer Object ForecastServiceRequest { change: forecast }
         CreateService       Deployer Object CreateServiceRequest { spec: spec(stack, "new", |_| {}) }
@@ -235,6 +244,7 @@ fn rows(cluster: &Cluster, of: &Stack) -> Vec<(&'static str, Level, Scope, Vec<u
         ExportLocalVolume   Admin    Object ExportLocalVolumeRequest { name: volume }
         ImportLocalVolume   Admin    Object ImportLocalVolumeRequest { name: volume }
         ExportFrozenVolumes Admin    Object ExportFrozenVolumesRequest { name: volume }
+        CopyVolumes         Admin    Object CopyVolumesRequest { stack: stack, sources: [(format!("{volume}2"), volume.to_owned())] }
         RemoveLocalVolume   Admin    Object RemoveLocalVolumeRequest { name: volume }
         FailOver            Admin    Object FailOverRequest { standby_id: &of.standby }
         ReturnToPoint       Admin    Object ReturnToPointRequest { standby_id: &of.standby }
