@@ -2,7 +2,10 @@
 
 use std::{fmt, slice};
 
-use skep_model::compose::shortened;
+use skep_model::{
+    compose::shortened,
+    labels::{POST_START, PRE_STOP},
+};
 
 use crate::{
     expanded::Expanded,
@@ -26,6 +29,10 @@ pub enum Setting {
     Config(String),
     /// The published port for this port of the container.
     Port(i64),
+    /// The command of a hook.
+    HookCommand(Hook),
+    /// The environment variable of a hook with this name.
+    HookVariable(Hook, String),
     /// `command`.
     Command,
     /// `entrypoint`.
@@ -42,9 +49,20 @@ pub enum Setting {
     WorkingDir,
 }
 
+/// One item of `post_start` or `pre_stop`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hook {
+    /// The label of the container that has the list.
+    pub label: &'static str,
+    /// Its position there.
+    pub index: usize,
+}
+
 impl fmt::Display for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::HookCommand(_) => f.write_str("the command of a hook"),
+            Self::HookVariable(_, name) => write!(f, "{name} of a hook"),
             Self::Variable(name) => f.write_str(name),
             Self::Label(name) => write!(f, "the label {name}"),
             Self::LogOption(name) => write!(f, "the log option {name}"),
@@ -97,8 +115,12 @@ impl Project {
         let mut add = |setting: Setting, node: Option<&Node>| {
             let Some(node) = node else { return };
             let value = match &setting {
-                Setting::Variable(key) if node.is_null() => Expanded::gap(key),
-                Setting::Variable(key) | Setting::Label(key) => expanded(node).value_of(key),
+                Setting::Variable(key) | Setting::HookVariable(_, key) if node.is_null() => {
+                    Expanded::gap(key)
+                }
+                Setting::Variable(key) | Setting::HookVariable(_, key) | Setting::Label(key) => {
+                    expanded(node).value_of(key)
+                }
                 // The short form has become a list, which is what the spec has.
                 Setting::HealthCheck if node.incomplete.is_some() => {
                     let mut whole = Expanded::plain("CMD-SHELL ");
@@ -129,6 +151,20 @@ impl Project {
         }
         for (key, node) in service.entries("labels").chain(inner("deploy", "labels")) {
             add(Setting::Label(key.clone()), Some(node));
+        }
+        for (key, label) in [("post_start", POST_START.name), ("pre_stop", PRE_STOP.name)] {
+            for (index, item) in service.items(key).iter().enumerate() {
+                add(
+                    Setting::HookCommand(Hook { label, index }),
+                    item.get("command"),
+                );
+                for (key, node) in item.entries("environment") {
+                    add(
+                        Setting::HookVariable(Hook { label, index }, key.clone()),
+                        Some(node),
+                    );
+                }
+            }
         }
         for (key, node) in inner("logging", "options") {
             add(Setting::LogOption(key.clone()), Some(node));

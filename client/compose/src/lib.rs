@@ -34,7 +34,7 @@ pub use complete::Omission;
 pub use convert::{Build, Chosen, Payload, PayloadKind, Source, Stack};
 pub use expanded::Expanded;
 pub use files::{Entry, Files, Owner, join, relative};
-pub use gaps::{Gap, Setting};
+pub use gaps::{Gap, Hook, Setting};
 pub use problem::{Place, Problem};
 pub use project::{Location, Options, PROJECT_NAME, Project};
 pub use stored::{Confidential, Difference, Precedence, VariableFiles, Variables, Winner};

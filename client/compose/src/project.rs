@@ -33,6 +33,8 @@ pub const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 pub struct Options {
     /// The absolute path of the working directory.
     pub directory: PathBuf,
+    /// The path by which the user has entered that directory, if it has a symbolic link.
+    pub linked_directory: Option<PathBuf>,
     /// The variables of the shell.
     pub variables: Variables,
     /// The Compose files. Later ones change earlier ones.
@@ -70,9 +72,12 @@ pub struct Project {
     pub differences: Vec<Difference>,
     /// The stored values that no output may contain.
     pub confidential: Confidential,
+    /// The permissions that uploaded files lose. They have them only because the project was checked out without a umask.
+    pub umask: u32,
     pub(crate) tree: Node,
     pub(crate) variables: Variables,
     pub(crate) working_directory: PathBuf,
+    pub(crate) linked_directory: Option<PathBuf>,
     /// The directory at which relative paths start.
     pub directory: PathBuf,
 }
@@ -251,12 +256,17 @@ impl Project {
             confidential: Confidential::new(&options.stored, &context.texts),
             variable_files: std::mem::take(&mut context.local),
             files: paths.iter().map(|it| context.name(it)).collect(),
+            umask: match paths.first().map(|path| context.files.entry(path, true)) {
+                Some(Ok(files::Entry::File(mode))) if mode & 0o777 == 0o666 => 0o022,
+                _ => 0,
+            },
             inactive,
             omissions,
             warnings: std::mem::take(&mut context.warnings).into_iter().collect(),
             tree,
             directory: scope.directory,
             working_directory: options.directory.clone(),
+            linked_directory: options.linked_directory.clone(),
             variables,
         })
     }

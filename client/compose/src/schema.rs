@@ -111,7 +111,8 @@ pub(crate) const SERVICE: Shape = Fields(&[
     ("logging", Fields(&[("driver", Text), ("options", LABELS)])),
     ("networks", Short(short::names, &Map(&ATTACHMENT))),
     ("ports", Short(short::ports, &Set(&PORT, port))),
-    ("pre_start post_start pre_stop", List(&HOOK)),
+    ("pre_start", List(&STEP)),
+    ("post_start pre_stop", List(&HOOK)),
     ("volumes", Set(&Short(short::mount, &MOUNT), target)),
 ]);
 
@@ -244,6 +245,13 @@ const HEALTHCHECK: Shape = Fields(&[
 ]);
 
 const HOOK: Shape = Fields(&[
+    ("command", COMMAND),
+    ("user working_dir", Text),
+    ("privileged", Bool),
+    ("environment", VARIABLES),
+]);
+
+const STEP: Shape = Fields(&[
     ("command", COMMAND),
     ("image user working_dir", Text),
     ("privileged per_replica", Bool),

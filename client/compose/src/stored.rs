@@ -101,7 +101,7 @@ impl fmt::Debug for Confidential {
 
 impl Confidential {
     /// A value that occurs in one of the `public` texts is no secret, such as a database with the name of its service.
-    pub(crate) fn new(stored: &VariableFiles, public: &[String]) -> Self {
+    pub fn new(stored: &VariableFiles, public: &[String]) -> Self {
         let is_secret = |value: &String| {
             value.len() >= MIN_SECRET && !public.iter().any(|text| text.contains(value))
         };

@@ -167,10 +167,12 @@ fn a_key_without_an_effect_is_reported() {
     for line in [
         "pid: host",
         "cpu_shares: 2",
-        "build: {context: ., ssh: [default]}",
+        "build: {context: ., isolation: default}",
         "networks: {default: {ipv4_address: 10.0.0.2}}",
     ] {
-        let warnings = stack(&service(line), &[]).unwrap().warnings;
+        let warnings = stack(&service(line), &[("Dockerfile", "")])
+            .unwrap()
+            .warnings;
         assert!(
             matches!(&warnings[..], [it] if it.place.line == 4 && it.text.contains("no effect")),
             "{warnings:?}"
@@ -309,9 +311,72 @@ fn two_different_builds_of_one_image_are_refused() {
                 "{}  other: {{image: app, build: {context}}}",
                 service("build: a")
             ),
-            &[],
+            &[("a/Dockerfile", ""), ("b/Dockerfile", "")],
         )
     };
     assert_eq!(with("a").unwrap().builds.len(), 1);
     assert!(with("b").unwrap_err().contains("differently"));
+}
+
+#[test]
+fn a_build_gets_its_keys_and_bases_and_a_named_image_needs_no_dockerfile() {
+    let builds = |services: &str| {
+        stack(&format!("services: {{{services}}}"), &[("Dockerfile", "")]).map(|stack| stack.builds)
+    };
+    let app = "app: {build: {context: ., ssh: [default, git=key], additional_contexts: {base: 'service:base'}}}";
+    let found = builds(&format!("{app}, base: {{build: ., scale: 0}}")).unwrap();
+    assert_eq!(
+        found[0].flags,
+        [
+            "--ssh=default",
+            "--ssh=git=/p/key",
+            "--file=/p/Dockerfile",
+            "--build-context=base=docker-image://p-base"
+        ]
+    );
+    assert_eq!(found[0].bases[0].image, "p-base");
+    let circle = "base: {build: {context: ., additional_contexts: {app: 'service:app'}}}";
+    assert!(
+        builds(&format!("{app}, {circle}"))
+            .unwrap_err()
+            .contains("need each other")
+    );
+    assert!(
+        builds(app)
+            .unwrap_err()
+            .contains("no active service `base`")
+    );
+    for (service, count) in [
+        ("image: a, build: .", 1),
+        ("image: a, build: other", 0),
+        ("build: other", 1),
+    ] {
+        assert_eq!(
+            builds(&format!("app: {{{service}}}")).unwrap().len(),
+            count,
+            "{service}"
+        );
+    }
+}
+
+#[test]
+fn a_path_through_a_link_to_the_project_is_uploaded() {
+    let file = "services: {app: {image: a, volumes: [/link/data:/data]}}";
+    let tree = Tree::from(
+        [("/p/compose.yaml", file), ("/p/data/a", "a")]
+            .map(|(path, text)| (path.into(), text.into())),
+    );
+    let options = Options {
+        directory: "/p".into(),
+        linked_directory: Some("/link".into()),
+        ..Default::default()
+    };
+    let stack = Project::load(&options, &tree)
+        .unwrap()
+        .stack(&tree, &[], &Default::default())
+        .unwrap();
+    assert_eq!(
+        (&*stack.sources[0].path, stack.sources[0].volume.as_deref()),
+        (Path::new("/p/data"), Some("p_local.data"))
+    );
 }

@@ -1,9 +1,14 @@
 //! Converts the key `build` to the flags that docker, podman and buildah have in common.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::BTreeMap,
+    io::ErrorKind,
+    ops::Range,
+    path::{Path, PathBuf},
+};
 
 use super::{Converter, view::View};
-use crate::problem::Result;
+use crate::{files, problem::Result};
 
 /// An image that must be built.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,7 +29,12 @@ pub struct Build {
     pub platforms: Vec<String>,
     /// Whether the service runs with this image from a registry, as after `docker stack deploy`.
     pub is_pulled: bool,
+    /// The images of other services that its contexts name. They are built first.
+    pub bases: Vec<Build>,
 }
+
+/// The number of builds that one image can need.
+const MAX_BASES: usize = 32;
 
 impl<'a> Converter<'a> {
     /// Returns the image of a service. Compose has the same default.
@@ -39,6 +49,51 @@ impl<'a> Converter<'a> {
         let Some(build) = service.present("build") else {
             return Ok(());
         };
+        let new = self.build(name, service, &mut (0..MAX_BASES))?;
+        if let Some(path) = self.missing_dockerfile(&new) {
+            let (path, image) = (self.context.name(&path), &new.image);
+            self.context
+                .warn(build.problem(format!("{image} is not built, because there is no {path}")));
+            return Ok(());
+        }
+        match self.builds.iter().find(|it| it.image == new.image) {
+            None => self.builds.push(new),
+            Some(it)
+                if (&it.context, &it.flags, &it.dockerfile)
+                    == (&new.context, &new.flags, &new.dockerfile) => {}
+            Some(_) => {
+                return Err(build.problem(format!(
+                    "another service builds {} differently; change one `image`",
+                    new.image
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the Dockerfile of a named image, if it does not exist. Compose then pulls that image.
+    fn missing_dockerfile(&self, build: &Build) -> Option<PathBuf> {
+        let path = Path::new(
+            build
+                .flags
+                .iter()
+                .find_map(|flag| flag.strip_prefix("--file="))?,
+        );
+        // BuildKit also takes `dockerfile`.
+        let lowered = path.with_file_name(path.file_name()?.to_ascii_lowercase());
+        let is_missing = |path: &Path| {
+            self.context
+                .files
+                .entry(path, true)
+                .is_err_and(|error| error.kind() == ErrorKind::NotFound)
+        };
+        (build.is_named && path.is_absolute() && is_missing(path) && is_missing(&lowered))
+            .then(|| path.to_owned())
+    }
+
+    /// Returns the build of a service. Each base takes one number from `budget`, which also ends a cycle.
+    fn build(&self, name: &str, service: View<'a>, budget: &mut Range<usize>) -> Result<Build> {
+        let build = service.part("build");
         let (image, context) = (self.image(name, service), build.text("context"));
         if skep_model::cluster_image::name(&image).is_none() {
             return Err(build.problem(format!(
@@ -57,6 +112,31 @@ impl<'a> Converter<'a> {
                 base.unwrap_or(Path::new("")).join(file.as_str()).display()
             ));
         }
+        let mut bases = Vec::new();
+        for (key, value) in build.part("additional_contexts").entries() {
+            let Some(other) = value.as_str().strip_prefix("service:") else {
+                continue;
+            };
+            let base = self
+                .root
+                .part("services")
+                .present(other)
+                .filter(|base| base.present("build").is_some());
+            let base = base.ok_or_else(|| {
+                value.problem(format!(
+                    "there is no active service `{other}` with a `build`"
+                ))
+            })?;
+            budget.next().ok_or_else(|| {
+                value.problem("the builds of these services need each other, or too many others")
+            })?;
+            let base = self.build(other, base, budget)?;
+            flags.push(format!(
+                "--build-context={key}=docker-image://{}",
+                base.image
+            ));
+            bases.push(base);
+        }
         let platforms = build.texts("platforms");
         let platform = Some(service.peek("platform").to_owned()).filter(|it| !it.is_empty());
         let running = self
@@ -71,7 +151,8 @@ impl<'a> Converter<'a> {
                 .variables
                 .get_key_value(secret.peek("environment"))
         });
-        let new = Build {
+        Ok(Build {
+            bases,
             variables: variables
                 .map(|(name, value)| (name.clone(), value.clone()))
                 .collect(),
@@ -85,20 +166,7 @@ impl<'a> Converter<'a> {
             context,
             flags,
             dockerfile,
-        };
-        match self.builds.iter().find(|it| it.image == new.image) {
-            None => self.builds.push(new),
-            Some(it)
-                if (&it.context, &it.flags, &it.dockerfile)
-                    == (&new.context, &new.flags, &new.dockerfile) => {}
-            Some(_) => {
-                return Err(build.problem(format!(
-                    "another service builds {} differently; change one `image`",
-                    new.image
-                )));
-            }
-        }
-        Ok(())
+        })
     }
 
     fn flags(&self, build: View<'_>) -> Result<Vec<String>> {
@@ -141,14 +209,27 @@ impl<'a> Converter<'a> {
         ] {
             // An argument without a value keeps the default of the Dockerfile.
             for (name, value) in build.part(key).entries().filter(|it| it.1.node.is_some()) {
-                if flag == "build-context" && value.as_str().starts_with("service:") {
-                    return Err(value.problem(
-                        "a build cannot use the image of another service; use a stage of the \
-                        same Dockerfile",
-                    ));
+                if flag != "build-context" || !value.as_str().starts_with("service:") {
+                    flags.push(format!("--{flag}={name}={}", value.as_str()));
                 }
-                flags.push(format!("--{flag}={name}={}", value.as_str()));
             }
+        }
+        let listed = build
+            .items("ssh")
+            .map(|key| key.as_str().split_once('=').unwrap_or((key.as_str(), "")));
+        for (id, path) in listed.chain(
+            build
+                .part("ssh")
+                .entries()
+                .map(|(id, path)| (id, path.as_str())),
+        ) {
+            flags.push(match path {
+                "" => format!("--ssh={id}"),
+                path => format!(
+                    "--ssh={id}={}",
+                    files::join(&self.project.directory, path).display()
+                ),
+            });
         }
         for secret in build.items("secrets") {
             let source = secret.text("source");

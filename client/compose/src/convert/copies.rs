@@ -72,7 +72,7 @@ impl<'a> Converter<'a> {
             uid: owner.uid.to_string(),
             gid: owner.gid.to_string(),
             // The umask of a checkout must not replace tasks.
-            mode: mode & 0o757,
+            mode: mode & 0o757 & !self.project.umask,
         };
         self.refer(position, file, container);
         Ok(())

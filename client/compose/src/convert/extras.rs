@@ -1,6 +1,7 @@
 //! The settings that Compose honours and `docker stack deploy` ignores.
 
-use skep_model::{labels, service};
+use skep_model::{exec, labels, service};
+use skep_proto::skep::ExecRequest;
 use skep_proto::v1::{
     ContainerSpec, Platform, Privileges, RestartPolicy, ServiceSpec, TaskSpec,
     privileges::{
@@ -69,6 +70,7 @@ impl<'a> Converter<'a> {
             container.dns_config.get_or_insert_default().options = service.texts("dns_opt");
         }
         host_access(service, container)?;
+        hooks(service, container)?;
         for option in service.items("security_opt") {
             self.secure(option, container.privileges.get_or_insert_default())?;
         }
@@ -172,6 +174,44 @@ fn resources(service: View<'_>, task: &mut TaskSpec) -> Result<()> {
         }
     };
     resources.memory_swappiness = service.number("mem_swappiness")?;
+    Ok(())
+}
+
+/// Sets the labels for `post_start` and `pre_stop`.
+fn hooks(service: View<'_>, container: &mut ContainerSpec) -> Result<()> {
+    let convert = |hook: View<'_>| {
+        if hook.flag("privileged") && !service.flag("privileged") {
+            let text = "a hook has the privileges of its container; remove `privileged`, and give the hook `user: root` or the service `cap_add`";
+            return Err(hook.part("privileged").problem(text));
+        }
+        let request = ExecRequest {
+            command: hook.texts("command"),
+            env: swarm::environment(hook)
+                .into_iter()
+                .filter(|variable| variable.contains('='))
+                .collect(),
+            user: hook.text("user"),
+            dir: hook.text("working_dir"),
+            ..Default::default()
+        };
+        exec::check(&request)
+            .map(|()| request)
+            .map_err(|why| hook.problem(why))
+    };
+    for (key, label) in [
+        ("post_start", labels::POST_START),
+        ("pre_stop", labels::PRE_STOP),
+    ] {
+        let commands = service
+            .items(key)
+            .map(convert)
+            .collect::<Result<Vec<_>>>()?;
+        if !commands.is_empty() {
+            container
+                .labels
+                .insert(label.name.to_owned(), labels::Hooks(commands).to_label());
+        }
+    }
     Ok(())
 }
 

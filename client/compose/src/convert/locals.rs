@@ -80,11 +80,26 @@ impl<'a> Converter<'a> {
             }
             Value::Text(path) if entry.peek("type") == "bind" && !path.ends_with(".sock") => {
                 let is_inside = directory.parent().is_some()
-                    && files::join(directory, path).starts_with(directory);
+                    && self
+                        .real_path(&files::join(directory, path))
+                        .starts_with(directory);
                 is_inside.then_some(Path::new(path))
             }
             _ => None,
         }
+    }
+
+    /// Returns a path such as `$PWD/data` without the link through which the user has entered the working directory.
+    fn real_path(&self, path: &Path) -> PathBuf {
+        let inside = self
+            .project
+            .linked_directory
+            .as_ref()
+            .and_then(|linked| path.strip_prefix(linked).ok());
+        inside.map_or_else(
+            || path.to_owned(),
+            |inside| files::join(&self.project.working_directory, inside),
+        )
     }
 
     /// Decides which paths get volumes.
@@ -106,9 +121,10 @@ impl<'a> Converter<'a> {
                     self.locals.of_nodes.insert(path.to_owned());
                 }
                 Some(path) => {
+                    let path = self.real_path(path);
                     self.locals
                         .writable
-                        .extend((!entry.flag("read_only")).then(|| path.to_owned()));
+                        .extend((!entry.flag("read_only")).then(|| path.clone()));
                     paths.push(path);
                 }
                 None => {}
@@ -191,7 +207,7 @@ impl<'a> Converter<'a> {
         mount: Mount,
         container: &mut ContainerSpec,
     ) -> Result<()> {
-        let path = PathBuf::from(&mount.source);
+        let path = self.real_path(Path::new(&mount.source));
         let name = self.context.name(&path);
         match self.context.files.entry(&path, true) {
             Ok(Entry::File(_)) if self.root_of(&path).is_none() && self.is_small(&path) => {

@@ -95,9 +95,10 @@ impl<'a> Converter<'a> {
             test: vec!["NONE".to_owned()],
             ..Default::default()
         });
-        container
-            .labels
-            .retain(|name, _| name.starts_with("skep.") || name == labels::STACK);
+        container.labels.retain(|name, _| {
+            name.starts_with("skep.") && !labels::HOOKS.contains(&name.as_str())
+                || name == labels::STACK
+        });
         if step.flag("privileged") {
             container
                 .labels

@@ -12,12 +12,8 @@ use crate::{
 const LOADED: [&str; 3] = ["name", "services.*.profiles", "services.*.label_file"];
 
 /// The keys without which a service would fail or be less isolated, and the remedies.
-const REFUSED: [(&str, &str); 5] = [
+const REFUSED: [(&str, &str); 4] = [
     ("volumes_from", "name the same volumes in both services"),
-    (
-        "post_start pre_stop",
-        "put the command into the entrypoint, or use `pre_start`",
-    ),
     (
         "runtime",
         "each node chooses its runtime, so remove it; for a GPU, use `gpus`",
