@@ -18,6 +18,9 @@ use super::{
 /// A client that has not renewed the lock of its stack for this many seconds has ended.
 const LOCK_SECONDS: i64 = 45;
 
+/// The number of stacks for which the nodes are searched.
+const MAX_SEARCHES: usize = 5;
+
 /// Returns the last deploys by the names of their stacks. The locks must have been read before the revisions.
 pub(super) fn last(
     facts: &Facts,
@@ -54,7 +57,29 @@ pub(super) fn last(
     deploys.collect()
 }
 
+/// Returns the stacks whose first deploy has ended before it has written a revision. It may have been an adoption.
+pub(super) fn abandoned(facts: &Facts, locks: &[Resource]) -> Vec<String> {
+    let old = locks
+        .iter()
+        .filter(|lock| facts.seconds_since(lock.meta().updated_at) >= LOCK_SECONDS);
+    let stacks = old.filter_map(|lock| lock.annotations().labels.get(STACK).cloned());
+    stacks
+        .filter(|stack| !facts.deploys.contains_key(stack))
+        .take(MAX_SEARCHES)
+        .collect()
+}
+
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
+    findings.extend(facts.interrupted_adoptions.iter().map(|stack| Diagnosis {
+        topic: Kind::Deploy.of(stack),
+        severity: Severity::Critical,
+        problem: format!("the adoption of the Compose project {stack} was interrupted"),
+        consequence: "Its containers are stopped, and the stack does not run.".to_owned(),
+        remedy: format!(
+            "repeat swarmctl deploy --adopt, or return to Compose (swarmctl stack hand-back {})",
+            advice::word(stack)
+        ),
+    }));
     for (stack, deploy) in &facts.deploys {
         let StackRevision {
             number,
@@ -104,6 +129,32 @@ mod tests {
             nanos: 0,
         });
         record
+    }
+
+    #[test]
+    fn only_an_old_lock_without_a_revision_may_be_that_of_an_interrupted_adoption() {
+        let mut facts = Facts::new(jiff::Timestamp::from_second(1000).unwrap());
+        facts.deploys.insert(
+            "deployed".to_owned(),
+            Deploy {
+                is_running: true,
+                ..Default::default()
+            },
+        );
+        let locks = [("deployed", 99), ("live", 1), ("killed", 99)];
+        let locks = locks.map(|(stack, age)| {
+            written(
+                resource::new(stack.into(), &StackLock::default(), Some(stack)),
+                age,
+            )
+        });
+        facts.interrupted_adoptions = abandoned(&facts, &locks);
+        let mut findings = Vec::new();
+        check(&facts, &mut findings);
+        assert_eq!(
+            Vec::from_iter(findings.iter().map(|finding| &*finding.problem)),
+            ["the adoption of the Compose project killed was interrupted"]
+        );
     }
 
     #[test]

@@ -51,6 +51,8 @@ pub(super) struct Facts {
     pub schedules: BTreeMap<String, ScheduleRecord>,
     /// By the names of their stacks.
     pub deploys: BTreeMap<String, Deploy>,
+    /// The stacks whose Compose projects have stopped for a deploy that has ended since.
+    pub interrupted_adoptions: Vec<String>,
     pub users: Vec<Rights>,
     pub receivers: Vec<ReceiverState>,
     /// The domains, if the cluster has the network of the proxy.
@@ -83,6 +85,7 @@ impl Facts {
             images: Vec::new(),
             schedules: BTreeMap::new(),
             deploys: BTreeMap::new(),
+            interrupted_adoptions: Vec::new(),
             users: Vec::new(),
             receivers: Vec::new(),
             sites: Vec::new(),

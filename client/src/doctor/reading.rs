@@ -14,6 +14,9 @@ use skep_proto::{
         ListClustersRequest, ListNetworksRequest, ListServiceStatusesRequest, service_spec::Mode,
     },
 };
+use skep_proto_internal::adoption::{
+    FindProjectRequest, adoption_journal::Phase, adoptions_client::AdoptionsClient,
+};
 use skep_proto_internal::inventory::InventoryDepth;
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -21,6 +24,8 @@ use tonic::{Code, Status};
 use super::{clocks, deploys, facts::Facts, process};
 use crate::{Client, Error, Objects, https, inventory, network_usage, notify, resources, standbys};
 
+/// The time in which the nodes must have looked for a Compose project.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time in which a manager must answer a question about itself, and the time for reading the whole cluster.
 const OWN_TIMEOUT: Duration = Duration::from_secs(15);
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -124,6 +129,11 @@ async fn read_objects(client: &Client, facts: &mut Facts) -> Result<(), Error> {
     let locks = or_none(resources::find::<StackLock>(client, Default::default()).await)?;
     let revisions = or_none(resources::find::<StackRevision>(client, Default::default()).await)?;
     facts.deploys = deploys::last(facts, &locks, &revisions);
+    for stack in deploys::abandoned(facts, &locks) {
+        if is_half_adopted(client, &stack).await {
+            facts.interrupted_adoptions.push(stack);
+        }
+    }
     let users = or_none(resources::list(client).await)?.into_iter();
     facts.users = users
         .map(|(name, user)| Rights::of_user(&name, user))
@@ -141,6 +151,24 @@ async fn read_objects(client: &Client, facts: &mut Facts) -> Result<(), Error> {
         facts.clocks = read_clocks(client, facts).await.unwrap_or_default();
     }
     Ok(())
+}
+
+/// Whether a node has begun to stop a Compose project for a stack. Viewers cannot ask that.
+async fn is_half_adopted(client: &Client, stack: &str) -> bool {
+    let mut adoptions =
+        AdoptionsClient::new(client.channel()).max_decoding_message_size(usize::MAX);
+    let search = adoptions.find_project(FindProjectRequest {
+        name: stack.to_owned(),
+    });
+    let Ok(Ok(found)) = timeout(SEARCH_TIMEOUT, search).await else {
+        return false;
+    };
+    let mut journals = found
+        .into_inner()
+        .projects
+        .into_iter()
+        .filter_map(|project| project.journal);
+    journals.any(|journal| journal.phase() != Phase::Done)
 }
 
 /// Returns the seconds by which the clocks of the nodes are at least ahead of the manager's, or behind it.
