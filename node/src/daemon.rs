@@ -322,6 +322,10 @@ impl Daemon {
             node.observer(),
             self.stop.metrics.is_some(),
         ));
+        joining.spawn(crate::expiry::run(
+            self.config.listen_control_api.clone(),
+            node.observer(),
+        ));
         joining.spawn(crate::https::run(&self.config, node.observer()));
         joining.spawn(readmission::run(self.config.clone(), node.tls().clone()));
         if let Some(engine) = self.local_engine.clone() {

@@ -17,6 +17,7 @@ mod docker_api;
 mod entry;
 mod error;
 mod executor;
+mod expiry;
 mod find_node;
 mod generic_resource;
 pub mod https;

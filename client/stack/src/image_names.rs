@@ -11,12 +11,44 @@ use skep_model::{
     labels::{IMAGE_FACTS, STACK},
     service::container,
 };
-use skep_proto::v1::{Service, ServiceSpec, TaskState};
+use skep_proto::{
+    skep::{ClusterImage, StackRevision},
+    v1::{Service, ServiceSpec, TaskState},
+};
 
 use crate::{Action, Error, State, Step, origins::Origin};
 
 fn reference(spec: &ServiceSpec) -> &str {
     container(spec.task()).map_or("", |container| &container.image)
+}
+
+/// Returns the names of the images that no service and no revision needs.
+pub fn unused<'a>(
+    images: impl Iterator<Item = &'a ClusterImage>,
+    services: &'a [Service],
+    revisions: impl Iterator<Item = &'a StackRevision>,
+) -> Vec<String> {
+    let stored = services
+        .iter()
+        .flat_map(|service| service.spec.iter().chain(&service.previous_spec));
+    let recorded = revisions
+        .flat_map(|revision| &revision.spec().services)
+        .map(|service| service.spec());
+    let needed = BTreeSet::from_iter(
+        stored
+            .chain(recorded)
+            .filter_map(|spec| cluster_image::of_task(spec.task())),
+    );
+    let unused = images.filter(|image| !needed.contains(cluster_image::id(image)));
+    // The name may have moved to a newer image, which the next deploy of that service gets.
+    let running = BTreeSet::from_iter(services.iter().filter_map(|service| name(service.spec())));
+    let is_free = |name: &String| {
+        !running.contains(cluster_image::owner(name).map_or(name.as_str(), |(_, short)| short))
+    };
+    unused
+        .flat_map(|image| image.names.clone())
+        .filter(is_free)
+        .collect()
 }
 
 fn name(spec: &ServiceSpec) -> Option<String> {

@@ -11,7 +11,7 @@ use crate::{
     rules::{container_mut, first_task},
 };
 
-/// Returns the spec of the job. Nothing must take it for the service, so it has no ports, names and labels of proxies.
+/// Returns the spec of the job. Nothing must take it for the service, so it has no ports, names, hooks and labels of proxies.
 pub fn spec(service: &ServiceSpec, suffix: &str) -> ServiceSpec {
     let mut spec = Switch::Start
         .apply(service)
@@ -34,9 +34,10 @@ pub fn spec(service: &ServiceSpec, suffix: &str) -> ServiceSpec {
         .labels
         .extend((!written.is_empty()).then(|| (SHARES.name.to_owned(), written)));
     if let Some(container) = container_mut(&mut spec) {
-        container
-            .labels
-            .retain(|label, _| label.starts_with("skep.") || label == labels::STACK);
+        container.labels.retain(|label, _| {
+            label.starts_with("skep.") && !labels::HOOKS.contains(&label.as_str())
+                || label == labels::STACK
+        });
         container.healthcheck = Some(HealthConfig {
             test: vec!["NONE".to_owned()],
             ..Default::default()

@@ -1,22 +1,20 @@
-//! Records how an image with a shared name came into the cluster.
+//! Records how an image came into the cluster.
 //!
 //! Labels of the image's resource hold this, because older leaders keep labels when they rewrite the record.
 
 use skep_client::Client;
 use skep_model::{
-    cluster_image,
+    cluster_image::{self, BUILT_BY, PUSHED},
     resource::{self, Kind as _},
 };
 use skep_proto::{
     skep::ClusterImage,
     v1::{ListResourcesRequest, Resource, UpdateResourceRequest, list_resources_request::Filters},
 };
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::{Error, retry::outlast};
 
-const PUSHED: &str = "skep.image.pushed";
-const BUILT_BY: &str = "skep.image.built-by";
 /// The number of attempts to write a label. The leader changes the same record when it copies the image.
 const ATTEMPTS: usize = 5;
 
@@ -84,9 +82,6 @@ pub async fn record(
     image: &ClusterImage,
     built_by: Option<&str>,
 ) -> Result<(), Error> {
-    if is_private(image) {
-        return Ok(());
-    }
     for _ in 1..ATTEMPTS {
         if outlast(|_| label(client, image, built_by)).await.is_ok() {
             return Ok(());
@@ -109,6 +104,11 @@ async fn label(
         if annotations.labels.contains_key(PUSHED) || annotations.labels.contains_key(key) {
             continue;
         }
+        // An older client has pushed it under another name, so it must not go by itself.
+        let stored = resource::read::<ClusterImage>(&record).unwrap_or_default();
+        if built_by.is_some() && stored.names.iter().any(|name| !image.names.contains(name)) {
+            continue;
+        }
         annotations
             .labels
             .insert(key.to_owned(), built_by.unwrap_or_default().to_owned());
@@ -118,7 +118,11 @@ async fn label(
             annotations: Some(annotations),
             payload: None,
         };
-        client.control().update_resource(request).await?;
+        match client.control().update_resource(request).await {
+            // A deployer cannot label an image that others have too, or through an older manager.
+            Err(status) if status.code() == Code::PermissionDenied && is_private(image) => {}
+            updated => drop(updated?),
+        }
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use skep_client::Client;
 use skep_compose::{Difference, Files, Problem, Project, Source, Stack};
-use skep_model::{protection::Bypass, service::container};
+use skep_model::{ability::Ability, features, protection::Bypass, service::container};
 use skep_proto::{skep::ClusterImage, v1::ServiceSpec};
 
 use crate::{
@@ -17,7 +17,9 @@ use crate::{
     consent::{Harm, Loss},
     history, image_names, processors,
     rules::{self, Copied, Deletion, Findings, Obstacle, Questions, Scanned, Wishes},
-    selection, unset, variables, versions,
+    selection,
+    state::has_old_manager,
+    unset, variables, versions,
 };
 
 /// The user's machine, as far as a plan depends on it.
@@ -51,6 +53,8 @@ pub struct DeployOptions {
     pub force: bool,
     /// Follows tags that have moved.
     pub pull: bool,
+    /// Gives the anonymous volumes a new content.
+    pub renew_volumes: bool,
     /// The images to build.
     pub builds: BuildPolicy,
     /// The harm that needs no further consent.
@@ -207,6 +211,7 @@ impl<'a> Draft<'a> {
         let wishes = Wishes {
             force: options.force,
             pull: options.pull,
+            renew_volumes: options.renew_volumes,
             only: selection::of_names(&state, project, &wanted, &options.services)?,
             sources: workspace.scan(project, &wanted.sources)?,
             adopted: options
@@ -214,6 +219,7 @@ impl<'a> Draft<'a> {
                 .as_ref()
                 .map(|adoption| adoption.project.clone()),
         };
+        check_hooks(&state, &wanted)?;
         warnings.extend(options.builds.choose(&mut wanted.builds, &state.images)?);
         let specs = wanted.spec.services.iter().map(|service| service.spec());
         let selected = specs.filter(|spec| wishes.includes(&spec.annotations().name));
@@ -348,6 +354,20 @@ impl<'a> Draft<'a> {
     }
 }
 
+/// An older leader would give a task to a node that ignores its hooks.
+fn check_hooks(state: &State, wanted: &Stack) -> Result<(), Error> {
+    let mut specs = wanted.spec.services.iter().map(|service| service.spec());
+    match specs.find(|spec| Ability::needed(spec.task()).contains(&Ability::Hooks)) {
+        Some(spec) if has_old_manager(&state.nodes, features::HOOKS) => {
+            Err(Error::Refused(format!(
+                "{} cannot have `post_start` or `pre_stop`, because a manager is a Docker engine or has an older swarmd",
+                spec.annotations().name
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Converts a project by the rules that the cluster can follow.
 fn convert(
     state: &State,
@@ -368,6 +388,11 @@ fn convert(
     if options.pull {
         return Err(Error::Refused(format!(
             "--pull is not possible: {why}; --force starts new tasks, which pull their tags"
+        )));
+    }
+    if options.renew_volumes {
+        return Err(Error::Refused(format!(
+            "--renew-anon-volumes is not possible: {why}; --force starts new tasks, which get new volumes"
         )));
     }
     if options.adoption.is_some() {

@@ -155,6 +155,33 @@ pub async fn switch(
     Ok(())
 }
 
+/// Waits until the services of a stack have their tasks again.
+///
+/// # Errors
+/// Also fails if a service does not start.
+pub async fn await_tasks(
+    client: &Client,
+    stack: &str,
+    options: Options,
+    report: &mut impl FnMut(Event),
+) -> Result<(), Error> {
+    let state = State::read(client, stack).await?;
+    let services = state
+        .own_services()
+        .filter(|service| !runs_in_deploy(service.spec()));
+    let steps = services.map(|service| Step {
+        action: Action::Keep,
+        spec: compare::by_name(&state, service.spec()),
+        stored: Some(service.clone()),
+        dependencies: Vec::new(),
+    });
+    let plan = Plan {
+        steps: steps.collect(),
+        ..Plan::default()
+    };
+    Box::pin(rollout::run(client, &state, &plan, None, options, report)).await
+}
+
 /// Fails if a service would start empty beside another copy of its data.
 async fn check_data(client: &Client, steps: &[Step]) -> Result<(), Error> {
     let specs = steps.iter().map(|step| &step.spec);

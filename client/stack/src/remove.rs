@@ -8,7 +8,7 @@ use skep_model::{
     labels::STACK,
     service::container,
     team::is_volume_of,
-    volume::{self, anonymous},
+    volume::{self, account::BEFORE_COPY, anonymous},
 };
 use skep_proto::{
     skep::{StackRevision, VolumeRecord},
@@ -56,7 +56,7 @@ pub struct KeptPayload {
 ///
 /// # Errors
 /// Also fails if the stack has no objects.
-pub async fn remove(client: &Client, stack: &str, lock: &Lock) -> Result<Removal, Error> {
+pub(crate) async fn remove(client: &Client, stack: &str, lock: &Lock) -> Result<Removal, Error> {
     let state = State::read(client, stack).await?;
     let own: Vec<_> = state.own_services().cloned().collect();
     let networks = state.networks.iter();
@@ -154,12 +154,11 @@ pub fn volumes_of(state: &State) -> Vec<&VolumeRecord> {
     let has_name = |copy: &VolumeRecord| {
         let is_slot =
             |(start, _): (&str, &str)| own.contains(&*format!("{start}.{}", anonymous::SLOT));
-        copy.name.rsplit_once('.').is_some_and(is_slot)
+        let is_own = |name: &str| own.contains(name) || name.rsplit_once('.').is_some_and(is_slot);
+        is_own(copy.name.split(BEFORE_COPY).next().unwrap_or_default())
             || is_volume_of(&copy.name, &state.stack) && state.labelled.contains(&copy.name)
     };
-    let is_own = |copy: &&VolumeRecord| {
-        !external.contains(&*copy.name) && (own.contains(&*copy.name) || has_name(copy))
-    };
+    let is_own = |copy: &&VolumeRecord| !external.contains(&*copy.name) && has_name(copy);
     state.volumes.iter().filter(is_own).collect()
 }
 

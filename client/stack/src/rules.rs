@@ -6,12 +6,14 @@
 pub(crate) mod adopted;
 mod answers;
 mod deletions;
+mod discovery;
 mod domains;
 mod existing;
 mod findings;
 mod images;
 mod imports;
 mod names;
+mod renewals;
 mod sharing;
 mod storage;
 mod subnets;
@@ -152,14 +154,18 @@ pub fn complete(
 ) -> Result<Extras, Error> {
     let mut extras = Extras::default();
     domains::complete(state, stack, wishes, findings, &mut extras);
+    renewals::warn(state, stack, wishes, &mut extras);
     images::complete(state, stack, wishes, findings, &mut extras);
+    renewals::complete(state, stack, wishes);
     extras.deletions = deletions::find(state, stack, wishes, findings);
     uploads::complete(state, stack, wishes, findings, &mut extras);
     if let Some(project) = &wishes.adopted {
         adopted::complete(state, stack, project, &mut extras);
     }
     storage::complete(state, stack, wishes, findings, &mut extras);
-    sharing::complete(state, stack, &mut extras);
+    let discovered = discovery::members(stack);
+    sharing::complete(state, stack, &discovered, &mut extras);
+    discovery::complete(state, stack, &discovered, &mut extras);
     updates::complete(state, stack, &mut extras);
     subnets::complete(state, stack, &mut extras);
     names::complete(state, stack, &mut extras);

@@ -27,6 +27,7 @@ use skep_proto::{
         node_spec::Availability, node_status::State as NodeState, task_spec::Runtime,
     },
 };
+use skep_proto_internal::expiry::StackExpiry;
 
 use crate::{
     Error,
@@ -67,6 +68,8 @@ pub struct State {
     pub history: Vec<StackRevision>,
     /// Whether a client has the lock of the stack, or had it when it was interrupted.
     pub is_locked: bool,
+    /// Set if the stack removes itself.
+    pub expiry: Option<StackExpiry>,
 }
 
 /// A secret or a config of the cluster.
@@ -102,6 +105,7 @@ impl State {
             locks,
             images,
             shared,
+            expiry,
         ) = tokio::try_join!(
             resources::list_of_stack::<VolumeRecord>(client, stack).err_into(),
             of_nodes.list_nodes(ListNodesRequest::default()).err_into(),
@@ -120,6 +124,7 @@ impl State {
             resources::list_of_stack::<StackLock>(client, stack).err_into(),
             origins::list(client),
             resources::list::<SharedNetwork>(client).err_into(),
+            resources::get::<StackExpiry>(client, stack).err_into(),
         )?;
         let is_guest = |shared: &SharedNetwork| {
             Stacks::read(&shared.stacks).any(|stacks| stacks.contains(stack))
@@ -158,6 +163,7 @@ impl State {
             unruled: Vec::new(),
             history,
             is_locked: !locks.is_empty(),
+            expiry,
         };
         state.tasks = tasks(
             client,

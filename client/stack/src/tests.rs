@@ -7,9 +7,11 @@ mod data;
 mod domains;
 mod existing;
 mod image_names;
+mod neighbours;
 mod order;
 mod planner;
 mod preflight;
+mod previews;
 mod projects;
 mod rollback;
 mod unset;
@@ -49,7 +51,11 @@ impl Cluster {
 
     /// Converts a file with the rules of Compose if the cluster has nodes.
     fn convert(&self, file: &str) -> Stack {
-        let files = [("/shop/compose.yaml", file), ("/shop/conf/a", "a")];
+        let files = [
+            ("/shop/compose.yaml", file),
+            ("/shop/conf/a", "a"),
+            ("/shop/Dockerfile", ""),
+        ];
         let files = BTreeMap::from(files.map(|(path, text)| (PathBuf::from(path), text.into())));
         let variables = ["a", "b", "c"]
             .map(|name| (name.to_owned(), name.to_owned()))

@@ -2,8 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use skep_compose::{Gap, PayloadKind, Problem, Project, Setting};
-use skep_model::{service::container, stack::IMAGE};
+use skep_compose::{Gap, Hook, PayloadKind, Problem, Project, Setting};
+use skep_model::{
+    labels::{Hooks, Value as _},
+    service::container,
+    stack::IMAGE,
+};
 use skep_proto::v1::{ServiceSpec, config_reference::Target};
 
 use crate::{Action, Plan, State};
@@ -70,7 +74,20 @@ fn variables(spec: &ServiceSpec) -> impl Iterator<Item = (&str, &str)> {
 /// Returns a setting as text.
 fn read(state: &State, plan: &Plan, spec: &ServiceSpec, setting: &Setting) -> Option<String> {
     let (container, labels) = (container(spec.task())?, &spec.annotations().labels);
+    let hook = |hook: &Hook| {
+        Hooks::parse(container.labels.get(hook.label)?)
+            .ok()?
+            .0
+            .into_iter()
+            .nth(hook.index)
+    };
     Some(match setting {
+        Setting::HookCommand(place) => hook(place)?.command.join(" "),
+        Setting::HookVariable(place, name) => hook(place)?
+            .env
+            .iter()
+            .find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='))?
+            .to_owned(),
         Setting::Variable(name) => variables(spec).find(|(key, _)| key == name)?.1.to_owned(),
         Setting::Label(name) => container.labels.get(name).or(labels.get(name))?.clone(),
         Setting::LogOption(name) => spec.task().log_driver.as_ref()?.options.get(name)?.clone(),

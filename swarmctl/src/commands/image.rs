@@ -4,6 +4,7 @@ pub(super) mod builder;
 mod level;
 mod ls;
 pub(super) mod prepared;
+mod prune;
 pub(super) mod push;
 pub(super) mod transfer;
 
@@ -21,6 +22,8 @@ pub(crate) enum ImageCommand {
     /// List the images that the cluster stores
     #[command(visible_alias = "list")]
     Ls(ls::Ls),
+    /// Remove the images that no service and no revision needs
+    Prune(prune::Prune),
     /// Remove images from the cluster
     #[command(visible_alias = "remove")]
     Rm(Rm),
@@ -42,6 +45,7 @@ impl ImageCommand {
         match self {
             Self::Push(command) => command.run(session).await,
             Self::Ls(command) => command.run(session).await,
+            Self::Prune(command) => command.run(session).await,
             Self::Rm(command) => command.run(session).await,
         }
     }

@@ -23,7 +23,11 @@ pub(super) fn options() -> Result<Options, Error> {
         .map_err(|error| Error::Input(format!("the working directory: {error}")))?;
     let variables = env::vars_os()
         .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    let entered = env::var_os("PWD").map(std::path::PathBuf::from);
     Ok(Options {
+        linked_directory: entered.filter(|path| {
+            *path != directory && path.canonicalize().is_ok_and(|real| real == directory)
+        }),
         directory,
         variables: variables.collect(),
         ..Options::default()

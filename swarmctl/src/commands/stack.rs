@@ -1,8 +1,10 @@
 //! `swarmctl deploy` and `swarmctl stack`: their flags, builds and output. The rules are in `skep_stack`.
 
 mod builds;
+mod copy;
 mod deletions;
 mod deploy;
+mod expire;
 mod flags;
 mod hand_back;
 mod history;
@@ -33,8 +35,12 @@ use crate::Error;
 pub(crate) enum StackCommand {
     /// Print the Compose files as one, with all variables replaced
     Config(source::Source),
+    /// Replace the data of a stack by a copy of another's
+    Copy(copy::Copy),
     /// The same as `swarmctl deploy`
     Deploy(Deploy),
+    /// Remove a preview now, or change or cancel its expiry
+    Expire(expire::Expire),
     /// Return an adopted stack to Docker Compose
     HandBack(hand_back::HandBack),
     /// List the deploys of a stack
@@ -80,6 +86,8 @@ impl StackCommand {
                 let project = source.load(session)?;
                 session.print_values(&project.to_json(), || project.to_yaml())
             }
+            Self::Copy(command) => Box::pin(command.run(session)).await,
+            Self::Expire(command) => Box::pin(command.run(session)).await,
             Self::Deploy(command) => Box::pin(command.run(session)).await,
             Self::HandBack(command) => Box::pin(command.run(session)).await,
             Self::History(command) => command.run(session).await,

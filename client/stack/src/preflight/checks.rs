@@ -6,6 +6,7 @@ use skep_model::{
     ability::Ability,
     cluster_image,
     compose::{self, port_addresses},
+    constraint::go_architecture,
     features::PREFLIGHT,
     labels::{NEAR, TOGETHER},
     service::{container, is_global},
@@ -14,7 +15,7 @@ use skep_model::{
 use skep_proto::{
     skep::TaskForecast,
     v1::{
-        Node, PortConfig, ServiceSpec, TaskState, node_spec::Availability,
+        Node, Platform, PortConfig, ServiceSpec, TaskState, node_spec::Availability,
         port_config::PublishMode, service_spec::Mode,
     },
 };
@@ -138,9 +139,9 @@ pub(crate) fn possible_nodes<'a>(
             .flat_map(|placement| &placement.platforms),
     );
     let fits = |node: &&Node| {
-        let has_platform = platforms
-            .iter()
-            .any(|platform| platform.architecture == cluster_image::architecture(node));
+        let has_platform = platforms.iter().any(|platform| {
+            go_architecture(&platform.architecture) == cluster_image::architecture(node)
+        });
         (homes.is_empty() || homes.contains(&*node.id))
             && !state.is_down(&node.id)
             && node.spec().availability() == Availability::Active
@@ -374,6 +375,31 @@ impl Survey<'_> {
             });
         container(step.spec.task()).filter(|_| is_reliable && affects_placement(step))?;
         let mut tasks = self.forecasts.get(step.name())?.iter();
+        // A task outlives a change of its platform, and would find no node at its next start.
+        let platforms = Vec::from_iter(
+            step.spec
+                .task()
+                .placement
+                .iter()
+                .flat_map(|placement| &placement.platforms),
+        );
+        let has_node = |platform: &&Platform| {
+            let mut nodes = self.state.nodes.iter();
+            platform.architecture.is_empty()
+                || nodes.any(|node| {
+                    cluster_image::architecture(node) == go_architecture(&platform.architecture)
+                })
+        };
+        if let Some(platform) = platforms
+            .first()
+            .filter(|_| !platforms.iter().any(has_node))
+        {
+            return Some(format!(
+                "no node could run the new task of {}: it needs the architecture {}",
+                step.name(),
+                platform.architecture
+            ));
+        }
         let stuck =
             tasks.find(|task| self.state.is_ready(&task.node_before) && !task.reason.is_empty())?;
         Some(format!(

@@ -15,7 +15,7 @@ use skep_model::{
         Mounted, Scope, Sharing, directory::is_directory, is_single, role::Role, starts_empty,
     },
 };
-use skep_proto::v1::{ServiceSpec, service_spec::Mode};
+use skep_proto::v1::{Node, ServiceSpec, service_spec::Mode};
 
 use super::wanted::{Extras, Home, allows, data, grouped, is_spread, ruled_mut};
 use crate::{State, standby_label::asks};
@@ -52,7 +52,13 @@ impl Member<'_> {
     }
 }
 
-pub(super) fn complete(state: &State, stack: &mut Stack, extras: &mut Extras) {
+/// The services in `neighbours` get one node too, if their data and constraints allow that.
+pub(super) fn complete(
+    state: &State,
+    stack: &mut Stack,
+    neighbours: &[String],
+    extras: &mut Extras,
+) {
     let specs = ruled_mut(&mut stack.spec.services);
     let mut members = Vec::from_iter(specs.map(|spec| Member {
         data: data(spec),
@@ -85,7 +91,8 @@ pub(super) fn complete(state: &State, stack: &mut Stack, extras: &mut Extras) {
         }
     }
     members.retain(|member| !member.is_free());
-    let groups = groups(&members, &|name| writers.contains_key(name));
+    let mut groups = groups(&members, &|name| writers.contains_key(name));
+    join(state, &members, neighbours, &mut groups, extras);
     for mut group in grouped(groups.into_iter().zip(members)).into_values() {
         gather(
             state,
@@ -175,6 +182,41 @@ fn groups(members: &[Member<'_>], is_written: &dyn Fn(&str) -> bool) -> Vec<usiz
         parents[one] = other;
     }
     Vec::from_iter((0..members.len()).map(|index| root(&mut parents, index)))
+}
+
+/// Makes one group of those with `neighbours`, unless they cannot run on one node.
+fn join(
+    state: &State,
+    members: &[Member<'_>],
+    neighbours: &[String],
+    groups: &mut [usize],
+    extras: &Extras,
+) {
+    let numbered = || members.iter().zip(&*groups);
+    let named =
+        numbered().filter(|(member, _)| neighbours.iter().any(|name| name == member.name()));
+    let joined = BTreeSet::from_iter(named.map(|(_, group)| *group));
+    let all = Vec::from_iter(
+        numbered()
+            .filter(|(_, group)| joined.contains(group))
+            .map(|(member, _)| member),
+    );
+    let home = |mounted: &Mounted| {
+        let planned = extras.homes.iter().find(|home| home.name == mounted.name);
+        planned
+            .map(|home| &*home.node_id)
+            .or(state.home(&mounted.name))
+    };
+    let homes = BTreeSet::from_iter(all.iter().flat_map(|member| &member.data).filter_map(home));
+    let fits = |node: &Node| {
+        homes.iter().all(|id| *id == node.id) && all.iter().all(|member| allows(member.spec, node))
+    };
+    if let Some(first) = joined.first().filter(|_| state.nodes.iter().any(fits)) {
+        groups
+            .iter_mut()
+            .filter(|group| joined.contains(group))
+            .for_each(|group| *group = *first);
+    }
 }
 
 /// Ties the members of a group to one of their volumes.

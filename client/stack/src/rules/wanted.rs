@@ -24,6 +24,8 @@ pub struct Wishes {
     pub force: bool,
     /// Follows tags that have moved.
     pub pull: bool,
+    /// Gives the anonymous volumes a new content.
+    pub renew_volumes: bool,
     /// The only services that may change. `None` stands for all.
     pub only: Option<BTreeSet<String>>,
     /// The content of each source of the stack, in their order.

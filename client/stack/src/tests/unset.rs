@@ -56,6 +56,8 @@ fn only_an_unset_variable_that_had_a_value_is_a_loss() {
         "command: 'mysql -p$KEY old'",
         "entrypoint: [serve, old, $KEY]",
         "healthcheck: {test: 'check old $KEY'}",
+        "post_start: [{command: 'grant old $KEY'}]",
+        "pre_stop: [{command: old, environment: {A: $KEY}}]",
         "labels: ['users=old:$KEY']",
         "deploy: {labels: {users: $KEY}}",
         "logging: {driver: splunk, options: {splunk-token: $KEY}}",

@@ -77,6 +77,34 @@ fn without_cache_tag(flag: &str) -> String {
     repository.unwrap_or_else(|| flag.to_owned())
 }
 
+/// The variable with the path of the registry settings of podman and buildah.
+const REGISTRIES: &str = "CONTAINERS_REGISTRIES_CONF";
+
+/// Returns the file with the registry settings that podman and buildah would read.
+fn registry_settings() -> String {
+    let own = env::home_dir().map(|home| home.join(".config/containers/registries.conf"));
+    let paths = [
+        env::var_os(REGISTRIES).map(PathBuf::from),
+        own,
+        Some("/etc/containers/registries.conf".into()),
+    ];
+    paths
+        .into_iter()
+        .flatten()
+        .find_map(|path| fs::read_to_string(path).ok())
+        .unwrap_or_default()
+}
+
+/// Returns settings with which `FROM ruby` means Docker Hub, as under Compose. `None` if they name other registries for that.
+fn with_docker_hub(settings: &str) -> Option<String> {
+    const KEY: &str = "unqualified-search-registries";
+    let is_decided = settings
+        .lines()
+        .map(str::trim)
+        .any(|line| line.starts_with(KEY) || line.starts_with("[registries."));
+    (!is_decided).then(|| format!("{KEY} = [\"docker.io\"]\n{settings}"))
+}
+
 impl Builder {
     fn program(self) -> &'static str {
         match self {
@@ -137,6 +165,9 @@ impl Builder {
 
     /// Builds an image, and returns the ID that the builder has for it.
     pub(crate) fn build(self, build: &Build, platform: &str, quiet: bool) -> Result<String, Error> {
+        for base in &build.bases {
+            self.build(base, platform, quiet)?;
+        }
         let is_docker = self.is_docker();
         let new_file = || NamedTempFile::new_in(self.shared_dir()).map_err(scratch);
         let (id, mut dockerfile) = (new_file()?, new_file()?);
@@ -173,8 +204,16 @@ impl Builder {
         } else {
             io::stderr().into()
         };
+        let (mut command, mut registries) = (self.command(&arguments), new_file()?);
+        if let Some(settings) = (!is_docker)
+            .then(registry_settings)
+            .and_then(|settings| with_docker_hub(&settings))
+        {
+            registries.write_all(settings.as_bytes()).map_err(scratch)?;
+            command.env(REGISTRIES, registries.path());
+        }
         self.run(
-            self.command(&arguments).envs(&build.variables).stdout(out),
+            command.envs(&build.variables).stdout(out),
             &format!("build {}", build.image),
         )?;
         Ok(fs::read_to_string(id.path())
@@ -214,5 +253,23 @@ impl Builder {
         )?;
         file.rewind().map_err(scratch)?;
         Archive::of(file).map_err(|error| Error::Image(format!("the archive of {image}: {error}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn docker_hub_is_added_only_if_no_registry_is_searched() {
+        let debian = "# unqualified-search-registries = [\"example.com\"]\n[[registry]]\n";
+        assert_eq!(
+            with_docker_hub(debian),
+            Some(format!(
+                "unqualified-search-registries = [\"docker.io\"]\n{debian}"
+            ))
+        );
+        assert_eq!(with_docker_hub(&debian[1..]), None);
+        assert_eq!(with_docker_hub("[registries.search]\n"), None);
     }
 }

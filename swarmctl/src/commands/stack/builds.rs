@@ -2,7 +2,7 @@
 
 use clap::Args;
 use skep_client::Client;
-use skep_model::cluster_image;
+use skep_model::{cluster_image, image::Reference};
 use skep_proto::skep::ClusterImage;
 use skep_stack::{
     State,
@@ -120,8 +120,17 @@ fn build<'a>(
     let (mut made, mut failed) = (Vec::new(), Vec::new());
     let targets = Vec::from_iter(order.built_targets());
     for &target in &targets {
+        let mut build = order.build.clone();
+        // The next build takes the name, and containerd's store forgets an image without one.
+        if let Some(image) = Reference::parse(&order.build.image).filter(|_| targets.len() > 1) {
+            build.flags.push(format!(
+                "--tag={}:skep-{}",
+                image.name,
+                target.architecture()
+            ));
+        }
         let built = builder
-            .build(&order.build, &target.platform, quiet)
+            .build(&build, &target.platform, quiet)
             .and_then(|id| {
                 // With a base image that lacks the platform, builders only warn.
                 let found = (targets.len() > 1)

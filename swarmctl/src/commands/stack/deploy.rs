@@ -2,7 +2,7 @@
 
 use clap::Args;
 use skep_client::Client;
-use skep_compose::{Options, Project};
+use skep_compose::{Confidential, Options, Project};
 use skep_model::rights::Level;
 use skep_stack::{
     State,
@@ -77,13 +77,9 @@ impl Deploy {
             flags: &self.flags,
             files: Some(&self.files),
         };
-        Box::pin(release.run(session)).await.map_err(|error| {
-            match confidential.hide(&error.to_string()) {
-                text if text == error.to_string() => error,
-                text if error.exit() == Exit::NotConverged => Error::Rollout(text),
-                text => Error::Stack(text),
-            }
-        })
+        Box::pin(release.run(session))
+            .await
+            .map_err(|error| hide(&confidential, error))
     }
 
     /// Looks for a Compose project, unless the stack has services and the user has not asked for it.
@@ -119,6 +115,15 @@ impl Deploy {
     }
 }
 
+/// Removes the stored values from an error.
+fn hide(confidential: &Confidential, error: Error) -> Error {
+    match confidential.hide(&error.to_string()) {
+        text if text == error.to_string() => error,
+        text if error.exit() == Exit::NotConverged => Error::Rollout(text),
+        text => Error::Stack(text),
+    }
+}
+
 /// Returns a mistake in the files in place of a failed connection. Stored variables might correct that mistake.
 fn offline(session: &mut Session<'_>, options: &Options, error: Error) -> Error {
     let Err(problem) = Project::load(options, &Disk) else {
@@ -139,6 +144,17 @@ impl Rollback {
             flags: &self.flags,
             files: None,
         };
-        Box::pin(release.run(session)).await
+        let services = outlast(|_| state::all_services(&client, Some(&stack))).await?;
+        let names = Vec::from_iter(
+            services
+                .iter()
+                .map(|service| service.spec().annotations().name.clone()),
+        );
+        let confidential =
+            Confidential::new(&variables::for_deploy(&client, &stack).await?, &names);
+        session.confidential = confidential.clone();
+        Box::pin(release.run(session))
+            .await
+            .map_err(|error| hide(&confidential, error))
     }
 }

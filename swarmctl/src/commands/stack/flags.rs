@@ -48,6 +48,12 @@ pub(super) struct FileFlags {
     /// Look up the image tags again, and update services whose tag has a new digest
     #[arg(long)]
     pull: bool,
+    /// Give the services new anonymous volumes with the files of their images; the earlier volumes stay
+    #[arg(long, conflicts_with = "adopt")]
+    renew_anon_volumes: bool,
+    /// Remove this new stack with its data after this time without a deploy, such as 7d
+    #[arg(long, value_name = "TIME", conflicts_with = "adopt", value_parser = lifetime)]
+    pub expires: Option<Duration>,
     /// Take over the data, variables and ports of the Docker Compose project with the stack's name
     #[arg(long, conflicts_with_all = ["detach", "services", "uploads"])]
     pub adopt: bool,
@@ -76,6 +82,17 @@ pub(super) struct FileFlags {
     services: Vec<String>,
 }
 
+/// Reads the lifetime of a stack.
+pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
+    const MAX: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
+    let time = humantime::parse_duration(text)
+        .ok()
+        .filter(|time| !time.is_zero() && *time <= MAX);
+    time.ok_or_else(|| {
+        "it is not a time such as 12h or 7d, above zero and up to ten years".to_owned()
+    })
+}
+
 impl FileFlags {
     pub fn options(&self) -> DeployOptions {
         let allowed = [
@@ -87,6 +104,7 @@ impl FileFlags {
         DeployOptions {
             force: self.force,
             pull: self.pull,
+            renew_volumes: self.renew_anon_volumes,
             builds: self.building.policy(),
             allowed: allowed.into_iter().flatten().collect(),
             services: self.services.clone(),

@@ -7,7 +7,7 @@ use serde_json::json;
 use skep_client::resources;
 use skep_model::{labels::STACK, service::is_job};
 use skep_proto::{skep::StackRevision, v1::ListServiceStatusesRequest};
-use skep_stack::state;
+use skep_stack::{expiry, state};
 
 use super::history;
 use crate::{
@@ -60,6 +60,7 @@ impl Ls {
             }
         }
         let revisions = resources::list::<StackRevision>(&client).await?;
+        let deadlines = expiry::deadlines(&client).await?;
         let mut table = Table::new([
             "NAME", "SERVICES", "TASKS", "REVISION", "DEPLOYED", "RESULT",
         ]);
@@ -80,12 +81,15 @@ impl Ls {
                 last.map(history::summary).unwrap_or_default(),
                 last.map(|it| it.number),
             );
+            let expires = deadlines
+                .get(name)
+                .map(|time| humantime::format_rfc3339_seconds(*time).to_string());
             if self.quiet {
                 writeln!(session.io.out, "{}", crate::output::one_line(name))?;
             } else if session.format == Format::Json {
                 let line = json!({
                     "name": name, "services": services, "runningTasks": running, "desiredTasks": wanted,
-                    "revision": number, "result": last.map(|_| outcome),
+                    "revision": number, "result": last.map(|_| outcome), "expires": expires,
                 });
                 writeln!(session.io.out, "{line}")?;
             } else {
@@ -96,7 +100,7 @@ impl Ls {
                     format!("{running}/{wanted}"),
                     number,
                     time,
-                    outcome,
+                    expires.map_or(outcome.clone(), |time| format!("{outcome}; expires {time}")),
                 ]);
             }
         }

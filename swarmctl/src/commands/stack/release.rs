@@ -1,20 +1,21 @@
 //! Runs a deploy or a rollback: asks for consent, builds, uploads, and shows the progress.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use skep_client::Client;
 use skep_model::https::PROXY;
 use skep_stack::{
-    Event, Lock, Options,
+    Event, Lock, Options, State,
     adoption::switch,
     consent::{self, Loss},
-    forecast,
+    expiry, forecast,
     planner::{Goal, Planned, Planner, Purpose},
     points, preflight, rights,
 };
 
 use super::{
     builds::Built,
+    expire,
     flags::{FileFlags, Flags},
     lock::{self, with_lock},
     points::{name_points, name_single_copies},
@@ -84,12 +85,38 @@ impl Release<'_> {
         }
         if !has_content && self.is_done(planned) && !planned.state.is_locked {
             show::plan(session, client, self.goal, planned, uploads).await?;
+            self.renew(session, &planned.state).await?;
             return self.confirm(session, planned).await;
         }
         let work = async |session: &mut Session<'_>, lock: &_| {
-            self.run_locked(session, &mut planner, prepared, lock).await
+            let has_expiry = self.expires().is_some() || prepared.planned.state.expiry.is_some();
+            let result = self.run_locked(session, &mut planner, prepared, lock).await;
+            // A slow deploy must not use up the time.
+            let renewed = match has_expiry {
+                true => self.restart_time(session).await,
+                false => Ok(()),
+            };
+            result.and(renewed)
         };
         with_lock(session, client, stack, work).await
+    }
+
+    fn expires(self) -> Option<Duration> {
+        self.files.and_then(|files| files.expires)
+    }
+
+    async fn renew(self, session: &mut Session<'_>, state: &State) -> Result<(), Error> {
+        match state.expiry {
+            Some(_) => self.restart_time(session).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn restart_time(self, session: &mut Session<'_>) -> Result<(), Error> {
+        let Some(time) = expiry::renew(self.client, self.stack, self.expires()).await? else {
+            return Ok(());
+        };
+        session.print_line(&expire::announcement(self.stack, time))
     }
 
     fn is_check(self) -> bool {
@@ -121,6 +148,9 @@ impl Release<'_> {
         // A mistake in the files must not wait for the builds.
         let mut planned = planner.plan(&[], Purpose::Preview).await?;
         source::warn(session, &planned.problems)?;
+        if self.expires().is_some() {
+            expiry::check(&planned.state)?;
+        }
         let is_limited = rights::check(client, stack, &planned.plan, &[])
             .await?
             .is_limited;
@@ -202,9 +232,12 @@ impl Release<'_> {
         // A question here would block the renewal of the lock.
         consent::refuse(&(&planned.losses - &accepted))?;
         show::plan(session, client, self.goal, &planned, uploads).await?;
+        if let Some(lifetime) = self.expires().filter(|_| state.expiry.is_none()) {
+            expiry::create(client, state, lifetime).await?;
+        }
         for position in uploads.missing(state, plan) {
             uploads
-                .push(session, client, stack, position, flags.quiet)
+                .push(session, client, &planned, position, flags.quiet)
                 .await?;
         }
         if self.is_done(&planned) && !earlier.state.is_locked {

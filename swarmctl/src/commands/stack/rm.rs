@@ -1,14 +1,12 @@
 //! `swarmctl stack rm`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_client::{Client, resources};
-use skep_model::{cluster_image, rights::Level};
-use skep_proto::skep::{ClusterImage, RemoveImageRequest, RemoveLocalVolumeRequest, VolumeRecord};
-use skep_proto_internal::variables::ChangeVariablesRequest;
+use skep_client::Client;
+use skep_model::rights::Level;
+use skep_proto::skep::VolumeRecord;
 use skep_stack::{
-    KeptPayload, Lock, Removal, State,
-    retry::{self, outlast},
-    state,
+    KeptPayload, Removal, State,
+    teardown::{self, Purge},
     variables::{self, Detail},
 };
 
@@ -43,20 +41,17 @@ impl Rm {
             let stored = variables::list(&client, stack, Detail::Names).await?;
             let count = stored.as_ref().map_or(0, Vec::len);
             let doomed = self.doomed(session, &client, stack, count).await?;
+            let has_remains = !doomed.is_empty() || self.volumes && count > 0;
+            let purge = self.volumes.then(|| Purge {
+                volumes: doomed,
+                variables: stored.is_some(),
+            });
             let work = async |session: &mut Session<'_>, lock: &_| {
-                let has_remains = !doomed.is_empty() || self.volumes && count > 0;
-                remove(session, &client, stack, &doomed, has_remains, lock).await?;
-                if self.volumes {
-                    remove_images(&client, stack).await?;
-                }
-                if self.volumes && stored.is_some() {
-                    let request = ChangeVariablesRequest {
-                        stack: stack.clone(),
-                        purge: true,
-                        ..Default::default()
-                    };
-                    variables::change(&client, request).await?;
-                } else if count > 0 {
+                report(
+                    session,
+                    teardown::run(&client, stack, purge.as_ref(), has_remains, lock).await?,
+                )?;
+                if !self.volumes && count > 0 {
                     session.print_line(&format!("The stored variables stay. `swarmctl stack rm --volumes {stack}` deletes them with the data."))?;
                 }
                 Ok(())
@@ -97,74 +92,18 @@ impl Rm {
     }
 }
 
-/// Removes the images that only this stack can run.
-async fn remove_images(client: &Client, stack: &str) -> Result<(), Error> {
-    let names = outlast(|_| resources::list::<ClusterImage>(client))
-        .await?
-        .into_iter()
-        .flat_map(|(_, image)| image.names);
-    for name in
-        names.filter(|name| cluster_image::owner(name).is_some_and(|(owner, _)| owner == stack))
-    {
-        let request = &RemoveImageRequest { name };
-        retry::write(|| async move { client.images().remove_image(request.clone()).await }).await?;
-    }
-    Ok(())
-}
-
-async fn remove(
-    session: &mut Session<'_>,
-    client: &Client,
-    stack: &str,
-    doomed: &[VolumeRecord],
-    has_remains: bool,
-    lock: &Lock,
-) -> Result<(), Error> {
+/// Names what has stayed.
+fn report(session: &mut Session<'_>, removal: Removal) -> Result<(), Error> {
     let Removal {
-        mut volumes,
+        volumes,
         payloads,
         failures,
-        mut history,
-    } = match skep_stack::remove(client, stack, lock).await {
-        // An earlier command has left only the volumes or the variables.
-        Err(skep_stack::Error::Refused(_))
-            if has_remains && state::all_services(client, Some(stack)).await?.is_empty() =>
-        {
-            Removal::default()
-        }
-        removed => removed?,
-    };
+        ..
+    } = removal;
     let mut many = Many::default();
     failures
         .into_iter()
         .for_each(|error| many.failed(error.into()));
-    let nodes = state::nodes(client).await?;
-    for copy in doomed {
-        let request = &RemoveLocalVolumeRequest {
-            name: copy.name.clone(),
-            node_id: copy.node_id.clone(),
-            // A node that has left can never delete its copy.
-            force: nodes.iter().all(|node| node.id != copy.node_id),
-        };
-        match retry::write(|| async move {
-            client
-                .local_volumes()
-                .remove_local_volume(request.clone())
-                .await
-        })
-        .await
-        {
-            Ok(()) => drop(volumes.remove(&copy.name)),
-            Err(error) => {
-                many.failed(error.into());
-                // The revisions stay for the next attempt.
-                history.clear();
-            }
-        }
-    }
-    for revision in &history {
-        skep_stack::history::remove(client, stack, revision).await?;
-    }
     for KeptPayload { kind, name } in payloads {
         session.print_line(&format!(
             "The {kind} {name} stays, because `swarmctl deploy` did not create it. `swarmctl {kind} rm {name}` deletes it."

@@ -11,7 +11,7 @@ use std::{
 use prost::Message as _;
 use skep_archives::digest::{Digest, Measured};
 use skep_compose::Source;
-use skep_model::upload::{DIRECTORY, MAX_FILES};
+use skep_model::upload::{DIRECTORY, MAX_FILES, Writer};
 use skep_proto::skep::{UploadManifest, UploadedFile};
 use skep_stack::rules::Scanned;
 
@@ -47,11 +47,25 @@ pub(super) struct Listing {
     entries: BTreeMap<String, Metadata>,
     has_database: bool,
     is_requested: bool,
+    checkout: Checkout,
+}
+
+/// The properties that files have only because of the machine on which they were checked out.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Checkout {
+    /// The ID of the user.
+    pub user: u32,
+    /// The permissions that the user's files do not keep.
+    pub umask: u32,
 }
 
 /// Lists all sources without reading their files, so that too many are refused quickly. A database is listed only if
 /// `requested` has its source.
-pub(super) fn list(sources: &[Source], requested: &[PathBuf]) -> Result<Vec<Listing>, String> {
+pub(super) fn list(
+    sources: &[Source],
+    requested: &[PathBuf],
+    checkout: Checkout,
+) -> Result<Vec<Listing>, String> {
     let (mut listings, mut bytes, mut count) = (Vec::new(), 0, 0);
     for source in sources {
         let refuse = |why: String| {
@@ -60,7 +74,8 @@ pub(super) fn list(sources: &[Source], requested: &[PathBuf]) -> Result<Vec<List
                 .problem(format!("{} {why}", source.name))
                 .to_string()
         };
-        let listing = Listing::of(source, requested.contains(&source.path)).map_err(refuse)?;
+        let listing =
+            Listing::of(source, requested.contains(&source.path), checkout).map_err(refuse)?;
         bytes += listing.entries.values().map(Metadata::len).sum::<u64>();
         count += listing.entries.len();
         if bytes > MAX_BYTES || count > MAX_ALL_FILES {
@@ -81,10 +96,11 @@ fn too_much(why: &str) -> String {
 }
 
 impl Listing {
-    fn of(source: &Source, is_requested: bool) -> Result<Self, String> {
+    fn of(source: &Source, is_requested: bool, checkout: Checkout) -> Result<Self, String> {
         let mut listing = Self {
             root: source.path.clone(),
             is_requested,
+            checkout,
             ..Self::default()
         };
         let may_be_data = source.volume.is_some();
@@ -166,9 +182,9 @@ impl Listing {
         Ok(())
     }
 
-    /// Reads all files. `project` is the directory whose owner stands for the user.
-    pub fn scan(&self, stack: &str, project: &Path) -> io::Result<Scanned> {
-        let user = fs::metadata(project)?.uid();
+    /// Reads all files.
+    pub fn scan(&self, stack: &str) -> io::Result<Scanned> {
+        let Checkout { user, umask } = self.checkout;
         let mut manifest = UploadManifest {
             stack: stack.to_owned(),
             ..Default::default()
@@ -184,7 +200,10 @@ impl Listing {
             };
             // The umask and the user of a checkout must not replace tasks.
             let (mode, owner) = match found.uid() == user {
-                true => (found.mode() & 0o7757, String::new()),
+                true => (
+                    found.mode() & 0o7757 & !if found.is_symlink() { 0 } else { umask },
+                    String::new(),
+                ),
                 false => (
                     found.mode() & 0o7777,
                     format!("{}:{}", found.uid(), found.gid()),
@@ -213,16 +232,26 @@ impl Listing {
         })
     }
 
-    /// Returns a tar archive in a file without a name.
+    /// Returns a tar archive in a file without a name. The user's files belong to `writer` in it.
     ///
     /// # Errors
     /// Also fails if a file differs from `scanned`, because the ID of the upload stands for that content.
-    pub fn pack(&self, scanned: &Scanned) -> io::Result<File> {
+    pub fn pack(&self, scanned: &Scanned, writer: Option<Writer>) -> io::Result<File> {
         let mut archive = tar::Builder::new(BufWriter::new(tempfile::tempfile()?));
         for (name, found) in &self.entries {
             let (path, mut header) = (self.root.join(name), tar::Header::new_gnu());
             header.set_metadata_in_mode(found, tar::HeaderMode::Complete);
             header.set_mode(found.mode() & 0o7777);
+            if found.uid() == self.checkout.user {
+                header.set_mode(found.mode() & 0o7777 & !self.checkout.umask);
+                header.set_uid(writer.map_or(found.uid(), |writer| writer.uid).into());
+                header.set_gid(
+                    writer
+                        .and_then(|writer| writer.gid)
+                        .unwrap_or(found.gid())
+                        .into(),
+                );
+            }
             if found.is_dir() {
                 archive.append_data(
                     &mut header,
@@ -274,8 +303,8 @@ mod tests {
 
     use super::*;
 
-    fn scanned(path: &Path, is_requested: bool) -> Result<Scanned, String> {
-        let source = Source {
+    fn source(path: &Path) -> Source {
+        Source {
             path: path.to_owned(),
             name: "dir".to_owned(),
             is_file: false,
@@ -283,11 +312,51 @@ mod tests {
             volume: Some("dir".to_owned()),
             hidden: [PathBuf::from("hidden")].into(),
             place: Default::default(),
-        };
-        let listing = Listing::of(&source, is_requested)?;
-        let scanned = listing.scan("shop", Path::new("/")).unwrap();
-        listing.pack(&scanned).unwrap();
+        }
+    }
+
+    fn scanned(path: &Path, is_requested: bool) -> Result<Scanned, String> {
+        let listing = Listing::of(&source(path), is_requested, Checkout::default())?;
+        let scanned = listing.scan("shop").unwrap();
+        listing.pack(&scanned, None).unwrap();
         Ok(scanned)
+    }
+
+    #[test]
+    fn the_umask_of_a_checkout_changes_nothing_and_the_writer_owns_the_files() {
+        let upload = |umask: u32| {
+            let dir = tempfile::tempdir().unwrap();
+            fs::write(dir.path().join("my.cnf"), "1").unwrap();
+            symlink("my.cnf", dir.path().join("link")).unwrap();
+            for (name, mode) in [("my.cnf", 0o666), ("", 0o777)] {
+                let mode = std::os::unix::fs::PermissionsExt::from_mode(mode & !umask);
+                fs::set_permissions(dir.path().join(name), mode).unwrap();
+            }
+            let checkout = Checkout {
+                user: dir.path().metadata().unwrap().uid(),
+                umask: 0o022 - umask,
+            };
+            let listing = Listing::of(&source(dir.path()), false, checkout).unwrap();
+            let scanned = listing.scan("shop").unwrap();
+            let mut archive = tar::Archive::new(
+                listing
+                    .pack(
+                        &scanned,
+                        Some(Writer {
+                            uid: 472,
+                            gid: None,
+                        }),
+                    )
+                    .unwrap(),
+            );
+            let last = archive.entries().unwrap().last().unwrap().unwrap();
+            (
+                scanned.id,
+                last.header().mode().unwrap(),
+                last.header().uid().unwrap(),
+            )
+        };
+        assert_eq!(upload(0), (upload(0o022).0, 0o644, 472));
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::{
     collections::BTreeSet,
     fs::File,
     io::{self, Seek as _, Write as _},
+    os::unix::fs::MetadataExt as _,
     path::PathBuf,
     sync::Arc,
 };
@@ -14,9 +15,9 @@ use skep_client::Client;
 use skep_compose::{Project, Source};
 use skep_model::{cluster_image, upload};
 use skep_proto::skep::{Blob, ClusterImage, UploadManifest};
-use skep_stack::{Plan, State, rules::Scanned};
+use skep_stack::{Plan, State, planner::Planned, rules::Scanned};
 
-use super::scan::{self, Listing};
+use super::scan::{self, Checkout, Listing};
 use crate::{
     Error,
     commands::{
@@ -66,10 +67,14 @@ impl Uploads {
         if self.sources == sources {
             return Ok(());
         }
-        self.listings = scan::list(sources, &paths).map_err(refuse)?;
+        let checkout = Checkout {
+            user: std::fs::metadata(&project.directory)?.uid(),
+            umask: project.umask,
+        };
+        self.listings = scan::list(sources, &paths, checkout).map_err(refuse)?;
         let scanned = self.listings.iter().zip(sources).map(|(listing, source)| {
             listing
-                .scan(&project.name, &project.directory)
+                .scan(&project.name)
                 .map_err(|error| refuse(format!("{} cannot be read: {error}", source.name)))
         });
         self.scanned = scanned.collect::<Result<_, _>>()?;
@@ -105,21 +110,25 @@ impl Uploads {
         &self,
         session: &mut Session<'_>,
         client: &Client,
-        stack: &str,
+        Planned { state, plan, .. }: &Planned,
         position: usize,
         is_quiet: bool,
     ) -> Result<(), Error> {
         let (name, scanned) = (self.name(position), &self.scanned[position]);
+        let writer = plan
+            .steps
+            .iter()
+            .find_map(|step| upload::writer(step.spec.task(), &scanned.id));
         let pack = || {
             let mut manifest = tempfile::tempfile()?;
             manifest.write_all(
                 &UploadManifest {
-                    stack: stack.to_owned(),
+                    stack: state.stack.clone(),
                     files: scanned.files.clone(),
                 }
                 .encode_to_vec(),
             )?;
-            let files = [manifest, self.listings[position].pack(scanned)?];
+            let files = [manifest, self.listings[position].pack(scanned, writer)?];
             Ok((
                 files.iter().map(describe).collect::<io::Result<_>>()?,
                 files,
