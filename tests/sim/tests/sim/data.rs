@@ -133,7 +133,7 @@ fn an_intact_recovery_point_stays_after_a_failover_to_a_damaged_one() {
 #[test]
 fn a_replacement_that_has_waited_for_a_move_is_refused() {
     passes("file plain; swarmctl stack stop shop;
-        swarmctl volume move shop_data --to SECOND & 100 expect meanwhile volume use shop_data --empty --node THIRD");
+        swarmctl volume move shop_data --to SECOND & 50 expect meanwhile volume use shop_data --empty --node THIRD");
 }
 
 #[test]
