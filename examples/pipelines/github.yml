@@ -15,8 +15,6 @@ jobs:
     # The pull requests of forks get no secrets.
     if: ${{ !github.event.pull_request.head.repo.fork }}
     runs-on: ubuntu-latest
-    # Only this environment has the key of the shop. Allow it for the branch main alone.
-    environment: ${{ github.event_name == 'push' && 'production' || 'preview' }}
     env:
       PREVIEW: shop-pr-${{ github.event.number }}
     steps:
@@ -29,15 +27,15 @@ jobs:
         if: github.event_name == 'push'
         run: swarmctl deploy --name shop --prune
         env:
-          SWARM_KEY: ${{ secrets.SWARM_KEY }}
+          SWARM_KEY: ${{ secrets.SWARM_KEY_PRODUCTION }}
       - name: Deploy the preview
         if: github.event_name == 'pull_request' && github.event.action != 'closed'
-        run: swarmctl deploy --name "$PREVIEW" --prune -f compose.yaml -f compose.override.yaml -f compose.preview.yaml
+        run: swarmctl deploy --name "$PREVIEW" --expires 7d --prune -f compose.yaml -f compose.override.yaml -f compose.preview.yaml
         env:
-          SWARM_KEY: ${{ secrets.SWARM_KEY }}
-      # The key is only a deployer, because each pull request can read it. An admin removes stopped previews.
-      - name: Stop the preview
+          SWARM_KEY: ${{ secrets.SWARM_KEY_PREVIEW }}
+      # GitHub runs nothing for a pull request that closes with a conflict. Its preview expires instead.
+      - name: Remove the preview
         if: github.event.action == 'closed'
-        run: swarmctl stack stop "$PREVIEW"
+        run: swarmctl stack expire "$PREVIEW"
         env:
-          SWARM_KEY: ${{ secrets.SWARM_KEY }}
+          SWARM_KEY: ${{ secrets.SWARM_KEY_PREVIEW }}

@@ -25,10 +25,9 @@ preview:
     name: preview/$CI_MERGE_REQUEST_IID
     on_stop: stop-preview
   resource_group: preview-$CI_MERGE_REQUEST_IID
-  script: swarmctl deploy --name "$PREVIEW" --prune -f compose.yaml -f compose.override.yaml -f compose.preview.yaml
+  script: swarmctl deploy --name "$PREVIEW" --expires 7d --prune -f compose.yaml -f compose.override.yaml -f compose.preview.yaml
 
 # GitLab runs this when the merge request is merged or closed.
-# The key is only a deployer, because each merge request can read it. An admin removes stopped previews.
 stop-preview:
   rules:
     - if: $CI_MERGE_REQUEST_IID
@@ -40,4 +39,4 @@ stop-preview:
   resource_group: preview-$CI_MERGE_REQUEST_IID
   variables:
     GIT_STRATEGY: none
-  script: swarmctl stack stop "$PREVIEW"
+  script: swarmctl stack expire "$PREVIEW"

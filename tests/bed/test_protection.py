@@ -233,11 +233,13 @@ def test_the_workflows_close_a_preview_without_an_admin(proxy: Proxy) -> None:
     key = proxy.key("add previews --role deployer --stack 'shop-pr-*'")
     for name in "github.yml", "gitlab-ci.yml":
         proxy.site("shop-pr-7", "preview", [], key)
+        proxy.ctl("stack rm shop-pr-7")
+        proxy.ctl("deploy --expires 7d --name shop-pr-7 -f /run/shop-pr-7.yaml", key)
         proxy.expect({"preview": 200})
         close = re.findall("(?:run|script): swarmctl (.*)", (HERE / "../../examples/pipelines" / name).read_text())[-1]
         proxy.ctl(close.replace("$PREVIEW", "shop-pr-7"), key)
-        assert proxy.get("preview") != 200
-    proxy.ctl("stack rm --volumes --yes shop-pr-7")
+        wait("the end of the site", lambda: proxy.get("preview") != 200)
+        assert "shop-pr-7" not in proxy.ctl("stack ls")
 
 
 def test_the_remedy_for_a_full_proxy_network_keeps_domains_and_isolation(proxy: Proxy) -> None:

@@ -175,7 +175,7 @@ def test_a_removal_ends_logs_a_shell_and_the_page(team: Team, alice: Member) -> 
 
 
 @pytest.mark.slow
-def test_the_workflows_deploy_a_preview_and_stop_it_without_an_admin(team: Team, alice: Member) -> None:
+def test_the_workflows_deploy_a_preview_and_remove_it_without_an_admin(team: Team, alice: Member) -> None:
     github, gitlab = (
         re.findall(r"(?:run|script): (swarmctl .*)", (PIPELINES / name).read_text())
         for name in ("github.yml", "gitlab-ci.yml")
@@ -208,7 +208,6 @@ def test_the_workflows_deploy_a_preview_and_stop_it_without_an_admin(team: Team,
     assert len(traces()) == 5
     assert "role deployer for the stack shop" in previews.refused(deploy.removeprefix("swarmctl "))
     previews.run(stop)
-    team.root.swarmctl("stack rm --volumes --yes shop-pr-7")
     team.root.swarmctl("https disable")
     assert not traces()
     assert "wax" in str(request(team.laptop.connect(team.servers[1].address, 8080), "/orders"))
