@@ -42,6 +42,7 @@ class Node(Server):
         super().__init__(bed, f"node{number}", number)
         self.kind = kind
         self.has_engine = kind in ("docker", "stock")
+        self.engine_options = ""
         if kind == "package":
             assert os.getenv("SKEP_BED_EMULATED"), "servers with systemd run only in the emulated machine"
             self.environment["BED_SYSTEMD"] = "1"
@@ -59,7 +60,7 @@ class Node(Server):
     def start_engine(self) -> None:
         if self.has_engine:
             # Tests read in the log what a member knows about the others.
-            self.start_dockerd("--log-level info" if self.kind == "stock" else "")
+            self.start_dockerd("--log-level info" if self.kind == "stock" else self.engine_options)
 
     def wait_for_plugin(self, name: str) -> None:
         """Waits for a volume plugin. An engine reports one only after it has asked it for its volumes."""

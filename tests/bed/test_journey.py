@@ -139,6 +139,20 @@ class Journey:
         self.wait_notified(earlier, "deploy.*shop|shop.*deploy")
         self.check_version()
 
+    def try_preview(self) -> None:
+        key = self.as_admin("swarmctl user add previews --role deployer --stack 'shop-pr-*' --pipeline")
+        as_preview = f"export SWARM_KEY={key};"
+        files = "-f compose.yaml -f compose.override.yaml -f no-ports.yaml"
+        self.pipeline.run(f"cp {SHOP}/app.py /var/lib/shop")
+        self.as_deployer(f"{as_preview} swarmctl deploy --name shop-pr-1 --expires 1d {files}")
+        order = self.visitor.orders[-1].item
+        self.as_admin("swarmctl stack copy --yes shop shop-pr-1")
+        orders = "swarmctl exec -n shop-pr-1_web -- wget -qO- http://127.0.0.1/orders"
+        wait("the orders in the preview", lambda: order in self.as_admin(orders), pause=1)
+        self.as_deployer(f"{as_preview} swarmctl stack expire shop-pr-1")
+        assert "shop-pr-1" not in self.as_admin("swarmctl volume ls; swarmctl image ls")
+        self.check_version()
+
     def cut_power_of_database(self) -> None:
         synced, earlier = time.time(), len(self.phone.messages())
         primary = self.wait_synced(after=synced)["sourceNodeId"]
@@ -179,6 +193,7 @@ def test_the_visitor_is_served_through_releases_an_upgrade_a_power_cut_and_a_res
         journey.release,
         journey.upgrade,
         journey.bad_release,
+        journey.try_preview,
         journey.cut_power_of_database,
         journey.restore_on_new_servers,
         journey.release,

@@ -5,7 +5,6 @@ from dataclasses import dataclass, field
 from .case import Case, Json, mounts, volumes
 from .probes import Probe, Stage, deploys, refuses
 
-HOOK = [{"command": ["true"]}]
 GPU = {"capabilities": ["gpu"], "count": 1, "options": {"a": "b"}}
 
 
@@ -98,7 +97,6 @@ WARNED = {
             "image": None,
             "build": {
                 "dockerfile_inline": "FROM scratch",
-                "ssh": ["default"],
                 "ulimits": {"nofile": 100},
                 "privileged": True,
                 "entitlements": ["network.host"],
@@ -109,7 +107,7 @@ WARNED = {
                 "secrets": [{"source": "token", "uid": "7", "gid": "8", "mode": "0400"}],
             },
         },
-        "build.ssh build.ulimits build.privileged build.entitlements build.isolation build.provenance build.sbom "
+        "build.ulimits build.privileged build.entitlements build.isolation build.provenance build.sbom "
         "build.no_cache_filter build.secrets.uid build.secrets.gid build.secrets.mode",
         top={"secrets": {"token": {"environment": "PROJECT"}}},
     ),
@@ -122,7 +120,11 @@ WARNED = {
 
 REFUSED = {
     "volumes-from": Notice("Name the same volumes in both services.", {"volumes_from": ["other"]}),
-    "hooks": Notice("Put the command into the entrypoint, or use `pre_start`.", {"post_start": HOOK, "pre_stop": HOOK}),
+    "privileged-hook": Notice(
+        "A hook has the privileges of its container. Give it `user: root`, or the service `cap_add`.",
+        {"post_start": [{"command": ["true"], "privileged": True}]},
+        value=("`post_start` or `pre_stop` with `privileged: true`", "privileges of its container"),
+    ),
     "runtime": Notice("Each node chooses its runtime. Only `runc` is accepted.", {"runtime": "nvidia"}),
     "providers": Notice(
         "Run it as a service with an image.",

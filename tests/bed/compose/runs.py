@@ -18,6 +18,17 @@ def counted(job: Json, shows: dict[Stage, str], **keys: object) -> Case:
     return Case(services, [ended("job"), sees("app", COUNT, shows)], volumes("data"))
 
 
+def hook(event: str) -> Json:
+    command = shell("echo $EVENT-$(id -u)-$(basename $PWD) >>/store/hooks")
+    return {
+        "command": command,
+        "environment": {"EVENT": event},
+        "user": "0",
+        "working_dir": "/tmp",
+        "privileged": False,
+    }
+
+
 WITH_EACH_DEPLOY = {Stage.START: "1", Stage.CHANGE: "2", Stage.REDEPLOY: "3"}
 
 CASES = {
@@ -66,6 +77,15 @@ CASES = {
         [running("app", state="unhealthy"), sees("app", COUNT, "1")],
         volumes("data"),
         last=Stage.START,
+    ),
+    "hooks": Case(
+        {"app": mounts("data:/store", post_start=[hook("started")], pre_stop=[hook("stopping")])},
+        [
+            sees("app", "head -n1 /store/hooks", "started-0-tmp"),
+            sees("app", "grep -m1 stopping /store/hooks", {Stage.START: "", Stage.CHANGE: "stopping-0-tmp"}),
+        ],
+        volumes("data"),
+        last=Stage.CHANGE,
     ),
     "order-of-the-start": Case(
         {

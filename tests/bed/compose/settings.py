@@ -299,6 +299,7 @@ ACCEPTED = {
                     "pull": True,
                     "secrets": [{"source": "token", "target": "key"}],
                     "shm_size": "8m",
+                    "ssh": ["default"],
                     "tags": ["app:other"],
                 },
             }
