@@ -3,8 +3,10 @@
 //! The [`ledger`] decides, and each executor provides the [`LocalImages`].
 
 mod ledger;
+#[cfg(test)]
+mod tests;
 
-use std::{fmt, path::Path, sync::Arc};
+use std::{fmt, path::Path, sync::Arc, time::SystemTime};
 
 use futures_util::future::BoxFuture;
 use skep_host::space::Room;
@@ -20,7 +22,7 @@ use skep_proto_internal::image_cache::{ExportImageCall, ImageCopy, SweepImagesCa
 use tonic::Code;
 
 pub(crate) use self::ledger::Listed;
-use self::ledger::{Access, LedgerFile};
+use self::ledger::{Access, Ledger, LedgerFile, Pull};
 use crate::{
     cluster_images::{self, Fetcher},
     failure::Failure,
@@ -174,6 +176,57 @@ impl ImageCache {
         Ok(())
     }
 
+    /// Runs `work`, which may pull an image for a deploy, and records that image.
+    ///
+    /// A pull with a login is recorded first. Otherwise, a crash or a full disk would leave its image open to all stacks.
+    async fn record<T>(
+        &self,
+        reference: &str,
+        login: &str,
+        before: Vec<String>,
+        work: Answer<'_, T>,
+    ) -> Result<T, Failure> {
+        if login.is_empty() {
+            let answer = work.await?;
+            self.note_new(reference, &before, Access::Open).await?;
+            return Ok(answer);
+        }
+        let pull = Pull {
+            reference: reference.to_owned(),
+            before,
+            began: SystemTime::now(),
+        };
+        let begun = pull.clone();
+        if let Err(error) = self.ledger.try_change(|ledger| ledger.begin(begun)).await
+            && self.local.find(reference).await?.is_none()
+        {
+            return Err(Failure::Temporary(format!(
+                "cannot record the pull of {reference}: {error}"
+            )));
+        }
+        let answer = work.await;
+        let id = self.local.find(reference).await?;
+        self.ledger
+            .change(move |ledger| ledger.end(&pull, id))
+            .await;
+        answer
+    }
+
+    /// Returns the ledger, with the images that unfinished pulls have brought.
+    async fn settled_ledger(&self) -> Result<Ledger, Failure> {
+        let mut ledger = self.ledger.read().await;
+        for pull in ledger.pulls().to_vec() {
+            let id = self.local.find(&pull.reference).await?;
+            if id.as_ref().is_some_and(|id| !pull.before.contains(id)) {
+                ledger.end(&pull, id.clone());
+                self.ledger
+                    .change(move |stored| stored.end(&pull, id))
+                    .await;
+            }
+        }
+        Ok(ledger)
+    }
+
     async fn pull(&self, task: &Task, reference: &str) -> Result<(), Failure> {
         let login = container(task.spec()).and_then(|container| container.pull_options.as_ref());
         let login = login.map_or("", |options| &options.registry_auth);
@@ -188,17 +241,21 @@ impl ImageCache {
             return self.local.ensure(reference, login).await;
         };
         let found = self.local.find(reference).await?;
-        if !self.ledger.read().await.allows(found.as_deref(), &stack) {
+        if !self
+            .settled_ledger()
+            .await?
+            .allows(found.as_deref(), &stack)
+        {
             self.local.check_access(reference, login).await?;
         }
         let before = match found {
             None if compose::follows(task.spec()) => self.ids().await?,
             found => Vec::from_iter(found),
         };
-        self.local.ensure(reference, login).await?;
-        if compose::follows(task.spec()) {
-            self.note_new(reference, &before, Access::of_login(login))
-                .await?;
+        let work = self.local.ensure(reference, login);
+        match compose::follows(task.spec()) {
+            true => self.record(reference, login, before, work).await?,
+            false => work.await?,
         }
         if let Some(id) = self.local.find(reference).await? {
             self.ledger
@@ -213,15 +270,11 @@ impl ImageCache {
         &self,
         request: DescribeImageRequest,
     ) -> Result<ImageFacts, Failure> {
-        let (reference, access) = (
-            request.reference.clone(),
-            Access::of_login(&request.registry_auth),
-        );
-        let before = self.ids().await?;
-        let facts = self.local.describe(request).await?;
-        self.note_new(&reference, &before, access)
+        // A reference that the executor cannot look up must not get into the ledger.
+        self.local.find(&request.reference).await?;
+        let (before, work) = (self.ids().await?, self.local.describe(request.clone()));
+        self.record(&request.reference, &request.registry_auth, before, work)
             .await
-            .map(|()| facts)
     }
 
     /// Stores an image of a stack as blobs.
@@ -233,7 +286,7 @@ impl ImageCache {
         let used = call.r#use.unwrap_or_default();
         let (found, ledger) = (
             self.local.find(&used.reference).await?,
-            self.ledger.read().await,
+            self.settled_ledger().await?,
         );
         let source_id = found
             .filter(|id| ledger.allows(Some(id), &used.stack))

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     path::{Path, PathBuf},
     time::SystemTime,
 };
@@ -18,6 +19,7 @@ use crate::disk;
 
 /// The seconds for which a new image stays. Its deploy may still be pulling others.
 const GRACE: i64 = 600;
+const MAX_PULLS: usize = 64;
 const MAX_FILE: u64 = 16 << 20;
 
 /// An image of an executor.
@@ -40,15 +42,6 @@ pub(super) enum Access {
     Only(BTreeSet<String>),
 }
 
-impl Access {
-    pub fn of_login(login: &str) -> Self {
-        match login.is_empty() {
-            true => Self::Open,
-            false => Self::Only(BTreeSet::new()),
-        }
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Entry {
     /// In seconds since 1970.
@@ -58,9 +51,22 @@ struct Entry {
     access: Access,
 }
 
-/// The entries, by the IDs of their images.
+/// A pull with credentials whose image has no entry yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Pull {
+    pub reference: String,
+    /// The IDs of the images that the executor has had before.
+    pub before: Vec<String>,
+    pub began: SystemTime,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Ledger(BTreeMap<String, Entry>);
+pub(super) struct Ledger {
+    /// The entries, by the IDs of their images.
+    images: BTreeMap<String, Entry>,
+    /// The newest pulls that are under way or were interrupted.
+    pulls: Vec<Pull>,
+}
 
 pub(super) fn now() -> i64 {
     Timestamp::from(SystemTime::now()).seconds
@@ -92,33 +98,54 @@ impl Listed {
 
 impl Ledger {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.images.is_empty()
     }
 
     /// Notes that a deploy uses an image. `access` is set if the image has just arrived.
     pub fn note(&mut self, id: String, reference: &str, access: Option<Access>) {
         if let Some(access) = access {
             let (added, repositories) = (now(), BTreeSet::new());
-            self.0.entry(id.clone()).or_insert(Entry {
+            self.images.entry(id.clone()).or_insert(Entry {
                 added,
                 repositories,
                 access,
             });
         }
-        if let Some(entry) = self.0.get_mut(&id) {
+        if let Some(entry) = self.images.get_mut(&id) {
             entry.repositories.extend(repository(reference));
+        }
+    }
+
+    pub fn pulls(&self) -> &[Pull] {
+        &self.pulls
+    }
+
+    pub fn begin(&mut self, pull: Pull) {
+        self.pulls.insert(0, pull);
+        self.pulls.truncate(MAX_PULLS);
+    }
+
+    /// Ends a pull. `id` is the image that has its reference now.
+    pub fn end(&mut self, pull: &Pull, id: Option<String>) {
+        self.pulls.retain(|other| other != pull);
+        if let Some(id) = id {
+            let access = (!pull.before.contains(&id)).then(|| Access::Only(BTreeSet::new()));
+            self.note(id, &pull.reference, access);
         }
     }
 
     /// Notes that a stack has pulled an image.
     pub fn allow(&mut self, id: &str, stack: String) {
-        if let Some(Access::Only(stacks)) = self.0.get_mut(id).map(|entry| &mut entry.access) {
+        if let Some(Access::Only(stacks)) = self.images.get_mut(id).map(|entry| &mut entry.access) {
             stacks.insert(stack);
         }
     }
 
     pub fn allows(&self, id: Option<&str>, stack: &str) -> bool {
-        match id.and_then(|id| self.0.get(id)).map(|entry| &entry.access) {
+        match id
+            .and_then(|id| self.images.get(id))
+            .map(|entry| &entry.access)
+        {
             Some(Access::Only(stacks)) => stacks.contains(stack),
             Some(Access::Open) | None => true,
         }
@@ -131,7 +158,7 @@ impl Ledger {
         call: &SweepImagesCall,
         now: i64,
     ) -> Vec<&'a Listed> {
-        let may_go = |image: &Listed| match self.0.get(&image.id) {
+        let may_go = |image: &Listed| match self.images.get(&image.id) {
             _ if call.all && image.is_cached => true,
             Some(entry) => {
                 let mut repositories = image.names.iter().filter_map(|name| repository(name));
@@ -155,8 +182,8 @@ impl Ledger {
 
     /// Forgets the images that are not among `ids`. An entry that is newer than `earlier` may be newer than that list.
     pub fn forget_missing(&mut self, earlier: &Self, ids: &[String]) {
-        self.0
-            .retain(|id, entry| ids.contains(id) || earlier.0.get(id) != Some(entry));
+        self.images
+            .retain(|id, entry| ids.contains(id) || earlier.images.get(id) != Some(entry));
     }
 }
 
@@ -186,6 +213,15 @@ impl LedgerFile {
 
     /// Changes the ledger. A full disk must not keep a task from starting, so a failure is only logged.
     pub async fn change(&self, change: impl FnOnce(&mut Ledger) + Send + 'static) {
+        if let Err(error) = self.try_change(change).await {
+            warn!(%error, "cannot record which images come from deploys");
+        }
+    }
+
+    pub async fn try_change(
+        &self,
+        change: impl FnOnce(&mut Ledger) + Send + 'static,
+    ) -> io::Result<()> {
         static WRITING: Mutex<()> = Mutex::new(());
         let file = self.clone();
         let written = spawn_blocking(move || {
@@ -197,9 +233,7 @@ impl LedgerFile {
                 false => disk::write(&file.0, &serde_json::to_vec(&new)?),
             }
         });
-        if let Err(error) = written.await.map_err(std::io::Error::from).flatten() {
-            warn!(%error, "cannot record which images come from deploys");
-        }
+        written.await?
     }
 }
 
@@ -214,8 +248,12 @@ mod tests {
     #[test]
     fn a_private_image_serves_only_the_stacks_that_have_pulled_it() {
         let mut ledger = Ledger::default();
-        ledger.note("private".into(), "app:1", Some(Access::of_login("login")));
-        ledger.note("public".into(), "db:1", Some(Access::of_login("")));
+        ledger.note(
+            "private".into(),
+            "app:1",
+            Some(Access::Only(BTreeSet::new())),
+        );
+        ledger.note("public".into(), "db:1", Some(Access::Open));
         ledger.note("older".into(), "web:1", None);
         ledger.allow("private", "shop".into());
         ledger.note("private".into(), "app:1", Some(Access::Open));
