@@ -10,9 +10,10 @@ use skep_model::{
     features::PREVIEWS,
     labels::{NEAR, STACK},
     resource::{self, Kind as _},
+    service::container,
     stack::expiry::deadline,
     team::is_volume_of,
-    volume,
+    volume::{self, directory},
 };
 use skep_proto::{
     skep::ListLocalVolumesRequest,
@@ -53,15 +54,22 @@ pub async fn deadlines(client: &Client) -> Result<BTreeMap<String, SystemTime>, 
         .collect())
 }
 
-/// Checks that a deploy may ask for an expiry.
-///
-/// # Errors
-/// If the stack exists without one, or a leader would not remove it.
-pub fn check(state: &State) -> Result<(), Error> {
+/// Refuses a deploy whose data would get an expiry that was meant for a failed or earlier preview.
+pub(crate) fn check_inherited(state: &State, is_adoption: bool) -> Result<(), Error> {
     let stack = &state.stack;
-    if state.expiry.is_none()
-        && (state.own_services().next().is_some() || !state.history.is_empty())
-    {
+    match state.expiry.is_some() && (is_adoption || !state.has_stack()) {
+        true => Err(Error::Refused(format!(
+            "{stack} and its data would be removed, because an earlier deploy had --expires; \
+             an admin can cancel that with `swarmctl stack expire {stack} --never`. For a preview, add --expires again"
+        ))),
+        false => Ok(()),
+    }
+}
+
+/// Refuses an expiry if the stack exists without one, or a leader would not remove it.
+pub(crate) fn check(state: &State) -> Result<(), Error> {
+    let stack = &state.stack;
+    if state.expiry.is_none() && state.has_stack() {
         return Err(Error::Refused(format!(
             "{stack} was created without --expires, or an admin has cancelled its expiry; leave the flag out, or choose another --name"
         )));
@@ -97,7 +105,7 @@ pub async fn renew(
 /// Gives a new stack its expiry. The caller has the lock.
 ///
 /// # Errors
-/// Those of [`check`].
+/// Also fails if the stack exists without an expiry.
 pub async fn create(client: &Client, state: &State, lifetime: Duration) -> Result<(), Error> {
     check(state)?;
     let list = |_| async {
@@ -151,8 +159,21 @@ pub(crate) fn purge(state: &State, expiry: &StackExpiry) -> Purge {
     Purge {
         volumes,
         // A database needs its password.
-        variables: kept.is_empty() && expiry.older_volumes.is_empty(),
+        variables: kept.is_empty() && expiry.older_volumes.is_empty() && !writes_elsewhere(state),
     }
+}
+
+/// Whether a stack has had a writable host directory, external volume, or volume with a name of its own.
+fn writes_elsewhere(state: &State) -> bool {
+    let containers = state.all_specs().filter_map(|spec| container(spec.task()));
+    let mut mounts = containers
+        .flat_map(|container| &container.mounts)
+        .filter(|mount| !mount.readonly);
+    mounts.any(|mount| match directory::of(mount) {
+        Some(path) => directory::name(path).is_some(),
+        None if mount.source.is_empty() => false,
+        None => !state.declares(mount) || !is_volume_of(&mount.source, &state.stack),
+    })
 }
 
 /// Removes a stack whose time has passed. Returns `None` if a deploy has renewed it, or an admin has cancelled that.

@@ -15,7 +15,7 @@ use crate::{
     builds::{BuildPolicy, Order},
     bypasses,
     consent::{Harm, Loss},
-    history, image_names, processors,
+    expiry, history, image_names, processors,
     rules::{self, Copied, Deletion, Findings, Obstacle, Questions, Scanned, Wishes},
     selection,
     state::has_old_manager,
@@ -63,6 +63,8 @@ pub struct DeployOptions {
     pub services: Vec<String>,
     /// The Compose project to take over.
     pub adoption: Option<Adoption>,
+    /// Asks for an expiry.
+    pub expires: bool,
 }
 
 /// The origin of the specs.
@@ -197,6 +199,10 @@ impl<'a> Draft<'a> {
         options: &'a DeployOptions,
         workspace: &mut W,
     ) -> Result<Self, W::Error> {
+        match options.expires {
+            true => expiry::check(&state)?,
+            false => expiry::check_inherited(&state, options.adoption.is_some())?,
+        }
         let mut warnings = Vec::new();
         let mut wanted = match &options.adoption {
             Some(adoption) => convert(

@@ -5,7 +5,6 @@ use std::{collections::BTreeSet, time::Duration};
 use skep_client::Client;
 use skep_compose::PayloadKind;
 use skep_model::{
-    labels::STACK,
     service::container,
     team::is_volume_of,
     volume::{self, account::BEFORE_COPY, anonymous},
@@ -132,22 +131,10 @@ pub(crate) fn removable_payloads(state: &State) -> BTreeSet<&str> {
 
 /// Returns the copies of the volumes that a stack has created. External volumes and directories of nodes are not among them.
 pub fn volumes_of(state: &State) -> Vec<&VolumeRecord> {
-    let recorded = state
-        .history
-        .iter()
-        .flat_map(|revision| &revision.spec().services);
-    let specs = state
-        .own_services()
-        .map(|service| service.spec())
-        .chain(recorded.map(|service| service.spec()));
-    let (own, external): (Vec<_>, Vec<_>) = specs
+    let (own, external): (Vec<_>, Vec<_>) = state
+        .all_specs()
         .flat_map(|spec| volume::named(spec.task()))
-        .partition(|mount| {
-            mount
-                .volume_options
-                .as_ref()
-                .is_some_and(|options| options.labels.get(STACK) == Some(&state.stack))
-        });
+        .partition(|mount| state.declares(mount));
     let [own, external] = [own, external]
         .map(|mounts| BTreeSet::from_iter(mounts.into_iter().map(|mount| &*mount.source)));
     // The name of a slot's volume has a template, and a removed stack has no specs.

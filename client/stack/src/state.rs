@@ -22,8 +22,8 @@ use skep_proto::{
     },
     v1::{
         Annotations, Config, ListConfigsRequest, ListNetworksRequest, ListNodesRequest,
-        ListSecretsRequest, ListServicesRequest, ListTasksRequest, Network, Node, NodeRole, Secret,
-        Service, ServiceSpec, Task, TaskState, list_services_request, list_tasks_request,
+        ListSecretsRequest, ListServicesRequest, ListTasksRequest, Mount, Network, Node, NodeRole,
+        Secret, Service, ServiceSpec, Task, TaskState, list_services_request, list_tasks_request,
         node_spec::Availability, node_status::State as NodeState, task_spec::Runtime,
     },
 };
@@ -316,6 +316,28 @@ impl State {
         self.services
             .iter()
             .filter(|it| self.owns(it.spec().annotations()))
+    }
+
+    /// Whether the stack has services or a history.
+    pub fn has_stack(&self) -> bool {
+        self.own_services().next().is_some() || !self.history.is_empty()
+    }
+
+    /// Returns the specs of the stack's services and of all its revisions.
+    pub(crate) fn all_specs(&self) -> impl Iterator<Item = &ServiceSpec> {
+        let recorded = self
+            .history
+            .iter()
+            .flat_map(|revision| &revision.spec().services);
+        self.own_services()
+            .map(|service| service.spec())
+            .chain(recorded.map(|service| service.spec()))
+    }
+
+    /// Whether a mount has a volume of this stack, and not an external one.
+    pub(crate) fn declares(&self, mount: &Mount) -> bool {
+        let options = mount.volume_options.as_ref();
+        options.is_some_and(|options| options.labels.get(STACK) == Some(&self.stack))
     }
 
     /// Names that differ only in case conflict with each other, so this finds them too.

@@ -1,6 +1,9 @@
 //! Stops a project for its stack, and the stack for its project.
 
+use std::collections::BTreeSet;
+
 use skep_client::Client;
+use skep_model::volume::{self, directory};
 use skep_proto::skep::RemoveLocalVolumeRequest;
 use skep_proto_internal::{
     adoption::{
@@ -224,8 +227,7 @@ pub async fn hand_back(
         .filter(|_| !has_services)
         .into_iter()
         .flat_map(|revision| &revision.spec().services);
-    let is_known = has_services || !state.history.is_empty();
-    let is_same = is_known
+    let is_same = state.has_stack()
         && keeps_images(
             &state,
             live.chain(recorded.map(|service| service.spec())),
@@ -251,7 +253,7 @@ pub async fn hand_back(
 }
 
 /// Returns the reasons why the project cannot get its data, or cannot start.
-fn check_return(
+pub(crate) fn check_return(
     state: &State,
     project: &ComposeProject,
     journal: &AdoptionJournal,
@@ -259,10 +261,34 @@ fn check_return(
 ) -> Vec<String> {
     let node = state.node_name(&project.node_id);
     let names = journal.transfers.iter().map(|transfer| &transfer.volume);
-    let moved = names.filter(|name| state.home(name).is_some_and(|id| id != project.node_id));
+    let has_moved = |name: &str| state.home(name).is_some_and(|id| id != project.node_id);
+    let moved = names.filter(|name| has_moved(name));
     let mut errors = Vec::from_iter(moved.map(|name| {
         format!("{name} is no longer on {node}; move it back with `swarmctl volume move {name} --to {node}`")
     }));
+    let mounts = journal
+        .containers
+        .iter()
+        .flat_map(|container| &container.mounts);
+    let directories = BTreeSet::from_iter(
+        mounts
+            .filter(|mount| mount.is_writable)
+            .filter_map(|mount| directory::name(&mount.source)),
+    );
+    errors.extend(directories.iter().filter(|path| has_moved(path)).map(|path| {
+        format!("{path} is no longer on {node}; stop the stack, copy the directory back, and run `swarmctl volume use {path} --node {node}`")
+    }));
+    let is_emptied = |name: &str| {
+        let mut transfers = journal.transfers.iter();
+        transfers.any(|transfer| transfer.volume == name && transfer.stage() != Stage::InPlace)
+    };
+    let others = state.services.iter().map(|service| service.spec());
+    for spec in others.filter(|spec| !state.owns(spec.annotations())) {
+        let shared = volume::named(spec.task()).filter(|mount| is_emptied(&mount.source));
+        errors.extend(shared.map(|mount| {
+            format!("the service {} mounts {}, whose data would return to the project; remove that mount first", spec.annotations().name, mount.source)
+        }));
+    }
     let exists = |id: &String| {
         project
             .containers

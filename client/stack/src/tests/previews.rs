@@ -39,7 +39,7 @@ fn an_expiry_deletes_only_what_its_stack_has_created_and_no_other_uses() {
         purged(&cluster, &[]),
         (
             "shop_app.data.1 shop_data shop_data.before-copy-1 shop_wal".to_owned(),
-            true
+            false
         )
     );
     assert_eq!(
@@ -103,4 +103,40 @@ fn a_copy_pairs_the_volumes_of_both_stacks_and_names_the_others() {
     );
     assert_eq!(left, ["/opt/files", "fixed", "shop_theirs", "shop_wal"]);
     assert!(data_copy::plan(&source.0, &source.0).is_err());
+}
+
+#[test]
+fn the_variables_of_an_expired_stack_stay_with_any_of_its_data() {
+    for (mount, are_deleted) in [
+        ("data:/d", true),
+        ("/anonymous", true),
+        ("wal:/d", false),
+        ("/opt/files:/d:ro", true),
+        ("/opt/files:/d", false),
+        ("fixed:/d", false),
+        ("theirs:/d", false),
+    ] {
+        let (mut cluster, volumes) = (
+            Cluster::new().with_nodes(),
+            FILE.lines().last().unwrap().trim(),
+        );
+        for name in ["shop_data", "fixed", "shop_theirs", "/opt/files"] {
+            cluster.record(name, "n1");
+        }
+        cluster.deploy(
+            &format!("services: {{app: {{image: a, volumes: ['{mount}']}}}}\n{volumes}"),
+            &World::default(),
+        );
+        // A repeated removal finds only the history.
+        cluster.0.services.clear();
+        let expiry = StackExpiry {
+            older_volumes: Vec::from_iter(mount.starts_with("wal").then(|| "shop_wal".to_owned())),
+            ..Default::default()
+        };
+        assert_eq!(
+            expiry::purge(&cluster.0, &expiry).variables,
+            are_deleted,
+            "{mount}"
+        );
+    }
 }

@@ -2,13 +2,16 @@
 
 use skep_model::service::container;
 use skep_proto_internal::adoption::{
-    AdoptionJournal, ComposeContainer, ComposeMount, ComposeProject, FindProjectResponse,
-    adoption_journal::Phase, compose_mount::Kind,
+    AdoptionJournal, ComposeContainer, ComposeMount, ComposeProject, DataTransfer,
+    FindProjectResponse, adoption_journal::Phase, compose_mount::Kind, data_transfer::Stage,
 };
 
 use super::{planner::Laptop, *};
 use crate::{
-    adoption::{Adoption, search},
+    adoption::{
+        Adoption, search,
+        switch::{Restart, check_return},
+    },
     planner::{DeployOptions, Planned},
 };
 
@@ -212,4 +215,73 @@ fn a_project_blocks_a_new_stack_unless_it_has_been_replaced() {
     let existing = Cluster::after(&["services: {app: {image: a}}"]).0;
     assert!(search::choose(&existing, found(true, None)).is_err());
     assert!(search::choose(&existing, FindProjectResponse::default()).is_err());
+}
+
+#[test]
+fn a_hand_back_refuses_data_that_has_moved_or_that_others_use() {
+    let project = project("/srv/shop/data:/d /mnt/files:/f shop_db:/db", false);
+    let transfer = |volume: &str, stage: Stage| DataTransfer {
+        volume: volume.into(),
+        stage: stage.into(),
+        ..Default::default()
+    };
+    let journal = AdoptionJournal {
+        containers: project.containers.clone(),
+        transfers: vec![
+            transfer("shop_data", Stage::InVolume),
+            transfer("shop_db", Stage::InPlace),
+        ],
+        ..Default::default()
+    };
+    // The volume or directory that is on another node, and the volume that another stack mounts.
+    for (moved, shared, remedy) in [
+        ("", "other", None),
+        ("", "db", None),
+        ("shop_data", "other", Some("volume move shop_data --to n2")),
+        (
+            "/mnt/files",
+            "other",
+            Some("volume use /mnt/files --node n2"),
+        ),
+        ("", "data", Some("remove that mount")),
+    ] {
+        let file = format!(
+            "services: {{backup: {{image: a, volumes: ['{shared}:/d']}}}}\nvolumes: {{{shared}: {{}}}}"
+        );
+        let mut cluster = Cluster::after(&[&file]).with_nodes();
+        cluster.0.services[0]
+            .spec_mut()
+            .annotations_mut()
+            .labels
+            .clear();
+        for name in ["shop_data", "shop_db", "/mnt/files"] {
+            cluster.record(name, if name == moved { "n1" } else { "n2" });
+        }
+        let errors = check_return(&cluster.0, &project, &journal, Restart::Always).join("\n");
+        assert!(
+            remedy.map_or(errors.is_empty(), |text| errors.contains(text)),
+            "{moved} {shared}: {errors}"
+        );
+    }
+}
+
+#[test]
+fn the_expiry_of_a_failed_preview_passes_to_no_other_stack() {
+    for adoption in [None, Some(Adoption::default())] {
+        let mut cluster = Cluster::new().with_nodes();
+        cluster.0.expiry = Some(Default::default());
+        let laptop = Laptop::new(&[("compose.yaml", "services: {app: {image: a}}")]);
+        let choices = DeployOptions {
+            adoption,
+            ..Default::default()
+        };
+        let error = cluster
+            .plan_from(laptop, Default::default(), &choices)
+            .map(drop)
+            .unwrap_err();
+        assert!(
+            error.to_string().contains("stack expire shop --never"),
+            "{error}"
+        );
+    }
 }

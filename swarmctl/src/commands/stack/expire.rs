@@ -49,8 +49,7 @@ impl Expire {
             Some(stack),
         )?;
         let state = State::read(&client, stack).await?;
-        let exists = state.own_services().next().is_some() || !state.history.is_empty();
-        match (&state.expiry, exists) {
+        match (&state.expiry, state.has_stack()) {
             (None, false) if !self.never && self.after.is_none() => {
                 session.print_line(&format!("There is no stack {stack}."))
             }

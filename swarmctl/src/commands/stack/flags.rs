@@ -109,6 +109,7 @@ impl FileFlags {
             allowed: allowed.into_iter().flatten().collect(),
             services: self.services.clone(),
             adoption: None,
+            expires: self.expires.is_some(),
         }
     }
 }

@@ -148,9 +148,6 @@ impl Release<'_> {
         // A mistake in the files must not wait for the builds.
         let mut planned = planner.plan(&[], Purpose::Preview).await?;
         source::warn(session, &planned.problems)?;
-        if self.expires().is_some() {
-            expiry::check(&planned.state)?;
-        }
         let is_limited = rights::check(client, stack, &planned.plan, &[])
             .await?
             .is_limited;
