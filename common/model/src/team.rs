@@ -297,8 +297,8 @@ fn check_mount<'a>(
         r#type,
         source,
         target: _,
-        readonly: _,
-        bind_options: _,
+        readonly,
+        bind_options,
         volume_options,
         tmpfs_options: _,
         consistency: _,
@@ -338,7 +338,19 @@ fn check_mount<'a>(
             references.cluster_volumes.push(source);
             Ok(())
         }
-        Ok(Type::Bind | Type::Npipe) | Err(_) => Err(needs_admin("mounts of the host")),
+        // Many Compose files take the time zone from their host.
+        Ok(Type::Bind)
+            if *readonly
+                && matches!(&**source, "/etc/localtime" | "/etc/timezone")
+                && bind_options
+                    .as_ref()
+                    .is_none_or(|options| options.propagation == 0) =>
+        {
+            Ok(())
+        }
+        Ok(Type::Bind | Type::Npipe) | Err(_) => Err(needs_admin(&format!(
+            "mounts of the host, such as {source:.200?}"
+        ))),
     }
 }
 

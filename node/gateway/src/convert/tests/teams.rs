@@ -44,6 +44,7 @@ fn a_usual_service_is_allowed_and_its_references_are_found() {
                     {"Type": "volume", "Source": "shop_data", "Target": "/data", "VolumeOptions": {"Labels": {}}},
                     {"Type": "volume", "Target": "/cache"},
                     {"Type": "tmpfs", "Target": "/tmp"},
+                    {"Type": "bind", "Source": "/etc/localtime", "Target": "/etc/localtime", "ReadOnly": true},
                     {"Type": "cluster", "Source": "disk", "Target": "/disk"},
                 ],
                 "Secrets": [{"SecretID": "s1", "SecretName": "a", "File": file}],
@@ -78,6 +79,16 @@ fn nothing_of_the_host_is_in_reach() {
         (with(json!({"Image": ""})), "processes of the host"),
         (
             mount(json!({"Type": "bind", "Source": "/", "Target": "/host"})),
+            "mounts of the host",
+        ),
+        (
+            mount(json!({"Type": "bind", "Source": "/etc/localtime", "Target": "/zone"})),
+            "mounts of the host, such as \"/etc/localtime\"",
+        ),
+        (
+            mount(
+                json!({"Type": "bind", "Source": "/etc/localtime/..", "Target": "/zone", "ReadOnly": true}),
+            ),
             "mounts of the host",
         ),
         (
