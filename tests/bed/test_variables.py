@@ -28,6 +28,7 @@ def clone(cluster: Cluster, user: str, role: str) -> Checkout:
         "labels": {"note": "${ARGUMENT}"},
         "env_file": "conf/app.env",
         "secrets": ["key"],
+        "volumes": ["/etc/localtime:/etc/localtime:ro"],
         "deploy": {"update_config": {"monitor": "1ms"}},
     }
     checkout.write("compose.yaml", {"services": {"app": app}, "secrets": {"key": {"file": "key.txt"}}})
@@ -46,6 +47,8 @@ def test_a_clean_clone_deploys_with_stored_variables(cluster: Cluster) -> None:
     assert lines_with(outputs[-1], "TOKEN", "conf/app.env")
 
     outputs += [pipeline.shell("echo honeycomb | swarmctl env set ARGUMENT"), pipeline.run("env set TOKEN=honeycomb2")]
+    outputs.append(first.run("env import </dev/null", 2))
+    assert lines_with(outputs[-1], "other values for ARGUMENT, TOKEN")
     plan = first.run("deploy")
     assert lines_with(plan, "use", "ARGUMENT", "from the cluster") and len(lines_with(plan, "change +variable")) == 2
     assert (
@@ -62,6 +65,7 @@ def test_a_clean_clone_deploys_with_stored_variables(cluster: Cluster) -> None:
     for command in "env ls --values", "env set A=1", "env rm TOKEN":
         assert "deployer" in viewer.run(command, 1)
 
+    pipeline.run("deploy --force")
     pipeline.run("env rm PASSWORD")
     assert "--allow-unset" in pipeline.run("deploy", 1)
     assert "variables stay" in first.run("stack rm")

@@ -37,7 +37,7 @@ pub fn losses(state: &State, plan: &Plan, project: &Project) -> BTreeSet<Problem
             let unset = Vec::from_iter(value.unset).join(", ");
             Some(place.problem(format!(
                 "{service} would lose the value of {setting}, because this machine does not set \
-            {unset}; set it in the shell or in .env"
+            {unset}; set it in the shell, in .env or with `swarmctl env set`"
             )))
         },
     );
@@ -52,7 +52,7 @@ pub fn losses(state: &State, plan: &Plan, project: &Project) -> BTreeSet<Problem
         });
         let lost = Vec::from_iter(lost.map(|(name, _)| name)).join(", ");
         let cause = match omission.variable {
-            Some(_) => "this machine does not set it; set it in the shell or in .env",
+            Some(_) => "this machine does not set it; set it in the shell, in .env or with `swarmctl env set`",
             None => "this `env_file` is missing; restore the file",
         };
         (!lost.is_empty()).then(|| {

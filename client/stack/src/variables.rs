@@ -81,6 +81,21 @@ pub fn importable(files: &VariableFiles) -> VariableFiles {
     by_file(all)
 }
 
+/// Returns the names of the stored variables that have another value in `new`.
+pub fn replaced(stored: &VariableFiles, new: &VariableFiles) -> Vec<String> {
+    let differs = |variable: &Variable| {
+        let old = stored
+            .get(&variable.file)
+            .and_then(|values| values.get(&variable.name));
+        old.is_some_and(|old| *old != variable.value)
+    };
+    let names = flatten(new)
+        .into_iter()
+        .filter(differs)
+        .map(|variable| variable.name);
+    Vec::from_iter(BTreeSet::from_iter(names))
+}
+
 /// Groups variables by their files.
 pub fn by_file(variables: Vec<Variable>) -> VariableFiles {
     let mut files = VariableFiles::new();

@@ -328,6 +328,13 @@ fn a_name_means_the_files_that_have_it() {
 }
 
 #[test]
+fn an_import_replaces_only_the_other_values_of_the_same_file() {
+    let old = stored(".env:A=1 .env:B=1 db.env:C=1");
+    let new = stored(".env:A=1 .env:B=2 .env:C=2 .env:D=2");
+    assert_eq!(crate::variables::replaced(&old, &new), ["B"]);
+}
+
+#[test]
 fn a_missing_mounted_file_keeps_its_secret_only_with_stored_variables() {
     let file = (
         "compose.yaml",

@@ -20,6 +20,9 @@ pub(crate) struct Import {
     stack: StackFlags,
     #[command(flatten)]
     place: FileFlag,
+    /// Do not ask before stored values are replaced
+    #[arg(short, long)]
+    yes: bool,
     /// File of variables, or - for standard input. It stands for .env, unless a service names it as its `env_file`
     /// [default: .env and each `env_file`, except those in Git]
     #[arg(value_name = "FILE")]
@@ -45,12 +48,22 @@ impl Import {
                 target.stack
             )])?;
         }
-        match variables::importable(&found) {
-            files if files.is_empty() => Err(Error::Stack(
+        let files = variables::importable(&found);
+        if files.is_empty() {
+            return Err(Error::Stack(
                 "there are no variables to import; name their file".to_owned(),
-            )),
-            files => target.store(session, &files).await,
+            ));
         }
+        // The files may be for development, and the cluster may have the only copy of a password.
+        let replaced = variables::replaced(&target.options.stored, &files);
+        if !replaced.is_empty() && !self.yes {
+            session.io.confirm(&format!(
+                "{} has other values for {}. Replace them?",
+                target.stack,
+                replaced.join(", ")
+            ))?;
+        }
+        target.store(session, &files).await
     }
 }
 
