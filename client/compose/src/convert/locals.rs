@@ -11,7 +11,11 @@ use skep_model::{
     labels::STACK,
     service::container,
     upload::{Mode, Upload},
-    volume::{anonymous::name_part, directory},
+    volume::{
+        account::{BEFORE_COPY, BEFORE_FAILOVER},
+        anonymous::name_part,
+        directory,
+    },
 };
 use skep_proto::v1::{
     ContainerSpec, Mount, SecretReference, mount::Type, secret_reference::Target,
@@ -141,6 +145,10 @@ impl<'a> Converter<'a> {
 
     /// Reverses [`Self::volume_name`], for paths whose only special characters are dots.
     fn path_of(&self, volume: &str) -> Option<PathBuf> {
+        // The earlier content of a volume is no directory inside it.
+        if volume.contains(BEFORE_COPY) || volume.contains(BEFORE_FAILOVER) {
+            return None;
+        }
         let part = volume
             .strip_prefix(&self.project.name)?
             .strip_prefix("_local.")?;

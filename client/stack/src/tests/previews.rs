@@ -140,3 +140,17 @@ fn the_variables_of_an_expired_stack_stay_with_any_of_its_data() {
         );
     }
 }
+
+#[test]
+fn the_earlier_content_of_a_directory_is_not_mounted_inside_it() {
+    let file = "services: {app: {image: a, volumes: ['./data:/d']}}";
+    let mut cluster = Cluster::new().with_nodes();
+    for suffix in ["", ".before-copy-1", ".before-failover-1"] {
+        cluster.record(&format!("shop_local.data{suffix}"), "n1");
+    }
+    let stack = cluster.convert(file);
+    let task = stack.spec.services[0].spec().task();
+    let mounts = &skep_model::service::container(task).unwrap().mounts;
+    let sources = Vec::from_iter(mounts.iter().map(|mount| &*mount.source));
+    assert_eq!(sources, ["shop_local.data"]);
+}

@@ -76,7 +76,14 @@ impl Copy {
                 timeout: self.timeout,
             };
             let report = &mut |event| lock::print(session, target, 0, event);
-            Ok(Box::pin(skep_stack::await_tasks(&client, target, options, report)).await?)
+            match Box::pin(skep_stack::await_tasks(&client, target, options, report)).await {
+                // A rollback would not bring the data back.
+                Err(skep_stack::Error::Failed { cause, .. }) => Err(Error::Rollout(format!(
+                    "{cause}\n{target} has the data of {source} now, so it may need the database password of {source}; set that, and deploy. \
+                     To get earlier data back: swarmctl volume export EARLIER | swarmctl volume import --yes VOLUME"
+                ))),
+                result => Ok(result?),
+            }
         };
         with_lock(session, &client, target, work).await?;
         session.print_line(&format!("{target} runs with the data of {source}."))
