@@ -1,6 +1,6 @@
 //! Checks the last deploy of each stack.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::{labels::STACK, resource};
 use skep_proto::{
@@ -57,30 +57,39 @@ pub(super) fn last(
     deploys.collect()
 }
 
-/// Returns the stacks whose first deploy has ended before it has written a revision. It may have been an adoption.
+/// Returns the stacks whose last command was killed, or has failed and left no service. It may have been an adoption.
 pub(super) fn abandoned(facts: &Facts, locks: &[Resource]) -> Vec<String> {
     let old = locks
         .iter()
         .filter(|lock| facts.seconds_since(lock.meta().updated_at) >= LOCK_SECONDS);
-    let stacks = old.filter_map(|lock| lock.annotations().labels.get(STACK).cloned());
-    stacks
-        .filter(|stack| !facts.deploys.contains_key(stack))
-        .take(MAX_SEARCHES)
-        .collect()
+    let killed = old.filter_map(|lock| lock.annotations().labels.get(STACK));
+    let has_services = |stack: &String| {
+        let mut specs = facts.services.iter().map(|service| service.spec());
+        specs.any(|spec| spec.annotations().labels.get(STACK) == Some(stack))
+    };
+    let failed = facts.deploys.iter().filter(|(stack, deploy)| {
+        !deploy.is_running && deploy.revision.outcome() == Outcome::Failed && !has_services(stack)
+    });
+    let stacks = BTreeSet::from_iter(killed.chain(failed.map(|(stack, _)| stack)));
+    stacks.into_iter().take(MAX_SEARCHES).cloned().collect()
 }
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     findings.extend(facts.interrupted_adoptions.iter().map(|stack| Diagnosis {
         topic: Kind::Deploy.of(stack),
         severity: Severity::Critical,
-        problem: format!("the adoption of the Compose project {stack} was interrupted"),
-        consequence: "Its containers are stopped, and the stack does not run.".to_owned(),
+        problem: format!("the adoption of the Compose project {stack} has not been completed"),
+        consequence:
+            "Its containers are stopped, and the services of the stack may be missing.".to_owned(),
         remedy: format!(
             "repeat swarmctl deploy --adopt, or return to Compose (swarmctl stack hand-back {})",
             advice::word(stack)
         ),
     }));
     for (stack, deploy) in &facts.deploys {
+        if facts.interrupted_adoptions.contains(stack) {
+            continue;
+        }
         let StackRevision {
             number,
             user,
@@ -132,16 +141,18 @@ mod tests {
     }
 
     #[test]
-    fn only_an_old_lock_without_a_revision_may_be_that_of_an_interrupted_adoption() {
+    fn an_old_lock_or_a_failure_without_services_may_come_from_an_adoption() {
         let mut facts = Facts::new(jiff::Timestamp::from_second(1000).unwrap());
-        facts.deploys.insert(
-            "deployed".to_owned(),
-            Deploy {
-                is_running: true,
-                ..Default::default()
-            },
-        );
-        let locks = [("deployed", 99), ("live", 1), ("killed", 99)];
+        for (stack, outcome) in [
+            ("again", Outcome::Done),
+            ("failed", Outcome::Failed),
+            ("returned", Outcome::Done),
+        ] {
+            let mut deploy = Deploy::default();
+            deploy.revision.set_outcome(outcome);
+            facts.deploys.insert(stack.to_owned(), deploy);
+        }
+        let locks = [("again", 99), ("live", 1), ("killed", 99)];
         let locks = locks.map(|(stack, age)| {
             written(
                 resource::new(stack.into(), &StackLock::default(), Some(stack)),
@@ -152,8 +163,10 @@ mod tests {
         let mut findings = Vec::new();
         check(&facts, &mut findings);
         assert_eq!(
-            Vec::from_iter(findings.iter().map(|finding| &*finding.problem)),
-            ["the adoption of the Compose project killed was interrupted"]
+            Vec::from_iter(findings.into_iter().map(|finding| finding.problem)),
+            ["again", "failed", "killed"].map(|stack| format!(
+                "the adoption of the Compose project {stack} has not been completed"
+            ))
         );
     }
 

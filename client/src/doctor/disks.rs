@@ -165,14 +165,21 @@ fn foreign_writer(account: &Account, copy: &LocalVolume) -> Option<Diagnosis> {
         .iter()
         .find(|other| is_stale || other.conflicts)?;
     let (volume, node) = (&*copy.name, account.node_name(&copy.node_id));
-    let (place, consequence) = match is_stale {
+    let stop = writers::stop_command(other);
+    let (place, consequence, remedy) = match is_stale {
         true => (
             format!("the stale copy of {volume}"),
             "It works on old data, and no task sees its writes.",
+            format!("on {node}: {stop}"),
         ),
         false => (
             format!("{volume} beside a task"),
             "Two writers destroy most databases.",
+            // A database that shuts down cleanly writes a checkpoint, which drops the task's transactions.
+            format!(
+                "on {node}: docker kill {}, because a clean shutdown writes too, and then {stop}; check the data, and restore a backup if it is damaged",
+                other.name
+            ),
         ),
     };
     Some(Diagnosis {
@@ -180,7 +187,7 @@ fn foreign_writer(account: &Account, copy: &LocalVolume) -> Option<Diagnosis> {
         topic: topic(Kind::ForeignWriter, node, volume),
         problem: format!("the container {} on {node} writes to {place}", other.name),
         consequence: consequence.to_owned(),
-        remedy: format!("on {node}: {}", writers::stop_command(other)),
+        remedy,
     })
 }
 
