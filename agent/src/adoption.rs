@@ -29,8 +29,8 @@ use tracing::info;
 
 use self::journal::JournalFile;
 use crate::executor::{
-    Executor,
-    docker::{Engine, compose_project, volumes::status, writers::engine_at},
+    Executor, Failure,
+    docker::{Engine, compose_networks, compose_project, volumes::status, writers::engine_at},
 };
 
 /// The states of the copies that have begun, by the names of their volumes.
@@ -180,7 +180,9 @@ impl Adoption {
         let mut result = AdoptionResult::default();
         match step {
             Step::Prepare(wanted) => _ = self.prepare(wanted.transfers, senders).await?,
-            Step::Switch(wanted) => self.switch(wanted.transfers, senders).await?,
+            Step::Switch(wanted) => {
+                result.startable = self.switch(wanted.transfers, senders).await?
+            }
             Step::Finish(_) => self.enter(Phase::Done).await?,
             Step::FindWrites(_) => result.is_written = self.is_written().await?,
             Step::HandBack(starts) => result.extra = self.hand_back(starts).await?,
@@ -311,14 +313,16 @@ impl Adoption {
         .await
     }
 
+    /// Returns the names of the containers that the engine could still start on data of the stack.
     async fn switch(
         &mut self,
         wanted: Vec<DataTransfer>,
         senders: &mut Senders,
-    ) -> Result<(), Status> {
+    ) -> Result<Vec<String>, Status> {
         let mut containers = self.prepare(wanted, senders).await?;
         for container in &mut containers {
             container.environment.clear();
+            container.labels.clear();
             // An earlier attempt has stopped the container, and changed its restart policy.
             if let Some(known) = self
                 .journal
@@ -329,12 +333,22 @@ impl Adoption {
                 container.clone_from(known);
             }
         }
+        let networks = compose_networks::find(&self.engine, &self.name, &containers);
+        for network in networks.await.map_err(status)? {
+            self.journal
+                .networks
+                .retain(|known| known.name != network.name);
+            self.journal.networks.push(network);
+        }
         self.journal.containers = containers;
         // After an earlier switch, tasks may have written. Only the first one sets the time.
         let is_first = self.journal.phase() == Phase::Stopping;
         self.file.store(&self.journal).await?;
         info!(project = self.name, "stopping a Compose project");
         compose_project::stop(&self.engine, &self.journal.containers)
+            .await
+            .map_err(status)?;
+        let blocked = compose_networks::block(&self.engine, &self.name, &self.journal.networks)
             .await
             .map_err(status)?;
         for (position, transfer) in self.journal.transfers.clone().into_iter().enumerate() {
@@ -353,7 +367,8 @@ impl Adoption {
             }
         }
         self.note_switch(is_first);
-        self.enter(Phase::Switched).await
+        self.enter(Phase::Switched).await?;
+        Ok(journal::startable(&self.journal, &blocked))
     }
 
     fn note_switch(&mut self, is_first: bool) {
@@ -394,6 +409,22 @@ impl Adoption {
     /// Returns the names of the volumes that keep their data, because their sources are gone.
     async fn hand_back(&mut self, starts: bool) -> Result<Vec<String>, Status> {
         let (switched, mut kept, mut returning) = (self.switched_at(), Vec::new(), Vec::new());
+        // A volume that the stack has used in place must not come back empty.
+        let moved = self
+            .journal
+            .transfers
+            .iter()
+            .filter(|transfer| transfer.stage() != Stage::InPlace);
+        let sources = Vec::from_iter(moved.map(|transfer| &transfer.source));
+        let mounts = self
+            .journal
+            .containers
+            .iter()
+            .flat_map(|container| &container.mounts);
+        let mounts = Vec::from_iter(mounts.filter(|mount| sources.contains(&&mount.source)));
+        compose_project::restore_volumes(&self.engine, &self.name, &mounts)
+            .await
+            .map_err(status)?;
         for (position, transfer) in self.journal.transfers.clone().into_iter().enumerate() {
             let (stage, name) = (transfer.stage(), transfer.volume.clone());
             if matches!(stage, Stage::InVolume | Stage::InPlace) {
@@ -439,16 +470,30 @@ impl Adoption {
                 .await;
             on_disk(&places, Places::clear_volume).await?;
         }
-        if starts && kept.is_empty() {
-            compose_project::resume(&self.engine, &self.journal.containers)
-                .await
-                .map_err(status)?;
-        }
+        self.release(starts && kept.is_empty())
+            .await
+            .map_err(status)?;
         info!(
             project = self.name,
             "handed the data back to a Compose project"
         );
         self.file.remove().await.map(|()| kept)
+    }
+
+    /// Lets the engine start the containers again. With `starts`, also starts those that have run.
+    async fn release(&self, starts: bool) -> Result<(), Failure> {
+        let AdoptionJournal {
+            networks,
+            containers,
+            ..
+        } = &self.journal;
+        compose_networks::restore(&self.engine, &self.name, networks).await?;
+        match compose_networks::reconnect(&self.engine, networks, containers).await {
+            Ok(()) if starts => compose_project::resume(&self.engine, containers).await,
+            Err(failure) if starts => Err(failure),
+            // The user creates new containers.
+            _ => Ok(()),
+        }
     }
 }
 

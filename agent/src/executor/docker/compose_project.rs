@@ -9,13 +9,14 @@ use std::{
 use bollard::{
     models::{
         ContainerInspectResponse, ContainerUpdateBody, HealthStatusEnum, MountPoint, RestartPolicy,
+        VolumeCreateRequest,
     },
     query_parameters::{ListContainersOptions, ListContainersOptionsBuilder},
 };
 use futures_util::future::try_join_all;
 use skep_model::image::Reference;
 use skep_proto_internal::adoption::{
-    ComposeContainer, ComposeMount, ComposeProject, compose_mount::Kind,
+    ComposeContainer, ComposeMount, ComposePort, ComposeProject, compose_mount::Kind,
 };
 use tokio::time::{Instant, sleep};
 
@@ -71,6 +72,7 @@ pub(crate) async fn find(engine: &Engine, name: &str) -> Result<ComposeProject, 
         project.env_files = list("project.environment_file")
             .map(str::to_owned)
             .collect();
+        project.files = list("project.config_files").map(str::to_owned).collect();
         project.containers.push(ComposeContainer {
             service: label("service").to_owned(),
             number: label("container-number").parse().unwrap_or(1),
@@ -106,20 +108,36 @@ async fn describe(
         .iter()
         .flatten()
         .find(|other| repository(other) == repository(&image));
-    let defaults = stored
-        .config
-        .and_then(|config| config.env)
-        .unwrap_or_default();
+    let defaults = stored.config.unwrap_or_default();
+    let (default_env, default_labels) = (
+        defaults.env.unwrap_or_default(),
+        defaults.labels.unwrap_or_default(),
+    );
     let own = config
         .env
         .iter()
         .flatten()
-        .filter(|entry| !defaults.contains(entry));
-    let bindings = host
+        .filter(|entry| !default_env.contains(entry));
+    let labels = config.labels.into_iter().flatten().filter(|(name, value)| {
+        !name.starts_with("com.docker.") && default_labels.get(name) != Some(value)
+    });
+    let ports = host
         .port_bindings
         .into_iter()
         .flatten()
-        .flat_map(|(_, bindings)| bindings.unwrap_or_default());
+        .flat_map(|(target, bindings)| {
+            let protocol = target
+                .split_once('/')
+                .map_or("tcp", |(_, protocol)| protocol)
+                .to_owned();
+            bindings.into_iter().flatten().filter_map(move |binding| {
+                Some(ComposePort {
+                    published: binding.host_port?.parse().ok().filter(|port| *port != 0)?,
+                    address: binding.host_ip.unwrap_or_default(),
+                    protocol: protocol.clone(),
+                })
+            })
+        });
     let (policy, state) = (
         host.restart_policy.unwrap_or_default(),
         details.state.unwrap_or_default(),
@@ -143,9 +161,8 @@ async fn describe(
             .filter_map(|entry| entry.split_once('='))
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect(),
-        published_ports: bindings
-            .filter_map(|binding| binding.host_port?.parse().ok())
-            .collect(),
+        labels: labels.collect(),
+        ports: ports.collect(),
         restart_policy: policy.name.map(|name| name.to_string()).unwrap_or_default(),
         restart_attempts: policy.maximum_retry_count.unwrap_or_default(),
         image,
@@ -269,6 +286,39 @@ pub(crate) async fn stop(engine: &Engine, containers: &[ComposeContainer]) -> Re
             )
         });
         try_join_all(stops).await?;
+    }
+    Ok(())
+}
+
+/// Creates the named volumes of these mounts again, if the user has deleted them.
+pub(crate) async fn restore_volumes(
+    engine: &Engine,
+    project: &str,
+    mounts: &[&ComposeMount],
+) -> Result<(), Failure> {
+    // No new container would find an anonymous volume, which has a random name of this length.
+    for mount in mounts
+        .iter()
+        .filter(|mount| mount.kind() == Kind::Volume && mount.name.len() != 64)
+    {
+        let key = mount
+            .name
+            .strip_prefix(&format!("{project}_"))
+            .unwrap_or(&mount.name);
+        let labels = [(LABEL_PROJECT, project), ("com.docker.compose.volume", key)];
+        let request = VolumeCreateRequest {
+            name: Some(mount.name.clone()),
+            labels: Some(
+                labels
+                    .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                    .into(),
+            ),
+            ..Default::default()
+        };
+        if found(engine.docker().inspect_volume(&mount.name).await, "volume")?.is_none() {
+            let created = engine.docker().create_volume(request).await;
+            created.map_err(failure("cannot create a volume"))?;
+        }
     }
     Ok(())
 }

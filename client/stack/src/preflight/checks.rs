@@ -217,8 +217,11 @@ impl Survey<'_> {
             .flat_map(|service| ports(service.spec()));
         let own = Vec::from_iter(own);
         let containers = self.adopted.iter().flat_map(|project| &project.containers);
-        let adopted =
-            BTreeSet::from_iter(containers.flat_map(|container| &container.published_ports));
+        let adopted = BTreeSet::from_iter(
+            containers
+                .flat_map(|container| &container.ports)
+                .map(|port| port.published),
+        );
         let is_new = |port: &&PortConfig| {
             let is_same = |old: &&PortConfig| {
                 (old.published_port, old.protocol) == (port.published_port, port.protocol)
