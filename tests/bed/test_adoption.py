@@ -58,6 +58,7 @@ class Shop:
             "environment": {"PASSWORD": "${PASSWORD:?}"},
             "env_file": "app.env",
             "secrets": ["key"],
+            "labels": {"protection": "password"},
             "ports": [f"{self.port}:80"],
             "volumes": mounts,
             "deploy": {"update_config": {"monitor": "1s"}},
@@ -131,6 +132,13 @@ def test_a_project_moves_in_is_deployed_from_clones_and_moves_out(shop: Shop) ->
     shop.check()
     assert shop.runs_under_compose() and shop.node.path(f"{shop.directory}/data/orders").exists()
     assert "running Compose project" in pipeline.run("deploy", 1)
+    shop.compose("stop")
+    assert "no revision 1" in laptop.run("stack rollback --to 1", 1)
+    shop.compose("down")
+    assert "docker compose create" in laptop.run("deploy", 1)
+    laptop.run("stack rm --volumes --yes")
+    shop.compose("up --detach")
+    assert shop.compose("exec -T app cat /named/orders </dev/null").split()[0] == "jar0"
 
 
 def test_a_stack_that_does_not_come_up_gives_way_only_if_that_is_safe(shop: Shop) -> None:
@@ -159,12 +167,16 @@ def test_what_the_stack_would_lose_stops_the_adoption_while_compose_serves(shop:
     for changes, words, code in [
         ({"volumes": mounts[1:]}, "would not get that data", 1),
         ({"environment": {"PASSWORD": "other"}}, "--allow-change", 1),
+        ({"ports": ["7999:80"]}, f"publishes 0.0.0.0:{shop.port}/tcp", 1),
+        ({"labels": {}}, "the labels protection", 1),
         ({"image": image(SERVER)}, "at /anonymous", 1),
         ({"command": "mistyped"}, "no program", 4),
     ]:
         laptop.write("compose.yaml", shop.file(**changes))
         assert words in laptop.run("deploy --adopt", code)
     laptop.write("compose.yaml", shop.file())
+    laptop.write("other.yaml", shop.file())
+    assert f"settings of {shop.directory}/compose.yaml" in laptop.run("deploy --adopt -f other.yaml", 1)
     for path, words in ("data/orders", "data for development"), ("key", "--allow-change"):
         laptop.write(path, "development")
         assert words in laptop.run("deploy --adopt", 1)
@@ -188,3 +200,56 @@ def test_a_killed_adoption_continues_and_a_reboot_starts_no_old_container(shop: 
     shop.laptop.write("key", "pollen")
     shop.laptop.run("deploy")
     shop.check()
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["oci", "docker"])
+def test_docker_starts_no_second_writer_until_the_project_is_handed_back(cluster: Cluster, index: int) -> None:
+    name = f"hive{index}"
+    node, laptop = cluster.nodes[index], Checkout(cluster, name, "admin")
+    idle = {"image": image(SERVER), "command": "sleep 9999", "deploy": {"update_config": {"monitor": "1ms"}}}
+    services = {
+        "db": idle | {"volumes": ["db:/store"], "networks": {"back": {"aliases": ["database"]}}},
+        "files": idle | {"volumes": [f"/opt/{name}-files:/store"], "networks": ["default", "back"]},
+    }
+    networks = {"back": {"ipam": {"config": [{"subnet": "172.30.0.0/24"}]}}}
+    file = {"services": services, "volumes": {"db": {}}, "networks": networks}
+    laptop.write("compose.yaml", file)
+    node.run(f"mkdir /opt/{name}")
+    node.path(f"/opt/{name}/compose.yaml").write_text(json.dumps(file))
+
+    def on_server(script: str) -> str:
+        return node.run(f"cd /opt/{name}; export DOCKER_HOST=unix://{ENGINE}; {script} </dev/null")
+
+    def start_in_vain(*commands: str) -> None:
+        for command in commands:
+            on_server(f"{command} || true")
+            assert not on_server(f"{COMPOSE} ps --quiet --status running"), command
+
+    on_server(f"{COMPOSE} up --detach")
+    on_server(f"{COMPOSE} exec -T db sh -c 'echo honey >/store/order'")
+    assert "can still start" not in laptop.run("deploy --adopt")
+    start_in_vain(f"{COMPOSE} up --detach", f"docker start {name}-files-1")
+    laptop.run("stack hand-back")
+    assert "172.30.0." in on_server(f"{COMPOSE} exec -T files nslookup -type=a database.")
+
+    laptop.run("deploy --adopt")
+    on_server(f"{COMPOSE} down --volumes || true; docker network prune --force")
+    start_in_vain(f"{COMPOSE} up --detach")
+    on_server(f"{COMPOSE} down --volumes || true")
+    laptop.run("stack hand-back --no-start")
+    on_server(f"{COMPOSE} up --detach --force-recreate")
+    assert on_server(f"{COMPOSE} exec -T db cat /store/order") == "honey"
+    laptop.run("stack rm")
+    on_server(f"{COMPOSE} down")
+
+
+def test_a_project_without_containers_is_noticed_by_its_volume(cluster: Cluster) -> None:
+    shop = Shop(cluster, cluster.nodes[1], "/var/lib")
+    shop.compose("down")
+    shop.laptop.write("compose.yaml", shop.file(environment={}, env_file=[], secrets=[]))
+    assert lines_with(shop.laptop.run("deploy", 1), f"{shop.name}_named", "docker compose create")
+    shop.compose("create")
+    shop.laptop.write("compose.yaml", shop.file())
+    shop.laptop.run("deploy --adopt")
+    assert "jar0" in shop.laptop.run("exec -n app -- cat /files/orders")
+    shop.laptop.run("stack rm")

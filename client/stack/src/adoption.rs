@@ -4,6 +4,7 @@
 //! the plan as a [`Takeover`]. [`switch::run`] stops the project, applies the plan, and falls back if that fails.
 
 mod calls;
+mod changes;
 pub mod search;
 mod server_files;
 pub mod switch;

@@ -9,7 +9,7 @@ use crate::Error;
 pub enum Harm {
     /// A published port bypasses the protection of a route.
     Bypass,
-    /// An adopted service gets other variables or files than its container has.
+    /// An adopted service gets other settings or files than its container has.
     Change,
     /// A service loses files that are not part of a release.
     Deletion,

@@ -23,6 +23,8 @@ use crate::{
 
 /// The number of revisions that a stack keeps.
 const KEPT: usize = 10;
+/// The user of the empty revision that a hand-back leaves.
+pub(crate) const HAND_BACK: &str = "(hand-back)";
 /// The label of a revision with the names of the variables that it has changed.
 const CHANGED_VARIABLES: &str = "skep.changed-variables";
 /// The number of names in that label.
@@ -109,7 +111,11 @@ pub fn earlier(state: &State, number: Option<u64>) -> Result<&StackRevision, Err
                 && last.is_some_and(|last| last.spec != it.spec)
         }
     };
-    state.history.iter().rfind(is_wanted).ok_or_else(|| {
+    let deployed = state
+        .history
+        .iter()
+        .filter(|revision| !is_hand_back(revision));
+    deployed.rev().find(is_wanted).ok_or_else(|| {
         let wanted = number.map_or("earlier revision that has succeeded".to_owned(), |it| {
             format!("revision {it}")
         });
@@ -256,6 +262,28 @@ pub(crate) async fn write(
     };
     outlast(|_| resources::change_with_labels(client, &name, Some(stack), labels.clone(), replace))
         .await?;
+    Ok(())
+}
+
+/// Whether a revision marks the return of the data to Docker Compose.
+pub(crate) fn is_hand_back(revision: &StackRevision) -> bool {
+    revision.user == HAND_BACK
+}
+
+/// Replaces the history with that mark. The earlier revisions would start without their data.
+pub(crate) async fn mark_hand_back(client: &Client, state: &State) -> Result<(), Error> {
+    let last = state.history.last().map_or(0, |revision| revision.number);
+    let mark = StackRevision {
+        number: last.saturating_add(1),
+        time: Some(SystemTime::now().into()),
+        user: HAND_BACK.to_owned(),
+        outcome: Outcome::Done.into(),
+        ..Default::default()
+    };
+    write(client, &state.stack, &mark, &Labels::new()).await?;
+    for revision in &state.history {
+        remove(client, &state.stack, revision).await?;
+    }
     Ok(())
 }
 

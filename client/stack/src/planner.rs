@@ -11,7 +11,7 @@ use skep_proto::{skep::ClusterImage, v1::ServiceSpec};
 
 use crate::{
     Choices, Error, Plan, State,
-    adoption::{Adoption, Takeover},
+    adoption::{Adoption, Takeover, search},
     builds::{BuildPolicy, Order},
     bypasses,
     consent::{Harm, Loss},
@@ -63,6 +63,8 @@ pub struct DeployOptions {
     pub services: Vec<String>,
     /// The Compose project to take over.
     pub adoption: Option<Adoption>,
+    /// Goes on without the data that a Compose project has left.
+    pub no_adopt: bool,
     /// Asks for an expiry.
     pub expires: bool,
 }
@@ -148,7 +150,7 @@ impl<W: Workspace> Planner<'_, W> {
         let (client, state) = (self.client, State::read(self.client, self.stack).await?);
         let (project, options) = match self.goal {
             Goal::Files(project, options) => (project, options),
-            Goal::Revision(number) => return self.rollback(state, *number),
+            Goal::Revision(number) => return Box::pin(self.rollback(state, *number)).await,
         };
         let mut draft = Draft::new(state, project, options, &mut self.workspace)?;
         let found = versions::find_all(client, &draft.state, &draft.wanted).await?;
@@ -162,8 +164,13 @@ impl<W: Workspace> Planner<'_, W> {
         Ok(draft.finish(&self.findings, self.prune, &self.workspace)?)
     }
 
-    fn rollback(&self, state: State, number: Option<u64>) -> Result<Planned, W::Error> {
+    async fn rollback(&self, state: State, number: Option<u64>) -> Result<Planned, W::Error> {
         let revision = history::earlier(&state, number)?;
+        // An interrupted hand-back leaves the history, and gives the data to the Compose project.
+        let warnings = match state.own_services().next() {
+            None => search::check_absent(&state, &search::find(self.client, &state).await?)?,
+            Some(_) => Vec::new(),
+        };
         let mut wanted = Stack {
             spec: revision.spec().clone(),
             ..Default::default()
@@ -171,8 +178,10 @@ impl<W: Workspace> Planner<'_, W> {
         wanted
             .specs_mut()
             .try_for_each(|spec| self.workspace.add_login(spec))?;
+        let mut plan = Plan::rollback(&state, revision, wanted.spec, self.prune)?;
+        plan.warnings.extend(warnings);
         Ok(Planned {
-            plan: Plan::rollback(&state, revision, wanted.spec, self.prune)?,
+            plan,
             origin: format!("revision {}", revision.number),
             state,
             ..Default::default()
@@ -218,6 +227,7 @@ impl<'a> Draft<'a> {
             force: options.force,
             pull: options.pull,
             renew_volumes: options.renew_volumes,
+            no_adopt: options.no_adopt,
             only: selection::of_names(&state, project, &wanted, &options.services)?,
             sources: workspace.scan(project, &wanted.sources)?,
             adopted: options
@@ -334,6 +344,7 @@ impl<'a> Draft<'a> {
         let mut takeover = None;
         if let Some(adoption) = &options.adoption {
             plan.warnings.extend(adoption.warnings.clone());
+            losses.extend(adoption.missing_files(&project.files));
             takeover = Some(adoption.take_over(
                 &state,
                 &mut plan,

@@ -159,8 +159,9 @@ pub fn complete(
     renewals::complete(state, stack, wishes);
     extras.deletions = deletions::find(state, stack, wishes, findings);
     uploads::complete(state, stack, wishes, findings, &mut extras);
-    if let Some(project) = &wishes.adopted {
-        adopted::complete(state, stack, project, &mut extras);
+    match &wishes.adopted {
+        Some(project) => adopted::complete(state, stack, project, &mut extras),
+        None => adopted::check_leftovers(state, stack, wishes, findings, &mut extras),
     }
     storage::complete(state, stack, wishes, findings, &mut extras);
     let discovered = discovery::members(stack);

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::{
-    Error, State,
+    Error, State, history,
     retry::{PAUSE, RECONNECT_TIMEOUT, outlast},
     state::has_old_manager,
 };
@@ -84,6 +84,12 @@ fn silence(state: &State, found: &FindProjectResponse) -> Vec<String> {
 /// Fails if the stack would start beside a project, or without its data.
 pub fn check_absent(state: &State, found: &FindProjectResponse) -> Result<Vec<String>, Error> {
     let (stack, mut warnings) = (&state.stack, silence(state, found));
+    if found.projects.is_empty() && state.history.last().is_some_and(history::is_hand_back) {
+        return Err(Error::mistakes(vec![format!(
+            "{stack} has handed its data back to Docker Compose; to take it over again, run `docker compose create` on that server, \
+             and then `swarmctl deploy --adopt`. To go on without that data, deploy with --no-adopt"
+        )]));
+    }
     // `stack rm` has removed the history, and left the volumes.
     let has_run_before = state.history.is_empty() && !state.labelled.is_empty();
     for project in &found.projects {
@@ -104,7 +110,7 @@ pub fn check_absent(state: &State, found: &FindProjectResponse) -> Result<Vec<St
             }
             _ => format!(
                 "{node} has a {} Compose project {stack}, with the containers {}; take over its data, variables and ports with \
-                 `swarmctl deploy --adopt`, as an admin of the cluster. To leave the project alone, choose another --name, or add --no-adopt",
+                 `swarmctl deploy --adopt`, as an admin of the cluster. To leave the project alone, deploy with another --name, or with --no-adopt",
                 if is_running(project) {
                     "running"
                 } else {

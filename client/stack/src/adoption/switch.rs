@@ -13,7 +13,9 @@ use skep_proto_internal::{
 };
 
 use super::{Adoption, Takeover, calls::Remote, search, takeover::keeps_images};
-use crate::{Error, Event, Lock, Options, State, planner::Planned, remove_services, variables};
+use crate::{
+    Error, Event, Lock, Options, State, history, planner::Planned, remove_services, variables,
+};
 
 /// What happens to the containers after their data is back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +91,15 @@ pub async fn run(
         // An earlier attempt has switched, and its tasks may be serving.
         Err(error) if state.own_services().next().is_some() => return Err(error),
         Err(error) => Err(error),
-        Ok(_) => Box::pin(crate::apply(client, state, plan, lock, options, report)).await,
+        Ok(switched) => {
+            for name in switched.startable {
+                report(Event::Warning(format!(
+                    "Docker can still start {name}, because it has no network that only this project uses. It would write to the \
+                     stack's data beside a task, so remove the project's Compose file from {node} once you no longer want to go back"
+                )));
+            }
+            Box::pin(crate::apply(client, state, plan, lock, options, report)).await
+        }
     };
     let cause = match result {
         Ok(number) => return remote.run(Step::Finish(true)).await.map(|_| number),
@@ -132,7 +142,7 @@ async fn fall_back(
             ways_back(remote.project, node)
         ));
     }
-    return_data(remote, true, report).await?;
+    return_data(remote, &state, true, report).await?;
     Ok(format!(
         "Docker Compose has its data back on {node}, and the containers that had run are started again. Correct the cause, and adopt the project again."
     ))
@@ -150,6 +160,7 @@ fn ways_back(stack: &str, node: &str) -> String {
 /// No task of the stack may run.
 async fn return_data(
     remote: Remote<'_>,
+    state: &State,
     starts: bool,
     report: &mut impl FnMut(Event),
 ) -> Result<(), Error> {
@@ -159,6 +170,7 @@ async fn return_data(
         .project
         .unwrap_or_default();
     let kept = remote.run(Step::HandBack(starts)).await?.extra;
+    history::mark_hand_back(remote.client, state).await?;
     let transfers = project.journal.unwrap_or_default().transfers.into_iter();
     for transfer in transfers.filter(|transfer| {
         !matches!(transfer.stage(), Stage::InPlace | Stage::AtSource)
@@ -209,7 +221,7 @@ pub async fn hand_back(
         projects.find_map(|mut project| project.journal.take().map(|journal| (project, journal)))
     else {
         return Err(Error::Refused(format!(
-            "no node that answers has adopted a Compose project {stack}"
+            "no node that answers has an adopted Compose project {stack}; if you have handed it back before, that has been completed"
         )));
     };
     let remote = Remote {
@@ -248,7 +260,7 @@ pub async fn hand_back(
     }
     lock.renew().await?;
     remove_services(client, &Vec::from_iter(state.own_services().cloned())).await?;
-    return_data(remote, restart != Restart::Never, report).await?;
+    return_data(remote, &state, restart != Restart::Never, report).await?;
     Ok(node.to_owned())
 }
 

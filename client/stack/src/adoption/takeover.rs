@@ -23,7 +23,7 @@ use skep_proto_internal::adoption::{
     AdoptionResult, ComparePath, ComposeContainer, DataTransfer, adoption_step::Step as RemoteStep,
 };
 
-use super::{Adoption, calls::Remote};
+use super::{Adoption, calls::Remote, changes};
 use crate::{
     Error, Plan, State, Step,
     consent::{Harm, Loss},
@@ -225,6 +225,12 @@ impl Adoption {
         Ok(comparisons)
     }
 
+    /// Returns the harm of a deploy from these Compose files, if the server has further ones.
+    pub(crate) fn missing_files(&self, files: &[String]) -> impl Iterator<Item = Loss> {
+        let missing = changes::missing_files(&self.project, files).into_iter();
+        missing.map(|text| Harm::Change.loss(text))
+    }
+
     /// Checks a plan, and adds the harm that it would do to `losses`.
     pub(crate) fn take_over(
         &self,
@@ -246,7 +252,8 @@ impl Adoption {
             if let Some(old) =
                 containers.find(|old| service_name(&state.stack, &old.service) == step.name())
             {
-                losses.extend(changed_variables(old, step));
+                let found = changes::of_container(old, &step.spec).into_iter();
+                losses.extend(found.map(|text| Harm::Change.loss(text)));
                 errors.extend(self.moved_ports(state, plan, step));
             }
         }
@@ -306,26 +313,6 @@ fn unpin_record(plan: &mut Plan) {
             container.image = written;
         }
     }
-}
-
-fn changed_variables(old: &ComposeContainer, step: &Step) -> Option<Loss> {
-    let entries = container(step.spec.task())?
-        .env
-        .iter()
-        .filter_map(|entry| entry.split_once('='));
-    // The conversion has escaped the braces for the templates of nodes.
-    let new = BTreeMap::from_iter(
-        entries.map(|(name, value)| (name, value.replace(r#"{{"{{"}}"#, "{{"))),
-    );
-    let changed = old
-        .environment
-        .iter()
-        .filter(|(name, value)| new.get(name.as_str()).map_or("", String::as_str) != *value);
-    let names = Vec::from_iter(changed.map(|(name, _)| &**name)).join(", ");
-    (!names.is_empty()).then(|| Harm::Change.loss(format!(
-        "{} would not get the value that the container {} has for {names}; store what the file needs with `swarmctl env set`",
-        step.name(), old.name
-    )))
 }
 
 #[cfg(test)]

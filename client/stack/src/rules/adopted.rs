@@ -6,6 +6,7 @@ use skep_compose::{Source, Stack};
 use skep_model::{
     compose::service_name,
     service::{container, is_global},
+    team::is_volume_of,
     template,
     upload::{Mode, Upload},
     volume::{self, directory},
@@ -15,7 +16,10 @@ use skep_proto_internal::adoption::{
     ComposeContainer, ComposeMount, ComposeProject, DataTransfer, compose_mount::Kind,
 };
 
-use super::wanted::{Extras, Home, first_task, ruled};
+use super::{
+    answers::Findings,
+    wanted::{Extras, Home, Wishes, first_task, ruled},
+};
 use crate::State;
 
 /// A mount of a container, with the one that its service has at the same target.
@@ -143,6 +147,43 @@ pub(super) fn complete(
                 "the cluster has {name} on {}, and Compose has it on {}; if you do not need the former, delete it with `swarmctl volume rm {name}`",
                 state.node_name(other), state.node_name(&project.node_id)
             ));
+        }
+    }
+}
+
+/// Stops a first deploy that would get a project's named volume without the data of its relative paths.
+/// `docker compose down` leaves both, and no container by which the project could be found.
+pub(super) fn check_leftovers(
+    state: &State,
+    stack: &Stack,
+    wishes: &Wishes,
+    findings: &Findings,
+    extras: &mut Extras,
+) {
+    let is_new = |name: &str| state.copies(name).next().is_none();
+    let left = findings.account.volumes.iter().find(|copy| {
+        let has_files = copy.stored.as_ref().is_some_and(|stored| !stored.empty);
+        has_files && is_volume_of(&copy.name, &state.stack) && is_new(&copy.name)
+    });
+    let Some(left) = left.filter(|_| !state.has_stack() && !wishes.no_adopt) else {
+        return;
+    };
+    for (source, scanned) in stack.sources.iter().zip(&wishes.sources) {
+        if !source.volume.as_deref().is_some_and(is_new) {
+            continue;
+        }
+        let text = format!(
+            "{} has files in {}, so it may also have data in {} that the stack does not get; to take both over, run `docker compose create` \
+             there, and then `swarmctl deploy --adopt`",
+            state.node_name(&left.node_id),
+            left.name,
+            source.name
+        );
+        match scanned.has_content && (scanned.is_requested || !scanned.has_database) {
+            true => extras.warnings.push(text),
+            false => extras
+                .errors
+                .push(format!("{text}. To start it empty, add --no-adopt")),
         }
     }
 }

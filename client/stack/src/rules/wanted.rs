@@ -32,6 +32,8 @@ pub struct Wishes {
     pub sources: Vec<Scanned>,
     /// The Compose project whose data the stack takes over.
     pub adopted: Option<ComposeProject>,
+    /// Goes on without the data that a Compose project has left.
+    pub no_adopt: bool,
 }
 
 impl Wishes {

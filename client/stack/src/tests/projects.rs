@@ -2,17 +2,18 @@
 
 use skep_model::service::container;
 use skep_proto_internal::adoption::{
-    AdoptionJournal, ComposeContainer, ComposeMount, ComposeProject, DataTransfer,
+    AdoptionJournal, ComposeContainer, ComposeMount, ComposePort, ComposeProject, DataTransfer,
     FindProjectResponse, adoption_journal::Phase, compose_mount::Kind, data_transfer::Stage,
 };
 
-use super::{planner::Laptop, *};
+use super::{compose::World, planner::Laptop, *};
 use crate::{
     adoption::{
         Adoption, search,
         switch::{Restart, check_return},
     },
     planner::{DeployOptions, Planned},
+    rules::Scanned,
 };
 
 /// Reads `SOURCE:TARGET[:ro]`. A source without a slash is a volume.
@@ -171,6 +172,67 @@ fn the_stack_keeps_the_image_variables_and_node_of_a_container() {
 }
 
 #[test]
+fn another_port_a_lost_label_an_older_image_and_a_missing_file_need_consent() {
+    let losses = |old: ComposeProject, settings: &str| {
+        let losses = adopt(old, settings).unwrap().losses.into_iter();
+        String::from_iter(losses.map(|loss| loss.text))
+    };
+    for (addresses, ports, is_loss) in [
+        (&[""][..], "'80:3000'", false),
+        (&["0.0.0.0", "::"], "'80:80'", false),
+        (&["0.0.0.0"], "'0.0.0.0:80:80'", false),
+        (&["::1"], "'[::1]:80:80'", false),
+        (&["127.0.0.1"], "'127.0.0.1:80:80', 90", false),
+        (&["127.0.0.1"], "'80:80'", true),
+        (&[""], "'127.0.0.1:80:80'", true),
+        (&[""], "'80:80/udp'", true),
+        (&[""], "", true),
+        (&[], "'80:80'", true),
+    ] {
+        let mut old = project("", true);
+        old.containers[0].ports = Vec::from_iter(addresses.iter().map(|address| ComposePort {
+            address: (*address).into(),
+            published: 80,
+            protocol: "tcp".into(),
+        }));
+        let found = losses(old, &format!("image: a, ports: [{ports}]"));
+        assert_eq!(
+            found.contains("would publish"),
+            is_loss,
+            "{addresses:?} {ports}: {found}"
+        );
+    }
+    for (image, is_loss) in [
+        ("db:1.25.4", true),
+        ("db:v1.9-alpine", true),
+        ("db:1.25", false),
+        ("db:1.100", false),
+        ("db:latest", false),
+        ("other:1.0", false),
+    ] {
+        let mut old = project("", true);
+        old.containers[0].image = "db:1.25.5".into();
+        let found = losses(old, &format!("image: '{image}'"));
+        assert_eq!(found.contains("the newer db:1.25.5"), is_loss, "{image}");
+    }
+    for (settings, is_loss) in [
+        ("labels: {auth: '{{a}}', new: b}", false),
+        ("deploy: {labels: {auth: '{{a}}'}}", false),
+        ("labels: {}", true),
+    ] {
+        let mut old = project("", true);
+        old.containers[0].labels = [("auth".to_owned(), "{{a}}".to_owned())].into();
+        let found = losses(old, &format!("image: a, {settings}"));
+        assert_eq!(found.contains("the labels auth"), is_loss, "{settings}");
+    }
+    let mut old = project("", true);
+    old.files = vec!["/srv/shop/compose.yaml".into()];
+    assert_eq!(losses(old.clone(), "image: a"), "");
+    old.files.push("/srv/shop/compose.override.yaml".into());
+    assert!(losses(old, "image: a").contains("compose.override.yaml"));
+}
+
+#[test]
 fn a_project_blocks_a_new_stack_unless_it_has_been_replaced() {
     let found = |is_running, phase: Option<Phase>| {
         let journal = phase.map(|phase| AdoptionJournal {
@@ -284,4 +346,46 @@ fn the_expiry_of_a_failed_preview_passes_to_no_other_stack() {
             "{error}"
         );
     }
+}
+
+#[test]
+fn a_volume_that_compose_has_left_stops_a_deploy_that_lacks_the_other_data() {
+    let file = "services: {app: {image: a, volumes: ['db:/db', './data:/d']}}\nvolumes: {db: {}}";
+    for (holders, has_content, no_adopt, passes) in [
+        (&["n2"][..], false, false, false),
+        (&["n2"], true, false, true),
+        (&["n2"], false, true, true),
+        (&[], false, false, true),
+    ] {
+        let mut world = World {
+            holders,
+            ..Default::default()
+        };
+        world.wishes.no_adopt = no_adopt;
+        world.wishes.sources = vec![Scanned {
+            id: if has_content { "a" } else { "" }.to_owned(),
+            has_content,
+            ..Default::default()
+        }];
+        match Cluster::new().with_nodes().ruled(file, &world) {
+            Ok(_) => assert!(passes),
+            Err(error) => assert!(
+                !passes && error.to_string().contains("docker compose create"),
+                "{error}"
+            ),
+        }
+    }
+}
+
+#[test]
+fn after_a_hand_back_neither_a_deploy_nor_a_rollback_starts_without_the_data() {
+    let mut cluster =
+        Cluster::after(&["services: {app: {image: a}}", "services: {app: {image: b}}"]);
+    cluster.0.history[0].user = crate::history::HAND_BACK.to_owned();
+    assert!(crate::history::earlier(&cluster.0, None).is_err());
+    cluster.0.services.clear();
+    assert!(search::check_absent(&cluster.0, &FindProjectResponse::default()).is_ok());
+    cluster.0.history.pop();
+    assert!(search::check_absent(&cluster.0, &FindProjectResponse::default()).is_err());
+    assert!(crate::history::earlier(&cluster.0, Some(1)).is_err());
 }

@@ -69,7 +69,7 @@ pub(super) struct FileFlags {
     /// Deploy even if unset variables would clear values that the services have now
     #[arg(long)]
     allow_unset: bool,
-    /// Adopt even if services get other environment variables or read-only files than their containers have
+    /// Adopt even if services get other settings or read-only files than their containers have
     #[arg(long, requires = "adopt")]
     allow_change: bool,
     /// Deploy even if a published port would bypass the password or allow-list of a route
@@ -109,6 +109,7 @@ impl FileFlags {
             allowed: allowed.into_iter().flatten().collect(),
             services: self.services.clone(),
             adoption: None,
+            no_adopt: self.no_adopt,
             expires: self.expires.is_some(),
         }
     }

@@ -246,7 +246,7 @@ impl Release<'_> {
         self.announce(session, &planned).await?;
         if self.goal.adoption().is_some() {
             session.print_line(&format!(
-                "The containers of Docker Compose stay stopped. Do not start them; `swarmctl stack hand-back {stack}` returns to them."
+                "The containers of Docker Compose stay stopped; `swarmctl stack hand-back {stack}` returns to them."
             ))?;
         }
         session.print_line(&match flags.detach {
