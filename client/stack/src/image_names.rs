@@ -91,6 +91,8 @@ pub fn is_contested(state: &State, build: &Build) -> bool {
             .created_at
             .map(|time| (time.seconds, time.nanos))
     };
+    let runs_shared =
+        |service: &&Service| origin(state, service.spec()).is_some_and(|origin| !origin.is_private);
     let (mut has_registry_user, mut has_follower) = (false, false);
     for other in others {
         // Without a recorded origin, the stack that has had the image first counts as its builder.
@@ -102,10 +104,14 @@ pub fn is_contested(state: &State, build: &Build) -> bool {
             Some(Origin {
                 is_private: true, ..
             }) => {}
+            // A push may have shared a build that was private.
             Some(Origin {
                 built_by: Some(stack),
+                is_pushed,
                 ..
-            }) if stack == state.stack => has_follower = true,
+            }) if stack == state.stack && (!is_pushed || own.iter().any(runs_shared)) => {
+                has_follower = true
+            }
             Some(Origin {
                 built_by: None,
                 is_pushed,

@@ -105,6 +105,14 @@ fn a_build_is_shared_unless_others_get_its_name_from_elsewhere() {
         (Some(Origin::default()), "example.com/site:1", true),
         (Some(built("shop")), "example.com/site:1", true),
         (Some(built("preview")), "example.com/site:1", false),
+        (
+            Some(Origin {
+                is_pushed: true,
+                ..built("preview")
+            }),
+            "example.com/site:1",
+            true,
+        ),
     ] {
         let mut cluster = Cluster::new();
         let mut file = SITE.to_owned();
