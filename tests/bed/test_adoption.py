@@ -156,6 +156,7 @@ def test_a_stack_that_does_not_come_up_gives_way_only_if_that_is_safe(shop: Shop
     laptop.write("compose.yaml", shop.file(image=newer, **failing))
     assert lines_with(laptop.run("deploy --adopt", 4), "stack hand-back --start")
     assert not shop.runs_under_compose() and "has not been completed" in laptop.run("deploy", 1)
+    assert lines_with(laptop.shell("swarmctl doctor || true"), "critical", "the adoption of the Compose project")
     assert "add --start" in laptop.run("stack hand-back", 1)
     laptop.write("compose.yaml", shop.file(image=newer))
     laptop.run("deploy --adopt")

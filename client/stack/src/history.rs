@@ -23,8 +23,8 @@ use crate::{
 
 /// The number of revisions that a stack keeps.
 const KEPT: usize = 10;
-/// The user of the empty revision that a hand-back leaves.
-pub(crate) const HAND_BACK: &str = "(hand-back)";
+/// The remark of the empty revision that a hand-back leaves.
+pub(crate) const HAND_BACK: &str = "handed back to Docker Compose";
 /// The label of a revision with the names of the variables that it has changed.
 const CHANGED_VARIABLES: &str = "skep.changed-variables";
 /// The number of names in that label.
@@ -265,9 +265,9 @@ pub(crate) async fn write(
     Ok(())
 }
 
-/// Whether a revision marks the return of the data to Docker Compose.
+/// Whether a revision marks the return of the data to Docker Compose. No deploy has a remark without a service.
 pub(crate) fn is_hand_back(revision: &StackRevision) -> bool {
-    revision.user == HAND_BACK
+    revision.spec().services.is_empty() && !revision.error.is_empty()
 }
 
 /// Replaces the history with that mark. The earlier revisions would start without their data.
@@ -276,7 +276,8 @@ pub(crate) async fn mark_hand_back(client: &Client, state: &State) -> Result<(),
     let mark = StackRevision {
         number: last.saturating_add(1),
         time: Some(SystemTime::now().into()),
-        user: HAND_BACK.to_owned(),
+        user: "hand-back".to_owned(),
+        error: HAND_BACK.to_owned(),
         outcome: Outcome::Done.into(),
         ..Default::default()
     };

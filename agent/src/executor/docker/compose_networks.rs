@@ -99,7 +99,7 @@ pub(crate) async fn find(
     Ok(networks.collect())
 }
 
-/// What has the name of a network now.
+/// The kind of network that has a name now.
 #[derive(PartialEq, Eq)]
 enum Holder {
     Nothing,

@@ -381,7 +381,8 @@ fn a_volume_that_compose_has_left_stops_a_deploy_that_lacks_the_other_data() {
 fn after_a_hand_back_neither_a_deploy_nor_a_rollback_starts_without_the_data() {
     let mut cluster =
         Cluster::after(&["services: {app: {image: a}}", "services: {app: {image: b}}"]);
-    cluster.0.history[0].user = crate::history::HAND_BACK.to_owned();
+    cluster.0.history[0].spec = None;
+    cluster.0.history[0].error = crate::history::HAND_BACK.to_owned();
     assert!(crate::history::earlier(&cluster.0, None).is_err());
     cluster.0.services.clear();
     assert!(search::check_absent(&cluster.0, &FindProjectResponse::default()).is_ok());
