@@ -145,7 +145,7 @@ fn bind(
     Ok(AbortOnDropHandle::new(tokio::spawn(async move {
         started.await.map_err(io::Error::other)?;
         relay::turn_away(protocol, &socket);
-        relay::serve(protocol, socket, host, to, CancellationToken::new()).await
+        relay::serve(protocol, socket, host, move || to, CancellationToken::new()).await
     })))
 }
 

@@ -147,11 +147,13 @@ pub(crate) fn turn_away(protocol: Protocol, socket: &OwnedFd) {
 }
 
 /// Relays the IPv6 clients of a listening socket. IPv4 clients arrive only if rules are missing, and would loop.
+///
+/// `to` returns the destination of a new client.
 pub(crate) async fn serve(
     protocol: Protocol,
     socket: OwnedFd,
     sockets: Sockets,
-    to: SocketAddr,
+    to: impl Fn() -> SocketAddr,
     retire: CancellationToken,
 ) -> io::Result<()> {
     if protocol == Protocol::Udp {
@@ -161,7 +163,7 @@ pub(crate) async fn serve(
             .unwrap_or(Ok(()));
     }
     let relay = |mut client: TcpStream| {
-        let sockets = sockets.clone();
+        let (sockets, to) = (sockets.clone(), to());
         async move {
             if client.peer_addr()?.ip().to_canonical().is_ipv6() {
                 copy_bidirectional(&mut client, &mut sockets.tcp(to).await?).await?;
@@ -172,7 +174,11 @@ pub(crate) async fn serve(
     accept(socket, MAX_CLIENTS, retire, relay).await
 }
 
-async fn datagrams(socket: OwnedFd, sockets: Sockets, to: SocketAddr) -> io::Result<()> {
+async fn datagrams(
+    socket: OwnedFd,
+    sockets: Sockets,
+    to: impl Fn() -> SocketAddr,
+) -> io::Result<()> {
     let socket = Arc::new(UdpSocket::from_std(socket.into())?);
     let mut flows = HashMap::<SocketAddr, Arc<UdpSocket>>::new();
     let mut replies = JoinSet::new();
@@ -188,7 +194,7 @@ async fn datagrams(socket: OwnedFd, sockets: Sockets, to: SocketAddr) -> io::Res
         if !flows.contains_key(&client)
             && flows.len() < MAX_CLIENTS
             && client.ip().to_canonical().is_ipv6()
-            && let Ok(flow) = sockets.udp(to).map(Arc::new)
+            && let Ok(flow) = sockets.udp(to()).map(Arc::new)
         {
             flows.insert(client, Arc::clone(&flow));
             let socket = Arc::clone(&socket);

@@ -196,7 +196,6 @@ pub(crate) struct Relayed {
     pub(crate) address: Ipv4Addr,
     pub(crate) port: u16,
     pub(crate) target: u16,
-    pub(crate) host_address: Option<Ipv4Addr>,
 }
 
 impl Sandbox {
@@ -291,7 +290,6 @@ impl Sandbox {
                 address,
                 port,
                 target,
-                host_address: self.host_address,
             })
     }
 
@@ -313,7 +311,6 @@ impl Sandbox {
                  address,
                  port,
                  target,
-                 ..
              }| {
                 let address = ipv6(address);
                 format!(

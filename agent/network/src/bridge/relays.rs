@@ -60,7 +60,7 @@ impl Relays {
                 port.protocol,
                 socket,
                 Sockets::default(),
-                to,
+                move || to,
                 retire.clone(),
             );
             relays.spawn_on(relay, runtime.handle());

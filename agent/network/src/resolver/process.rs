@@ -134,7 +134,12 @@ impl State {
             if !container.relayed_ports.contains(&it.port)
                 && let Ok(socket) = sockets.listen(it.protocol, (ipv6(it.address), it.port).into())
             {
-                let to = (it.host_address.unwrap_or(it.address), it.target).into();
+                // The address of the host name is known only after an engine has started the container.
+                let server = Arc::clone(&container.server);
+                let to = move || {
+                    let host_address = server.sandbox.read().host_address;
+                    (host_address.unwrap_or(it.address), it.target).into()
+                };
                 container.tasks.spawn(relay::serve(
                     it.protocol,
                     socket,
