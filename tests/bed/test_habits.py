@@ -64,6 +64,9 @@ def test_a_server_on_its_host_name_answers_on_each_port_and_network(
         assert wait("the mesh", lambda: client.ask(server.address, 8000)).client == client.address  # noqa: B023 (it is called at once)
         client.ask(server.address6, 8000)
     client.ask(node.address, 8001)
+    [task] = cluster.tasks(f"{checkout.stack}_app")
+    own = checkout.run("exec -n app -- python3 -c 'import socket; print(socket.gethostbyname(socket.gethostname()))'")
+    assert own in [task.addresses[f"{checkout.stack}_{name}"] for name in ("front", "back")]
     for name in "front", "back":
         [task] = cluster.tasks(f"{checkout.stack}_{name}")
         task.ask(cluster.virtual_ip(f"{checkout.stack}_app", f"{checkout.stack}_{name}"), 3000)

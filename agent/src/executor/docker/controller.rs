@@ -168,6 +168,10 @@ impl DockerController {
                     .await?,
             );
         }
+        if let (Ok(plugin), Some(network)) = (&self.plugin, &request.ingress) {
+            // The program must not start while it could not be reached.
+            plugin.prepare(&self.engine, network, &self.task_id).await?;
+        }
         request.body.image = Some(local_name(&self.images.provide(&self.task).await?));
         super::completion::keep_volumes(&self.engine, &self.task, &mut request).await?;
         super::completion::create_bind_sources(&self.engine, &mut request).await?;
@@ -204,6 +208,24 @@ impl DockerController {
         Ok(mounts.into_iter().map(mount).collect())
     }
 
+    async fn attach_ingress(&mut self, plugin: &Plugin, id: &str) -> Result<(), Failure> {
+        let request = self.request.as_ref().ok();
+        let network = request.and_then(|request| request.ingress.as_ref());
+        let Some(network) = network.filter(|network| !plugin.has_joined(&self.task_id, network))
+        else {
+            return Ok(());
+        };
+        let attachment = plugin.prepare(&self.engine, network, &self.task_id).await?;
+        let (engine, id) = (self.engine.clone(), id.to_owned());
+        self.call = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            // The container may have ended meanwhile. The next attempt then reports its exit code.
+            let attached = engine.attach(&id, attachment).await;
+            attached.map_err(|failure| Failure::Temporary(failure.to_string()))?;
+            Ok(Done::Started)
+        })));
+        self.settle().await
+    }
+
     async fn start(&mut self) -> Result<(), Failure> {
         self.settle().await?;
         if self.find().await?.is_none() {
@@ -222,9 +244,10 @@ impl DockerController {
         }
         let state = self.engine.inspect(&id).await?.ok_or_else(gone)?;
         self.note(&id, &state);
-        if let Ok(plugin) = &self.plugin
+        if let Ok(plugin) = self.plugin.clone()
             && state.running
         {
+            self.attach_ingress(&plugin, &id).await?;
             let hosts = Some(&state.hosts_file).filter(|_| compose::follows(self.task.spec()));
             let host_address = hosts.and_then(|path| hosts::own_address(path, &state.hostname));
             plugin.complete(&self.task_id, host_address).await?;
@@ -376,8 +399,13 @@ impl DockerController {
             let released = self.checkpoints(&id).release().await;
             released.map_err(|error| Failure::Temporary(error.why))?;
         }
-        // A container with a health check is still starting until it is healthy.
-        let starting = last < TaskState::Running && state.running && state.health.is_some();
+        // A container is still starting until it is healthy, and in the ingress network.
+        let has_ingress = self
+            .request
+            .as_ref()
+            .is_ok_and(|request| request.ingress.is_some());
+        let starting =
+            last < TaskState::Running && state.running && (state.health.is_some() || has_ingress);
         Ok(if starting {
             Adopted::Absent
         } else {

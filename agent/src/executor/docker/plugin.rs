@@ -33,7 +33,7 @@ use tonic::transport::Channel;
 use crate::{
     disk,
     executor::{Failure, local::launcher::Launcher},
-    overlays,
+    overlays::{self, Joined},
 };
 
 /// The option of a local network with the ID of its overlay network.
@@ -220,6 +220,18 @@ impl Plugin {
             Ok(())
         }));
         Ok(())
+    }
+
+    /// Whether the container of a task is in a network.
+    pub(super) fn has_joined(&self, task_id: &str, network: &Joined) -> bool {
+        let state = self.state.borrow();
+        let joined = state
+            .endpoints
+            .values()
+            .filter(|endpoint| endpoint.task_id == task_id && endpoint.namespace.is_some());
+        joined
+            .flat_map(|endpoint| &endpoint.attachment)
+            .any(|attachment| attachment.network_id == network.id)
     }
 
     /// Adds the routes of a task's container, which needs the interfaces that the engine has configured by now.

@@ -59,6 +59,9 @@ pub(super) struct ContainerRequest {
     pub(super) further: Vec<Attachment>,
     /// The overlay networks. They are [joined](Self::join) when the engine has them.
     pub(super) overlays: Vec<Joined>,
+    /// The ingress network, if the container has another overlay network. It is attached after the start, because an
+    /// engine may otherwise give the host name this address, which other services cannot reach.
+    pub(super) ingress: Option<Joined>,
     /// Whether its only network is the engine's way out, which may not exist yet.
     pub(super) is_isolated: bool,
     /// Seconds between the stop signal and the kill.
@@ -152,12 +155,15 @@ impl ContainerRequest {
             networking_config: networks.first,
             ..ContainerCreateBody::default()
         };
+        let mut overlays = overlays::joined(task)?;
+        let has_several = overlays.len() > 1;
         Ok(Self {
             name,
             body,
             files: files::convert(spec)?,
             further: networks.further,
-            overlays: overlays::joined(task)?,
+            ingress: overlays.pop_if(|network| network.is_ingress && has_several),
+            overlays,
             is_isolated: is_isolated(task),
             grace: grace(spec),
             requirements,
