@@ -102,8 +102,14 @@ def test_a_deployers_preview_expires_with_all_that_it_has_created(cluster: Clust
     cluster.power_cycle()
     wait("the removal", lambda: not traces(cluster, "pr-1"))
     assert "PASSWORD" not in preview.run("env ls")
-    for node in cluster.nodes:
-        wait("an empty disk", lambda: not node.run("find /var/lib/swarmd /var/lib/docker -name '*pr-1_*' 2>&-", False))  # noqa: B023
+    # Logs stay for their retention time. On the executor oci, they have a line about the power cut.
+    find = "find /var/lib/swarmd /var/lib/docker -path '*/worker/logs' -prune -o -name '*pr-1_*' -print 2>&-"
+
+    def check_disks() -> bool:
+        assert [node.run(find, False) for node in cluster.nodes] == ["", ""]
+        return True
+
+    wait("empty disks", check_disks)
     assert lines_with(cluster.manager.run("swarmctl audit"), "expiry", "pr-1")
 
 
