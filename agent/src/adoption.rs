@@ -3,6 +3,8 @@
 //! The journal is written before each change. So every step can be repeated, after a crash of the client or the node.
 
 mod files;
+mod guard;
+mod hand_back;
 mod journal;
 
 use std::{
@@ -15,21 +17,16 @@ use std::{
 use skep_model::{rights::is_stack, volume::NodeVolume};
 use skep_proto_internal::adoption::{
     AdoptionJournal, AdoptionResult, AdoptionStep, ComposeContainer, ComposeProject, DataTransfer,
-    adoption_journal::Phase, adoption_step::Step, compose_mount::Kind, data_transfer::Stage,
+    adoption_journal::Phase, adoption_step::Step, data_transfer::Stage,
 };
-use skep_volumes::{
-    Volumes,
-    adopted::{Places, has_changed},
-    blocking,
-    content::Sender,
-};
-use tokio::sync::Mutex;
+use skep_volumes::{Volumes, adopted::Places, blocking, content::Sender};
+use tokio::sync::{Mutex, Notify};
 use tonic::Status;
 use tracing::info;
 
 use self::journal::JournalFile;
 use crate::executor::{
-    Executor, Failure,
+    Executor,
     docker::{Engine, compose_networks, compose_project, volumes::status, writers::engine_at},
 };
 
@@ -43,6 +40,8 @@ pub(crate) struct Adoptions {
     state_dir: PathBuf,
     /// It is locked during each step that changes anything.
     senders: Arc<Mutex<Senders>>,
+    /// Wakes the guard after a step, which may have written the first journal.
+    has_stepped: Arc<Notify>,
 }
 
 /// The adoption of one project, during one step.
@@ -60,6 +59,7 @@ impl Adoptions {
             volumes,
             state_dir: state_dir.to_owned(),
             senders: Arc::default(),
+            has_stepped: Arc::default(),
         }
     }
 
@@ -141,7 +141,12 @@ impl Adoptions {
                     journal,
                 };
                 // A cancelled call must not leave a step half done, or release the lock before its threads end.
-                let done = tokio::spawn(async move { adoption.run(step, &mut senders).await });
+                let has_stepped = Arc::clone(&self.has_stepped);
+                let done = tokio::spawn(async move {
+                    let result = adoption.run(step, &mut senders).await;
+                    has_stepped.notify_one();
+                    result
+                });
                 done.await
                     .map_err(|error| Status::internal(error.to_string()))?
             }
@@ -180,9 +185,7 @@ impl Adoption {
         let mut result = AdoptionResult::default();
         match step {
             Step::Prepare(wanted) => _ = self.prepare(wanted.transfers, senders).await?,
-            Step::Switch(wanted) => {
-                result.startable = self.switch(wanted.transfers, senders).await?
-            }
+            Step::Switch(wanted) => self.switch(wanted.transfers, senders).await?,
             Step::Finish(_) => self.enter(Phase::Done).await?,
             Step::FindWrites(_) => result.is_written = self.is_written().await?,
             Step::HandBack(starts) => result.extra = self.hand_back(starts).await?,
@@ -313,16 +316,17 @@ impl Adoption {
         .await
     }
 
-    /// Returns the names of the containers that the engine could still start on data of the stack.
     async fn switch(
         &mut self,
         wanted: Vec<DataTransfer>,
         senders: &mut Senders,
-    ) -> Result<Vec<String>, Status> {
+    ) -> Result<(), Status> {
         let mut containers = self.prepare(wanted, senders).await?;
         for container in &mut containers {
             container.environment.clear();
             container.labels.clear();
+            container.entrypoint.clear();
+            container.command.clear();
             // An earlier attempt has stopped the container, and changed its restart policy.
             if let Some(known) = self
                 .journal
@@ -348,9 +352,14 @@ impl Adoption {
         compose_project::stop(&self.engine, &self.journal.containers)
             .await
             .map_err(status)?;
-        let blocked = compose_networks::block(&self.engine, &self.name, &self.journal.networks)
-            .await
-            .map_err(status)?;
+        compose_networks::block(
+            &self.engine,
+            &self.name,
+            &self.journal.networks,
+            &self.journal.containers,
+        )
+        .await
+        .map_err(status)?;
         for (position, transfer) in self.journal.transfers.clone().into_iter().enumerate() {
             let (places, name) = (self.places(&transfer).await?, self.name.clone());
             if transfer.stage() == Stage::AtSource {
@@ -367,8 +376,7 @@ impl Adoption {
             }
         }
         self.note_switch(is_first);
-        self.enter(Phase::Switched).await?;
-        Ok(journal::startable(&self.journal, &blocked))
+        self.enter(Phase::Switched).await
     }
 
     fn note_switch(&mut self, is_first: bool) {
@@ -376,132 +384,4 @@ impl Adoption {
             self.journal.switched_at = Some(SystemTime::now().into());
         }
     }
-
-    async fn is_written(&self) -> Result<bool, Status> {
-        if self.journal.phase() == Phase::Stopping {
-            return Ok(false);
-        }
-        let mut paths = Vec::new();
-        for transfer in &self.journal.transfers {
-            let found = self.volumes.list(&transfer.volume).await?.pop();
-            paths.push(found.map(|volume| volume.path).unwrap_or_default());
-        }
-        let mounts = self
-            .journal
-            .containers
-            .iter()
-            .flat_map(|container| &container.mounts);
-        for mount in mounts.filter(|mount| mount.is_writable) {
-            if mount.kind() == Kind::External {
-                return Ok(true);
-            }
-            let is_moved =
-                |transfer: &DataTransfer| Path::new(&mount.source).starts_with(&transfer.source);
-            paths.extend(
-                (!self.journal.transfers.iter().any(is_moved))
-                    .then(|| PathBuf::from(&mount.source)),
-            );
-        }
-        let switched = self.switched_at();
-        blocking(move || Ok(paths.iter().any(|path| has_changed(path, switched)))).await
-    }
-
-    /// Returns the names of the volumes that keep their data, because their sources are gone.
-    async fn hand_back(&mut self, starts: bool) -> Result<Vec<String>, Status> {
-        let (switched, mut kept, mut returning) = (self.switched_at(), Vec::new(), Vec::new());
-        // A volume that the stack has used in place must not come back empty.
-        let moved = self
-            .journal
-            .transfers
-            .iter()
-            .filter(|transfer| transfer.stage() != Stage::InPlace);
-        let sources = Vec::from_iter(moved.map(|transfer| &transfer.source));
-        let mounts = self
-            .journal
-            .containers
-            .iter()
-            .flat_map(|container| &container.mounts);
-        let mounts = Vec::from_iter(mounts.filter(|mount| sources.contains(&&mount.source)));
-        compose_project::restore_volumes(&self.engine, &self.name, &mounts)
-            .await
-            .map_err(status)?;
-        for (position, transfer) in self.journal.transfers.clone().into_iter().enumerate() {
-            let (stage, name) = (transfer.stage(), transfer.volume.clone());
-            if matches!(stage, Stage::InVolume | Stage::InPlace) {
-                self.volumes.check_current(&name).await?;
-            }
-            let places = self.places(&transfer).await?;
-            let is_away = move |places: &Places| match stage {
-                Stage::AtSource | Stage::InPlace => Ok(false),
-                // Until the switch ends, the source of a copy has the newest data.
-                Stage::Leaving if !places.is_volume_filled() || !places.can_rename()? => {
-                    Ok(places.has_left())
-                }
-                Stage::Leaving | Stage::InVolume => places.check_return(switched).map(|()| true),
-                Stage::ComingBack => Ok(true),
-            };
-            let is_away = on_disk(&places, is_away).await?;
-            if is_away && !on_disk(&places, |places| Ok(places.can_return())).await? {
-                kept.push(name);
-            } else if stage == Stage::AtSource {
-                on_disk(&places, Places::discard_copy).await?;
-            } else if stage != Stage::InPlace {
-                returning.push(Return {
-                    position,
-                    places,
-                    is_away,
-                });
-            }
-        }
-        self.enter(Phase::Returning).await?;
-        for Return {
-            position,
-            places,
-            is_away,
-        } in returning
-        {
-            if is_away {
-                self.set_stage(position, Stage::ComingBack).await?;
-                on_disk(&places, move |places| places.give_back(switched)).await?;
-            }
-            self.set_stage(position, Stage::AtSource).await?;
-            self.volumes
-                .forget(&self.journal.transfers[position].volume)
-                .await;
-            on_disk(&places, Places::clear_volume).await?;
-        }
-        self.release(starts && kept.is_empty())
-            .await
-            .map_err(status)?;
-        info!(
-            project = self.name,
-            "handed the data back to a Compose project"
-        );
-        self.file.remove().await.map(|()| kept)
-    }
-
-    /// Lets the engine start the containers again. With `starts`, also starts those that have run.
-    async fn release(&self, starts: bool) -> Result<(), Failure> {
-        let AdoptionJournal {
-            networks,
-            containers,
-            ..
-        } = &self.journal;
-        compose_networks::restore(&self.engine, &self.name, networks).await?;
-        match compose_networks::reconnect(&self.engine, networks, containers).await {
-            Ok(()) if starts => compose_project::resume(&self.engine, containers).await,
-            Err(failure) if starts => Err(failure),
-            // The user creates new containers.
-            _ => Ok(()),
-        }
-    }
-}
-
-/// A transfer that is undone.
-struct Return {
-    /// Its position in the journal.
-    position: usize,
-    places: Arc<Places>,
-    /// Whether only the volume has the newest data.
-    is_away: bool,
 }

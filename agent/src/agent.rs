@@ -199,6 +199,11 @@ impl Agent {
                 latest: session.clone(),
             });
             parts.spawn(stop.clone().run_until_cancelled_owned(renewals).map(drop));
+            let guard = storage
+                .adoptions
+                .clone()
+                .guard(Arc::clone(&config.executor), storage.tasks.clone());
+            parts.spawn(stop.clone().run_until_cancelled_owned(guard).map(drop));
             let scrubs = storage.standbys.clone().scrub();
             parts.spawn(stop.clone().run_until_cancelled_owned(scrubs).map(drop));
         }

@@ -8,7 +8,7 @@ import contextlib
 import http.client
 import itertools
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
@@ -228,7 +228,7 @@ def test_docker_starts_no_second_writer_until_the_project_is_handed_back(cluster
 
     on_server(f"{COMPOSE} up --detach")
     on_server(f"{COMPOSE} exec -T db sh -c 'echo honey >/store/order'")
-    assert "can still start" not in laptop.run("deploy --adopt")
+    laptop.run("deploy --adopt")
     start_in_vain(f"{COMPOSE} up --detach", f"docker start {name}-files-1")
     laptop.run("stack hand-back")
     assert "172.30.0." in on_server(f"{COMPOSE} exec -T files nslookup -type=a database.")
@@ -242,6 +242,59 @@ def test_docker_starts_no_second_writer_until_the_project_is_handed_back(cluster
     assert on_server(f"{COMPOSE} exec -T db cat /store/order") == "honey"
     laptop.run("stack rm")
     on_server(f"{COMPOSE} down")
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["oci", "docker"])
+def test_docker_starts_no_second_writer_without_a_network_of_its_project(cluster: Cluster, index: int) -> None:
+    name, docker = f"comb{index}", f"docker -H unix://{ENGINE}"
+    node, laptop = cluster.nodes[index], Checkout(cluster, name, "admin")
+    deploy = {"update_config": {"monitor": "1ms"}, "placement": {"constraints": [f"node.hostname == {node.name}"]}}
+    # Like a database, it needs a moment until its first write.
+    idle = {"image": image(SERVER), "command": "sh -c 'sleep 1; echo start >>/store/starts; sleep 9999'"}
+    idle |= {"deploy": deploy, "restart": "always"}
+    services = {
+        "home": idle | {"volumes": [f"/opt/{name}/home:/store"], "network_mode": "host"},
+        "vault": idle | {"volumes": ["vault:/store"], "networks": ["proxy"]},
+    }
+    networks = {"proxy": {"external": True, "name": f"proxy{index}"}}
+    file = {"services": services, "volumes": {"vault": {}}, "networks": networks}
+    laptop.write("compose.yaml", file)
+    laptop.run(f"network create --driver overlay proxy{index}")
+    node.run(f"mkdir /opt/{name}; {docker} network create proxy{index}")
+    node.path(f"/opt/{name}/compose.yaml").write_text(json.dumps(file))
+
+    def compose(arguments: str) -> str:
+        return node.run(f"cd /opt/{name}; DOCKER_HOST=unix://{ENGINE} {COMPOSE} {arguments} </dev/null 2>&1", False)
+
+    def await_starts(count: int, read: str, run: Callable[[str], str]) -> None:
+        for service in services:
+            command = f"{read.format(service)} cat /store/starts"
+            wait(f"{count} starts of {service}", lambda: run(command).split() == ["start"] * count)  # noqa: B023 (it is called at once)
+
+    compose("up --detach")
+    await_starts(1, "exec -T {}", compose)
+    laptop.run("deploy --adopt")
+    await_starts(2, "exec -n {} --", laptop.run)
+    node.kill("swarmd")
+    refusals = [compose(f"up --detach {service}") for service in services]
+    running = compose("ps --quiet --status running")
+    node.start_swarmd()
+    cluster.wait_ready()
+    assert not running and "adopted-by-skep" in refusals[0], refusals
+    laptop.run("stack hand-back")
+    await_starts(3, "exec -T {}", compose)
+
+    laptop.run("deploy --adopt")
+    await_starts(4, "exec -n {} --", laptop.run)
+    for arguments in "up --detach --force-recreate", "down", "up --detach", "run --detach home":
+        compose(arguments)
+        wait("no container", lambda: not node.run(f"{docker} ps --quiet --filter label=com.docker.compose.oneoff"))
+    await_starts(4, "exec -n {} --", laptop.run)
+    laptop.run("stack hand-back --no-start")
+    compose("up --detach --force-recreate")
+    await_starts(5, "exec -T {}", compose)
+    laptop.run("stack rm")
+    compose("down")
 
 
 def test_a_project_without_containers_is_noticed_by_its_volume(cluster: Cluster) -> None:

@@ -7,6 +7,7 @@
 
 mod checkpoint;
 mod completion;
+pub(crate) mod compose_guard;
 pub(crate) mod compose_networks;
 pub(crate) mod compose_project;
 mod controller;

@@ -1,14 +1,15 @@
 //! Keeps an engine from starting the containers of an adopted project, whoever asks for that.
 //!
 //! A placeholder takes the name of each network of the project. It is a configuration-only network, which no container
-//! can join, and which neither `docker compose down` nor `docker network prune` removes.
+//! can join, and which neither `docker compose down` nor `docker network prune` removes. A container without such a
+//! network is connected to one that does not exist.
 
 use std::collections::HashMap;
 
 use bollard::{
     models::{
         ContainerSummary, ContainerSummaryStateEnum, EndpointSettings, Network,
-        NetworkCreateRequest,
+        NetworkCreateRequest, NetworkDisconnectRequest,
     },
     query_parameters::{ListContainersOptionsBuilder, ListNetworksOptionsBuilder},
 };
@@ -23,6 +24,8 @@ use crate::executor::Failure;
 
 /// The label of a placeholder. Its value is the name of the project.
 const LABEL_PLACEHOLDER: &str = "skep.adopted-project";
+/// The name of no network. An engine lets a stopped container join it, and then refuses to start the container.
+const MISSING_NETWORK: &str = "adopted-by-skep";
 
 async fn all_containers(engine: &Engine) -> Result<Vec<ContainerSummary>, Failure> {
     let options = ListContainersOptionsBuilder::new().all(true).build();
@@ -131,13 +134,25 @@ async fn remove(engine: &Engine, name: &str) -> Result<(), Failure> {
     found(engine.docker().remove_network(name).await, "network").map(drop)
 }
 
-/// Replaces the networks of stopped containers. Returns the IDs of the containers that can no longer start.
+/// Whether a stopped container needs [`MISSING_NETWORK`]. One that shares the network of another cannot have it.
+fn is_startable(container: &ContainerSummary, placeholders: &[&str]) -> bool {
+    let mode = container
+        .host_config
+        .as_ref()
+        .and_then(|host| host.network_mode.as_ref());
+    let mut obstacles = placeholders.iter().chain([&MISSING_NETWORK]);
+    mode.is_none_or(|mode| !mode.starts_with("container:"))
+        && obstacles.all(|name| endpoint(container, name).is_none())
+}
+
+/// Makes it impossible to start the stopped containers `own`.
 pub(crate) async fn block(
     engine: &Engine,
     project: &str,
     networks: &[ComposeNetwork],
-) -> Result<Vec<String>, Failure> {
-    let mut blocked = Vec::new();
+    own: &[ComposeContainer],
+) -> Result<(), Failure> {
+    let mut placeholders = Vec::new();
     for ComposeNetwork { name, .. } in networks {
         let holder = holder(engine, project, name).await?;
         if holder == Holder::Project {
@@ -152,17 +167,19 @@ pub(crate) async fn block(
             };
             create(engine, placeholder).await?;
         }
-        blocked.extend((holder != Holder::Other).then_some(name));
+        placeholders.extend((holder != Holder::Other).then_some(name.as_str()));
     }
     let mut containers = all_containers(engine).await?;
-    containers.retain(|container| {
-        blocked
-            .iter()
-            .any(|name| endpoint(container, name).is_some())
-    });
-    Ok(Vec::from_iter(
-        containers.into_iter().filter_map(|container| container.id),
-    ))
+    containers
+        .retain(|container| is_among(container, own) && is_startable(container, &placeholders));
+    for id in containers.into_iter().filter_map(|container| container.id) {
+        let attachment = Attachment {
+            network: MISSING_NETWORK.to_owned(),
+            endpoint: EndpointSettings::default(),
+        };
+        engine.attach(&id, attachment).await?;
+    }
+    Ok(())
 }
 
 /// Creates the networks again.
@@ -192,6 +209,7 @@ pub(crate) async fn restore(
 }
 
 /// Connects stopped containers to the restored networks, because they refer to the earlier ones by their IDs.
+/// Also disconnects them from [`MISSING_NETWORK`].
 pub(crate) async fn reconnect(
     engine: &Engine,
     networks: &[ComposeNetwork],
@@ -205,6 +223,14 @@ pub(crate) async fn reconnect(
         }
         let settings = details.network_settings.unwrap_or_default();
         for (network, old) in settings.networks.unwrap_or_default() {
+            if network == MISSING_NETWORK {
+                let request = NetworkDisconnectRequest {
+                    container: id.clone(),
+                    force: Some(true),
+                };
+                let done = engine.docker().disconnect_network(&network, request).await;
+                done.map_err(failure("cannot disconnect a container"))?;
+            }
             if networks.iter().all(|restored| restored.name != network) {
                 continue;
             }
@@ -226,6 +252,28 @@ pub(crate) async fn reconnect(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_container_without_a_placeholder_gets_the_missing_network_once() {
+        for (mode, networks, expected) in [
+            ("host", &["host"][..], true),
+            ("proxy", &["proxy"], true),
+            ("proxy", &["proxy", "shop_default"], false),
+            ("host", &["host", MISSING_NETWORK], false),
+            ("container:vpn", &[], false),
+        ] {
+            let networks = HashMap::<_, _>::from_iter(
+                networks.iter().map(|name| (name, serde_json::json!({}))),
+            );
+            let container = serde_json::json!({"HostConfig": {"NetworkMode": mode}, "NetworkSettings": {"Networks": networks}});
+            let container = serde_json::from_value(container).unwrap();
+            assert_eq!(
+                is_startable(&container, &["shop_default"]),
+                expected,
+                "{container:?}"
+            );
+        }
+    }
 
     #[test]
     fn a_network_stays_for_another_projects_container_and_for_a_running_one() {

@@ -113,6 +113,10 @@ async fn describe(
         defaults.env.unwrap_or_default(),
         defaults.labels.unwrap_or_default(),
     );
+    let overriding = |own: Option<Vec<String>>, default: Option<Vec<String>>| {
+        own.filter(|own| Some(own) != default.as_ref())
+            .unwrap_or_default()
+    };
     let own = config
         .env
         .iter()
@@ -162,6 +166,8 @@ async fn describe(
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect(),
         labels: labels.collect(),
+        entrypoint: overriding(config.entrypoint, defaults.entrypoint),
+        command: overriding(config.cmd, defaults.cmd),
         ports: ports.collect(),
         restart_policy: policy.name.map(|name| name.to_string()).unwrap_or_default(),
         restart_attempts: policy.maximum_retry_count.unwrap_or_default(),
@@ -253,7 +259,12 @@ fn in_start_order(containers: &[ComposeContainer]) -> Vec<Vec<&ComposeContainer>
     groups
 }
 
-async fn set_policy(engine: &Engine, id: &str, name: &str, attempts: i64) -> Result<(), Failure> {
+pub(super) async fn set_policy(
+    engine: &Engine,
+    id: &str,
+    name: &str,
+    attempts: i64,
+) -> Result<(), Failure> {
     let policy = RestartPolicy {
         name: name.parse().ok(),
         maximum_retry_count: Some(attempts),

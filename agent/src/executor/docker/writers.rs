@@ -59,15 +59,22 @@ pub(super) async fn find(engine: &Engine, name: &str) -> Result<Vec<Writer>, Sta
     let listed = engine.docker().list_containers(Some(options.build())).await;
     let listed = listed.map_err(failure("cannot list containers"));
     let mut writers = Vec::new();
-    for mut container in listed.map_err(|failure| Status::unavailable(failure.to_string()))? {
-        for mount in container.mounts.take().unwrap_or_default() {
-            if mount.rw != Some(false) && reaches(mount, name).await {
-                writers.push(describe(engine, container).await);
-                break;
-            }
+    for container in listed.map_err(|failure| Status::unavailable(failure.to_string()))? {
+        if can_write(&container, name).await {
+            writers.push(describe(engine, container).await);
         }
     }
     Ok(writers)
+}
+
+/// Whether a container has a writable mount of a volume or a host directory.
+pub(super) async fn can_write(container: &ContainerSummary, name: &str) -> bool {
+    for mount in container.mounts.clone().unwrap_or_default() {
+        if mount.rw != Some(false) && reaches(mount, name).await {
+            return true;
+        }
+    }
+    false
 }
 
 async fn reaches(mount: MountPoint, name: &str) -> bool {

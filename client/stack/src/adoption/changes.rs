@@ -24,9 +24,9 @@ pub(super) fn missing_files(project: &ComposeProject, files: &[String]) -> Vec<S
     }))
 }
 
-/// Describes what a service would lose, open or downgrade. No text contains a value of a variable or a label.
+/// Describes what a service would lose, open or downgrade. No text contains a variable's value, a label's value or a command.
 pub(super) fn of_container(old: &ComposeContainer, spec: &ServiceSpec) -> Vec<String> {
-    let changes = [variables, labels, ports, downgrade].map(|compare| compare(old, spec));
+    let changes = [variables, labels, command, ports, downgrade].map(|compare| compare(old, spec));
     let name = &spec.annotations().name;
     Vec::from_iter(
         changes
@@ -69,6 +69,22 @@ fn labels(old: &ComposeContainer, spec: &ServiceSpec) -> Option<String> {
     let names = changed_names(&old.labels, &new.collect())?;
     Some(format!(
         "would not get the value that the container {} has for the labels {names}; use the server's settings",
+        old.name
+    ))
+}
+
+/// A command can hold a password, or turn on the persistence of a database.
+fn command(old: &ComposeContainer, spec: &ServiceSpec) -> Option<String> {
+    let new = container(spec.task())?;
+    let settings = [
+        ("entrypoint", &old.entrypoint, &new.command),
+        ("command", &old.command, &new.args),
+    ];
+    let (setting, ..) = settings
+        .into_iter()
+        .find(|(_, before, after)| !before.concat().is_empty() && before != after)?;
+    Some(format!(
+        "would not get the {setting} of the container {}; use the server's settings",
         old.name
     ))
 }

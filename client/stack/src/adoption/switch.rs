@@ -91,15 +91,7 @@ pub async fn run(
         // An earlier attempt has switched, and its tasks may be serving.
         Err(error) if state.own_services().next().is_some() => return Err(error),
         Err(error) => Err(error),
-        Ok(switched) => {
-            for name in switched.startable {
-                report(Event::Warning(format!(
-                    "Docker can still start {name}, because it has no network that only this project uses. It would write to the \
-                     stack's data beside a task, so remove the project's Compose file from {node} once you no longer want to go back"
-                )));
-            }
-            Box::pin(crate::apply(client, state, plan, lock, options, report)).await
-        }
+        Ok(_) => Box::pin(crate::apply(client, state, plan, lock, options, report)).await,
     };
     let cause = match result {
         Ok(number) => return remote.run(Step::Finish(true)).await.map(|_| number),

@@ -233,6 +233,29 @@ fn another_port_a_lost_label_an_older_image_and_a_missing_file_need_consent() {
 }
 
 #[test]
+fn another_command_needs_consent_and_is_not_shown() {
+    for (settings, lost) in [
+        ("entrypoint: /start, command: --requirepass beeswax", None),
+        (
+            "entrypoint: /start, command: --requirepass",
+            Some("command"),
+        ),
+        ("entrypoint: /start", Some("command")),
+        ("command: [--requirepass, beeswax]", Some("entrypoint")),
+    ] {
+        let mut old = project("", true);
+        old.containers[0].entrypoint = vec!["/start".into()];
+        old.containers[0].command = vec!["--requirepass".into(), "beeswax".into()];
+        let losses = adopt(old, &format!("image: a, {settings}")).unwrap().losses;
+        let text = String::from_iter(losses.into_iter().map(|loss| loss.text));
+        let is_named = lost.map_or(text.is_empty(), |name| text.contains(name));
+        assert!(is_named && !text.contains("beeswax"), "{settings}: {text}");
+    }
+    let added = adopt(project("", true), "image: a, command: serve").unwrap();
+    assert!(added.losses.is_empty());
+}
+
+#[test]
 fn a_project_blocks_a_new_stack_unless_it_has_been_replaced() {
     let found = |is_running, phase: Option<Phase>| {
         let journal = phase.map(|phase| AdoptionJournal {

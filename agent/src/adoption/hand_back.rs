@@ -1,0 +1,153 @@
+//! Returns the data of a stack to its Compose project, and finds out whether tasks have changed it.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use skep_proto_internal::adoption::{
+    AdoptionJournal, DataTransfer, adoption_journal::Phase, compose_mount::Kind,
+    data_transfer::Stage,
+};
+use skep_volumes::{
+    adopted::{Places, has_changed},
+    blocking,
+};
+use tonic::Status;
+use tracing::info;
+
+use super::{Adoption, on_disk};
+use crate::executor::{
+    Failure,
+    docker::{compose_networks, compose_project, volumes::status},
+};
+
+impl Adoption {
+    pub(super) async fn is_written(&self) -> Result<bool, Status> {
+        if self.journal.phase() == Phase::Stopping {
+            return Ok(false);
+        }
+        let mut paths = Vec::new();
+        for transfer in &self.journal.transfers {
+            let found = self.volumes.list(&transfer.volume).await?.pop();
+            paths.push(found.map(|volume| volume.path).unwrap_or_default());
+        }
+        let mounts = self
+            .journal
+            .containers
+            .iter()
+            .flat_map(|container| &container.mounts);
+        for mount in mounts.filter(|mount| mount.is_writable) {
+            if mount.kind() == Kind::External {
+                return Ok(true);
+            }
+            let is_moved =
+                |transfer: &DataTransfer| Path::new(&mount.source).starts_with(&transfer.source);
+            paths.extend(
+                (!self.journal.transfers.iter().any(is_moved))
+                    .then(|| PathBuf::from(&mount.source)),
+            );
+        }
+        let switched = self.switched_at();
+        blocking(move || Ok(paths.iter().any(|path| has_changed(path, switched)))).await
+    }
+
+    /// Returns the names of the volumes that keep their data, because their sources are gone.
+    pub(super) async fn hand_back(&mut self, starts: bool) -> Result<Vec<String>, Status> {
+        let (switched, mut kept, mut returning) = (self.switched_at(), Vec::new(), Vec::new());
+        // A volume that the stack has used in place must not come back empty.
+        let moved = self
+            .journal
+            .transfers
+            .iter()
+            .filter(|transfer| transfer.stage() != Stage::InPlace);
+        let sources = Vec::from_iter(moved.map(|transfer| &transfer.source));
+        let mounts = self
+            .journal
+            .containers
+            .iter()
+            .flat_map(|container| &container.mounts);
+        let mounts = Vec::from_iter(mounts.filter(|mount| sources.contains(&&mount.source)));
+        compose_project::restore_volumes(&self.engine, &self.name, &mounts)
+            .await
+            .map_err(status)?;
+        for (position, transfer) in self.journal.transfers.clone().into_iter().enumerate() {
+            let (stage, name) = (transfer.stage(), transfer.volume.clone());
+            if matches!(stage, Stage::InVolume | Stage::InPlace) {
+                self.volumes.check_current(&name).await?;
+            }
+            let places = self.places(&transfer).await?;
+            let is_away = move |places: &Places| match stage {
+                Stage::AtSource | Stage::InPlace => Ok(false),
+                // Until the switch ends, the source of a copy has the newest data.
+                Stage::Leaving if !places.is_volume_filled() || !places.can_rename()? => {
+                    Ok(places.has_left())
+                }
+                Stage::Leaving | Stage::InVolume => places.check_return(switched).map(|()| true),
+                Stage::ComingBack => Ok(true),
+            };
+            let is_away = on_disk(&places, is_away).await?;
+            if is_away && !on_disk(&places, |places| Ok(places.can_return())).await? {
+                kept.push(name);
+            } else if stage == Stage::AtSource {
+                on_disk(&places, Places::discard_copy).await?;
+            } else if stage != Stage::InPlace {
+                returning.push(Return {
+                    position,
+                    places,
+                    is_away,
+                });
+            }
+        }
+        self.enter(Phase::Returning).await?;
+        for Return {
+            position,
+            places,
+            is_away,
+        } in returning
+        {
+            if is_away {
+                self.set_stage(position, Stage::ComingBack).await?;
+                on_disk(&places, move |places| places.give_back(switched)).await?;
+            }
+            self.set_stage(position, Stage::AtSource).await?;
+            self.volumes
+                .forget(&self.journal.transfers[position].volume)
+                .await;
+            on_disk(&places, Places::clear_volume).await?;
+        }
+        self.release(starts && kept.is_empty())
+            .await
+            .map_err(status)?;
+        info!(
+            project = self.name,
+            "handed the data back to a Compose project"
+        );
+        self.file.remove().await.map(|()| kept)
+    }
+
+    /// Lets the engine start the containers again. With `starts`, also starts those that have run.
+    async fn release(&self, starts: bool) -> Result<(), Failure> {
+        let AdoptionJournal {
+            networks,
+            containers,
+            ..
+        } = &self.journal;
+        compose_networks::restore(&self.engine, &self.name, networks).await?;
+        match compose_networks::reconnect(&self.engine, networks, containers).await {
+            Ok(()) if starts => compose_project::resume(&self.engine, containers).await,
+            Err(failure) if starts => Err(failure),
+            // The user creates new containers.
+            _ => Ok(()),
+        }
+    }
+}
+
+/// A transfer that is undone.
+struct Return {
+    /// Its position in the journal.
+    position: usize,
+    places: Arc<Places>,
+    /// Whether only the volume has the newest data.
+    is_away: bool,
+}
