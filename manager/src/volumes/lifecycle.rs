@@ -84,10 +84,16 @@ pub(super) async fn remove(
         Ok(_) => {}
         Err(error) if !is_recorded => return Err(error),
         Err(error) if force || error.code() == Code::NotFound => {}
+        // The node has answered, and its refusal has the remedy.
+        Err(error)
+            if error.code() == Code::FailedPrecondition && term.session(&node_id).is_some() =>
+        {
+            return Err(error);
+        }
         Err(error) => {
             let text = format!(
                 "{}; repeat the command when the node is back, or forget the volume and leave its data there with \
-                 `swarmctl volume rm --force {name}`",
+                 `swarmctl volume rm --force {name} --node {node_id}`",
                 error.message()
             );
             return Err(Status::new(error.code(), text));

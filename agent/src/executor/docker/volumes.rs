@@ -181,7 +181,14 @@ impl VolumeDriver for EngineVolumes {
                 let has_ended = container
                     .state
                     .is_some_and(|it| matches!(&*it.to_string(), "exited" | "created" | "dead"));
-                if let Some(id) = container.id.filter(|_| is_task && has_ended) {
+                if !is_task {
+                    let names = container.names.unwrap_or_default();
+                    let other = names.first().map_or("", |name| name.trim_start_matches('/'));
+                    return Err(Status::failed_precondition(format!(
+                        "the container {other} has the volume {name}; remove it on that node with `docker rm {other}`"
+                    )));
+                }
+                if let Some(id) = container.id.filter(|_| has_ended) {
                     self.engine.remove_ended(&id).await.map_err(status)?;
                 }
             }
