@@ -27,7 +27,10 @@ use tracing::info;
 use self::journal::JournalFile;
 use crate::executor::{
     Executor,
-    docker::{Engine, compose_networks, compose_project, volumes::status, writers::engine_at},
+    docker::{
+        Engine, compose_names, compose_networks, compose_project, volumes::status,
+        writers::engine_at,
+    },
 };
 
 /// The states of the copies that have begun, by the names of their volumes.
@@ -352,14 +355,7 @@ impl Adoption {
         compose_project::stop(&self.engine, &self.journal.containers)
             .await
             .map_err(status)?;
-        compose_networks::block(
-            &self.engine,
-            &self.name,
-            &self.journal.networks,
-            &self.journal.containers,
-        )
-        .await
-        .map_err(status)?;
+        self.block().await?;
         for (position, transfer) in self.journal.transfers.clone().into_iter().enumerate() {
             let (places, name) = (self.places(&transfer).await?, self.name.clone());
             if transfer.stage() == Stage::AtSource {
@@ -377,6 +373,25 @@ impl Adoption {
         }
         self.note_switch(is_first);
         self.enter(Phase::Switched).await
+    }
+
+    /// Keeps the engine from starting the stopped containers, and from creating new ones.
+    async fn block(&mut self) -> Result<(), Status> {
+        let (engine, journal) = (&self.engine, &mut self.journal);
+        let exposed =
+            compose_networks::block(engine, &self.name, &journal.networks, &journal.containers)
+                .await
+                .map_err(status)?;
+        if exposed.is_empty() {
+            return Ok(());
+        }
+        for container in &mut journal.containers {
+            container.reserves_name = exposed.contains(&container.id);
+        }
+        self.file.store(journal).await?;
+        compose_names::reserve(engine, &self.name, &journal.containers)
+            .await
+            .map_err(status)
     }
 
     fn note_switch(&mut self, is_first: bool) {

@@ -250,8 +250,8 @@ def test_docker_starts_no_second_writer_without_a_network_of_its_project(cluster
     node, laptop = cluster.nodes[index], Checkout(cluster, name, "admin")
     deploy = {"update_config": {"monitor": "1ms"}, "placement": {"constraints": [f"node.hostname == {node.name}"]}}
     # Like a database, it needs a moment until its first write.
-    idle = {"image": image(SERVER), "command": "sh -c 'sleep 1; echo start >>/store/starts; sleep 9999'"}
-    idle |= {"deploy": deploy, "restart": "always"}
+    command = "sh -c 'sleep 1; echo start >>/store/starts; sleep 9999'"
+    idle = {"image": image(SERVER), "command": command, "deploy": deploy, "restart": "always"}
     services = {
         "home": idle | {"volumes": [f"/opt/{name}/home:/store"], "network_mode": "host"},
         "vault": idle | {"volumes": ["vault:/store"], "networks": ["proxy"]},
@@ -271,24 +271,35 @@ def test_docker_starts_no_second_writer_without_a_network_of_its_project(cluster
             command = f"{read.format(service)} cat /store/starts"
             wait(f"{count} starts of {service}", lambda: run(command).split() == ["start"] * count)  # noqa: B023 (it is called at once)
 
+    def without_swarmd(*commands: str) -> list[str]:
+        node.kill("swarmd")
+        refusals, running = [compose(command) for command in commands], compose("ps --quiet --status running")
+        node.start_swarmd()
+        cluster.wait_ready()
+        assert not running, refusals
+        return refusals
+
     compose("up --detach")
     await_starts(1, "exec -T {}", compose)
     laptop.run("deploy --adopt")
     await_starts(2, "exec -n {} --", laptop.run)
-    node.kill("swarmd")
-    refusals = [compose(f"up --detach {service}") for service in services]
-    running = compose("ps --quiet --status running")
-    node.start_swarmd()
-    cluster.wait_ready()
-    assert not running and "adopted-by-skep" in refusals[0], refusals
+    refusals = without_swarmd("up --detach home", "up --detach vault", "up --detach --force-recreate")
+    assert "adopted-by-skep" in refusals[0], refusals
     laptop.run("stack hand-back")
     await_starts(3, "exec -T {}", compose)
+    assert f"{name}-home-1" in compose("ps --format {{.Name}}").split()
 
+    node.run(f"{docker} run --detach --name neighbour --network proxy{index} {image(SERVER)} sleep 9999")
+    assert f"neighbour in proxy{index}" in laptop.run("deploy --adopt", 1)
+    node.run(f"{docker} rm --force neighbour")
     laptop.run("deploy --adopt")
     await_starts(4, "exec -n {} --", laptop.run)
-    for arguments in "up --detach --force-recreate", "down", "up --detach", "run --detach home":
-        compose(arguments)
-        wait("no container", lambda: not node.run(f"{docker} ps --quiet --filter label=com.docker.compose.oneoff"))
+    compose("down")
+    node.run(f"{docker} container prune --force")
+    wait("the placeholders", lambda: node.run(f"{docker} inspect {name}-home-1 {name}-vault-1"))
+    without_swarmd("up --detach", "up --detach --force-recreate")
+    compose("run --detach home")
+    wait("the finding", lambda: cluster.findings("has ended the container", f"{name}-home-run"), pause=1)
     await_starts(4, "exec -n {} --", laptop.run)
     laptop.run("stack hand-back --no-start")
     compose("up --detach --force-recreate")
@@ -307,3 +318,18 @@ def test_a_project_without_containers_is_noticed_by_its_volume(cluster: Cluster)
     shop.laptop.run("deploy --adopt")
     assert "jar0" in shop.laptop.run("exec -n app -- cat /files/orders")
     shop.laptop.run("stack rm")
+
+
+def test_the_manual_way_back_needs_no_cluster(cluster: Cluster) -> None:
+    """It is the last test, because its node leaves."""
+    shop = Shop(cluster, cluster.nodes[1], "/var/lib")
+    shop.laptop.run("deploy --adopt")
+    shop.check()
+    cluster.manager.kill("swarmd")
+    shop.node.run("swarmd leave --force")
+    path = shop.node.path(f"{shop.directory}/data").read_text().splitlines()[0].split()[-1].rstrip(".")
+    shop.compose("down", before=f"rm data; mv {path} data")
+    shop.compose("up --detach", before=f"docker -H unix://{ENGINE} network rm {shop.name}_default")
+    wait("the shop", shop.order)
+    for place in "/files", "/named", "/host":
+        assert set(shop.orders) <= set(shop.compose(f"exec -T app cat {place}/orders </dev/null").split())

@@ -20,7 +20,7 @@ use super::{Adoptions, journal::JournalFile};
 use crate::{
     executor::{
         Executor,
-        docker::{Engine, compose_guard, volumes::status, writers::engine_at},
+        docker::{Engine, compose_guard, compose_names, volumes::status, writers::engine_at},
     },
     local_tasks::LocalTasks,
 };
@@ -64,7 +64,7 @@ impl Adoptions {
         let mut changes = pin!(stream::once(ready(Ok(()))).chain(changes));
         while changes.try_next().await.map_err(status)?.is_some() {
             for project in JournalFile::projects(&self.state_dir).await? {
-                if let Err(error) = self.end_writers(&engine, &project, tasks).await {
+                if let Err(error) = self.enforce(&engine, &project, tasks).await {
                     debug!(project, error = error.message(), "cannot guard a project");
                 }
             }
@@ -72,24 +72,31 @@ impl Adoptions {
         Ok(())
     }
 
-    async fn end_writers(
+    async fn enforce(
         &self,
         engine: &Engine,
         project: &str,
         tasks: &LocalTasks,
     ) -> Result<(), Status> {
+        // A hand-back removes the placeholders.
+        let is_idle = self.senders.try_lock();
         let journal = JournalFile::of(&self.state_dir, project).load().await?;
         let journal = journal.filter(|journal| journal.phase() != Phase::Returning);
         let Some(journal) = journal else {
             return Ok(());
         };
-        compose_guard::end_writers(
-            engine,
-            project,
-            &journal.containers,
-            &data_of(tasks, project),
-        )
-        .await
-        .map_err(status)
+        let data = data_of(tasks, project);
+        let ended = compose_guard::end_writers(engine, project, &journal, &data).await;
+        for writer in ended.map_err(status)? {
+            for volume in writer.volumes {
+                self.volumes.ended_writers.note(volume, writer.name.clone());
+            }
+        }
+        // `docker container prune` removes them too.
+        if is_idle.is_ok() {
+            let reserved = compose_names::reserve(engine, project, &journal.containers).await;
+            reserved.map_err(status)?;
+        }
+        Ok(())
     }
 }

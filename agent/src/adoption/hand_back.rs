@@ -19,7 +19,7 @@ use tracing::info;
 use super::{Adoption, on_disk};
 use crate::executor::{
     Failure,
-    docker::{compose_networks, compose_project, volumes::status},
+    docker::{compose_names, compose_networks, compose_project, volumes::status},
 };
 
 impl Adoption {
@@ -133,6 +133,7 @@ impl Adoption {
             containers,
             ..
         } = &self.journal;
+        compose_names::release(&self.engine, &self.name, containers).await?;
         compose_networks::restore(&self.engine, &self.name, networks).await?;
         match compose_networks::reconnect(&self.engine, networks, containers).await {
             Ok(()) if starts => compose_project::resume(&self.engine, containers).await,

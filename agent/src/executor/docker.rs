@@ -8,6 +8,7 @@
 mod checkpoint;
 mod completion;
 pub(crate) mod compose_guard;
+pub(crate) mod compose_names;
 pub(crate) mod compose_networks;
 pub(crate) mod compose_project;
 mod controller;

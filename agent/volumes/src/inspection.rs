@@ -99,6 +99,11 @@ impl Inspector {
                 // A failure must not hide the volume, and each task checks again.
                 let found = timeout_at(deadline, self.writers(&report.name)).await;
                 report.writers = found.ok().and_then(Result::ok).unwrap_or_default();
+                report.ended_writer = self
+                    .volumes
+                    .ended_writers
+                    .recent(&report.name)
+                    .unwrap_or_default();
             }
             report
         });

@@ -15,6 +15,7 @@ mod copy;
 mod description;
 mod driver;
 mod emptied;
+mod ended_writers;
 pub mod freezer;
 mod host_directory;
 mod inspection;
@@ -31,6 +32,7 @@ pub use self::{
     copy::{STAGED, has_generation, replace},
     description::{Base, Description, beside},
     driver::{RUNS_INLINE, VolumeDriver, Writer, blocking},
+    ended_writers::EndedWriters,
     known::Known,
     session::{Pause, Session},
     standby::Standbys,

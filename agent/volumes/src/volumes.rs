@@ -21,7 +21,9 @@ use crate::{
     copy::{self, LocalCopy, STAGED},
     description::{beside, change_history, was_synced},
     driver::{VolumeDriver, blocking},
-    emptied, host_directory,
+    emptied,
+    ended_writers::EndedWriters,
+    host_directory,
     known::{Known, Witness},
 };
 
@@ -45,6 +47,8 @@ pub struct TaskUse {
 /// The volumes of a node. Clones share them.
 #[derive(Clone)]
 pub struct Volumes {
+    /// The containers that have been ended because they could write beside a task.
+    pub ended_writers: EndedWriters,
     driver: Arc<dyn VolumeDriver>,
     pub(crate) tasks: Arc<dyn Tasks>,
     /// Changes when content was installed.
@@ -72,6 +76,7 @@ impl Volumes {
             known: Arc::new(Known::open(driver.state_dir())),
             driver,
             tasks,
+            ended_writers: EndedWriters::default(),
             installed: Arc::default(),
             upload_locks: Arc::default(),
             creating: Arc::default(),

@@ -24,7 +24,7 @@ pub(super) fn check(account: &Account, services: &[Service]) -> Vec<Diagnosis> {
     let mut findings = Vec::new();
     for copy in &account.volumes {
         findings.extend(primary(account, copy).or_else(|| missed(account, copy, services)));
-        findings.extend(foreign_writer(account, copy));
+        findings.extend(foreign_writer(account, copy).or_else(|| ended_writer(account, copy)));
         findings.extend(renamed(account, copy));
         findings.extend(emptied(account, copy));
     }
@@ -155,6 +155,18 @@ fn is_in_point(account: &Account, volume: &str) -> bool {
     points
         .flat_map(|point| &point.sources)
         .any(|source| source.name == volume)
+}
+
+fn ended_writer(account: &Account, copy: &LocalVolume) -> Option<Diagnosis> {
+    let other = &account.report(copy)?.ended_writer;
+    let (volume, node) = (&*copy.name, account.node_name(&copy.node_id));
+    (!other.is_empty()).then(|| Diagnosis {
+        severity: Severity::Critical,
+        topic: topic(Kind::ForeignWriter, node, volume),
+        problem: format!("{node} has ended the container {other} within the last day, because it could write to {volume} beside a task"),
+        consequence: "It may have run for a moment. A database can then work until its next crash, and fail to start.".to_owned(),
+        remedy: "take a dump and check it, then restart the service; turn off whatever runs docker compose on that node".to_owned(),
+    })
 }
 
 fn foreign_writer(account: &Account, copy: &LocalVolume) -> Option<Diagnosis> {
@@ -299,6 +311,17 @@ mod tests {
             });
             assert_eq!(check(&account, &[]).len(), findings);
         }
+    }
+
+    #[test]
+    fn a_container_that_its_node_has_ended_is_still_a_finding() {
+        let mut account = Account::default();
+        account.0.volumes.push(LocalVolume::default());
+        account.0.volume_reports.push(VolumeReport {
+            ended_writer: "shop-db-1".into(),
+            ..Default::default()
+        });
+        assert!(check(&account, &[])[0].problem.contains("shop-db-1"));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Ends the containers that Docker Compose creates or starts on the data of an adopted project.
 //!
-//! This covers the containers that [no network](super::compose_networks) can stop: new ones on the host's network or on
-//! a shared one. The removal races with their start, so their programs can run for a moment.
+//! This covers the containers that neither a [network](super::compose_networks) nor a [name](super::compose_names) stops,
+//! such as those of `docker compose run` on the host's network. The removal races with their start.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -12,10 +12,11 @@ use bollard::{
     },
 };
 use futures_util::{Stream, TryStreamExt as _};
-use skep_proto_internal::adoption::ComposeContainer;
+use skep_proto_internal::adoption::AdoptionJournal;
 use tracing::warn;
 
 use super::{
+    compose_networks::endpoint,
     compose_project::set_policy,
     engine::{Engine, failure, found},
     writers::{LABEL_PROJECT, can_write},
@@ -25,6 +26,13 @@ use crate::executor::{Failure, container::LABEL_TASK};
 /// Compose gives each container this label. Unlike the project's name, it is not inherited from an image.
 const LABEL_ONE_OFF: &str = "com.docker.compose.oneoff";
 
+/// A container that may have written beside a task.
+pub(crate) struct EndedWriter {
+    pub name: String,
+    /// The names of the volumes and directories.
+    pub volumes: Vec<String>,
+}
+
 #[derive(Debug, PartialEq, Eq)]
 enum Action {
     /// It has just been created, so it has no data of its own.
@@ -33,29 +41,37 @@ enum Action {
     Kill,
 }
 
-/// Decides about a container that can write beside a task. `old` are the containers that the stack has replaced.
-fn decide(container: &ContainerSummary, old: &[ComposeContainer]) -> Option<Action> {
+/// Decides about a container that can write beside a task.
+fn decide(container: &ContainerSummary, journal: &AdoptionJournal) -> Option<Action> {
     let labels = container.labels.as_ref()?;
     if labels.contains_key(LABEL_TASK) || !labels.contains_key(LABEL_ONE_OFF) {
         return None;
     }
-    let is_old = old.iter().any(|old| container.id.as_ref() == Some(&old.id));
+    let is_old = journal
+        .containers
+        .iter()
+        .any(|old| container.id.as_ref() == Some(&old.id));
+    let has_placeholder = journal
+        .networks
+        .iter()
+        .any(|network| endpoint(container, &network.name).is_some());
     match container.state? {
-        State::CREATED if !is_old => Some(Action::Remove),
+        State::CREATED if !is_old && !has_placeholder => Some(Action::Remove),
         State::RUNNING | State::RESTARTING => Some(Action::Kill),
         _ => None,
     }
 }
 
-/// Yields an item whenever Compose has created or started a container after the Unix time `since`.
+/// Yields an item for each change of a container of Compose or of a placeholder, after the Unix time `since`.
 pub(crate) fn changes(
     engine: &Engine,
     since: i64,
 ) -> impl Stream<Item = Result<(), Failure>> + use<> {
     let filters = HashMap::from([
         ("type", vec!["container"]),
-        ("label", vec![LABEL_ONE_OFF]),
-        ("event", vec!["create", "start"]),
+        // A placeholder has this label with an empty value.
+        ("label", vec![LABEL_PROJECT]),
+        ("event", vec!["create", "start", "destroy"]),
     ]);
     let options = EventsOptionsBuilder::new()
         .since(&since.to_string())
@@ -68,38 +84,38 @@ pub(crate) fn changes(
 pub(crate) async fn end_writers(
     engine: &Engine,
     project: &str,
-    old: &[ComposeContainer],
+    journal: &AdoptionJournal,
     data: &BTreeSet<String>,
-) -> Result<(), Failure> {
+) -> Result<Vec<EndedWriter>, Failure> {
     let filters = HashMap::from([("label", vec![format!("{LABEL_PROJECT}={project}")])]);
     let options = ListContainersOptionsBuilder::new()
         .all(true)
         .filters(&filters);
     let listed = engine.docker().list_containers(Some(options.build())).await;
+    let mut ended = Vec::new();
     for container in listed.map_err(failure("cannot list containers"))? {
-        let (Some(action), Some(id)) = (decide(&container, old), &container.id) else {
+        let (Some(action), Some(id)) = (decide(&container, journal), &container.id) else {
             continue;
         };
-        for name in data {
-            if !can_write(&container, name).await {
-                continue;
-            }
-            match end(engine, id, &action).await {
-                Ok(()) => warn!(
-                    project,
-                    container = id,
-                    data = name,
-                    "ended a container of Docker Compose, because a task writes to its data; to go back, run `swarmctl stack hand-back`"
-                ),
-                // It may have ended by itself. The other containers must not wait.
-                Err(error) => {
-                    warn!(project, container = id, %error, "cannot end a container of Docker Compose")
-                }
-            }
-            break;
+        let mut volumes = Vec::new();
+        for volume in data {
+            volumes.extend(can_write(&container, volume).await.then(|| volume.clone()));
         }
+        if volumes.is_empty() {
+            continue;
+        }
+        let name = container.names.iter().flatten().next().unwrap_or(id);
+        let name = name.trim_start_matches('/').to_owned();
+        match end(engine, id, &action).await {
+            Ok(()) => warn!(container = name, "ended a container of an adopted project"),
+            // It may have ended by itself. The other containers must not wait.
+            Err(error) => {
+                warn!(container = name, %error, "cannot end a container of an adopted project")
+            }
+        }
+        ended.push(EndedWriter { name, volumes });
     }
-    Ok(())
+    Ok(ended)
 }
 
 async fn end(engine: &Engine, id: &str, action: &Action) -> Result<(), Failure> {
@@ -120,32 +136,43 @@ async fn end(engine: &Engine, id: &str, action: &Action) -> Result<(), Failure> 
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+    use skep_proto_internal::adoption::{ComposeContainer, ComposeNetwork};
+
     use super::*;
 
     #[test]
-    fn only_a_new_container_that_has_never_run_is_removed() {
-        let old = [ComposeContainer {
-            id: "old".to_owned(),
-            ..Default::default()
-        }];
-        let compose = &[LABEL_ONE_OFF][..];
-        for (id, labels, state, expected) in [
-            ("new", compose, State::CREATED, Some(Action::Remove)),
-            ("new", compose, State::RUNNING, Some(Action::Kill)),
-            ("new", compose, State::EXITED, None),
-            ("old", compose, State::CREATED, None),
-            ("old", compose, State::RUNNING, Some(Action::Kill)),
-            ("task", &[LABEL_ONE_OFF, LABEL_TASK], State::RUNNING, None),
-            ("docker run", &[LABEL_PROJECT], State::RUNNING, None),
-        ] {
-            let labels = labels.iter().map(|name| ((*name).into(), String::new()));
-            let container = ContainerSummary {
-                id: Some(id.to_owned()),
-                labels: Some(labels.collect()),
-                state: Some(state),
+    fn a_new_container_that_could_start_is_removed_and_a_running_one_is_killed() {
+        let journal = AdoptionJournal {
+            containers: vec![ComposeContainer {
+                id: "old".to_owned(),
                 ..Default::default()
-            };
-            assert_eq!(decide(&container, &old), expected, "{container:?}");
+            }],
+            networks: vec![ComposeNetwork {
+                name: "shop_default".to_owned(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let (compose, task) = (
+            &json!({LABEL_ONE_OFF: ""}),
+            &json!({LABEL_ONE_OFF: "", LABEL_TASK: ""}),
+        );
+        for (id, labels, network, state, expected) in [
+            ("new", compose, "host", "created", Some(Action::Remove)),
+            ("new", compose, "shop_default", "created", None),
+            ("new", compose, "host", "running", Some(Action::Kill)),
+            ("new", compose, "host", "exited", None),
+            ("old", compose, "host", "created", None),
+            ("old", compose, "host", "running", Some(Action::Kill)),
+            ("task", task, "host", "running", None),
+            ("docker run", &json!({}), "host", "running", None),
+        ] {
+            let settings = json!({"Networks": {network: {}}});
+            let container =
+                json!({"Id": id, "Labels": labels, "State": state, "NetworkSettings": settings});
+            let container = serde_json::from_value(container).unwrap();
+            assert_eq!(decide(&container, &journal), expected, "{container:?}");
         }
     }
 }

@@ -4,7 +4,7 @@
 //! can join, and which neither `docker compose down` nor `docker network prune` removes. A container without such a
 //! network is connected to one that does not exist.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use bollard::{
     models::{
@@ -13,6 +13,7 @@ use bollard::{
     },
     query_parameters::{ListContainersOptionsBuilder, ListNetworksOptionsBuilder},
 };
+use skep_model::overlay::DRIVER;
 use skep_proto_internal::adoption::{ComposeContainer, ComposeNetwork};
 
 use super::{
@@ -23,7 +24,7 @@ use super::{
 use crate::executor::Failure;
 
 /// The label of a placeholder. Its value is the name of the project.
-const LABEL_PLACEHOLDER: &str = "skep.adopted-project";
+pub(super) const LABEL_PLACEHOLDER: &str = "skep.adopted-project";
 /// The name of no network. An engine lets a stopped container join it, and then refuses to start the container.
 const MISSING_NETWORK: &str = "adopted-by-skep";
 
@@ -33,7 +34,10 @@ async fn all_containers(engine: &Engine) -> Result<Vec<ContainerSummary>, Failur
     listed.map_err(failure("cannot list containers"))
 }
 
-fn endpoint<'a>(container: &'a ContainerSummary, network: &str) -> Option<&'a EndpointSettings> {
+pub(super) fn endpoint<'a>(
+    container: &'a ContainerSummary,
+    network: &str,
+) -> Option<&'a EndpointSettings> {
     let networks = container.network_settings.as_ref()?.networks.as_ref()?;
     networks.get(network)
 }
@@ -134,24 +138,21 @@ async fn remove(engine: &Engine, name: &str) -> Result<(), Failure> {
     found(engine.docker().remove_network(name).await, "network").map(drop)
 }
 
-/// Whether a stopped container needs [`MISSING_NETWORK`]. One that shares the network of another cannot have it.
-fn is_startable(container: &ContainerSummary, placeholders: &[&str]) -> bool {
-    let mode = container
-        .host_config
-        .as_ref()
-        .and_then(|host| host.network_mode.as_ref());
-    let mut obstacles = placeholders.iter().chain([&MISSING_NETWORK]);
+/// Whether a stopped container can still join [`MISSING_NETWORK`]. One that shares the network of another cannot.
+fn can_join(container: &ContainerSummary) -> bool {
+    let host = container.host_config.as_ref();
+    let mode = host.and_then(|host| host.network_mode.as_ref());
     mode.is_none_or(|mode| !mode.starts_with("container:"))
-        && obstacles.all(|name| endpoint(container, name).is_none())
+        && endpoint(container, MISSING_NETWORK).is_none()
 }
 
-/// Makes it impossible to start the stopped containers `own`.
+/// Makes it impossible to start the stopped containers `own`. Returns the IDs of those without a placeholder.
 pub(crate) async fn block(
     engine: &Engine,
     project: &str,
     networks: &[ComposeNetwork],
     own: &[ComposeContainer],
-) -> Result<(), Failure> {
+) -> Result<Vec<String>, Failure> {
     let mut placeholders = Vec::new();
     for ComposeNetwork { name, .. } in networks {
         let holder = holder(engine, project, name).await?;
@@ -170,16 +171,45 @@ pub(crate) async fn block(
         placeholders.extend((holder != Holder::Other).then_some(name.as_str()));
     }
     let mut containers = all_containers(engine).await?;
-    containers
-        .retain(|container| is_among(container, own) && is_startable(container, &placeholders));
-    for id in containers.into_iter().filter_map(|container| container.id) {
+    containers.retain(|container| {
+        is_among(container, own)
+            && placeholders
+                .iter()
+                .all(|name| endpoint(container, name).is_none())
+    });
+    for container in containers.iter().filter(|container| can_join(container)) {
         let attachment = Attachment {
             network: MISSING_NETWORK.to_owned(),
             endpoint: EndpointSettings::default(),
         };
-        engine.attach(&id, attachment).await?;
+        let id = container.id.as_deref().unwrap_or_default();
+        engine.attach(id, attachment).await?;
     }
-    Ok(())
+    Ok(Vec::from_iter(
+        containers.into_iter().filter_map(|container| container.id),
+    ))
+}
+
+/// Returns the running containers outside of a project that share a network with a container, and the names of those networks.
+pub(super) async fn neighbours(
+    engine: &Engine,
+    networks: impl Iterator<Item = String>,
+    own: &[String],
+) -> Result<BTreeMap<String, String>, Failure> {
+    let mut neighbours = BTreeMap::new();
+    // These networks have no names for their containers.
+    for name in networks.filter(|name| !matches!(&**name, "host" | "bridge" | "none")) {
+        let inspected = engine.docker().inspect_network(&name, None).await;
+        // The stack can join an overlay network of the cluster.
+        let network = found(inspected, "network")?
+            .filter(|network| network.driver.as_deref() != Some(DRIVER));
+        let members = network
+            .and_then(|network| network.containers)
+            .unwrap_or_default();
+        let others = members.into_iter().filter(|(id, _)| !own.contains(id));
+        neighbours.extend(others.filter_map(|(_, other)| Some((other.name?, name.clone()))));
+    }
+    Ok(neighbours)
 }
 
 /// Creates the networks again.
@@ -254,24 +284,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_without_a_placeholder_gets_the_missing_network_once() {
-        for (mode, networks, expected) in [
-            ("host", &["host"][..], true),
-            ("proxy", &["proxy"], true),
-            ("proxy", &["proxy", "shop_default"], false),
-            ("host", &["host", MISSING_NETWORK], false),
-            ("container:vpn", &[], false),
+    fn a_container_with_a_network_of_its_own_joins_the_missing_network_once() {
+        for (mode, network, expected) in [
+            ("host", "host", true),
+            ("host", MISSING_NETWORK, false),
+            ("container:vpn", "", false),
         ] {
-            let networks = HashMap::<_, _>::from_iter(
-                networks.iter().map(|name| (name, serde_json::json!({}))),
-            );
-            let container = serde_json::json!({"HostConfig": {"NetworkMode": mode}, "NetworkSettings": {"Networks": networks}});
+            let container = serde_json::json!({
+                "HostConfig": {"NetworkMode": mode},
+                "NetworkSettings": {"Networks": {network: {}}},
+            });
             let container = serde_json::from_value(container).unwrap();
-            assert_eq!(
-                is_startable(&container, &["shop_default"]),
-                expected,
-                "{container:?}"
-            );
+            assert_eq!(can_join(&container), expected, "{container:?}");
         }
     }
 

@@ -21,6 +21,7 @@ use skep_proto_internal::adoption::{
 use tokio::time::{Instant, sleep};
 
 use super::{
+    compose_networks::neighbours,
     engine::{Engine, failure, found},
     writers::LABEL_PROJECT,
 };
@@ -48,6 +49,7 @@ pub(crate) async fn find(engine: &Engine, name: &str) -> Result<ComposeProject, 
         )));
     }
     let mut project = ComposeProject::default();
+    let own = Vec::from_iter(listed.iter().filter_map(|summary| summary.id.clone()));
     // The oldest is last in the list, and the newest one tells where the project is now.
     for summary in listed.into_iter().rev() {
         let labels = summary.labels.unwrap_or_default();
@@ -73,7 +75,11 @@ pub(crate) async fn find(engine: &Engine, name: &str) -> Result<ComposeProject, 
             .map(str::to_owned)
             .collect();
         project.files = list("project.config_files").map(str::to_owned).collect();
+        let networks = summary
+            .network_settings
+            .and_then(|settings| settings.networks);
         project.containers.push(ComposeContainer {
+            neighbours: neighbours(engine, networks.unwrap_or_default().into_keys(), &own).await?,
             service: label("service").to_owned(),
             number: label("container-number").parse().unwrap_or(1),
             depends_on: list("depends_on")
@@ -167,6 +173,10 @@ async fn describe(
             .collect(),
         labels: labels.collect(),
         entrypoint: overriding(config.entrypoint, defaults.entrypoint),
+        user: config
+            .user
+            .filter(|user| Some(user) != defaults.user.as_ref())
+            .unwrap_or_default(),
         command: overriding(config.cmd, defaults.cmd),
         ports: ports.collect(),
         restart_policy: policy.name.map(|name| name.to_string()).unwrap_or_default(),

@@ -6,6 +6,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
     path::Path,
+    slice::from_ref,
 };
 
 use skep_model::{compose::port_addresses, image::Reference, service::container, stack::IMAGE};
@@ -26,7 +27,8 @@ pub(super) fn missing_files(project: &ComposeProject, files: &[String]) -> Vec<S
 
 /// Describes what a service would lose, open or downgrade. No text contains a variable's value, a label's value or a command.
 pub(super) fn of_container(old: &ComposeContainer, spec: &ServiceSpec) -> Vec<String> {
-    let changes = [variables, labels, command, ports, downgrade].map(|compare| compare(old, spec));
+    let changes = [variables, labels, command, neighbours, ports, downgrade]
+        .map(|compare| compare(old, spec));
     let name = &spec.annotations().name;
     Vec::from_iter(
         changes
@@ -77,8 +79,9 @@ fn labels(old: &ComposeContainer, spec: &ServiceSpec) -> Option<String> {
 fn command(old: &ComposeContainer, spec: &ServiceSpec) -> Option<String> {
     let new = container(spec.task())?;
     let settings = [
-        ("entrypoint", &old.entrypoint, &new.command),
+        ("entrypoint", &*old.entrypoint, &*new.command),
         ("command", &old.command, &new.args),
+        ("user", from_ref(&old.user), from_ref(&new.user)),
     ];
     let (setting, ..) = settings
         .into_iter()
@@ -86,6 +89,18 @@ fn command(old: &ComposeContainer, spec: &ServiceSpec) -> Option<String> {
     Some(format!(
         "would not get the {setting} of the container {}; use the server's settings",
         old.name
+    ))
+}
+
+/// A proxy in another project usually reaches its sites in this way.
+fn neighbours(old: &ComposeContainer, _: &ServiceSpec) -> Option<String> {
+    let others = old.neighbours.iter();
+    let others = Vec::from_iter(others.map(|(other, network)| format!("{other} in {network}")));
+    (!others.is_empty()).then(|| format!(
+        "would lose the connection that the container {} has with {}, because a task cannot join a network of Docker; \
+         connect them through a published port, or adopt those projects next",
+        old.name,
+        others.join(", ")
     ))
 }
 

@@ -256,6 +256,22 @@ fn another_command_needs_consent_and_is_not_shown() {
 }
 
 #[test]
+fn another_user_and_a_lost_neighbour_need_consent() {
+    let mut old = project("", true);
+    old.containers[0].user = "70".into();
+    let losses = |old: &ComposeProject, settings| adopt(old.clone(), settings).unwrap().losses;
+    assert!(losses(&old, "image: a, user: '70'").is_empty());
+    assert_eq!(losses(&old, "image: a").len(), 1);
+    old.containers[0].neighbours = [("traefik".to_owned(), "proxy".to_owned())].into();
+    let found = losses(&old, "image: a, user: '70'");
+    assert!(
+        found
+            .iter()
+            .any(|loss| loss.text.contains("traefik in proxy"))
+    );
+}
+
+#[test]
 fn a_project_blocks_a_new_stack_unless_it_has_been_replaced() {
     let found = |is_running, phase: Option<Phase>| {
         let journal = phase.map(|phase| AdoptionJournal {
