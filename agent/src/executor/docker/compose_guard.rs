@@ -7,9 +7,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use bollard::{
     models::{ContainerSummary, ContainerSummaryStateEnum as State},
-    query_parameters::{
-        EventsOptionsBuilder, ListContainersOptionsBuilder, RemoveContainerOptionsBuilder,
-    },
+    query_parameters::{EventsOptionsBuilder, RemoveContainerOptionsBuilder},
 };
 use futures_util::{Stream, TryStreamExt as _};
 use skep_proto_internal::adoption::AdoptionJournal;
@@ -87,13 +85,8 @@ pub(crate) async fn end_writers(
     journal: &AdoptionJournal,
     data: &BTreeSet<String>,
 ) -> Result<Vec<EndedWriter>, Failure> {
-    let filters = HashMap::from([("label", vec![format!("{LABEL_PROJECT}={project}")])]);
-    let options = ListContainersOptionsBuilder::new()
-        .all(true)
-        .filters(&filters);
-    let listed = engine.docker().list_containers(Some(options.build())).await;
     let mut ended = Vec::new();
-    for container in listed.map_err(failure("cannot list containers"))? {
+    for container in engine.labelled(LABEL_PROJECT, project).await? {
         let (Some(action), Some(id)) = (decide(&container, journal), &container.id) else {
             continue;
         };

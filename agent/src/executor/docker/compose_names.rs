@@ -3,11 +3,9 @@
 //! A placeholder container, which never runs, takes the name of the old container. The old container gets the name under
 //! which Compose would create its replacement.
 
-use std::collections::HashMap;
-
 use bollard::{
     models::{ContainerCreateBody, HostConfig},
-    query_parameters::{ListContainersOptionsBuilder, RenameContainerOptionsBuilder},
+    query_parameters::RenameContainerOptionsBuilder,
 };
 use skep_proto_internal::adoption::ComposeContainer;
 
@@ -51,10 +49,15 @@ pub(crate) async fn reserve(
         if name_of(engine, name).await?.as_ref() == Some(name) {
             continue;
         }
+        // Any image will do. An engine can drop that of a container when its tag moves.
+        let image = match engine.has_image(&container.image_id).await? {
+            true => &container.image_id,
+            false => &container.image,
+        };
         // An image that Compose has built has the label of the project.
         let labels = [(LABEL_PLACEHOLDER, project), (LABEL_PROJECT, "")];
         let placeholder = ContainerCreateBody {
-            image: Some(container.image_id.clone()),
+            image: Some(image.clone()),
             entrypoint: Some(vec!["/adopted-by-skep".to_owned()]),
             labels: Some(
                 labels
@@ -78,12 +81,7 @@ pub(crate) async fn release(
     project: &str,
     own: &[ComposeContainer],
 ) -> Result<(), Failure> {
-    let filters = HashMap::from([("label", vec![format!("{LABEL_PLACEHOLDER}={project}")])]);
-    let options = ListContainersOptionsBuilder::new()
-        .all(true)
-        .filters(&filters);
-    let listed = engine.docker().list_containers(Some(options.build())).await;
-    let placeholders = listed.map_err(failure("cannot list containers"))?;
+    let placeholders = engine.labelled(LABEL_PLACEHOLDER, project).await?;
     for id in placeholders
         .into_iter()
         .filter_map(|container| container.id)
