@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from .data import LINES
 from .probes import Probe, Stage, deploys, keeps, port, refuses, running, sees
-from .runs import COUNT
+from .runs import COUNT, FIRST_STOP
 from .settings import NOATIME
 
 
@@ -44,6 +44,11 @@ DIFFERENCES = [
         "`healthcheck`",
         "A task that was healthy and turns unhealthy is replaced, so that the service recovers by itself.",
         {"turns-unhealthy": [running("app"), sees("app", COUNT, "2")]},
+    ),
+    Difference(
+        "`pre_stop`",
+        "It also runs before an update. Compose runs it for `stop` and `down`, but not when it recreates a container.",
+        {"hooks": [sees("app", FIRST_STOP, {Stage.START: "", Stage.CHANGE: "stopping-0-tmp"})]},
     ),
     Difference(
         "a name that two stacks have in the `networks` of a service",

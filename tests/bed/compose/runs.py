@@ -3,6 +3,7 @@
 from .case import Case, Json, check, mounts, serves_after, shell, volumes
 from .probes import Stage, ended, running, sees
 
+FIRST_STOP = "grep -m1 stopping /store/hooks"
 COUNT = "wc -l </store/runs"
 RECORD = "echo >>/store/runs"
 # The health check leaves a line for each of its runs.
@@ -82,10 +83,9 @@ CASES = {
         {"app": mounts("data:/store", post_start=[hook("started")], pre_stop=[hook("stopping")])},
         [
             sees("app", "head -n1 /store/hooks", "started-0-tmp"),
-            sees("app", "grep -m1 stopping /store/hooks", {Stage.START: "", Stage.CHANGE: "stopping-0-tmp"}),
+            sees("app", FIRST_STOP, {Stage.START: "", Stage.REDEPLOY: "stopping-0-tmp"}),
         ],
         volumes("data"),
-        last=Stage.CHANGE,
     ),
     "order-of-the-start": Case(
         {

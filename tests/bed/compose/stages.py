@@ -91,7 +91,7 @@ class Run:
                 container.kill()
 
     def _remove(self, project: Project, _: Stage) -> None:
-        self.target.remove(project.name)
+        self.target.remove(project.name, project.case)
 
     def _settle(self, stage: Stage, projects: list[Project]) -> None:
         """Repeats the probes until all have their results, or until no further project has got them for a while."""

@@ -58,7 +58,7 @@ class Target(ABC):
     def deploy(self, name: str, case: Case, stage: Stage) -> Reply: ...
 
     @abstractmethod
-    def remove(self, name: str) -> None: ...
+    def remove(self, name: str, case: Case) -> None: ...
 
     @abstractmethod
     def containers(self, name: str) -> list[Container]:
@@ -98,7 +98,9 @@ class Engine(Target):
         # The other builder needs the plugin buildx.
         return self._run(name, case, stage, f"cd {PROJECTS}/{name}; DOCKER_BUILDKIT=0 {COMPOSE} {verb}")
 
-    def remove(self, name: str) -> None:
+    def remove(self, name: str, case: Case) -> None:
+        # Compose finds the hooks only in the file. Only the name also finds a project whose file it refuses.
+        self._run(name, case, Stage.REDEPLOY, f"cd {PROJECTS}/{name}; {COMPOSE} stop")
         self.home.run(f"{COMPOSE} --project-name {name} down")
 
     def containers(self, name: str) -> list[Container]:
@@ -117,6 +119,10 @@ class Engine(Target):
     def reboot(self) -> None:
         self.home.cut_power()
         self._boot()
+        # The engine starts containers in any order, and gives one up that comes before the owner of its network.
+        for listed in self.home.api('containers/json?filters={"status":["exited"]}'):
+            if listed["HostConfig"]["NetworkMode"].startswith("container:"):
+                self.home.run(f"docker start {listed['Id']}")
 
     def drains(self) -> Iterator[None]:
         yield
@@ -148,7 +154,7 @@ class Skep(Target):
     def _list(self, kind: str, name: str) -> list[Json]:
         return list(self.cluster.api(f'{kind}?filters={{"label":["com.docker.stack.namespace={name}"]}}'))
 
-    def remove(self, name: str) -> None:
+    def remove(self, name: str, case: Case) -> None:
         # A deploy that was refused has left no stack.
         if self._list("services", name):
             self.home.run(f"swarmctl stack rm {name}")
