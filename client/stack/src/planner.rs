@@ -1,6 +1,6 @@
 //! The sequence that makes the plan of a deploy or a rollback.
 //!
-//! [`Draft`] holds the decisions, and does no I/O. [`Planner`] reads the cluster between them.
+//! `Draft` holds the decisions, and does no I/O. [`Planner`] reads the cluster between them.
 
 use std::collections::BTreeSet;
 
