@@ -399,7 +399,11 @@ impl Plan {
                     .iter()
                     .any(|it| it.annotations().name == *network)
             {
-                errors.push(format!("the external network {network} does not exist; create it with `swarmctl network create {network}`, or have it shared with `swarmctl network share`"));
+                errors.push(match network.as_str() {
+                    // Each cluster has this network, but a team does not see it.
+                    "host" => format!("{name} uses the host's network; ask an admin of the cluster to deploy it"),
+                    _ => format!("the external network {network} does not exist; create it with `swarmctl network create {network}`, or have it shared with `swarmctl network share`"),
+                });
             }
         }
         for (kind, name) in versions::references(&step.spec) {

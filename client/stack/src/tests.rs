@@ -205,6 +205,7 @@ fn all_mistakes_are_named_before_any_change() {
         services:
           a: {image: a, ports: ['80:80'], secrets: [key]}
           b: {image: b, ports: ['80:81'], networks: [edge]}
+          c: {image: c, network_mode: host}
         secrets: {key: {external: true}}
         networks: {edge: {external: true}}";
     let error = Cluster::new().plan(file, Choices::default()).unwrap_err();
@@ -213,6 +214,7 @@ fn all_mistakes_are_named_before_any_change() {
         "shop_b and shop_a both publish the port 80; change one of them
 Error: the external network edge does not exist; create it with `swarmctl network create edge`, or have it shared with `swarmctl network share`
 Error: the secret key does not exist; create it with `swarmctl secret create key FILE`
+Error: shop_c uses the host's network; ask an admin of the cluster to deploy it
 Nothing was changed."
     );
 }
