@@ -250,11 +250,13 @@ def test_docker_starts_no_second_writer_without_a_network_of_its_project(cluster
     node, laptop = cluster.nodes[index], Checkout(cluster, name, "admin")
     deploy = {"update_config": {"monitor": "1ms"}, "placement": {"constraints": [f"node.hostname == {node.name}"]}}
     # Like a database, it needs a moment until its first write.
-    command = "sh -c 'sleep 1; echo start >>/store/starts; sleep 9999'"
+    command = "/bin/sh -c 'PATH=/bin; sleep 1; echo start >>/store/starts; sleep 9999'"
     idle = {"image": image(SERVER), "command": command, "deploy": deploy, "restart": "always"}
+    # Like a distroless image, this one offers no `sleep` to a placeholder.
+    bare = image(SERVER | {"Env": ["PATH=/missing"]})
     services = {
         "home": idle | {"volumes": [f"/opt/{name}/home:/store"], "network_mode": "host"},
-        "vault": idle | {"volumes": ["vault:/store"], "networks": ["proxy"]},
+        "vault": idle | {"image": bare, "volumes": ["vault:/store"], "networks": ["proxy"]},
     }
     networks = {"proxy": {"external": True, "name": f"proxy{index}"}}
     file = {"services": services, "volumes": {"vault": {}}, "networks": networks}
@@ -268,11 +270,12 @@ def test_docker_starts_no_second_writer_without_a_network_of_its_project(cluster
 
     def await_starts(count: int, read: str, run: Callable[[str], str]) -> None:
         for service in services:
-            command = f"{read.format(service)} cat /store/starts"
+            command = f"{read.format(service)} /bin/cat /store/starts"
             wait(f"{count} starts of {service}", lambda: run(command).split() == ["start"] * count)  # noqa: B023 (it is called at once)
 
-    def without_swarmd(*commands: str) -> list[str]:
+    def without_swarmd(*commands: str, before: str = "true") -> list[str]:
         node.kill("swarmd")
+        node.run(before)
         refusals, running = [compose(command) for command in commands], compose("ps --quiet --status running")
         node.start_swarmd()
         cluster.wait_ready()
@@ -295,9 +298,11 @@ def test_docker_starts_no_second_writer_without_a_network_of_its_project(cluster
     laptop.run("deploy --adopt")
     await_starts(4, "exec -n {} --", laptop.run)
     compose("down")
-    node.run(f"{docker} container prune --force")
-    wait("the placeholders", lambda: node.run(f"{docker} inspect {name}-home-1 {name}-vault-1"))
-    without_swarmd("up --detach", "up --detach --force-recreate")
+    node.run(f"{docker} rm --force {name}-home-1 {name}-vault-1")
+    placeholders = f"{docker} ps --quiet --filter label=skep.adopted-project={name}"
+    wait("the placeholders", lambda: len(node.run(placeholders).split()) == 2)
+    prune = f"{docker} container prune --force"
+    without_swarmd("up --detach home", "up --detach vault", "up --detach --force-recreate", before=prune)
     compose("run --detach home")
     wait("the finding", lambda: cluster.findings("has ended the container", f"{name}-home-run"), pause=1)
     await_starts(4, "exec -n {} --", laptop.run)

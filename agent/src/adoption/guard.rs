@@ -92,7 +92,7 @@ impl Adoptions {
                 self.volumes.ended_writers.note(volume, writer.name.clone());
             }
         }
-        // `docker container prune` removes them too.
+        // The user may have removed a placeholder.
         if is_idle.is_ok() {
             let reserved = compose_names::reserve(engine, project, &journal.containers).await;
             reserved.map_err(status)?;

@@ -1,13 +1,18 @@
 //! Keeps Docker Compose from creating new containers for a service that has no network of its project.
 //!
-//! A placeholder container, which never runs, takes the name of the old container. The old container gets the name under
-//! which Compose would create its replacement.
+//! A placeholder container takes the name of the old container. It keeps running, because `docker system prune` removes
+//! stopped containers. The old container gets the name under which Compose would create its replacement.
 
 use bollard::{
-    models::{ContainerCreateBody, HostConfig},
+    models::{
+        ContainerCreateBody, ContainerSummaryStateEnum as State, HealthConfig, HostConfig,
+        RestartPolicy, RestartPolicyNameEnum,
+    },
     query_parameters::RenameContainerOptionsBuilder,
 };
+use futures_util::future::join_all;
 use skep_proto_internal::adoption::ComposeContainer;
+use tracing::warn;
 
 use super::{
     compose_networks::LABEL_PLACEHOLDER,
@@ -37,7 +42,42 @@ async fn rename(engine: &Engine, id: &str, from: &str, to: &str) -> Result<(), F
     renamed.map_err(failure(&format!("cannot rename the container {from}")))
 }
 
-/// Creates the placeholders that are missing.
+/// Returns a container that does nothing, and has no privileges.
+fn placeholder(project: &str, image: &str) -> ContainerCreateBody {
+    // An image that Compose has built has the label of the project.
+    let labels = [(LABEL_PLACEHOLDER, project), (LABEL_PROJECT, "")];
+    ContainerCreateBody {
+        image: Some(image.to_owned()),
+        entrypoint: Some(vec!["sleep".to_owned(), i32::MAX.to_string()]),
+        user: Some("65534:65534".to_owned()),
+        working_dir: Some("/".to_owned()),
+        stop_signal: Some("SIGKILL".to_owned()),
+        healthcheck: Some(HealthConfig {
+            test: Some(vec!["NONE".to_owned()]),
+            ..Default::default()
+        }),
+        labels: Some(
+            labels
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .into(),
+        ),
+        host_config: Some(HostConfig {
+            network_mode: Some("none".to_owned()),
+            cap_drop: Some(vec!["ALL".to_owned()]),
+            readonly_rootfs: Some(true),
+            // If the image has no `sleep`, the init process exits. A container that is restarting is not pruned either.
+            init: Some(true),
+            restart_policy: Some(RestartPolicy {
+                name: Some(RestartPolicyNameEnum::ALWAYS),
+                maximum_retry_count: None,
+            }),
+            ..Default::default()
+        }),
+        ..Default::default()
+    }
+}
+
+/// Creates the placeholders that are missing, and starts those that are stopped.
 pub(crate) async fn reserve(
     engine: &Engine,
     project: &str,
@@ -54,23 +94,16 @@ pub(crate) async fn reserve(
             true => &container.image_id,
             false => &container.image,
         };
-        // An image that Compose has built has the label of the project.
-        let labels = [(LABEL_PLACEHOLDER, project), (LABEL_PROJECT, "")];
-        let placeholder = ContainerCreateBody {
-            image: Some(image.clone()),
-            entrypoint: Some(vec!["/adopted-by-skep".to_owned()]),
-            labels: Some(
-                labels
-                    .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                    .into(),
-            ),
-            host_config: Some(HostConfig {
-                network_mode: Some("none".to_owned()),
-                ..Default::default()
-            }),
-            ..Default::default()
-        };
-        engine.create(name, placeholder).await?;
+        engine.create(name, placeholder(project, image)).await?;
+    }
+    let mut stopped = engine.labelled(LABEL_PLACEHOLDER, project).await?;
+    stopped.retain(|container| matches!(container.state, Some(State::CREATED | State::EXITED)));
+    let ids = stopped.iter().filter_map(|container| container.id.as_ref());
+    for started in join_all(ids.map(|id| engine.start(id))).await {
+        // A stopped placeholder still has the name.
+        if let Err(error) = started {
+            warn!(project, %error, "cannot start a placeholder");
+        }
     }
     Ok(())
 }
