@@ -191,7 +191,9 @@ impl Adoption {
             Step::Switch(wanted) => self.switch(wanted.transfers, senders).await?,
             Step::Finish(_) => self.enter(Phase::Done).await?,
             Step::FindWrites(_) => result.is_written = self.is_written().await?,
+            Step::CheckReturn(_) => _ = self.plan_return().await?,
             Step::HandBack(starts) => result.extra = self.hand_back(starts).await?,
+            Step::Forget(_) => self.file.remove().await?,
             Step::Find(_) | Step::ReadFile(_) | Step::Compare(_) => {}
         }
         Ok(result)

@@ -8,6 +8,7 @@ import contextlib
 import http.client
 import itertools
 import json
+import re
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -303,6 +304,8 @@ def test_docker_starts_no_second_writer_without_a_network_of_its_project(cluster
     wait("the placeholders", lambda: len(node.run(placeholders).split()) == 2)
     prune = f"{docker} container prune --force"
     without_swarmd("up --detach home", "up --detach vault", "up --detach --force-recreate", before=prune)
+    refusal = laptop.run("stack hand-back", 1)
+    assert "--force-recreate" in refusal and "--start" not in refusal, refusal
     compose("run --detach home")
     wait("the finding", lambda: cluster.findings("has ended the container", f"{name}-home-run"), pause=1)
     await_starts(4, "exec -n {} --", laptop.run)
@@ -323,6 +326,40 @@ def test_a_project_without_containers_is_noticed_by_its_volume(cluster: Cluster)
     shop.laptop.run("deploy --adopt")
     assert "jar0" in shop.laptop.run("exec -n app -- cat /files/orders")
     shop.laptop.run("stack rm")
+
+
+def test_an_anonymous_volume_without_its_container_keeps_its_data_in_the_cluster(cluster: Cluster) -> None:
+    shop = Shop(cluster, cluster.nodes[1], "/var/lib")
+    shop.laptop.run("deploy --adopt")
+    shop.check()
+    shop.compose("down")
+    kept = re.search(r"the data of (\S+) stays in the cluster", shop.laptop.run("stack hand-back --no-start", 1))
+    assert kept
+    shop.node.run(f"docker -H unix://{ENGINE} volume prune --force --filter label=com.docker.volume.anonymous")
+    exported = shop.laptop.shell(f"swarmctl volume export {kept[1]} | tar --extract --to-stdout")
+    assert set(shop.orders) <= set(exported.split())
+    shop.compose("up --detach")
+    assert set(shop.orders) <= set(shop.compose("exec -T app cat /files/orders </dev/null").split())
+    shop.compose("down")
+
+
+def test_a_refused_hand_back_stops_nothing_and_a_killed_one_allows_no_rollback(cluster: Cluster) -> None:
+    shop = Shop(cluster, cluster.nodes[1], "/var/lib")
+    shop.laptop.run("deploy --adopt")
+    shop.node.run(f"cd {shop.directory}; mv data note; mkdir data; echo stray >data/orders")
+    assert "rename it" in shop.laptop.run("stack hand-back", 1)
+    shop.check()
+    shop.node.run(f"cd {shop.directory}; mv data stray; mv note data")
+    shop.laptop.shell("swarmctl stack hand-back >/dev/null 2>&1 & echo $! >../pid")
+    wait("the data", shop.node.path(f"{shop.directory}/data").is_dir, pause=0.01)
+    # On a busy machine, the command may have ended already.
+    shop.laptop.shell("kill -KILL $(cat ../pid) || true")
+    wait("the containers", shop.runs_under_compose)
+    repeated = shop.laptop.shell("swarmctl stack hand-back --start || true")
+    assert lines_with(repeated, "(has its data back|has been completed)"), repeated
+    shop.check()
+    shop.compose("down")
+    assert "no revision 1" in shop.laptop.run("stack rollback --to 1", 1)
 
 
 def test_the_manual_way_back_needs_no_cluster(cluster: Cluster) -> None:

@@ -52,9 +52,9 @@ impl Adoption {
         blocking(move || Ok(paths.iter().any(|path| has_changed(path, switched)))).await
     }
 
-    /// Returns the names of the volumes that keep their data, because their sources are gone.
-    pub(super) async fn hand_back(&mut self, starts: bool) -> Result<Vec<String>, Status> {
-        let (switched, mut kept, mut returning) = (self.switched_at(), Vec::new(), Vec::new());
+    /// Decides where the data of each transfer goes. It moves nothing, so tasks may still run.
+    pub(super) async fn plan_return(&self) -> Result<ReturnPlan, Status> {
+        let (switched, mut plan) = (self.switched_at(), ReturnPlan::default());
         // A volume that the stack has used in place must not come back empty.
         let moved = self
             .journal
@@ -71,10 +71,12 @@ impl Adoption {
         compose_project::restore_volumes(&self.engine, &self.name, &mounts)
             .await
             .map_err(status)?;
+        let dangling = compose_project::dangling_sources(&self.engine, &mounts).await?;
         for (position, transfer) in self.journal.transfers.clone().into_iter().enumerate() {
             let (stage, name) = (transfer.stage(), transfer.volume.clone());
             if matches!(stage, Stage::InVolume | Stage::InPlace) {
                 self.volumes.check_current(&name).await?;
+                plan.used.push(name.clone());
             }
             let places = self.places(&transfer).await?;
             let is_away = move |places: &Places| match stage {
@@ -87,24 +89,39 @@ impl Adoption {
                 Stage::ComingBack => Ok(true),
             };
             let is_away = on_disk(&places, is_away).await?;
-            if is_away && !on_disk(&places, |places| Ok(places.can_return())).await? {
-                kept.push(name);
+            // An interrupted hand-back may have emptied the volume.
+            let is_dangling = stage != Stage::ComingBack && dangling.contains(&transfer.source);
+            let can_return = on_disk(&places, |places| Ok(places.can_return())).await?;
+            if is_away && (is_dangling || !can_return) {
+                plan.kept.push(name);
             } else if stage == Stage::AtSource {
-                on_disk(&places, Places::discard_copy).await?;
+                plan.unmoved.push(places);
             } else if stage != Stage::InPlace {
-                returning.push(Return {
+                plan.returning.push(Return {
                     position,
                     places,
                     is_away,
                 });
             }
         }
+        Ok(plan)
+    }
+
+    /// Returns the names of the volumes that keep their data.
+    pub(super) async fn hand_back(&mut self, starts: bool) -> Result<Vec<String>, Status> {
+        let (switched, plan) = (self.switched_at(), self.plan_return().await?);
+        for name in &plan.used {
+            self.volumes.check_no_task(name)?;
+        }
+        for places in &plan.unmoved {
+            on_disk(places, Places::discard_copy).await?;
+        }
         self.enter(Phase::Returning).await?;
         for Return {
             position,
             places,
             is_away,
-        } in returning
+        } in plan.returning
         {
             if is_away {
                 self.set_stage(position, Stage::ComingBack).await?;
@@ -116,14 +133,14 @@ impl Adoption {
                 .await;
             on_disk(&places, Places::clear_volume).await?;
         }
-        self.release(starts && kept.is_empty())
+        self.release(starts && plan.kept.is_empty())
             .await
             .map_err(status)?;
         info!(
             project = self.name,
             "handed the data back to a Compose project"
         );
-        self.file.remove().await.map(|()| kept)
+        Ok(plan.kept)
     }
 
     /// Lets the engine start the containers again. With `starts`, also starts those that have run.
@@ -142,6 +159,17 @@ impl Adoption {
             _ => Ok(()),
         }
     }
+}
+
+#[derive(Default)]
+pub(super) struct ReturnPlan {
+    /// The volumes that tasks may have used.
+    used: Vec<String>,
+    /// The volumes that keep their data, because no container would find it at their sources.
+    kept: Vec<String>,
+    /// The transfers whose data is at its source.
+    unmoved: Vec<Arc<Places>>,
+    returning: Vec<Return>,
 }
 
 /// A transfer that is undone.

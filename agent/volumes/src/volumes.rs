@@ -328,7 +328,7 @@ impl Volumes {
         Ok(writers.into_iter().map(|writer| writer.container).collect())
     }
 
-    /// Checks that this node has the current data of a volume, and that no task uses it.
+    /// Checks that this node has the current data of a volume.
     ///
     /// # Errors
     /// Says why the data must not be taken.
@@ -339,10 +339,14 @@ impl Volumes {
                 "the copy of the volume {name} on this node {problem}; bring the data here with `swarmctl volume move`"
             )));
         }
-        self.check_no_task(name)
+        Ok(())
     }
 
-    fn check_no_task(&self, name: &str) -> Result<(), Status> {
+    /// Checks that no task uses a volume.
+    ///
+    /// # Errors
+    /// Names the task.
+    pub fn check_no_task(&self, name: &str) -> Result<(), Status> {
         let tasks = self.tasks.all();
         let user = tasks
             .iter()

@@ -19,6 +19,7 @@ use skep_proto_internal::adoption::{
     ComposeContainer, ComposeMount, ComposePort, ComposeProject, compose_mount::Kind,
 };
 use tokio::time::{Instant, sleep};
+use tonic::Status;
 
 use super::{
     compose_networks::neighbours,
@@ -311,16 +312,34 @@ pub(crate) async fn stop(engine: &Engine, containers: &[ComposeContainer]) -> Re
     Ok(())
 }
 
+/// Whether a mount is an anonymous volume, which has a random name of this length.
+fn is_anonymous(mount: &ComposeMount) -> bool {
+    mount.kind() == Kind::Volume && mount.name.len() == 64
+}
+
+/// Returns the paths of the anonymous volumes that have lost their containers. No new container would find them.
+pub(crate) async fn dangling_sources(
+    engine: &Engine,
+    mounts: &[&ComposeMount],
+) -> Result<Vec<String>, Status> {
+    let mut sources = Vec::new();
+    for mount in mounts.iter().filter(|mount| is_anonymous(mount)) {
+        if engine.containers_on(&mount.name, true).await?.is_empty() {
+            sources.push(mount.source.clone());
+        }
+    }
+    Ok(sources)
+}
+
 /// Creates the named volumes of these mounts again, if the user has deleted them.
 pub(crate) async fn restore_volumes(
     engine: &Engine,
     project: &str,
     mounts: &[&ComposeMount],
 ) -> Result<(), Failure> {
-    // No new container would find an anonymous volume, which has a random name of this length.
     for mount in mounts
         .iter()
-        .filter(|mount| mount.kind() == Kind::Volume && mount.name.len() != 64)
+        .filter(|mount| mount.kind() == Kind::Volume && !is_anonymous(mount))
     {
         let key = mount
             .name

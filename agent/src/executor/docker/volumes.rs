@@ -87,7 +87,11 @@ fn data_root(configuration: &[u8]) -> PathBuf {
 
 impl Engine {
     /// Returns the containers that have a volume. `all` includes those that do not run.
-    async fn containers_on(&self, name: &str, all: bool) -> Result<Vec<ContainerSummary>, Status> {
+    pub(super) async fn containers_on(
+        &self,
+        name: &str,
+        all: bool,
+    ) -> Result<Vec<ContainerSummary>, Status> {
         let filters = HashMap::from([("volume", vec![name])]);
         let options = ListContainersOptionsBuilder::new()
             .all(all)

@@ -163,6 +163,7 @@ async fn return_data(
         .unwrap_or_default();
     let kept = remote.run(Step::HandBack(starts)).await?.extra;
     history::mark_hand_back(remote.client, state).await?;
+    remote.run(Step::Forget(true)).await?;
     let transfers = project.journal.unwrap_or_default().transfers.into_iter();
     for transfer in transfers.filter(|transfer| {
         !matches!(transfer.stage(), Stage::InPlace | Stage::AtSource)
@@ -189,8 +190,8 @@ async fn return_data(
     match kept.is_empty() {
         true => Ok(()),
         false => Err(Error::Refused(format!(
-            "Docker has deleted the volumes that {} came from, so that data stays in the cluster, and no container was started; \
-             fetch it with `swarmctl volume export`",
+            "the data of {} stays in the cluster, because its anonymous volume or its container has been deleted; \
+             fetch it with `swarmctl volume export`. The project has its other data back, and no container was started",
             kept.join(", ")
         ))),
     }
@@ -231,7 +232,10 @@ pub async fn hand_back(
         .filter(|_| !has_services)
         .into_iter()
         .flat_map(|revision| &revision.spec().services);
+    // The mark of a hand-back does not tell which images have run.
+    let is_marked = !has_services && state.history.last().is_some_and(history::is_hand_back);
     let is_same = state.has_stack()
+        && !is_marked
         && keeps_images(
             &state,
             live.chain(recorded.map(|service| service.spec())),
@@ -240,6 +244,7 @@ pub async fn hand_back(
     // A running task can write at any moment.
     if restart == Restart::IfSafe
         && !is_same
+        && has_old_containers(&project, &journal)
         && (has_services || remote.run(Step::FindWrites(true)).await?.is_written)
     {
         errors.push(format!(
@@ -250,6 +255,7 @@ pub async fn hand_back(
     if !errors.is_empty() {
         return Err(Error::mistakes(errors));
     }
+    remote.run(Step::CheckReturn(true)).await?;
     lock.renew().await?;
     remove_services(client, &Vec::from_iter(state.own_services().cloned())).await?;
     return_data(remote, &state, restart != Restart::Never, report).await?;
@@ -293,14 +299,19 @@ pub(crate) fn check_return(
             format!("the service {} mounts {}, whose data would return to the project; remove that mount first", spec.annotations().name, mount.source)
         }));
     }
+    if restart != Restart::Never && !has_old_containers(project, journal) {
+        // The remaining ones have no restart policy, so they must be replaced too.
+        errors.push(format!("not all of the old containers exist any more; add --no-start, and then run `docker compose up -d --force-recreate` on {node}"));
+    }
+    errors
+}
+
+fn has_old_containers(project: &ComposeProject, journal: &AdoptionJournal) -> bool {
     let exists = |id: &String| {
         project
             .containers
             .iter()
             .any(|container| container.id == *id)
     };
-    if restart != Restart::Never && !journal.containers.iter().all(|old| exists(&old.id)) {
-        errors.push(format!("the old containers no longer exist; add --no-start, and then run `docker compose up -d` on {node}"));
-    }
-    errors
+    journal.containers.iter().all(|old| exists(&old.id))
 }

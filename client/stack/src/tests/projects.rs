@@ -364,6 +364,10 @@ fn a_hand_back_refuses_data_that_has_moved_or_that_others_use() {
             "{moved} {shared}: {errors}"
         );
     }
+    let (state, removed) = (Cluster::new().0, ComposeProject::default());
+    assert!(check_return(&state, &removed, &journal, Restart::Never).is_empty());
+    let errors = check_return(&state, &removed, &journal, Restart::IfSafe);
+    assert!(errors[0].contains("--force-recreate"), "{errors:?}");
 }
 
 #[test]
