@@ -212,9 +212,9 @@ fn all_mistakes_are_named_before_any_change() {
     assert_eq!(
         error.to_string(),
         "shop_b and shop_a both publish the port 80; change one of them
+Error: shop_c uses the host's network; ask an admin of the cluster to deploy it
 Error: the external network edge does not exist; create it with `swarmctl network create edge`, or have it shared with `swarmctl network share`
 Error: the secret key does not exist; create it with `swarmctl secret create key FILE`
-Error: shop_c uses the host's network; ask an admin of the cluster to deploy it
 Nothing was changed."
     );
 }
