@@ -209,3 +209,71 @@ fn a_fixed_address_waits_for_its_task_and_follows_it_from_a_dead_node() {
     world.pass(60 * SECOND);
     assert_eq!(address(&world), "10.9.0.4/24");
 }
+
+/// Gives a volume content on a node, as an import into a new cluster does. No service is recorded as its owner.
+fn import(world: &mut World, name: &str, node_id: &str) {
+    let switch = volumes::replacements::replace(&world.snapshot(), name, node_id).unwrap();
+    let plan = volumes::switch(&world.snapshot(), &[switch], "staged").unwrap();
+    commit(world, plan);
+}
+
+fn read_only(source: &str) -> Mount {
+    Mount {
+        readonly: true,
+        ..mount(source)
+    }
+}
+
+#[test]
+fn a_reader_creates_no_empty_copy_of_a_volume_that_has_data_on_another_node() {
+    for is_imported in [true, false] {
+        let mut world = world(3);
+        import(&mut world, "wal", "n1");
+        if is_imported {
+            import(&mut world, "data", "n0");
+        } else {
+            world.create(named("removed", ruled(1, [mount("data")])));
+            world.rest();
+            assert_eq!(nodes_of(&world, "removed"), ["n0"]);
+            world.remove::<Service>("removed");
+            world.rest();
+        }
+        let reader = labelled(ruled(1, [read_only("data")]), labels::NEAR.name, "wal");
+        world.create(named("dump", reader));
+        world.rest();
+        world.create(ruled(1, [mount("data"), mount("wal")]));
+        world.rest();
+        assert_eq!(volumes::copies(&world.snapshot(), "data").len(), 1);
+        assert!(nodes_of(&world, "dump").is_empty() && nodes(&world).is_empty());
+    }
+}
+
+#[test]
+fn a_volume_that_only_readers_have_used_holds_no_task_back() {
+    let mut world = world(3);
+    for (name, node_id) in [("first", "n0"), ("second", "n1")] {
+        import(&mut world, name, node_id);
+        world.create(named(name, ruled(1, [mount(name), read_only("fonts")])));
+        world.rest();
+        assert_eq!(nodes_of(&world, name), [node_id]);
+    }
+}
+
+#[test]
+fn a_writer_gets_the_imported_copy_although_a_reader_has_created_another() {
+    let mut world = world(3);
+    import(&mut world, "data", "n2");
+    let mut reader = named("dump", ruled(1, [read_only("data")]));
+    let placement = reader
+        .spec_mut()
+        .task_mut()
+        .placement
+        .get_or_insert_default();
+    placement.constraints.push("node.id==n0".into());
+    world.create(reader);
+    world.rest();
+    assert_eq!(nodes_of(&world, "dump"), ["n0"]);
+    world.create(ruled(1, [mount("data")]));
+    world.rest();
+    assert_eq!(nodes(&world), ["n2"]);
+}

@@ -6,7 +6,7 @@ use skep_model::{
     node,
     reason::{Hold, Obstacle, Waiting},
     service::is_global,
-    volume::{self, Mounted, Sharing, role::Role, starts_empty},
+    volume::{self, Mounted, Sharing, directory::is_directory, role::Role, starts_empty},
 };
 use skep_proto::v1::{Node, Service};
 use skep_store::{By, Snapshot, Task};
@@ -63,6 +63,7 @@ impl Site {
             return site;
         };
         let last = last_placed(snapshot, task);
+        let mut borrowed = Vec::new();
         for mounted in volume::of_task(&task.to_wire(), last.and_then(|it| node_of(snapshot, it))) {
             let copies = copies(&mounted.name);
             // The data of an anonymous volume is with the last task, even if that had no name for it.
@@ -70,6 +71,9 @@ impl Site {
             let last = last.filter(|task| is_anonymous || mounts(snapshot, task, &mounted.name));
             site.anchors
                 .extend(anchor(snapshot, service, &mounted, &copies, last));
+            if mounted.sharing == Sharing::Borrowed && !is_directory(&mounted.name) {
+                borrowed.push(copies.clone());
+            }
             // The most recently used copies come first. Among them, that of the last single replica has the newest data.
             let mut copies = Vec::from_iter(copies.iter());
             copies.sort_by_key(|copy| {
@@ -90,9 +94,30 @@ impl Site {
             }
         }
         site.anchors.sort_by_key(|it| std::cmp::Reverse(it.tie));
+        for copies in borrowed {
+            site.keep_with_data(&copies);
+        }
         site.others.retain(|(id, _)| !site.closed.contains(id));
         site.others.sort_by_key(|(_, is_owned)| !is_owned);
         site
+    }
+
+    /// Makes a bound reader wait if its node lacks a volume whose data is on another node, even if no service owns that
+    /// data at present. The reader would create an empty copy, and the next writer could get that one.
+    fn keep_with_data(&mut self, copies: &[Recorded]) {
+        let Some(bound) = self.bound() else {
+            return;
+        };
+        let has_data = |copy: &&Recorded| {
+            Role::of(copy) == Role::Primary && (!copy.services.is_empty() || is_installed(copy))
+        };
+        if copies.iter().all(|copy| copy.node_id != bound.node_id)
+            && let Some(copy) = copies.iter().find(has_data).cloned()
+        {
+            let tie = Tie::Bound;
+            let end = self.anchors.partition_point(|anchor| anchor.tie == tie);
+            self.anchors.insert(end, Anchor { copy, tie });
+        }
     }
 
     /// Returns the copy that keeps the task on a node that is not available.
@@ -199,7 +224,13 @@ fn anchor(
         .or_else(|| {
             current()
                 .filter(|copy| is_own && !(is_apart && owner(snapshot, copy).is_some()))
-                .min_by_key(|copy| (copy.services.is_empty(), copy.is_idle()))
+                .min_by_key(|copy| {
+                    (
+                        copy.services.is_empty(),
+                        !is_installed(copy),
+                        copy.is_idle(),
+                    )
+                })
         })?;
     let tie = match () {
         () if starts_empty(spec) || !(is_own || of_another(&copy)) => Tie::Preferred,
@@ -208,6 +239,11 @@ fn anchor(
     };
     let copy = copy.clone();
     Some(Anchor { copy, tie })
+}
+
+/// Whether a command has given a copy its content, such as a move or an import.
+fn is_installed(copy: &Recorded) -> bool {
+    !copy.staging_id.is_empty()
 }
 
 fn has_node(snapshot: &Snapshot, copy: &Recorded) -> bool {
