@@ -7,6 +7,7 @@ use std::{
 };
 
 use bollard::{
+    errors::Error as Bollard,
     models::{ContainerSummary, Volume, VolumeCreateRequest},
     query_parameters::{ListContainersOptionsBuilder, ListVolumesOptions, RemoveVolumeOptions},
 };
@@ -103,17 +104,34 @@ impl Engine {
             .map_err(status)
     }
 
-    /// Removes the container of an ended task. The task's controller may be removing it at the same time.
-    async fn remove_ended(&self, id: &str) -> Result<(), Failure> {
-        let deadline = Instant::now() + REMOVAL_TIMEOUT;
-        loop {
-            match self.remove(id).await {
-                Err(Failure::Temporary(_)) if Instant::now() < deadline => {
-                    sleep(POLL_INTERVAL).await
+    /// Removes the containers of ended tasks that have a volume. They stay for their logs, and the engine counts them as
+    /// users of the volume.
+    async fn remove_ended(&self, name: &str) -> Result<(), Status> {
+        for container in self.containers_on(name, true).await? {
+            let is_task = container
+                .labels
+                .is_some_and(|it| it.contains_key(LABEL_TASK));
+            let has_ended = container
+                .state
+                .is_some_and(|it| matches!(&*it.to_string(), "exited" | "created" | "dead"));
+            if !is_task {
+                let names = container.names.unwrap_or_default();
+                let other = names
+                    .first()
+                    .map_or("", |name| name.trim_start_matches('/'));
+                return Err(Status::failed_precondition(format!(
+                    "the container {other} has the volume {name}; remove it on that node with `docker rm {other}`"
+                )));
+            }
+            if let Some(id) = container.id.filter(|_| has_ended) {
+                match self.remove(&id).await {
+                    // The task's controller may be removing the container at the same time.
+                    Ok(()) | Err(Failure::Temporary(_)) => {}
+                    Err(failure) => return Err(status(failure)),
                 }
-                result => return result,
             }
         }
+        Ok(())
     }
 }
 
@@ -177,31 +195,21 @@ impl VolumeDriver for EngineVolumes {
 
     fn remove(&self, name: String) -> BoxFuture<'_, Result<(), Status>> {
         async move {
-            // The containers of tasks that have ended stay for their logs, and the engine counts them as users.
-            for container in self.engine.containers_on(&name, true).await? {
-                let is_task = container
-                    .labels
-                    .is_some_and(|it| it.contains_key(LABEL_TASK));
-                let has_ended = container
-                    .state
-                    .is_some_and(|it| matches!(&*it.to_string(), "exited" | "created" | "dead"));
-                if !is_task {
-                    let names = container.names.unwrap_or_default();
-                    let other = names.first().map_or("", |name| name.trim_start_matches('/'));
-                    return Err(Status::failed_precondition(format!(
-                        "the container {other} has the volume {name}; remove it on that node with `docker rm {other}`"
-                    )));
-                }
-                if let Some(id) = container.id.filter(|_| has_ended) {
-                    self.engine.remove_ended(&id).await.map_err(status)?;
+            let deadline = Instant::now() + REMOVAL_TIMEOUT;
+            loop {
+                self.engine.remove_ended(&name).await?;
+                let docker = self.engine.docker();
+                match docker
+                    .remove_volume(&name, None::<RemoveVolumeOptions>)
+                    .await
+                {
+                    // A container holds its volumes until the end of its removal, when the engine no longer lists it.
+                    Err(Bollard::DockerResponseServerError {
+                        status_code: 409, ..
+                    }) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                    removed => return found(removed, "volume").map(drop).map_err(status),
                 }
             }
-            let removed = self
-                .engine
-                .docker()
-                .remove_volume(&name, None::<RemoveVolumeOptions>)
-                .await;
-            found(removed, "volume").map(drop).map_err(status)
         }
         .boxed()
     }
@@ -256,7 +264,52 @@ impl VolumeDriver for EngineVolumes {
 
 #[cfg(test)]
 mod tests {
+    use tokio::{
+        io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+        net::UnixListener,
+    };
+
     use super::*;
+
+    /// Answers as an engine that is removing a volume's last container, until it has deleted the volume.
+    async fn serve_during_a_removal(listener: UnixListener) {
+        let mut refusals = 2;
+        loop {
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            let mut request = String::new();
+            while stream.read_line(&mut request).await.unwrap() > "\r\n".len() {}
+            let (code, body) = match request.split_once(' ').unwrap() {
+                ("DELETE", _) if refusals == 0 => (204, ""),
+                ("DELETE", _) => {
+                    refusals -= 1;
+                    (409, r#"{"message": "volume is in use - [6e54]"}"#)
+                }
+                (_, rest) if rest.contains("/containers/json") => (200, "[]"),
+                _ => (200, r#"{"ApiVersion": "1.41"}"#),
+            };
+            let length = body.len();
+            let response = format!(
+                "HTTP/1.1 {code} \r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
+            );
+            stream.write_all(response.as_bytes()).await.unwrap();
+            if code == 204 {
+                return;
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_removal_waits_until_the_engine_has_released_the_volume() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("docker.sock");
+        let server = tokio::spawn(serve_during_a_removal(UnixListener::bind(&socket).unwrap()));
+        let volumes = EngineVolumes {
+            engine: Engine::connect(socket.to_str().unwrap()).await.unwrap(),
+            state_dir: dir.path().to_owned(),
+        };
+        volumes.remove("data".to_owned()).await.unwrap();
+        server.await.unwrap();
+    }
 
     #[test]
     fn the_data_root_comes_from_the_configuration_or_is_the_default() {
