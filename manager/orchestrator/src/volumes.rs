@@ -49,6 +49,7 @@ pub(crate) use self::{
 use crate::{
     facts::{is_on_node, node_of},
     reconciler::Plan,
+    time::Time,
 };
 
 /// A stored record.
@@ -88,6 +89,11 @@ impl Recorded {
     /// Returns the ID of its resource.
     pub fn id(&self) -> &str {
         &self.stored.resource().id
+    }
+
+    /// Returns the time at which the copy was first recorded.
+    fn created_at(&self) -> Option<Time> {
+        self.stored.resource().meta().created_at.map(Time::from)
     }
 
     /// Whether the fields have their stored values. Otherwise all but the name and the node have defaults.

@@ -260,20 +260,29 @@ fn a_volume_that_only_readers_have_used_holds_no_task_back() {
 }
 
 #[test]
-fn a_writer_gets_the_imported_copy_although_a_reader_has_created_another() {
-    let mut world = world(3);
-    import(&mut world, "data", "n2");
-    let mut reader = named("dump", ruled(1, [read_only("data")]));
-    let placement = reader
-        .spec_mut()
-        .task_mut()
-        .placement
-        .get_or_insert_default();
-    placement.constraints.push("node.id==n0".into());
-    world.create(reader);
-    world.rest();
-    assert_eq!(nodes_of(&world, "dump"), ["n0"]);
-    world.create(ruled(1, [mount("data")]));
-    world.rest();
-    assert_eq!(nodes(&world), ["n2"]);
+fn a_writer_gets_the_users_copy_although_a_reader_has_created_another() {
+    for is_imported in [true, false] {
+        let mut world = world(3);
+        if is_imported {
+            import(&mut world, "data", "n2");
+        } else {
+            // `volume create` tracks a directory that may have files already.
+            let plan = volumes::adopt(&world.snapshot(), "data", "n2", 0).unwrap();
+            commit(&mut world, plan);
+        }
+        world.pass(SECOND);
+        let mut reader = named("dump", ruled(1, [read_only("data")]));
+        let placement = reader
+            .spec_mut()
+            .task_mut()
+            .placement
+            .get_or_insert_default();
+        placement.constraints.push("node.id==n0".into());
+        world.create(reader);
+        world.rest();
+        assert_eq!(nodes_of(&world, "dump"), ["n0"]);
+        world.create(ruled(1, [mount("data")]));
+        world.rest();
+        assert_eq!(nodes(&world), ["n2"]);
+    }
 }

@@ -51,9 +51,10 @@ pub(crate) fn mark_idle_copies(snapshot: &Snapshot, id: &ServiceId, plan: &mut P
         return false;
     }
     let mut is_written = false;
+    // A reader's copy gets no newer data.
     for volume in of_service(service)
         .iter()
-        .filter(|volume| volume.scope == Scope::Service)
+        .filter(|volume| volume.scope == Scope::Service && !volume.is_readonly)
     {
         let mut open = copies(snapshot, &volume.name);
         open.retain(|copy| !copy.is_closed() && copy.check_writable().is_ok());

@@ -229,6 +229,8 @@ fn anchor(
                         copy.services.is_empty(),
                         !is_installed(copy),
                         copy.is_idle(),
+                        // `volume create` only records a first copy. A reader may have created an empty one since.
+                        copy.created_at(),
                     )
                 })
         })?;
