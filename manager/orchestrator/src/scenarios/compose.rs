@@ -4,6 +4,7 @@ use skep_model::{
     ability::{self, Ability},
     compose::FIXED_ADDRESSES,
     labels,
+    reason::Hold,
     upload::{self, Upload},
     volume::anonymous,
 };
@@ -15,7 +16,7 @@ use skep_proto::v1::{
 
 use super::{
     SECOND,
-    volumes::{commit, force, named, nodes, nodes_of},
+    volumes::{commit, force, named, nodes, nodes_of, with_volumes},
 };
 use crate::{
     volumes,
@@ -284,5 +285,37 @@ fn a_writer_gets_the_users_copy_although_a_reader_has_created_another() {
         world.create(ruled(1, [mount("data")]));
         world.rest();
         assert_eq!(nodes(&world), ["n2"]);
+    }
+}
+
+#[test]
+fn an_imported_copy_comes_first_only_until_the_replicas_have_left_it() {
+    for is_imported_last in [false, true] {
+        let mut world = world(3);
+        if !is_imported_last {
+            import(&mut world, "data", "n0");
+        }
+        // Without the rules of Compose, each node has a copy of its own.
+        world.create(named("replicas", with_volumes(service(3), &["data"])));
+        world.rest();
+        assert_eq!(nodes_of(&world, "replicas").len(), 3);
+        for state in [State::Down, State::Ready] {
+            world.change::<Node>("n0", |node| node.status_mut().set_state(state));
+            world.rest();
+        }
+        assert!(!nodes_of(&world, "replicas").contains(&"n0".to_owned()));
+        world.remove::<Service>("replicas");
+        world.rest();
+        if is_imported_last {
+            let snapshot = world.snapshot();
+            let switch = volumes::replacements::replace(&snapshot, "data", "n0").unwrap();
+            let copies = switch.nodes().map(|node_id| ("data", node_id));
+            let hold = volumes::hold(&snapshot, copies, &Hold::Replacement).unwrap();
+            commit(&mut world, hold);
+            import(&mut world, "data", "n0");
+        }
+        world.create(ruled(1, [mount("data")]));
+        world.rest();
+        assert_eq!(nodes(&world) == ["n0"], is_imported_last);
     }
 }

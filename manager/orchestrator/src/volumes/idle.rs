@@ -12,23 +12,21 @@ use crate::{
 };
 
 /// The label of such a copy's record. With a new field instead, older managers could not rewrite the record.
+/// Its value is the copy's generation, so that new content, such as an import, ends the mark.
 const IDLE: &str = "skep.idle";
 
 impl Recorded {
     /// Whether all replicas have last run on other copies.
     pub(super) fn is_idle(&self) -> bool {
-        self.stored
-            .resource()
-            .annotations()
-            .labels
-            .contains_key(IDLE)
+        let labels = &self.stored.resource().annotations().labels;
+        labels.get(IDLE) == Some(&self.generation.to_string())
     }
 
     fn set_idle(&self, is_idle: bool, plan: &mut Plan) {
         let mut resource = Resource::clone(self.stored.resource());
         let labels = &mut resource.annotations_mut().labels;
         match is_idle {
-            true => labels.insert(IDLE.to_owned(), "true".to_owned()),
+            true => labels.insert(IDLE.to_owned(), self.generation.to_string()),
             false => labels.remove(IDLE),
         };
         plan.update(resource);

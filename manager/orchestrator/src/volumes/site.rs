@@ -227,8 +227,8 @@ fn anchor(
                 .min_by_key(|copy| {
                     (
                         copy.services.is_empty(),
-                        !is_installed(copy),
                         copy.is_idle(),
+                        !is_installed(copy),
                         // `volume create` only records a first copy. A reader may have created an empty one since.
                         copy.created_at(),
                     )
