@@ -124,7 +124,7 @@ part_engine-networks() {
 
 # The slow end-to-end tests by subject. The part `faults` has those of all other modules.
 compose_tests=(test_{apps,compose,daily,programs}.py)
-https_tests=(test_{domains,https,tour}.py)
+https_tests=(test_{domain_certificates,domains,https,tour}.py)
 data_tests=(test_{data,data_walk,restic,standby_faults}.py)
 slow() {
     build_optimised

@@ -1,6 +1,7 @@
 //! Reads the domains of the cluster's proxy, and explains why one has no certificate.
 
 mod certificate;
+pub mod private;
 pub mod secrets;
 
 use std::collections::BTreeMap;
@@ -73,6 +74,12 @@ impl Site {
             ..
         } = &self.record;
         let again = |first: &str| format!("{first}, then run `swarmctl https retry`");
+        let unreachable = |first: &str| {
+            let (public, domain) = (again(first), &self.domain);
+            format!(
+                "{public}; if the domain is private, run `swarmctl https enable --private-domain {domain}`"
+            )
+        };
         let bring = "add one with `swarmctl https add-certificate`".to_owned();
         let (cause, remedy) = match self.record.cause() {
             Cause::None if *own && expires.is_some_and(|end| end.seconds < now + NOTICE) => {
@@ -86,15 +93,17 @@ impl Site {
             Cause::NoOrders => ("the cluster does not order certificates", bring),
             Cause::NoAddress => (
                 "the domain has no A or AAAA record",
-                again("point the domain's A records at your nodes"),
+                unreachable("point the domain's A records at your nodes"),
             ),
             Cause::Elsewhere => (
                 "the domain does not point to this cluster",
-                again("point all its A and AAAA records at your nodes, and open their port 80"),
+                unreachable(
+                    "point all its A and AAAA records at your nodes, and open their port 80",
+                ),
             ),
             Cause::ClosedPort => (
                 "port 80 is closed",
-                again("open it to the internet on each node that the domain points to"),
+                unreachable("open it to the internet on each node that the domain points to"),
             ),
             Cause::RateLimit => (
                 "the CA's rate limit was reached",
@@ -111,7 +120,11 @@ impl Site {
                      --acme-root`",
                 ),
             ),
-            Cause::Other => ("the certificate order has failed", again("fix the cause")),
+            Cause::Other => (
+                "the certificate order has failed",
+                "fix the cause and run `swarmctl https retry`, or wait for the next attempt"
+                    .to_owned(),
+            ),
         };
         let end = expires.and_then(|end| jiff::Timestamp::from_second(end.seconds).ok());
         let state = match end {

@@ -203,7 +203,7 @@ pub async fn remove<K: Kind>(client: &Client, name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-fn by_name(name: String) -> Filters {
+pub(crate) fn by_name(name: String) -> Filters {
     Filters {
         names: vec![name],
         ..Default::default()

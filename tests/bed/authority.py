@@ -40,7 +40,7 @@ class Authority:
     """Pebble on the switch. It creates a new root at each start."""
 
     def __init__(self, bed: Bed, port: int = 14000, lifetime: int = 90 * 86400) -> None:
-        self.bed, self.name, self.url = bed, f"pebble-{port}", f"https://{SWITCH}:{port}/dir"
+        self.bed, self.port, self.name, self.url = bed, port, f"pebble-{port}", f"https://{SWITCH}:{port}/dir"
         settings = {"listenAddress": f":{port}", "managementListenAddress": f":{port + 1000}", "httpPort": 80}
         settings |= {"certificate": str(CERTIFICATE), "privateKey": str(KEY), "certificateValidityPeriod": lifetime}
         bed.switch.path(f"/run/{self.name}.json").write_text(json.dumps({"pebble": settings | {"tlsPort": 443}}))

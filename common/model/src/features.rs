@@ -88,6 +88,12 @@ pub const PREVIEWS: Feature = Feature("previews");
 /// As a leader, the node gives tasks with [hooks](crate::labels::Hooks) only to nodes that run them.
 pub const HOOKS: Feature = Feature("hooks");
 
+/// As a leader, the node issues the certificates of private domains, and orders none for them.
+pub const PRIVATE_DOMAINS: Feature = Feature("private-domains");
+
+/// As a leader, the node sends [notifications](crate::notify) to Discord and Telegram.
+pub const CHATS: Feature = Feature("chats");
+
 /// The features of this version.
 pub const ALL: &[Feature] = &[
     MODES,
@@ -113,6 +119,8 @@ pub const ALL: &[Feature] = &[
     IMAGE_CACHE,
     PREVIEWS,
     HOOKS,
+    CHATS,
+    PRIVATE_DOMAINS,
 ];
 
 /// Returns the value of [`FEATURES`] for this version.

@@ -1,33 +1,28 @@
 //! Orders one certificate, with the challenge HTTP-01.
 
-use std::{
-    error::Error as StdError,
-    fmt::Display,
-    net::{IpAddr, SocketAddr},
-    time::Duration,
-};
+use std::{fmt::Display, time::Duration};
 
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeType, Error, Identifier, NewAccount, NewOrder, Order,
-    OrderStatus, Problem, RetryPolicy,
+    OrderStatus, RetryPolicy,
 };
 use skep_client::{
     Client,
     https::{
         Certificate,
-        secrets::{self, Content},
+        secrets::{self, Content, REFUSED_CONTACT},
     },
 };
-use skep_model::https::Domain;
+use skep_model::{https::Domain, labels::Labels};
 use skep_proto::skep::domain_record::Cause;
 use tokio::{
     net::lookup_host,
-    task::spawn_blocking,
     time::{sleep, timeout},
 };
 
 use crate::{
-    plan::Failure,
+    failure::{Failure, explain, kind, one_line},
+    renewal,
     routes::CHALLENGES,
     transport::Transport,
     world::{EMAIL, SERVER, THUMBPRINT, World},
@@ -50,15 +45,18 @@ enum Stop {
 
 impl From<Error> for Stop {
     fn from(error: Error) -> Self {
-        Self::Acme(error)
+        match error {
+            Error::Other(other) => match other.downcast::<Failure>() {
+                Ok(failure) => Self::Known(*failure),
+                Err(other) => Self::Acme(Error::Other(other)),
+            },
+            error => Self::Acme(error),
+        }
     }
 }
 
 fn stop(cause: Cause, detail: impl Display) -> Stop {
-    Stop::Known(Failure {
-        cause,
-        detail: detail.to_string(),
-    })
+    Stop::Known(Failure::new(cause, detail))
 }
 
 /// Returns a new certificate. It also stores the account, if the cluster has none.
@@ -72,17 +70,10 @@ pub(crate) async fn order(
         Ok(certificate) => return Ok(certificate),
         Err(Stop::Known(failure)) => return Err(failure),
         Err(Stop::Acme(Error::Api(problem))) => problem,
-        Err(Stop::Acme(error)) => {
-            let cause = if matches!(error, Error::Other(_) | Error::Timeout(_)) {
-                Cause::NoAuthority
-            } else {
-                Cause::Other
-            };
-            return Err(Failure {
-                cause,
-                detail: root_cause(&error),
-            });
+        Err(Stop::Acme(error @ Error::Timeout(_))) => {
+            return Err(Failure::new(Cause::NoAuthority, error));
         }
+        Err(Stop::Acme(error)) => return Err(Failure::of_error(Cause::Other, &error)),
     };
     if let Some(account) = world
         .account
@@ -103,60 +94,16 @@ pub(crate) async fn order(
     Err(explain(&problem, &addresses, &world.addresses))
 }
 
-fn root_cause(error: &dyn StdError) -> String {
-    error.source().map_or_else(|| error.to_string(), root_cause)
-}
-
-fn kind(problem: &Problem) -> &str {
-    problem
-        .r#type
-        .iter()
-        .find_map(|urn| urn.rsplit(':').next())
-        .unwrap_or_default()
-}
-
-/// Finds the cause of an authority's refusal. The domain has `addresses`, as far as this manager knows.
-fn explain(problem: &Problem, addresses: &[IpAddr], nodes: &[IpAddr]) -> Failure {
-    // The cluster knows the addresses of its nodes in one family.
-    let is_foreign = |address: &&IpAddr| {
-        nodes.iter().any(|node| node.is_ipv4() == address.is_ipv4()) && !nodes.contains(address)
-    };
-    let leads_here = addresses.iter().any(|address| nodes.contains(address))
-        && !addresses.iter().any(|address| is_foreign(&address));
-    let said = problem.detail.as_deref().unwrap_or(kind(problem));
-    let has_address = |word: &str| {
-        let word = word.trim_end_matches(':');
-        word.parse::<IpAddr>().is_ok() || word.parse::<SocketAddr>().is_ok()
-    };
-    let cause = match kind(problem) {
-        "rateLimited" => Cause::RateLimit,
-        "dns" => Cause::NoAddress,
-        "connection" if leads_here => Cause::ClosedPort,
-        // The authority can have other name servers than this manager.
-        "connection" if addresses.is_empty() && !said.split(' ').any(has_address) => {
-            Cause::NoAddress
-        }
-        "connection" => Cause::Elsewhere,
-        "unauthorized" | "incorrectResponse" | "tls" if !leads_here => Cause::Elsewhere,
-        _ => Cause::Other,
-    };
-    let detail = match addresses
-        .iter()
-        .find(is_foreign)
-        .filter(|_| cause == Cause::Elsewhere)
-    {
-        Some(address) => format!("no node has joined with {address}; the CA says: {said}"),
-        None => format!("the CA says: {said}"),
-    };
-    Failure { cause, detail }
-}
-
 async fn attempt(client: &Client, world: &World, domain: &Domain) -> Result<Certificate, Stop> {
-    let roots = world.settings.acme_roots.clone();
-    let made = spawn_blocking(move || Transport::new(&roots)).await;
-    let transport = made
-        .unwrap_or_else(|error| Err(error.into()))
-        .map_err(|error| stop(Cause::Other, error))?;
+    let settings = &world.settings;
+    let transport = Transport::new(&settings.acme_roots)
+        .await
+        .map_err(Stop::Known)?;
+    // The ACME client would report a wrong URL only as an error in JSON.
+    transport
+        .directory(&settings.acme_server)
+        .await
+        .map_err(Stop::Known)?;
     let account = account(client, world, transport.clone()).await?;
     let probed = timeout(
         PROXY_TIME,
@@ -165,8 +112,7 @@ async fn attempt(client: &Client, world: &World, domain: &Domain) -> Result<Cert
     .await;
     probed.map_err(|_| stop(Cause::Proxy, ""))?;
 
-    let names = [Identifier::Dns(domain.to_string())];
-    let mut order = account.new_order(&NewOrder::new(&names)).await?;
+    let mut order = new_order(&account, world, domain).await?;
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;
@@ -187,6 +133,23 @@ async fn attempt(client: &Client, world: &World, domain: &Domain) -> Result<Cert
     certificate.map_err(|why| stop(Cause::Other, format!("the CA has sent a file, but {why}")))
 }
 
+/// Names the certificate that the order replaces, which exempts it from the rate limits of Let's Encrypt.
+async fn new_order(account: &Account, world: &World, domain: &Domain) -> Result<Order, Stop> {
+    let names = [Identifier::Dns(domain.to_string())];
+    let old = world
+        .certificate(domain)
+        .filter(|old| old.server.as_ref() == Some(&world.settings.acme_server));
+    if let Some(identifier) = old.and_then(|old| renewal::identifier(&old.certificate)) {
+        let replacement = NewOrder::new(&names).replaces(identifier);
+        match account.new_order(&replacement).await.map_err(Stop::from) {
+            // The CA has no ARI, the account is new, or an interrupted order has already named the certificate.
+            Err(Stop::Acme(_)) => {}
+            result => return result,
+        }
+    }
+    Ok(account.new_order(&NewOrder::new(&names)).await?)
+}
+
 /// Returns the error of the challenge that has failed.
 async fn refusal(order: &mut Order) -> Result<Stop, Error> {
     let mut authorizations = order.authorizations();
@@ -204,32 +167,41 @@ async fn refusal(order: &mut Order) -> Result<Stop, Error> {
 }
 
 async fn account(client: &Client, world: &World, transport: Transport) -> Result<Account, Stop> {
-    let (builder, settings) = (
-        Account::builder_with_http(Box::new(transport)),
-        &world.settings,
-    );
+    let builder = || Account::builder_with_http(Box::new(transport.clone()));
+    let settings = &world.settings;
     if let Some(stored) = &world.account {
         let credentials = serde_json::from_slice(&stored.credentials).map_err(Error::Json)?;
-        return Ok(builder.from_credentials(credentials).await?);
+        return Ok(builder().from_credentials(credentials).await?);
     }
     let contact = format!("mailto:{}", settings.email);
-    let new = NewAccount {
-        contact: &Vec::from_iter((!settings.email.is_empty()).then_some(&*contact)),
+    let contact = Vec::from_iter((!settings.email.is_empty()).then_some(&*contact));
+    let mut new = NewAccount {
+        contact: &contact,
         terms_of_service_agreed: true,
         only_return_existing: false,
     };
-    let (account, credentials) = builder
-        .create(&new, settings.acme_server.clone(), None)
-        .await?;
-    let labels = [
+    let (server, mut labels) = (&settings.acme_server, Labels::new());
+    let (account, credentials) = match builder().create(&new, server.clone(), None).await {
+        Err(Error::Api(problem))
+            if !contact.is_empty()
+                && matches!(kind(&problem), "invalidContact" | "unsupportedContact") =>
+        {
+            let refusal = format!("{}: {}", settings.email, problem.detail.unwrap_or_default());
+            labels.insert(REFUSED_CONTACT.to_owned(), one_line(&refusal));
+            new.contact = &[];
+            builder().create(&new, server.clone(), None).await?
+        }
+        created => created?,
+    };
+    let identity = [
         (SERVER, &*settings.acme_server),
         (EMAIL, &settings.email),
         (THUMBPRINT, account.key_thumbprint()),
     ];
-    let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    labels.extend(identity.map(|(name, value)| (name.to_owned(), value.to_owned())));
     let data = serde_json::to_string(&credentials).map_err(Error::Json)?;
     Content::Account
-        .store(client, data, labels.into())
+        .store(client, data, labels)
         .await
         .map_err(|error| stop(Cause::Other, error))?;
     Ok(account)
@@ -257,37 +229,6 @@ async fn probe(transport: &Transport, domain: &Domain, thumbprint: &str, replica
         if answers().await.is_none() {
             in_a_row = 0;
             sleep(Duration::from_millis(250)).await;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_refusal_and_the_addresses_of_the_name_tell_the_cause() {
-        let (node, other, six) = ("192.0.2.1", "192.0.2.9", "2001:db8::1");
-        for (kind, addresses, cause) in [
-            ("rateLimited", &[node][..], Cause::RateLimit),
-            ("dns", &[], Cause::NoAddress),
-            ("connection", &[node], Cause::ClosedPort),
-            ("connection", &[node, six], Cause::ClosedPort),
-            ("connection", &[node, other], Cause::Elsewhere),
-            ("unauthorized", &[other], Cause::Elsewhere),
-            ("unauthorized", &[node], Cause::Other),
-            ("caa", &[node], Cause::Other),
-        ] {
-            let problem =
-                format!(r#"{{"type": "urn:ietf:params:acme:error:{kind}", "detail": "why"}}"#);
-            let addresses = Vec::from_iter(addresses.iter().map(|text| text.parse().unwrap()));
-            let failure = explain(
-                &serde_json::from_str(&problem).unwrap(),
-                &addresses,
-                &[node.parse().unwrap()],
-            );
-            assert_eq!(failure.cause, cause, "{kind} {addresses:?}");
-            assert_eq!(failure.detail.contains(other), cause == Cause::Elsewhere);
         }
     }
 }

@@ -6,6 +6,7 @@
 //! - `world` reads the store. `routes` turns that into Traefik's configuration, and `plan` decides what the leader does.
 //!   Both are pure.
 //! - `publisher` writes the configuration on each manager. `keeper` performs the plan on the leader, and `acme` orders.
+//! - `renewal` asks the CA when to renew. `private` is the cluster's own CA, for domains that no public CA serves.
 //!
 //! # Rules
 //! - The proxy needs no manager. Its configuration is a file in memory, which only a current store replaces.
@@ -15,9 +16,12 @@
 
 mod acme;
 mod barriers;
+mod failure;
 mod keeper;
 mod plan;
+mod private;
 mod publisher;
+mod renewal;
 mod routes;
 mod transport;
 mod world;

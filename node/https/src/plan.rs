@@ -1,22 +1,20 @@
 //! Decides which certificate the leader orders next, and what it records. This module does no I/O.
 
+use std::collections::BTreeSet;
+
 use skep_model::https::Domain;
 use skep_proto::{
     Timestamp,
     skep::{DomainRecord, domain_record::Cause},
 };
 
-use crate::world::{Entry, Stored, World};
+use crate::{
+    failure::Failure,
+    world::{Entry, Stored, World},
+};
 
 const MINUTE: i64 = 60;
 const HOUR: i64 = 60 * MINUTE;
-
-/// The reason why an order has failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
-    pub cause: Cause,
-    pub detail: String,
-}
 
 /// A change by the leader.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,6 +24,38 @@ pub(crate) enum Step {
     RemoveSecret(String),
     /// Writes the entry, which counts the attempt, and then orders.
     Order(Domain, Entry),
+    /// Asks the CA when to renew the certificate of a domain.
+    Check(Domain),
+    /// Signs the root of the private domains for these suffixes. Creates its key if there is none.
+    SignRoot(BTreeSet<String>),
+    /// Issues the certificate of a private domain.
+    Issue(Domain),
+}
+
+/// The time for which an unavailable CA gets no requests, for any domain. Only the pause of the domain whose order has
+/// failed is stored, so a new leader may send one more request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Hold {
+    until: i64,
+    round: u64,
+}
+
+impl Hold {
+    /// Returns the hold after a failed order. A rate limit may concern only one domain, and causes none.
+    pub fn after(failure: &Failure, world: &World) -> Self {
+        let until = failure
+            .retry_at
+            .filter(|_| failure.cause != Cause::RateLimit);
+        Self {
+            until: until.unwrap_or_default().min(world.now + HOUR),
+            round: world.settings.round,
+        }
+    }
+
+    pub fn allows(self, step: &Step, world: &World) -> bool {
+        let is_over = world.now >= self.until || world.settings.round != self.round;
+        is_over || !matches!(step, Step::Order(..) | Step::Check(_))
+    }
 }
 
 /// Returns the seconds from the start of an attempt to the next one. Let's Encrypt allows five failures an hour for a
@@ -45,16 +75,11 @@ fn at(seconds: i64) -> Option<Timestamp> {
 }
 
 /// Whether a domain with this certificate needs a new one.
-fn is_due(world: &World, stored: &Stored) -> bool {
-    let (starts, expires) = (stored.certificate.starts, stored.certificate.expires);
+fn is_due(world: &World, domain: &Domain, stored: &Stored) -> bool {
     match &stored.server {
-        None => expires <= world.now,
-        Some(server)
-            if !world.settings.acme_server.is_empty() && *server != world.settings.acme_server =>
-        {
-            true
-        }
-        Some(_) => world.now >= expires - (expires - starts) / 3,
+        None => stored.certificate.expires <= world.now,
+        Some(server) if world.issuer(domain).is_some_and(|issuer| issuer != server) => true,
+        Some(_) => world.now >= stored.schedule.due(&stored.certificate),
     }
 }
 
@@ -65,29 +90,57 @@ fn is_paused(world: &World, record: &DomainRecord) -> bool {
             .is_some_and(|next| next.seconds > world.now)
 }
 
-/// Returns the changes that are due. At most the last one is an order.
+/// Returns the step that makes the root valid for exactly the private suffixes, if there are any.
+fn sign_root(world: &World) -> Option<Step> {
+    let used = world
+        .sites
+        .keys()
+        .filter_map(|domain| world.private_suffix(domain));
+    let mut suffixes = world.private.suffixes.clone();
+    suffixes.extend(used.map(str::to_owned));
+    let is_current = world
+        .private
+        .root
+        .as_ref()
+        .is_some_and(|root| root.suffixes == suffixes);
+    (!is_current && !suffixes.is_empty()).then_some(Step::SignRoot(suffixes))
+}
+
+/// Returns the changes that are due. They end with at most one order and one check, which wait for the CA.
 pub(crate) fn steps(world: &World) -> Vec<Step> {
-    let (mut steps, mut waiting) = (Vec::new(), Vec::new());
     if world.is_restored {
-        return steps;
+        return Vec::new();
     }
+    let mut steps = Vec::from_iter(sign_root(world));
+    let (has_root, mut waiting, mut unchecked) = (steps.is_empty(), Vec::new(), Vec::new());
     for (domain, site) in &world.sites {
         let (old, stored) = (world.records.get(domain), world.certificate(domain));
         let mut record = old.map(|old| old.record.clone()).unwrap_or_default();
         record.expires = stored.and_then(|stored| at(stored.certificate.expires));
         record.own = stored.is_some_and(|stored| stored.server.is_none());
-        let (is_due, has_server) = (
-            stored.is_none_or(|stored| is_due(world, stored)),
-            !world.settings.acme_server.is_empty(),
-        );
+        let is_due = stored.is_none_or(|stored| is_due(world, domain, stored));
+        let is_private = world.private_suffix(domain).is_some();
+        let has_server = !is_private && !world.settings.acme_server.is_empty();
+        let ordered = stored.filter(|stored| has_server && !is_due && stored.server.is_some());
+        let next_check = ordered.map(|stored| stored.schedule.next_check.unwrap_or_default());
         if !is_due || !has_server || record.cause() == Cause::NoOrders {
-            record.set_cause(if is_due && !has_server {
+            record.set_cause(if is_due && !has_server && !is_private {
                 Cause::NoOrders
             } else {
                 Cause::None
             });
-            (record.detail, record.attempts) = Default::default();
+            record.detail.clear();
+            // The pauses must grow if the CA asks to renew each new certificate at once.
+            if ordered.is_none_or(|stored| stored.schedule.next_check.is_some()) {
+                record.attempts = 0;
+            }
         }
+        unchecked.extend(
+            next_check
+                .filter(|time| *time <= world.now)
+                .map(|time| (time, domain)),
+        );
+        steps.extend((is_due && is_private && has_root).then(|| Step::Issue(domain.clone())));
         let entry = Entry {
             stack: site.stack.clone(),
             record,
@@ -121,6 +174,8 @@ pub(crate) fn steps(world: &World) -> Vec<Step> {
             (at(world.now + pause(record.attempts)), world.settings.round);
         Step::Order(domain, entry)
     }));
+    let oldest = unchecked.into_iter().min();
+    steps.extend(oldest.map(|(_, domain)| Step::Check(domain.clone())));
     steps
 }
 
@@ -145,20 +200,21 @@ fn is_spent(world: &World, stored: &Stored) -> bool {
 
 /// Records the failure of an order.
 pub(crate) fn failed(record: &mut DomainRecord, failure: Failure, now: i64) {
-    if failure.cause == Cause::RateLimit {
+    if let Some(time) = failure.retry_at {
+        // A CA that always asks for a short wait must not get an order every few seconds.
+        let least = i64::from(record.attempts.min(30)).pow(2);
+        record.next_attempt = at(time.max(now + least));
+    } else if failure.cause == Cause::RateLimit {
         record.next_attempt = at(now + HOUR.max(pause(record.attempts)));
     }
     record.set_cause(failure.cause);
-    let plain = failure
-        .detail
-        .chars()
-        .map(|letter| if letter.is_control() { ' ' } else { letter });
-    record.detail = plain.take(300).collect();
+    record.detail = failure.detail;
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{private::Root, renewal::Schedule};
 
     /// Performs the steps, and returns the domain of the order. That fails with `cause`.
     fn act(world: &mut World, cause: Cause) -> Option<String> {
@@ -171,16 +227,21 @@ mod tests {
                     world.certificates.retain(|stored| stored.secret_id != id)
                 }
                 Step::Order(domain, mut entry) => {
-                    failed(
-                        &mut entry.record,
-                        Failure {
-                            cause,
-                            detail: String::new(),
-                        },
-                        world.now,
-                    );
+                    failed(&mut entry.record, Failure::new(cause, ""), world.now);
                     ordered = Some(domain.to_string());
                     world.records.insert(domain, entry);
+                }
+                Step::Check(_) => {}
+                Step::SignRoot(suffixes) => {
+                    world.private.root = Some(Root {
+                        secret_id: "root".to_owned(),
+                        suffixes,
+                        ..Root::default()
+                    });
+                }
+                Step::Issue(domain) => {
+                    let validity = world.now..world.now + 900;
+                    world.add(domain.as_str(), validity, Some("root"));
                 }
             }
         }
@@ -210,6 +271,123 @@ mod tests {
             minutes(&mut World::with(&["a.example"]), 3, Cause::RateLimit),
             [0, 60, 120]
         );
+    }
+
+    #[test]
+    fn retry_after_sets_the_pause_and_an_unavailable_ca_holds_all_orders() {
+        for (cause, attempts, retry_at, next, holds) in [
+            (Cause::Other, 1, 1005, 1005, true),
+            (Cause::RateLimit, 1, 1005, 1005, false),
+            (Cause::RateLimit, 1, 90_000, 90_000, false),
+            (Cause::Other, 99, 1005, 1900, true),
+        ] {
+            let mut world = World::with(&["a.example"]);
+            let failure = Failure {
+                retry_at: Some(retry_at),
+                ..Failure::new(cause, "")
+            };
+            let (hold, order) = (Hold::after(&failure, &world), steps(&world).pop().unwrap());
+            assert_eq!(hold.allows(&order, &world), !holds);
+            world.now = retry_at;
+            assert!(hold.allows(&order, &world));
+            let mut record = DomainRecord {
+                attempts,
+                ..Default::default()
+            };
+            failed(&mut record, failure, 1000);
+            assert_eq!(record.next_attempt, at(next));
+        }
+    }
+
+    #[test]
+    fn the_window_of_the_ca_replaces_two_thirds_of_the_lifetime() {
+        for (validity, renew_at, is_ordered) in [
+            (900..1800, 1000, true),
+            (900..1800, 1001, false),
+            (200..1100, 1001, false),
+            (0..1100, 5000, true),
+        ] {
+            let mut world = World::with(&["a.example"]);
+            world.add("a.example", validity, Some("ca"));
+            world.certificates[0].schedule.renew_at = Some(renew_at);
+            assert_eq!(
+                act(&mut world, Cause::Other).is_some(),
+                is_ordered,
+                "{renew_at}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_ordered_certificates_are_checked_and_the_oldest_check_goes_first() {
+        let mut world = World::with(&["a.example", "b.example", "c.example", "own.example"]);
+        for (name, server, next_check) in [
+            ("a.example", Some("ca"), Some(1000)),
+            ("b.example", Some("ca"), None),
+            ("c.example", Some("ca"), Some(1001)),
+            ("own.example", None, None),
+        ] {
+            world.add(name, 900..1800, server);
+            world.certificates.last_mut().unwrap().schedule.next_check = next_check;
+        }
+        act(&mut world, Cause::Other);
+        for (index, name) in [(1, "b.example"), (0, "a.example")] {
+            assert_eq!(steps(&world), [Step::Check(name.parse().unwrap())]);
+            world.certificates[index].schedule.next_check = Some(2000);
+        }
+        assert_eq!(steps(&world), []);
+    }
+
+    #[test]
+    fn orders_back_off_if_the_ca_wants_each_new_certificate_renewed() {
+        let (mut world, mut orders) = (World::with(&["a.example"]), Vec::new());
+        for minute in 0..30 {
+            world.now += MINUTE;
+            if act(&mut world, Cause::None).is_some() {
+                orders.push(minute);
+                world.certificates.clear();
+                world.add("a.example", world.now..world.now + HOUR, Some("ca"));
+                world.certificates[0].schedule = Schedule::default();
+                act(&mut world, Cause::None);
+                world.certificates[0].schedule = Schedule {
+                    renew_at: Some(0),
+                    next_check: Some(i64::MAX),
+                };
+            }
+        }
+        assert_eq!(orders, [0, 1, 6, 21]);
+    }
+
+    #[test]
+    fn a_private_domain_is_issued_and_renewed_without_an_order() {
+        let mut world = World::with(&["a.corp.example"]);
+        act(&mut world, Cause::NoAddress).unwrap();
+        world.private.suffixes.insert("corp.example".to_owned());
+        for expires in [1900, 2500] {
+            for _ in 0..3 {
+                assert_eq!(act(&mut world, Cause::Other), None);
+            }
+            let record = &world.records.values().next().unwrap().record;
+            assert_eq!((record.cause(), record.expires), (Cause::None, at(expires)));
+            assert_eq!((steps(&world), world.certificates.len()), (Vec::new(), 1));
+            world.now += 600;
+        }
+        world.now -= 600;
+        world.private.suffixes.clear();
+        assert_eq!(act(&mut world, Cause::Other).unwrap(), "a.corp.example");
+    }
+
+    #[test]
+    fn the_root_has_only_the_reserved_suffixes_that_are_in_use() {
+        let mut world = World::with(&["a.internal", "b.example"]);
+        assert_eq!(sign_root(&world), None);
+        world.settings.acme_server = "https://acme-v02.api.letsencrypt.org/directory".to_owned();
+        assert_eq!(
+            sign_root(&world),
+            Some(Step::SignRoot(["internal".to_owned()].into()))
+        );
+        assert_eq!(act(&mut world, Cause::Other).unwrap(), "b.example");
+        assert_eq!(steps(&world), [Step::Issue("a.internal".parse().unwrap())]);
     }
 
     #[test]

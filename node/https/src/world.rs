@@ -25,6 +25,8 @@ use skep_proto::{
 };
 use skep_store::{By, Snapshot, Task};
 
+use crate::{private::Private, renewal::Schedule};
+
 /// The labels of the secrets of an account and of a certificate, with the settings for which they were made.
 pub(crate) const SERVER: &str = "skep.https.server";
 pub(crate) const EMAIL: &str = "skep.https.email";
@@ -58,8 +60,9 @@ pub(crate) struct Site {
 pub(crate) struct Stored {
     pub secret_id: String,
     pub certificate: Arc<Certificate>,
-    /// The ACME server that has issued it. `None` if a user has brought it.
+    /// Its [issuer](World::issuer). `None` if a user has brought it.
     pub server: Option<String>,
+    pub schedule: Schedule,
 }
 
 /// The account with the ACME server of the settings.
@@ -85,6 +88,7 @@ pub(crate) struct World {
     pub settings: HttpsSettings,
     pub sites: BTreeMap<Domain, Site>,
     pub certificates: Vec<Stored>,
+    pub private: Private,
     pub account: Option<Account>,
     /// The IDs of the secrets with accounts for other settings.
     pub old_accounts: Vec<String>,
@@ -236,6 +240,7 @@ impl Reader {
                 .map(|(domain, service)| (domain.clone(), site(domain, service, network_id)))
                 .collect(),
             certificates: self.certificates(snapshot),
+            private: Private::read(snapshot),
             account: accounts.first().map(|secret| Account {
                 secret_id: secret.id.clone(),
                 credentials: secret.spec().data.to_vec(),
@@ -279,6 +284,7 @@ impl Reader {
                     .or_insert_with(parse)
                     .clone()?,
                 server: Content::Issued.is_in(secret).then(|| label(secret, SERVER)),
+                schedule: Schedule::read(&secret.spec().annotations().labels),
             })
         });
         stored.collect()
@@ -286,8 +292,21 @@ impl Reader {
 }
 
 impl World {
+    /// Returns the suffix that makes a domain private.
+    pub fn private_suffix(&self, domain: &Domain) -> Option<&str> {
+        self.private.suffix(domain, &self.settings.acme_server)
+    }
+
+    /// Returns the source of a domain's certificates: the URL of the ACME server, or the ID of the root's secret.
+    pub fn issuer(&self, domain: &Domain) -> Option<&String> {
+        match self.private_suffix(domain) {
+            Some(_) => self.private.root.as_ref().map(|root| &root.secret_id),
+            None => Some(&self.settings.acme_server).filter(|server| !server.is_empty()),
+        }
+    }
+
     /// Returns the certificate that the proxy shows for a domain. A valid one of a user goes first, and then one of the
-    /// present server.
+    /// present issuer.
     pub fn certificate(&self, domain: &Domain) -> Option<&Stored> {
         let fitting = self
             .certificates
@@ -295,7 +314,7 @@ impl World {
             .filter(|stored| stored.certificate.covers(domain));
         fitting.max_by_key(|stored| {
             let Certificate { expires, .. } = *stored.certificate;
-            let is_present = stored.server.as_ref() == Some(&self.settings.acme_server);
+            let is_present = stored.server.as_ref() == self.issuer(domain);
             (
                 expires > self.now,
                 stored.server.is_none(),
@@ -342,6 +361,10 @@ impl World {
             secret_id,
             certificate: Arc::new(certificate),
             server: server.map(str::to_owned),
+            schedule: Schedule {
+                renew_at: None,
+                next_check: Some(i64::MAX),
+            },
         });
     }
 }

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod enable;
+mod private;
 mod proxy;
 pub(super) mod status;
 
@@ -28,6 +29,8 @@ pub(crate) enum HttpsCommand {
     Retry,
     AddCertificate(certificates::Add),
     RmCertificate(certificates::Rm),
+    /// Print the root certificate that visitors of private domains must trust
+    Root,
     /// Remove the proxy and its network. The certificates stay
     Disable,
 }
@@ -35,7 +38,7 @@ pub(crate) enum HttpsCommand {
 impl HttpsCommand {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
-        if !matches!(self, Self::Status) {
+        if !matches!(self, Self::Status | Self::Root) {
             session.require(Level::Admin, None)?;
         }
         match self {
@@ -51,6 +54,7 @@ impl HttpsCommand {
             }
             Self::AddCertificate(command) => command.run(session, &client).await,
             Self::RmCertificate(command) => command.run(session, &client).await,
+            Self::Root => private::print_root(session, &client).await,
             Self::Disable => enable::disable(session, &client).await,
         }
     }

@@ -1,4 +1,4 @@
-//! `swarmctl https add-certificate` and `rm-certificate`.
+//! `swarmctl https add-certificate` and `rm-certificate`, and what `status` says about the sources of certificates.
 
 use std::{
     fs::File,
@@ -10,8 +10,8 @@ use clap::Args;
 use skep_client::{
     Client,
     https::{
-        Certificate,
-        secrets::{self, Content, NAMES},
+        Certificate, private,
+        secrets::{self, Content, NAMES, REFUSED_CONTACT},
     },
     pem,
 };
@@ -27,7 +27,7 @@ const MAX_FILE: u64 = 100 << 10;
 /// other domains.
 #[derive(Debug, Args)]
 pub(crate) struct Add {
-    /// PEM file with the certificate, followed by its intermediate certificates
+    /// PEM file with the certificate and its intermediate certificates, in any order
     chain: PathBuf,
     /// PEM file with its private key, unless that is in the first file
     key: Option<PathBuf>,
@@ -57,6 +57,29 @@ pub(super) fn read_pem(path: &Path) -> Result<String, Error> {
 pub(super) fn names(secret: &Secret) -> impl Iterator<Item = &str> {
     let label = secret.spec().annotations().labels.get(NAMES);
     label.map_or("", String::as_str).split(',')
+}
+
+/// Prints the private domains, and warns if the CA has refused the contact.
+pub(super) async fn print_issuers(session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
+    for account in Content::Account.list(client).await? {
+        if let Some(refused) = account.spec().annotations().labels.get(REFUSED_CONTACT) {
+            session.print_warnings(&[format!(
+                "the cluster orders without a contact, because the CA refuses {refused}; `swarmctl https enable --email` sets another"
+            )])?;
+        }
+    }
+    let mut suffixes = private::configured(client).await?;
+    // The root also has the reserved suffixes that are in use.
+    let root = private::root(client).await?.unwrap_or_default();
+    suffixes.extend(
+        private::suffixes(&root)
+            .into_iter()
+            .filter(|suffix| private::RESERVED.contains(&&**suffix)),
+    );
+    if suffixes.is_empty() {
+        return Ok(());
+    }
+    session.print_line(&super::private::advice(suffixes))
 }
 
 impl Add {
@@ -89,6 +112,12 @@ impl Add {
         };
         for secret in old.into_iter().filter(is_replaced) {
             secrets::remove(client, secret.id).await?;
+        }
+        if let Some(issuer) = certificate.missing_issuer() {
+            session.print_warnings(&[format!(
+                "{} lacks the intermediate certificate {issuer:?}, so curl and other clients refuse it unless they trust that issuer; add the full chain, such as fullchain.pem",
+                self.chain.display()
+            )])?;
         }
         session.print_line(&format!(
             "The proxy gets the certificate for {}.",

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use ipnet::Ipv4Net;
-use skep_client::{Client, resources, update_service};
+use skep_client::{Client, https::private, resources, update_service};
 use skep_model::{
     features::HTTPS,
     https::{self, PROXY, SETTINGS},
@@ -23,13 +23,19 @@ use skep_stack::{rules::container_mut, state::all_services};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, transport::Uri};
 
-use super::{certificates::read_pem, proxy};
+use super::{
+    certificates::read_pem,
+    private::{PrivateFlags, advice},
+    proxy,
+};
 use crate::{
     Error,
     commands::{Session, service::WaitFlags},
 };
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+/// Let's Encrypt refuses contacts at these domains (`policy/pa.go` of Boulder).
+const FORBIDDEN_CONTACTS: [&str; 3] = ["@example.com", "@example.net", "@example.org"];
 /// The time in which the last tasks must have left the network. A rolling update replaces them one by one.
 const REMOVAL: Duration = Duration::from_secs(600);
 
@@ -48,9 +54,11 @@ pub(crate) struct Enable {
     /// Root certificate of that server's own HTTPS, if the managers do not trust it
     #[arg(long, value_name = "FILE")]
     acme_root: Option<PathBuf>,
-    /// Order no certificates, and use only the certificates of `https add-certificate`
+    /// Order no certificates, and use only those of `https add-certificate` and `--private-domain`
     #[arg(long, conflicts_with_all = ["email", "acme_server", "acme_root"])]
     no_acme: bool,
+    #[command(flatten)]
+    private: PrivateFlags,
     /// Image of Traefik [default: traefik:3.7]
     #[arg(long, value_name = "IMAGE")]
     image: Option<String>,
@@ -85,6 +93,17 @@ fn server(text: &str) -> Result<String, String> {
     is_valid
         .then(|| text.to_owned())
         .ok_or_else(|| "expected a URL that begins with https://".to_owned())
+}
+
+/// Returns a warning if it is already known that the CA will refuse the contact.
+fn contact_warning(settings: &HttpsSettings) -> Option<String> {
+    let email = settings.email.to_ascii_lowercase();
+    let is_forbidden = FORBIDDEN_CONTACTS.iter().any(|end| email.ends_with(end));
+    (is_forbidden && settings.acme_server == LETS_ENCRYPT).then(|| {
+        format!(
+            "Let's Encrypt refuses the address {email}, so the cluster orders without a contact"
+        )
+    })
 }
 
 fn is_proxy(service: &Service) -> bool {
@@ -154,14 +173,22 @@ impl Enable {
             .nodes;
         let services = all_services(client, None).await?;
         let replicas = check(&nodes, &services).map_err(Error::Https)?;
+        let old_suffixes = private::configured(client).await?;
+        let suffixes = self.private.apply(old_suffixes.clone(), &nodes)?;
         let network_id = self.ensure_network(client, &services).await?;
         let is_first = resources::get::<HttpsSettings>(client, SETTINGS)
             .await?
             .is_none();
-        resources::change(client, SETTINGS, None, |settings| {
-            self.apply(settings, roots, is_first)
+        let (has_new_suffix, labels) = (
+            !suffixes.is_subset(&old_suffixes),
+            private::labels(&suffixes),
+        );
+        let settings = resources::change_with_labels(client, SETTINGS, None, labels, |settings| {
+            self.apply(settings, roots, is_first);
+            true
         })
         .await?;
+        session.print_warnings(&Vec::from_iter(contact_warning(&settings)))?;
         let service = match services.into_iter().find(is_proxy) {
             Some(stored) => Box::pin(self.update(client, stored, &network_id)).await?,
             None => {
@@ -184,6 +211,9 @@ impl Enable {
         self.wait.wait(session, client, &service, false).await?;
         if replicas == 1 && nodes.len() > 1 {
             session.print_warnings(&["only one manager is active, so all domains depend on it; `swarmctl node promote` adds managers".to_owned()])?;
+        }
+        if has_new_suffix {
+            session.print_line(&advice(suffixes))?;
         }
         session.print_line(
             "HTTPS is enabled. Point a domain's A records at your nodes, and give a service the \
@@ -326,6 +356,22 @@ mod tests {
     struct Line {
         #[command(flatten)]
         enable: Enable,
+    }
+
+    #[test]
+    fn only_a_contact_that_is_known_to_be_refused_gets_a_warning() {
+        for (server, email, warns) in [
+            (LETS_ENCRYPT, "you@Example.com", true),
+            (LETS_ENCRYPT, "you@myexample.com", false),
+            ("https://ca.example/dir", "you@example.com", false),
+        ] {
+            let settings = HttpsSettings {
+                acme_server: server.to_owned(),
+                email: email.to_owned(),
+                ..Default::default()
+            };
+            assert_eq!(contact_warning(&settings).is_some(), warns, "{email}");
+        }
     }
 
     #[test]

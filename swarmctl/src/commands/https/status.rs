@@ -137,7 +137,7 @@ pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<()
             Vec::from_iter(names(&secret)).join(", ")
         ))?;
     }
-    Ok(())
+    super::certificates::print_issuers(session, client).await
 }
 
 /// Prints the addresses of a stack that is behind the proxy. With `waits`, they get time for their first certificates.
