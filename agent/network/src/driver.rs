@@ -3,12 +3,14 @@
 use std::{
     cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
-    fs, io,
-    net::IpAddr,
+    fs::{self, File},
+    io,
+    net::{IpAddr, Ipv4Addr},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
+use ipnet::Ipv4Net;
 use skep_model::{
     compose,
     overlay::{ENGINE_GOSSIP, MANAGER_GOSSIP},
@@ -431,6 +433,30 @@ impl Driver {
         if let Some(id) = self.sandboxes.values().find(has).map(|it| it.id.clone()) {
             self.detach(&id, Some(&new.network_id));
         }
+    }
+
+    /// Returns the namespace of the container with these addresses, and its address in the network of the proxy.
+    pub(crate) fn behind_proxy(
+        &self,
+        addresses: &[(String, Ipv4Addr)],
+    ) -> io::Result<Option<(File, Ipv4Net)>> {
+        let found = addresses.iter().find_map(|(network_id, address)| {
+            self.table
+                .networks
+                .get(network_id)
+                .filter(|network| network.is_star())?;
+            let is_own =
+                |own: &Attachment| own.network_id == *network_id && own.address.addr() == *address;
+            self.sandboxes.values().find_map(|sandbox| {
+                Some((
+                    sandbox,
+                    sandbox.attachments.iter().find(|own| is_own(own))?.address,
+                ))
+            })
+        });
+        found
+            .map(|(sandbox, address)| Ok((sandbox.open()?, address)))
+            .transpose()
     }
 
     fn store(&mut self, sandbox: &Sandbox) -> io::Result<()> {

@@ -19,7 +19,7 @@ use skep_proto::skep::{NetworkReport, OverlayNetwork, OverlayNode, TableChanges}
 use tokio::{
     sync::watch,
     task::spawn_blocking,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use self::paths::Paths;
@@ -28,7 +28,7 @@ use crate::{
     driver::{Driver, run_dir},
     files,
     host::HostRules,
-    kernel::{namespace, netlink::Netlink},
+    kernel::{namespace, netlink::Netlink, tcp},
     overlay::Overlay,
     peers,
     sandbox::{Attachment, Sandbox, Upstream},
@@ -44,6 +44,8 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(5);
 const WITHDRAW_INTERVAL: Duration = Duration::from_millis(50);
 /// The time in which a withdrawn task accepts the connections that were already on their way.
 const DRAIN: Duration = Duration::from_millis(500);
+/// How long a task waits for the proxy's connections. A WebSocket does not end by itself.
+const PROXY_TIMEOUT: Duration = Duration::from_secs(4);
 /// The same in a network with Docker engines, which confirm nothing. They wait as long for each other.
 const DRAIN_WITH_ENGINES: Duration = Duration::from_secs(2);
 
@@ -262,7 +264,7 @@ impl Networks {
             .await;
     }
 
-    /// Waits until no node sends new connections to a task, but at most about five seconds.
+    /// Waits until no node sends new connections to a task, and the proxy has closed its own. Both waits are limited.
     pub async fn withdrawn(&self, task_id: &str, addresses: &[(String, Ipv4Addr)]) {
         let deadline = Instant::now() + WITHDRAW_TIMEOUT;
         for (network_id, address) in addresses {
@@ -290,6 +292,24 @@ impl Networks {
             DRAIN
         })
         .await;
+        let _ = timeout(PROXY_TIMEOUT, self.released_by_proxy(addresses)).await;
+    }
+
+    /// Waits until the proxy has closed its connections to a task. It would otherwise send more requests through them.
+    async fn released_by_proxy(&self, addresses: &[(String, Ipv4Addr)]) -> io::Result<()> {
+        let addresses = addresses.to_vec();
+        let found = self.with(move |driver| driver.behind_proxy(&addresses));
+        let Some((namespace, address)) = found.await? else {
+            return Ok(());
+        };
+        let namespace = Arc::new(namespace);
+        loop {
+            let namespace = Arc::clone(&namespace);
+            if !spawn_blocking(move || tcp::has_clients(&namespace, address)).await?? {
+                return Ok(());
+            }
+            sleep(WITHDRAW_INTERVAL).await;
+        }
     }
 
     /// Asks the nodes of a network until each has confirmed or left. Fails if this node does not have the network.
