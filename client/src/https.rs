@@ -6,7 +6,7 @@ pub mod secrets;
 
 use std::collections::BTreeMap;
 
-use skep_model::https::{self, Domain};
+use skep_model::{https::Domain, routes};
 use skep_proto::{
     skep::{DomainRecord, domain_record::Cause},
     v1::Service,
@@ -45,7 +45,7 @@ pub struct Trouble {
 /// # Errors
 /// Those of [`resources::list`].
 pub async fn sites(client: &Client, services: &[Service]) -> Result<Vec<Site>, Error> {
-    let sites = https::sites(services.iter());
+    let sites = routes::sites(services.iter());
     if sites.is_empty() {
         return Ok(Vec::new());
     }

@@ -225,6 +225,7 @@ impl<'a> Converter<'a> {
         if self.rules == Rules::Compose {
             self.add_meaning(service, &mut spec)?;
         }
+        self.add_passwords(service, &mut spec)?;
         if is_job(&spec)
             && !is_scheduled(&spec)
             && let Some(mistake) = labels::warnings(&spec).find(|it| it.contains(SCHEDULE.name))

@@ -3,8 +3,8 @@
 use skep_model::{
     cluster_image,
     labels::STACK,
-    protection::{Bypass, Closed, Protection},
     rights::Rights,
+    routes::{Bypass, Fault, Route, Table, proxy::Proxies},
     service::container,
     team::{images, middlewares::Middlewares},
 };
@@ -19,16 +19,14 @@ use super::{
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     let specs = Vec::from_iter(facts.services.iter().map(Service::spec));
     if !facts.sites.is_empty() {
-        findings.extend(
-            Protection::of(&specs, |_| false)
-                .closed
-                .into_iter()
-                .map(closed),
-        );
+        let table = Table::of_services(facts.services.iter(), &());
+        findings.extend(table.faults().map(|(route, fault)| closed(route, fault)));
     }
     findings.extend(Bypass::find(&specs).iter().map(bypassed));
     let middlewares = Middlewares::of(specs.iter().copied());
-    for foreign in specs.iter().flat_map(|spec| middlewares.foreign(spec)) {
+    let is_scoped = Proxies::of(&specs).has_scoped_names();
+    let all = specs.iter().flat_map(|spec| middlewares.foreign(spec));
+    for foreign in all.filter(|foreign| !(is_scoped && foreign.has_own)) {
         let (service, name) = (&foreign.user.annotations().name, &foreign.name);
         let reader = facts.users.iter().find(|rights| foreign.leaks_to(rights));
         findings.extend(reader.and_then(Rights::user).map(|reader| Diagnosis {
@@ -42,19 +40,24 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     findings.extend(specs.iter().filter_map(|spec| foreign_image(facts, spec)));
 }
 
-fn closed(
-    Closed {
-        service,
-        router,
-        cause,
-    }: Closed,
-) -> Diagnosis {
+fn closed(route: &Route<'_>, fault: &Fault) -> Diagnosis {
+    let service = &route.service.annotations().name;
+    let (severity, consequence) = match route.is_protected() {
+        true => (
+            Severity::Critical,
+            "The proxy answers its requests with 503.",
+        ),
+        false => (
+            Severity::Warning,
+            "Its requests get 404, or go to another route.",
+        ),
+    };
     Diagnosis {
-        severity: Severity::Critical,
-        topic: Kind::ClosedRoute.of(&format!("{service}/{router}")),
-        problem: format!("the router {router} of {service} cannot protect its route: {cause}"),
-        consequence: "The proxy answers its requests with 503.".to_owned(),
-        remedy: cause.remedy().to_owned(),
+        severity,
+        topic: Kind::ClosedRoute.of(&format!("{service}/{}", route.origin)),
+        problem: route.problem(fault),
+        consequence: consequence.to_owned(),
+        remedy: fault.remedy(),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use skep_model::{
     https::{self, PROXY, UNSAFE_NETWORK},
-    labels::DOMAIN,
+    labels::{self, DOMAIN, Owner},
 };
 use skep_proto::v1::{Network, Service, ServiceSpec};
 
@@ -17,6 +17,10 @@ fn is_in(spec: &ServiceSpec, network: &Network) -> bool {
         .networks
         .iter()
         .any(|attachment| attachment.target == network.id)
+}
+
+fn is_domain_label(label: &str) -> bool {
+    label.starts_with(DOMAIN.name) && labels::names(Owner::Service).any(|known| known == label)
 }
 
 fn find<'a>(facts: &'a Facts, name: &str) -> Option<&'a Network> {
@@ -41,12 +45,13 @@ pub(super) fn enlarge(facts: &Facts, subnet: &str) -> String {
             continue;
         }
         let (name, mut add) = (&spec.annotations().name, format!(" --network-add {PROXY}"));
-        // A manager connects each service with this label again.
-        if let Some(domains) = spec.annotations().labels.get(DOMAIN.name) {
-            remove += &format!(" --label-rm {DOMAIN}");
+        // A manager connects each service with a domain again.
+        let labels = spec.annotations().labels.iter();
+        for (label, value) in labels.filter(|(label, _)| is_domain_label(label)) {
+            remove += &format!(" --label-rm {label}");
             add += &format!(
                 " --label-add {}",
-                super::advice::quoted(&format!("{DOMAIN}={domains}"))
+                super::advice::quoted(&format!("{label}={value}"))
             );
         }
         leave += &format!("swarmctl service update --detach{remove} {name} && ");

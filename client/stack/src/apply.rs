@@ -10,7 +10,7 @@ use skep_proto::{
 };
 
 use crate::{
-    Error, Event, Lock, Options, Plan, State, history, remove, retry, rollout, rules::Home,
+    Error, Event, Lock, Options, Plan, State, history, remove, retry, rollout, routes, rules::Home,
     summary, versions,
 };
 
@@ -86,10 +86,15 @@ pub async fn apply(
     }
     history::write(client, stack, &revision, &history::labels(plan)).await?;
     // A renamed service needs the ports and the volumes of its old name.
-    remove::remove_services(client, &plan.removed).await?;
+    let (serving, others): (Vec<_>, Vec<_>) = plan
+        .removed
+        .iter()
+        .cloned()
+        .partition(|old| routes::serves_until_replaced(old.spec(), &plan.steps));
+    remove::remove_services(client, &others).await?;
 
     let current = State::read(client, stack).await?;
-    let result = Box::pin(rollout::run(
+    let mut result = Box::pin(rollout::run(
         client,
         &current,
         plan,
@@ -98,6 +103,9 @@ pub async fn apply(
         report,
     ))
     .await;
+    if result.is_ok() {
+        result = remove::remove_services(client, &serving).await;
+    }
     revision.set_outcome(match &result {
         Ok(()) if options.detach => Outcome::Detached,
         Ok(()) => Outcome::Done,

@@ -1,6 +1,6 @@
 //! Finds the protected routes that a deploy would open through a published port. This module does no I/O.
 
-use skep_model::protection::Bypass;
+use skep_model::routes::Bypass;
 use skep_proto::v1::Service;
 
 use crate::{Plan, State};

@@ -6,7 +6,13 @@ use std::{
 };
 
 use skep_client::{Client, resources};
-use skep_model::{labels::Labels, service::container, stack::BY_HAND};
+use skep_model::{
+    labels::Labels,
+    rotation,
+    routes::settings::{password_secrets, rename_passwords},
+    service::container,
+    stack::BY_HAND,
+};
 use skep_proto::{
     skep::{StackRevision, stack_revision::Outcome},
     v1::ServiceSpec,
@@ -81,6 +87,12 @@ pub(crate) fn by_hand(state: &State) -> Option<StackRevision> {
         if let (Some(old), Some(new)) = (container_mut(spec), container(stored.task())) {
             (old.secrets, old.configs) = (new.secrets.clone(), new.configs.clone());
         }
+        rename_passwords(spec, |old| {
+            let mut names = password_secrets(&stored);
+            names
+                .find(|new| rotation::split(new).0 == rotation::split(old).0)
+                .map(str::to_owned)
+        });
     }
     (revision.spec != last.spec).then_some(revision)
 }

@@ -41,13 +41,13 @@ mod replication;
 pub mod retry;
 pub mod rights;
 mod rollout;
+mod routes;
 pub mod rules;
 mod selection;
 mod standby_label;
 pub mod state;
 mod step;
 mod summary;
-mod taken_domains;
 pub mod teardown;
 #[cfg(test)]
 mod tests;

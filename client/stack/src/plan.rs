@@ -22,12 +22,12 @@ use skep_proto::{
 };
 
 use crate::{
-    Error, compare, ownership, replication,
+    Error, compare, ownership, replication, routes,
     rules::{self, Extras, Home},
     standby_label,
     state::{State, forget_login},
     step::{Action, Step, ignore_kept},
-    taken_domains, versions, volumes,
+    versions, volumes,
 };
 
 /// The user's choices.
@@ -182,7 +182,7 @@ impl Plan {
         let shared = |plan: &Self| {
             [
                 plan.port_conflicts(state),
-                taken_domains::conflicts(state, &plan.steps, &left),
+                routes::check(state, &plan.steps, &left, &plan.removed).errors,
             ]
             .concat()
         };
@@ -194,6 +194,10 @@ impl Plan {
                 all.into_iter()
                     .filter(|conflict| !conflicts.contains(conflict)),
             );
+        }
+        if conflicts.is_empty() {
+            plan.warnings
+                .extend(routes::check(state, &plan.steps, &left, &plan.removed).warnings);
         }
         errors.append(&mut conflicts);
         errors.sort();

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use skep_client::Client;
 use skep_compose::{Difference, Files, Problem, Project, Source, Stack};
-use skep_model::{ability::Ability, features, protection::Bypass, service::container};
+use skep_model::{ability::Ability, features, routes::Bypass, service::container};
 use skep_proto::{skep::ClusterImage, v1::ServiceSpec};
 
 use crate::{

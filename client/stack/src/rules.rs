@@ -24,7 +24,9 @@ mod wanted;
 use std::collections::BTreeSet;
 
 use skep_compose::Stack;
-use skep_model::{ability::Ability, compose, features, node, service::is_global};
+use skep_model::{
+    ability::Ability, compose, features, node, routes::proxy::Proxies, service::is_global,
+};
 use skep_proto::v1::{NodeRole, ServiceSpec};
 
 pub(crate) use self::existing::empty_start;
@@ -112,9 +114,11 @@ pub fn obstacle(state: &State, stack: &Stack) -> Option<Obstacle> {
 
 /// Leaves each unchanged service with the rules of Swarm in that form, so that it keeps running. Returns warnings.
 pub fn settle(state: &State, stack: &mut Stack, wishes: &Wishes) -> Vec<String> {
+    let possible = domains::possible_proxies(state, stack);
+    let proxies = Proxies::of(&Vec::from_iter(&possible));
     for spec in stack.specs_mut() {
         // The stored spec has this network too. `complete` reports the error.
-        let _ = domains::connect(state, spec);
+        let _ = domains::connect(state, &proxies, spec);
     }
     let mut kept = Vec::new();
     for service in &mut stack.spec.services {

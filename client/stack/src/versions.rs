@@ -7,7 +7,13 @@ use futures_util::future::try_join_all;
 use skep_client::Client;
 use skep_compose::{Payload, PayloadKind, Stack};
 use skep_model::{
-    cluster_image, reason::Conflict, rotation, service::container, stack::DEPLOYED, team,
+    cluster_image,
+    reason::Conflict,
+    rotation,
+    routes::settings::{password_secrets, rename_passwords},
+    service::container,
+    stack::DEPLOYED,
+    team,
 };
 use skep_proto::{
     skep::ClusterImage,
@@ -207,6 +213,12 @@ pub(crate) fn rename(
     if !errors.is_empty() {
         return Err(Error::mistakes(errors));
     }
+    let declared = Vec::from_iter(
+        stack
+            .payloads
+            .iter()
+            .map(|payload| (payload.kind, payload.spec.annotations().name.clone())),
+    );
     let (mut names, mut new) = (Vec::new(), Vec::<Payload>::new());
     for (mut payload, found) in stack.payloads.drain(..).zip(found) {
         names.push(found.unwrap_or_else(|| {
@@ -242,6 +254,14 @@ pub(crate) fn rename(
         }));
     }
     stack.payloads = new;
+    for spec in stack.specs_mut() {
+        rename_passwords(spec, |name| {
+            let position = declared
+                .iter()
+                .position(|(kind, own)| *kind == PayloadKind::Secret && own == name)?;
+            names.get(position).cloned()
+        });
+    }
     let specs = stack.specs_mut();
     for (_, id, name) in specs.flat_map(references_mut) {
         if let Some(version) = std::mem::take(id)
@@ -257,7 +277,8 @@ pub(crate) fn rename(
 
 /// Returns the kind and the name of each reference.
 pub(crate) fn references(spec: &ServiceSpec) -> impl Iterator<Item = (PayloadKind, &str)> {
-    container(spec.task()).into_iter().flat_map(|it| {
+    let passwords = password_secrets(spec).map(|name| (PayloadKind::Secret, name));
+    let files = container(spec.task()).into_iter().flat_map(|it| {
         let secrets = it
             .secrets
             .iter()
@@ -267,10 +288,11 @@ pub(crate) fn references(spec: &ServiceSpec) -> impl Iterator<Item = (PayloadKin
                 .iter()
                 .map(|it| (PayloadKind::Config, it.config_name.as_str())),
         )
-    })
+    });
+    files.chain(passwords)
 }
 
-/// As [`references`], with the ID before the name.
+/// Returns the kind, the ID and the name of each reference of the container.
 pub(crate) fn references_mut(
     spec: &mut ServiceSpec,
 ) -> Vec<(PayloadKind, &mut String, &mut String)> {

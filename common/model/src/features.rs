@@ -94,6 +94,10 @@ pub const PRIVATE_DOMAINS: Feature = Feature("private-domains");
 /// As a leader, the node sends [notifications](crate::notify) to Discord and Telegram.
 pub const CHATS: Feature = Feature("chats");
 
+/// As a manager, the node gives the proxy all [routes](crate::routes). The node stops a task only when the proxy has
+/// closed its connections to it.
+pub const ROUTES: Feature = Feature("routes");
+
 /// The features of this version.
 pub const ALL: &[Feature] = &[
     MODES,
@@ -121,6 +125,7 @@ pub const ALL: &[Feature] = &[
     HOOKS,
     CHATS,
     PRIVATE_DOMAINS,
+    ROUTES,
 ];
 
 /// Returns the value of [`FEATURES`] for this version.

@@ -2,27 +2,28 @@
 //!
 //! The proxy and its network are ordinary objects with a reserved name. In that network, only the proxy reaches others.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    num::NonZeroU16,
-};
+use std::{collections::BTreeSet, num::NonZeroU16};
 
 use skep_proto::{
     skep::{DomainRecord, HttpsSettings},
     v1::{
-        Annotations, NetworkAttachmentConfig, Service, ServiceSpec, endpoint_spec::ResolutionMode,
+        Annotations, NetworkAttachmentConfig, ServiceSpec, endpoint_spec::ResolutionMode,
         port_config::Protocol,
     },
 };
 
-pub use crate::labels::domain::Domain;
 use crate::{
     compose,
-    labels::{DOMAIN, DOMAIN_PORT, STACK},
+    labels::{
+        DOMAIN, DOMAIN_PORT, STACK,
+        address::{Address, unquote},
+        scoped::Scope,
+    },
     resource::Kind,
     service::is_job,
     team::proxies::{self, Claim, labelled},
 };
+pub use crate::{labels::domain::Domain, team::proxies::domains};
 
 /// The name of the proxy's service, and that of its network.
 pub const PROXY: &str = "skep-https";
@@ -69,36 +70,9 @@ pub fn is_proxy(object: &Annotations) -> bool {
     object.name == PROXY && !object.labels.contains_key(STACK)
 }
 
-/// Returns the domains in the label of a service.
-pub fn domains(spec: &ServiceSpec) -> Vec<Domain> {
+/// Returns the addresses in the label of a service.
+pub fn addresses(spec: &ServiceSpec) -> Vec<Address> {
     DOMAIN.get(&spec.annotations().labels).unwrap_or_default()
-}
-
-/// Whether Traefik reads the labels of a service.
-pub fn has_traefik_labels(spec: &ServiceSpec) -> bool {
-    let enable = spec.annotations().labels.get("traefik.enable");
-    enable.is_some_and(|value| value.eq_ignore_ascii_case("true"))
-}
-
-/// Returns the domains for which the proxy needs certificates, each with its service. Of several services, the oldest
-/// one with the label has it, so a renamed service takes over when the old one is removed.
-pub fn sites<'a>(services: impl Iterator<Item = &'a Service>) -> BTreeMap<Domain, &'a Service> {
-    let mut claims = Vec::new();
-    for service in services {
-        let (spec, created) = (service.spec(), service.meta().created_at);
-        let age = created.map(|time| (time.seconds, time.nanos));
-        let in_rules = has_traefik_labels(spec).then(|| proxies::hosts(spec));
-        for (is_in_rule, names) in [(false, domains(spec)), (true, in_rules.unwrap_or_default())] {
-            let rank = (is_in_rule, age, &service.id);
-            claims.extend(names.into_iter().map(|domain| (rank, domain, service)));
-        }
-    }
-    claims.sort_by_key(|(rank, ..)| *rank);
-    let mut sites = BTreeMap::new();
-    for (_, domain, service) in claims {
-        sites.entry(domain).or_insert(service);
-    }
-    sites
 }
 
 /// Returns the port on which a program with these TCP ports speaks plain HTTP, if that is evident.
@@ -117,13 +91,24 @@ pub fn choose_exposed(texts: &[String]) -> Option<NonZeroU16> {
     choose_port(numbers.filter_map(|number| number.parse().ok()))
 }
 
-/// Returns the port to which the proxy sends the requests for a service.
-pub fn port(spec: &ServiceSpec) -> Option<NonZeroU16> {
+/// Returns the port to which the proxy sends the requests of a scope.
+pub fn port(spec: &ServiceSpec, scope: &Scope) -> Option<NonZeroU16> {
     let published = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     let published = published.filter(|port| port.protocol() == Protocol::Tcp);
-    DOMAIN_PORT
-        .get(&spec.annotations().labels)
-        .or_else(|| choose_port(published.map(|port| port.target_port)))
+    let ports = DOMAIN_PORT.get(&spec.annotations().labels);
+    let chosen = ports.and_then(|ports| Some(ports.at(scope)?.0));
+    chosen.or_else(|| choose_port(published.map(|port| port.target_port)))
+}
+
+/// Gives a port to the requests that have none in the label [`DOMAIN_PORT`].
+pub fn set_default_port(spec: &mut ServiceSpec, port: NonZeroU16) {
+    let labels = &mut spec.annotations_mut().labels;
+    let text = match labels.get(DOMAIN_PORT.name) {
+        Some(scoped) if DOMAIN_PORT.get(labels).is_some() => format!("{port}; {}", unquote(scoped)),
+        Some(_) => return,
+        None => port.to_string(),
+    };
+    labels.insert(DOMAIN_PORT.name.to_owned(), text);
 }
 
 /// Returns the refusal of a service whose port is not known.
@@ -202,7 +187,7 @@ pub fn check_free<'a>(
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::{Timestamp, v1::PortConfig};
+    use skep_proto::v1::PortConfig;
 
     use super::*;
 
@@ -238,36 +223,6 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_service_with_the_label_has_the_domain() {
-        let service = |seconds, label, value| {
-            let mut service = Service {
-                id: format!("s{seconds}"),
-                spec: Some(spec("shop", label, value)),
-                ..Default::default()
-            };
-            service.meta_mut().created_at = Some(Timestamp { seconds, nanos: 0 });
-            service
-        };
-        let services = [
-            service(3, DOMAIN.name, "a.example"),
-            service(2, DOMAIN.name, "a.example"),
-            service(
-                1,
-                RULE,
-                "Host(`a.example`) || Host(`b.example`) || Host(`{{x}}`)",
-            ),
-        ];
-        let sites = sites(services.iter());
-        let owners = sites
-            .iter()
-            .map(|(domain, service)| (domain.as_str(), &*service.id));
-        assert_eq!(
-            Vec::from_iter(owners),
-            [("a.example", "s2"), ("b.example", "s1")]
-        );
-    }
-
-    #[test]
     fn a_port_is_chosen_only_if_it_is_evident() {
         for (ports, chosen) in [
             (&[8000][..], Some(8000)),
@@ -283,7 +238,7 @@ mod tests {
                 ..Default::default()
             });
             spec.endpoint.get_or_insert_default().ports = ports.collect();
-            assert_eq!(port(&spec).map(u16::from), chosen);
+            assert_eq!(port(&spec, &Scope::default()).map(u16::from), chosen);
         }
         let exposed = ["53/udp", "8080/tcp"].map(str::to_owned);
         assert_eq!(choose_exposed(&exposed).map(u16::from), Some(8080));

@@ -1,30 +1,32 @@
 //! All labels with the prefix `skep.`. They carry what SwarmKit's objects have no field for, so every client and stack
 //! file can set them. The tables of `docs/labels.md` come from here.
 
+pub mod address;
 mod devices;
 pub(crate) mod domain;
 mod hooks;
 pub(crate) mod schedule;
+pub mod scoped;
 pub(crate) mod socket;
 pub(crate) mod times;
 pub(crate) mod values;
 
-use std::{
-    collections::BTreeMap, fmt, marker::PhantomData, net::IpAddr, num::NonZeroU16, time::Duration,
-};
+use std::{collections::BTreeMap, fmt, marker::PhantomData, net::IpAddr, time::Duration};
 
 use skep_proto::v1::{Annotations, ServiceSpec};
 
+use self::{
+    address::Address,
+    domain::Domain,
+    schedule::{Concurrency, Missed},
+    scoped::{Allow, Password, Port, Scheme, Scoped},
+    socket::Socket,
+    times::{Times, Zone},
+};
 pub use self::{
     devices::{Device, Size},
     hooks::Hooks,
     values::Value,
-};
-use self::{
-    domain::Domain,
-    schedule::{Concurrency, Missed},
-    socket::Socket,
-    times::{Times, Zone},
 };
 use crate::{
     constraint::Subject,
@@ -82,6 +84,20 @@ impl<T: Value> Label<T> {
     pub fn get(&self, labels: &Labels) -> Option<T> {
         T::parse(labels.get(self.name)?).ok()
     }
+
+    /// Returns the value, or the default if the label is absent.
+    ///
+    /// # Errors
+    /// Says why the value cannot be read.
+    pub fn read(&self, labels: &Labels) -> Result<T, String>
+    where
+        T: Default,
+    {
+        let value = labels.get(self.name).map(|text| T::parse(text)).transpose();
+        value
+            .map(Option::unwrap_or_default)
+            .map_err(|why| format!("label {self}: {why}"))
+    }
 }
 
 impl<T> fmt::Display for Label<T> {
@@ -121,10 +137,20 @@ macro_rules! settings {
 }
 
 settings! {
-    DOMAIN: Vec<Domain> = "skep.domain", Service,
-        "The cluster's proxy serves the service over HTTPS under these domains.";
-    DOMAIN_PORT: NonZeroU16 = "skep.domain.port", Service,
+    DOMAIN: Vec<Address> = "skep.domain", Service,
+        "The cluster's proxy serves the service over HTTPS at these addresses.";
+    DOMAIN_PORT: Scoped<Port> = "skep.domain.port", Service,
         "The container speaks HTTP on this port. A deploy sets it if the file or the image declares the port.";
+    DOMAIN_PROTOCOL: Scoped<Scheme> = "skep.domain.protocol", Service,
+        "With `grpc`, the proxy speaks HTTP/2 without TLS to the container.";
+    DOMAIN_REDIRECT: Vec<Domain> = "skep.domain.redirect", Service,
+        "These domains redirect to the first address of the service.";
+    DOMAIN_PASSWORD: Scoped<Password> = "skep.domain.password", Service,
+        "The proxy asks for a user and a password from this secret.";
+    DOMAIN_ALLOW: Scoped<Allow> = "skep.domain.allow", Service,
+        "The proxy serves only these clients.";
+    OWN_NAMES: Vec<String> = "skep.traefik.own-names", Service,
+        "The proxy looks up these Traefik middlewares and services only in the service's stack. A deploy sets it.";
     REBALANCE: bool = "skep.rebalance", Service,
         "Tasks move, one at a time, to nodes that have joined or returned. This needs the strategy `spread` and no placement preferences.";
     LOST_NODE_GRACE: Duration = "skep.lost-node.grace", Service,

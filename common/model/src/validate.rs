@@ -124,11 +124,15 @@ pub fn labels(spec: &ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), Er
     if let Some(problem) = crate::labels::schedule::problem(spec, stored) {
         return Err(Error::Invalid(problem));
     }
-    let standby = crate::volume::standby::problem;
-    if let Some(problem) =
-        standby(spec).filter(|new| stored.and_then(standby).as_ref() != Some(new))
-    {
-        return Err(Error::Invalid(problem));
+    for check in [
+        crate::volume::standby::problem,
+        crate::routes::settings::mistake,
+    ] {
+        if let Some(problem) =
+            check(spec).filter(|new| stored.and_then(check).as_ref() != Some(new))
+        {
+            return Err(Error::Invalid(problem));
+        }
     }
     fn of_container(spec: &ServiceSpec) -> Option<&Labels> {
         crate::service::container(spec.task()).map(|it| &it.labels)

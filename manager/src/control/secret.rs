@@ -4,6 +4,7 @@ use bytes::Bytes;
 use skep_model::{
     notify::SETTINGS,
     resource::{self, Kind},
+    routes::settings::password_secrets,
     user::PORT_RECORD,
     validate,
 };
@@ -142,8 +143,21 @@ pub(super) async fn remove(
                     secret.spec().annotations().name
                 )));
             }
+            let name = &secret.spec().annotations().name;
+            let is_user = |spec: &&ServiceSpec| {
+                password_secrets(spec).any(|own| own.eq_ignore_ascii_case(name))
+            };
+            let user = tx
+                .find::<Service>(By::All)
+                .map(|service| service.spec())
+                .find(is_user);
+            if let Some(user) = user {
+                let service = &user.annotations().name;
+                return Err(ApiError::invalid(format!(
+                    "secret '{name}' is in use as the password of the service {service}"
+                )));
+            }
             if let Some(purpose) = purpose(tx, &id) {
-                let name = &secret.spec().annotations().name;
                 return Err(ApiError::invalid(format!(
                     "secret '{name}' is in use as {purpose}"
                 )));

@@ -22,8 +22,8 @@ use tokio::{
 
 use crate::{
     failure::{Failure, explain, kind, one_line},
+    file::CHALLENGES,
     renewal,
-    routes::CHALLENGES,
     transport::Transport,
     world::{EMAIL, SERVER, THUMBPRINT, World},
 };

@@ -14,57 +14,66 @@ use tokio::{
 use tracing::warn;
 
 use crate::{
-    barriers::Barriers,
-    routes,
-    world::{self, Local, Reader},
+    file, routers,
+    world::{Local, Reader},
 };
 
-const TICK: Duration = Duration::from_millis(500);
+/// A task that stops waits for the next file.
+const TICK: Duration = Duration::from_millis(100);
+/// After building a file, the publisher pauses for this multiple of the time that it took.
+const PAUSE_FACTOR: u32 = 10;
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// The time after which the file is compared again, although the store has not changed. Certificates expire meanwhile.
 const RECHECK: Duration = Duration::from_secs(10);
 /// The time for which the file outlasts the role of manager. The proxy serves until it is withdrawn.
 const AFTERLIFE: Duration = Duration::from_secs(60);
 
-fn file() -> PathBuf {
+fn path() -> PathBuf {
     Path::new(DIRECTORY).join("routes.yml")
 }
 
-/// A store that is not current, such as one that replays its log, may only fill an empty directory. Blocks.
-fn write(text: &str, is_current: bool) -> io::Result<()> {
-    if fs::read_to_string(file()).is_ok_and(|old| old == text || !is_current) {
+/// Blocks.
+fn write(text: &str) -> io::Result<()> {
+    if fs::read_to_string(path()).is_ok_and(|old| old == text) {
         return Ok(());
     }
     skep_files::create_dir(Path::new(DIRECTORY))?;
-    skep_files::write_volatile(&file(), text.as_bytes())
+    skep_files::write_volatile(&path(), text.as_bytes())
 }
 
 pub(crate) async fn run(local: &impl Fn() -> Option<Local>) {
     let (mut reader, mut index, mut written) = (Reader::default(), None, None::<Instant>);
-    let mut barriers = Barriers::default();
+    let mut pause = TICK;
     loop {
-        sleep(TICK).await;
+        sleep(pause).await;
+        let start = Instant::now();
         let age = written.map(|time| time.elapsed());
+        let known = index;
         let is_news = |local: &Local| {
-            Some(local.snapshot.index()) != index || age.is_none_or(|age| age > RECHECK)
+            Some(local.snapshot.index()) != known || age.is_none_or(|age| age > RECHECK)
         };
-        let wanted = local().filter(is_news).and_then(|local| {
+        let local = local();
+        // A store that replays its log may lack a password that was added since.
+        if local.as_ref().is_some_and(|local| !local.is_current) {
+            continue;
+        }
+        let wanted = local.filter(is_news).and_then(|local| {
             let world = reader.read(&local.snapshot)?;
-            let mut protection = world::protection(&local.snapshot);
-            if local.is_current {
-                protection.barriers =
-                    barriers.update(protection.barriers, Instant::now().into_std());
-            }
-            let text = routes::configuration(&world, &protection);
-            Some((text, local.is_current.then(|| local.snapshot.index())))
+            index = Some(local.snapshot.index());
+            Some(file::configuration(
+                &world,
+                routers::sections(&local.snapshot),
+            ))
         });
+        pause = (start.elapsed() * PAUSE_FACTOR).clamp(TICK, MAX_PAUSE);
         let done = match wanted {
-            Some((text, current)) => {
-                (index, written) = (current, Some(Instant::now()));
-                spawn_blocking(move || write(&text, current.is_some())).await
+            Some(text) => {
+                written = Some(Instant::now());
+                spawn_blocking(move || write(&text)).await
             }
             None if age.is_some_and(|age| age > AFTERLIFE) => {
                 written = None;
-                spawn_blocking(|| fs::remove_file(file())).await
+                spawn_blocking(|| fs::remove_file(path())).await
             }
             None => continue,
         };

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    net::{IpAddr, Ipv4Addr, SocketAddrV4},
+    net::{IpAddr, Ipv4Addr},
     sync::Arc,
     time::SystemTime,
 };
@@ -11,14 +11,12 @@ use skep_client::https::{Certificate, secrets::Content};
 use skep_model::{
     https::{self, Domain, PROXY, SETTINGS},
     labels::{RESTORED, STACK},
-    protection::Protection,
     resource::{self, Record},
-    rights::Rights,
-    team::middlewares::Foreign,
+    routes,
 };
 use skep_proto::{
     Timestamp,
-    skep::{DomainRecord, HttpsSettings, StackRevision, User},
+    skep::{DomainRecord, HttpsSettings},
     v1::{
         Cluster, Network, Node, NodeRole, Resource, Secret, Service, TaskState, node_status::State,
     },
@@ -51,8 +49,6 @@ pub struct Local {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Site {
     pub stack: Option<String>,
-    /// `None` if Traefik finds the service by its own labels, or it has no address yet.
-    pub backend: Option<SocketAddrV4>,
 }
 
 /// A certificate in a secret.
@@ -122,7 +118,7 @@ fn label(secret: &Secret, name: &str) -> String {
         .unwrap_or_default()
 }
 
-fn address(cidr: &str) -> Option<Ipv4Addr> {
+pub(crate) fn address(cidr: &str) -> Option<Ipv4Addr> {
     cidr.split('/').next()?.parse().ok()
 }
 
@@ -130,24 +126,6 @@ fn address(cidr: &str) -> Option<Ipv4Addr> {
 pub(crate) fn settings(snapshot: &Snapshot) -> Option<HttpsSettings> {
     let name = resource::name::<HttpsSettings>(SETTINGS);
     resource::read(snapshot.find::<Resource>(By::name(&name)).next()?).ok()
-}
-
-fn site(domain: &Domain, service: &Service, network_id: &str) -> Site {
-    let spec = service.spec();
-    let mut ips = service
-        .endpoint
-        .iter()
-        .flat_map(|endpoint| &endpoint.virtual_ips);
-    let ip = ips
-        .find(|ip| ip.network_id == network_id)
-        .and_then(|ip| address(&ip.addr));
-    let port = https::port(spec).filter(|_| https::domains(spec).contains(domain));
-    Site {
-        stack: spec.annotations().labels.get(STACK).cloned(),
-        backend: ip
-            .zip(port)
-            .map(|(ip, port)| SocketAddrV4::new(ip, port.get())),
-    }
 }
 
 fn records(snapshot: &Snapshot) -> BTreeMap<Domain, Entry> {
@@ -171,35 +149,6 @@ fn records(snapshot: &Snapshot) -> BTreeMap<Domain, Entry> {
         .collect()
 }
 
-/// Whether a deployer has added this middleware of another stack, which earlier releases have accepted.
-fn is_forbidden(snapshot: &Snapshot, foreign: &Foreign<'_>) -> bool {
-    let Some(stack) = foreign.stack().filter(|_| foreign.is_private) else {
-        return false;
-    };
-    let prefix = resource::name::<StackRevision>(&format!("{stack}/"));
-    let history = snapshot.find::<Resource>(By::name_prefix(&prefix));
-    let Some(author) = foreign.author(history.filter_map(|found| resource::read(found).ok()))
-    else {
-        return false;
-    };
-    let name = resource::name::<User>(&author);
-    let user = snapshot
-        .find::<Resource>(By::name(&name))
-        .find_map(|found| resource::read(found).ok());
-    match user {
-        Some(user) => !foreign.is_readable_by(&Rights::of_user(&author, user)),
-        // The removal of a key must not open the route. An author without a key has the form USER@HOST.
-        None => skep_model::user::check_name(&author).is_ok(),
-    }
-}
-
-/// Returns the protection that Traefik's labels ask for.
-pub(crate) fn protection(snapshot: &Snapshot) -> Protection {
-    let mut specs = Vec::from_iter(snapshot.all::<Service>().map(|service| service.spec()));
-    specs.sort_by_key(|spec| &spec.annotations().name);
-    Protection::of(&specs, |foreign| is_forbidden(snapshot, foreign))
-}
-
 impl Reader {
     /// Returns `None` if HTTPS is not enabled.
     pub fn read(&mut self, snapshot: &Snapshot) -> Option<World> {
@@ -208,7 +157,7 @@ impl Reader {
         let network_id = &networks
             .find(|network| https::is_proxy(network.spec().annotations()))?
             .id;
-        let mut sites = Vec::from_iter(https::sites(
+        let mut sites = Vec::from_iter(routes::sites(
             snapshot.all::<Service>().map(|service| &**service),
         ));
         sites.sort_by_cached_key(|(domain, service)| {
@@ -237,7 +186,10 @@ impl Reader {
             now: Timestamp::from(SystemTime::now()).seconds,
             sites: sites
                 .iter()
-                .map(|(domain, service)| (domain.clone(), site(domain, service, network_id)))
+                .map(|(domain, service)| {
+                    let stack = service.spec().annotations().labels.get(STACK).cloned();
+                    (domain.clone(), Site { stack })
+                })
                 .collect(),
             certificates: self.certificates(snapshot),
             private: Private::read(snapshot),
@@ -331,7 +283,6 @@ impl World {
     pub fn with(domains: &[&str]) -> Self {
         let site = Site {
             stack: Some("shop".to_owned()),
-            backend: "10.0.1.2:8000".parse().ok(),
         };
         Self {
             now: 1000,

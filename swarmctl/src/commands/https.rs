@@ -4,6 +4,7 @@ mod certificates;
 mod enable;
 mod private;
 mod proxy;
+mod routes;
 pub(super) mod status;
 
 use clap::Subcommand;
@@ -23,7 +24,7 @@ use crate::Error;
 #[derive(Debug, Subcommand)]
 pub(crate) enum HttpsCommand {
     Enable(enable::Enable),
-    /// Show each domain, when its certificate expires, and why an order fails
+    /// Show each domain with its certificate, and each route with its protection
     Status,
     /// Order the missing certificates now, without the pause after a failure
     Retry,

@@ -4,9 +4,11 @@ use skep_model::{
     executor::PROCESS_IMAGE,
     https,
     labels::{
-        self, AFFINITIES, COMPOSE, DOMAIN, DOMAIN_PORT, FAILOVER, NETWORK_OF, Owner, PAUSE, SHARED,
-        STACK, STANDBY,
+        self, AFFINITIES, COMPOSE, DOMAIN, DOMAIN_ALLOW, DOMAIN_PASSWORD, DOMAIN_PORT,
+        DOMAIN_PROTOCOL, DOMAIN_REDIRECT, FAILOVER, NETWORK_OF, Owner, PAUSE, SHARED, STACK,
+        STANDBY,
     },
+    routes,
     service::{container, is_job},
     template,
     volume::{anonymous, is_single},
@@ -18,13 +20,17 @@ use skep_proto::v1::{
 use super::{Converter, container_of, view::View};
 use crate::problem::Result;
 
-/// The labels of a service that have had their effect under `labels` in all releases with the rules of Compose.
-const ALWAYS_MOVED: [&str; 5] = [
+/// The labels of a service that no release with the rules of Compose has known without giving them effect under `labels`.
+const ALWAYS_MOVED: [&str; 9] = [
     STANDBY.name,
     PAUSE.name,
     FAILOVER.name,
     DOMAIN.name,
     DOMAIN_PORT.name,
+    DOMAIN_PROTOCOL.name,
+    DOMAIN_REDIRECT.name,
+    DOMAIN_PASSWORD.name,
+    DOMAIN_ALLOW.name,
 ];
 
 /// The parts of the update policy that a file has chosen. A deploy chooses the others.
@@ -70,14 +76,10 @@ impl<'a> Converter<'a> {
             spec.annotations().name.clone(),
             spec.annotations().labels.get(STACK).cloned(),
         );
-        if !https::domains(spec).is_empty()
-            && https::port(spec).is_none()
+        if routes::lacks_port(spec)
             && let Some(port) = https::choose_exposed(&service.texts("expose"))
         {
-            let labels = &mut spec.annotations_mut().labels;
-            labels
-                .entry(DOMAIN_PORT.name.to_owned())
-                .or_insert(port.to_string());
+            https::set_default_port(spec, port);
         }
         let container = container_of(spec);
         for (label, value) in [
@@ -100,17 +102,6 @@ impl<'a> Converter<'a> {
             if mount.r#type() == Type::Volume && mount.source.is_empty() && !mount.readonly {
                 anonymous::keep(mount, &name, stack.as_deref());
             }
-        }
-        let is_routed = |labels: &skep_model::labels::Labels| {
-            labels.keys().any(|label| {
-                label.starts_with("traefik.http.") || label.starts_with("traefik.tcp.")
-            })
-        };
-        if is_routed(&container.labels) && !is_routed(&spec.annotations().labels) {
-            self.context.warn(service.part("labels").problem(
-                "Traefik finds these labels only on its own node; move them to `deploy.labels`, add \
-                 traefik.http.services.NAME.loadbalancer.server.port, and give Traefik --providers.swarm instead of --providers.docker",
-            ));
         }
         Ok(())
     }

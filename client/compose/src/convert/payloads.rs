@@ -2,10 +2,15 @@
 
 use std::{io::ErrorKind, path::Path};
 
-use skep_model::{template::GOLANG, validate};
+use skep_model::{
+    labels::{DOMAIN_PASSWORD, scoped::Password},
+    routes::passwords,
+    template::GOLANG,
+    validate,
+};
 use skep_proto::v1::{
-    ConfigReference, ConfigSpec, Driver, FileTarget, SecretReference, SecretSpec, config_reference,
-    secret_reference,
+    ConfigReference, ConfigSpec, Driver, FileTarget, SecretReference, SecretSpec, ServiceSpec,
+    config_reference, secret_reference,
 };
 
 use super::{Converter, view::View};
@@ -113,6 +118,40 @@ impl<'a> Converter<'a> {
             .items("configs")
             .map(|it| self.reference("configs", it).map(config))
             .collect()
+    }
+
+    /// Adds the secrets that the label [`DOMAIN_PASSWORD`] names, and gives the label their full names.
+    pub(super) fn add_passwords(
+        &mut self,
+        service: View<'a>,
+        spec: &mut ServiceSpec,
+    ) -> Result<()> {
+        let labels = &mut spec.annotations_mut().labels;
+        // The check of the spec reports a label that cannot be read.
+        let is_valid = DOMAIN_PASSWORD.get(labels).is_some();
+        let Some(text) = labels.get_mut(DOMAIN_PASSWORD.name).filter(|_| is_valid) else {
+            return Ok(());
+        };
+        let secrets = self.root.part("secrets");
+        for key in Password::names(text) {
+            let declared = secrets.present(key).ok_or_else(|| {
+                service.problem(format!(
+                    "the label {DOMAIN_PASSWORD} does not name a secret of this file; declare one under `secrets`, with the content USER:PASSWORD"
+                ))
+            })?;
+            if declared.flag("external") {
+                continue;
+            }
+            let position =
+                self.position("secrets", key, |this| this.declared("secrets", declared))?;
+            if !self.missing.contains_key(&position) {
+                passwords::users(&self.payloads[position].spec.data).map_err(|why| {
+                    declared.problem(format!("the secret {key} cannot be a password: {why}"))
+                })?;
+            }
+        }
+        *text = Password::rename(text, |key| Some(secrets.part(key).text("name")));
+        Ok(())
     }
 
     fn reference(&mut self, kind: &'static str, entry: View<'a>) -> Result<Reference> {

@@ -32,7 +32,11 @@ fn a_deploy_finds_the_port_connects_the_service_and_then_changes_nothing() {
     ] {
         let (mut cluster, world) = (with_proxy(), World::default());
         let spec = cluster.deploy(&file(settings), &world).steps.remove(0).spec;
-        assert_eq!(https::port(&spec).map(u16::from), Some(port), "{settings}");
+        assert_eq!(
+            https::port(&spec, &Default::default()).map(u16::from),
+            Some(port),
+            "{settings}"
+        );
         assert_eq!(spec.task().networks.last().unwrap().target, PROXY);
         assert!(
             cluster.deploy(&file(settings), &world).changes_nothing(),

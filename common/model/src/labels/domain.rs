@@ -1,11 +1,7 @@
 //! The names under which the proxy serves a service.
 
-use std::{fmt, num::NonZeroU16, str::FromStr};
+use std::{fmt, str::FromStr};
 
-use super::Value;
-
-/// The largest number of domains in one label.
-const MAX_DOMAINS: usize = 20;
 /// The longest name, and its longest part. The name also becomes that of a resource.
 const MAX_NAME: usize = 200;
 const MAX_PART: usize = 63;
@@ -47,8 +43,10 @@ impl FromStr for Domain {
             "write it in Punycode, with xn--"
         } else if text.starts_with("*.") {
             "name each domain, also with a wildcard certificate"
+        } else if text.contains(':') {
+            "write it without a port; the label skep.domain.port has that of the container"
         } else {
-            "write a name such as shop.example.com, without a scheme, a port or a path"
+            "write a name such as shop.example.com"
         };
         let start = String::from_iter(text.chars().take(MAX_PART));
         Err(format!("{start:?} is not a domain; {remedy}"))
@@ -61,59 +59,9 @@ impl fmt::Display for Domain {
     }
 }
 
-impl Value for Vec<Domain> {
-    const FORM: &'static str = "up to 20 domains, separated by commas";
-
-    fn parse(text: &str) -> Result<Self, String> {
-        match text.split(',').count() {
-            ..=MAX_DOMAINS => text.split(',').map(|name| name.trim().parse()).collect(),
-            _ => Err(format!("a service has at most {MAX_DOMAINS} domains")),
-        }
-    }
-}
-
-impl Value for NonZeroU16 {
-    const FORM: &'static str = "a port";
-
-    fn parse(text: &str) -> Result<Self, String> {
-        let port = text.parse().ok();
-        port.ok_or_else(|| format!("'{text}' is not a port from 1 to 65535"))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_domain_with_odd_characters_is_refused() {
-        let long = format!("{}.example", "a".repeat(64));
-        for text in [
-            "",
-            "localhost",
-            "192.0.2.1",
-            "*.example.com",
-            "https://a.example",
-            "a.example:443",
-            "a.example/x",
-            "a.example.",
-            "a..example",
-            "-a.example",
-            "a_b.example",
-            "a b.example",
-            "bücher.example",
-            "a.example`) || PathPrefix(`/",
-            "{{env `X`}}.example",
-            "a.example\nb",
-            "a.example,",
-            &long,
-            &["a.example"; 21].join(","),
-        ] {
-            assert!(Vec::<Domain>::parse(text).is_err(), "{text}");
-        }
-        let names = Vec::<Domain>::parse("Shop.Example.com, xn--bcher-kva.example").unwrap();
-        assert_eq!(names[0].as_str(), "shop.example.com");
-    }
 
     #[test]
     fn a_wildcard_stands_for_one_part() {

@@ -1,27 +1,29 @@
-//! Traefik's middlewares. Their names are global, so the router of one stack can name the middleware of another.
+//! Traefik's middlewares. The router of one stack can name the middleware of another.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::{skep::StackRevision, v1::ServiceSpec};
 
-use super::proxies::{self, RETRY, Setting};
+use super::proxies::{self, Setting};
 use crate::{
     labels::STACK,
     rights::{Level, Rights},
 };
 
 /// The types that do not decide who has access. The members of a chain count by themselves.
-const OPEN: [&str; 17] = [
+pub(crate) const OPEN: [&str; 20] = [
     "addprefix",
     "buffering",
     "chain",
     "circuitbreaker",
     "compress",
     "contenttype",
+    "encodedcharacters",
     "errors",
     "grpcweb",
     "headers",
     "inflightreq",
+    "passtlsclientcert",
     "ratelimit",
     "redirectregex",
     "redirectscheme",
@@ -29,6 +31,7 @@ const OPEN: [&str; 17] = [
     "replacepathregex",
     "retry",
     "stripprefix",
+    "stripprefixregex",
 ];
 
 /// The parts of labels with which a middleware passes on headers or pages of its stack.
@@ -49,6 +52,8 @@ pub struct Foreign<'a> {
     pub user: &'a ServiceSpec,
     /// Whether it passes on headers or pages of its stack.
     pub is_private: bool,
+    /// Whether the stack has a different middleware with this name. The cluster's proxy then uses that one.
+    pub has_own: bool,
     owner: Option<&'a str>,
 }
 
@@ -81,7 +86,7 @@ impl<'a> Middlewares<'a> {
     }
 
     /// Adds the members of chains, at any depth.
-    pub(crate) fn expand<'b>(&self, names: impl IntoIterator<Item = &'b str>) -> BTreeSet<String> {
+    fn expand<'b>(&self, names: impl IntoIterator<Item = &'b str>) -> BTreeSet<String> {
         let mut pending = Vec::from_iter(names.into_iter().map(str::to_owned));
         let mut found = BTreeSet::new();
         while let Some(name) = pending.pop() {
@@ -94,14 +99,6 @@ impl<'a> Middlewares<'a> {
             }
         }
         found
-    }
-
-    /// Whether a middleware may deny access. An unknown one may.
-    pub(crate) fn may_deny(&self, name: &str) -> bool {
-        let mut types = self
-            .settings(name)
-            .map(|setting| setting.key.split('.').nth(4).unwrap_or_default());
-        name != RETRY && (!self.0.contains_key(name) || types.any(|kind| !OPEN.contains(&kind)))
     }
 
     /// Returns the middlewares of other stacks that a service names. An equal copy in its own stack is not foreign.
@@ -121,6 +118,7 @@ impl<'a> Middlewares<'a> {
                     .expand([name])
                     .iter()
                     .any(|member| self.settings(member).any(is_private)),
+                has_own: own.is_some(),
                 owner: *owner,
             })
         };

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use skep_proto::v1::ServiceSpec;
 
 use crate::{
-    labels::{DOMAIN, domain::Domain},
+    labels::{DOMAIN, DOMAIN_REDIRECT, OWN_NAMES, domain::Domain},
     service::container,
 };
 
@@ -18,7 +18,7 @@ const MAX_RULE: usize = 2000;
 const MATCHERS: [&str; 3] = ["host(", "hostsni(", "hostheader("];
 
 /// The middleware in the routes file that every stack may use.
-pub(super) const RETRY: &str = "skep-retry@file";
+pub const RETRY: &str = "skep-retry@file";
 
 /// Something that only one stack can have.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,10 +72,20 @@ pub fn claims(spec: &ServiceSpec) -> BTreeSet<Claim> {
     claims
 }
 
-/// Returns the claims of the label [`DOMAIN`].
-pub fn labelled(spec: &ServiceSpec) -> BTreeSet<Claim> {
-    let domains = DOMAIN.get(&spec.annotations().labels).unwrap_or_default();
+/// Returns the domains in the labels [`DOMAIN`] and [`DOMAIN_REDIRECT`].
+pub fn domains(spec: &ServiceSpec) -> Vec<Domain> {
+    let labels = &spec.annotations().labels;
+    let addresses = DOMAIN.get(labels).unwrap_or_default();
+    let named = addresses.into_iter().map(|address| address.domain);
+    let mut domains = Vec::from_iter(named.chain(DOMAIN_REDIRECT.get(labels).unwrap_or_default()));
+    let mut seen = BTreeSet::new();
+    domains.retain(|domain| seen.insert(domain.clone()));
     domains
+}
+
+/// Returns the claims of these [`domains`].
+pub fn labelled(spec: &ServiceSpec) -> BTreeSet<Claim> {
+    domains(spec)
         .iter()
         .map(|domain| Claim::Domain(domain.to_string()))
         .collect()
@@ -94,7 +104,7 @@ pub fn hosts(spec: &ServiceSpec) -> Vec<Domain> {
 }
 
 /// Splits a list of Traefik's objects. A name keeps its provider only if that provider does not read labels.
-pub(crate) fn names(list: &str) -> impl Iterator<Item = &str> {
+fn names(list: &str) -> impl Iterator<Item = &str> {
     let names = list
         .split(',')
         .map(str::trim)
@@ -118,6 +128,14 @@ pub fn references(spec: &ServiceSpec) -> BTreeSet<Claim> {
         );
     }
     found
+}
+
+/// Returns the [`references`] that the cluster's proxy looks up only in the stack of a service.
+pub fn own_names(spec: &ServiceSpec) -> BTreeSet<Claim> {
+    let names = OWN_NAMES
+        .get(&spec.annotations().labels)
+        .unwrap_or_default();
+    names.into_iter().map(Claim::Name).collect()
 }
 
 impl Setting {

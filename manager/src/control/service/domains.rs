@@ -1,10 +1,17 @@
 //! The domains of a service.
 
 use skep_model::{
+    features::ROUTES,
     https::{self, PROXY},
-    labels::STACK,
+    labels::{DOMAIN, DOMAIN_PASSWORD, STACK, scoped::Scope},
+    routes::{
+        self, passwords,
+        proxy::Proxies,
+        settings::{self, PROTECTING},
+    },
 };
-use skep_proto::v1::{Service, ServiceSpec};
+use skep_orchestrator::features::managers_without;
+use skep_proto::v1::{Secret, Service, ServiceSpec};
 use skep_store::{By, Tx};
 
 use super::networks;
@@ -26,10 +33,16 @@ pub fn admit(
         )));
     }
     let (domains, network) = (https::domains(spec), networks::find(tx, PROXY));
+    let is_changed = |label: &&str| {
+        own.labels.get(*label) != stored.and_then(|old| old.annotations().labels.get(*label))
+    };
+    let has_new_guard = PROTECTING
+        .iter()
+        .any(|label| is_changed(label) && own.labels.contains_key(*label));
     let Some(network) = network.filter(|network| https::is_proxy(network.spec().annotations()))
     else {
-        return match domains.is_empty() || stored.is_some_and(|old| https::domains(old) == domains)
-        {
+        let is_old = domains.is_empty() || stored.is_some_and(|old| https::domains(old) == domains);
+        return match is_old && !has_new_guard {
             true => Ok(()),
             false => Err(ApiError::FailedPrecondition(https::NOT_ENABLED.to_owned())),
         };
@@ -37,6 +50,17 @@ pub fn admit(
     let others = tx.find::<Service>(By::All).map(|service| service.spec());
     let others = others.filter(|other| other.annotations().name != own.name);
     https::check_free(spec, stored, others).map_err(ApiError::invalid)?;
+    if settings::has_new_labels(spec)
+        && !stored.is_some_and(settings::has_new_labels)
+        && let Some(names) = managers_without(tx.find(By::All), ROUTES)
+    {
+        return Err(ApiError::FailedPrecondition(format!(
+            "the version of swarmd on {names} would misread the labels {DOMAIN}*; upgrade all managers first"
+        )));
+    }
+    if has_new_guard {
+        check_guards(tx, spec, &network.id)?;
+    }
     if domains.is_empty() {
         return Ok(());
     }
@@ -51,11 +75,56 @@ pub fn admit(
             "a service in the network host cannot have a domain",
         ));
     }
-    https::port(spec).ok_or_else(|| {
-        ApiError::invalid(format!(
+    let has_port = |address| https::port(spec, &Scope::from(address)).is_some();
+    if !https::addresses(spec).iter().all(has_port) {
+        return Err(ApiError::invalid(format!(
             "the service has a domain, but {}",
             https::no_port()
-        ))
-    })?;
+        )));
+    }
     https::connect(spec, &network.id).map_err(ApiError::invalid)
+}
+
+/// Fails unless the proxy can apply the password and the allow-list of a service to each of its routes.
+fn check_guards(tx: &Tx, spec: &ServiceSpec, network_id: &str) -> Result<(), ApiError> {
+    for name in settings::password_secrets(spec) {
+        let Some(secret) = tx
+            .find::<Secret>(By::name(name))
+            .next()
+            .map(|secret| secret.spec())
+        else {
+            return Err(ApiError::invalid(format!(
+                "the secret {name} in {DOMAIN_PASSWORD} does not exist; write its full name, as `swarmctl secret ls` shows it"
+            )));
+        };
+        let users = match secret.templating.is_none() && secret.driver.is_none() {
+            true => passwords::users(&secret.data).map(drop),
+            false => Err("it is empty, a template, or from a driver".to_owned()),
+        };
+        users.map_err(|why| {
+            ApiError::invalid(format!("the secret {name} cannot be a password: {why}"))
+        })?;
+    }
+    let proxy = Vec::from_iter(
+        tx.find::<Service>(By::name(PROXY))
+            .map(|proxy| proxy.spec()),
+    );
+    let proxies = Proxies::of(&proxy);
+    let is_attached = spec
+        .task()
+        .networks
+        .iter()
+        .any(|own| own.target == network_id);
+    if https::domains(spec).is_empty() && !is_attached {
+        Err(ApiError::invalid(format!(
+            "a password or an allow-list applies only behind the cluster's proxy; attach the service to the network {PROXY}"
+        )))
+    } else if proxies.has_setting("providers_swarm") && routes::has_traefik_labels(spec, &proxies) {
+        Err(ApiError::FailedPrecondition(format!(
+            "the proxy still reads Traefik's labels itself, and would bypass the password or allow-list; \
+             run `swarmctl https enable`, and remove any Swarm provider that you have configured for {PROXY}"
+        )))
+    } else {
+        Ok(())
+    }
 }

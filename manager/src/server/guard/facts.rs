@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use skep_model::{
     cluster_image, https,
     image::{Reference, without_digest},
+    routes::settings::password_secrets,
     service::container,
     team,
 };
@@ -145,6 +146,13 @@ impl Facts {
             }) {
                 return Err(foreign(kind, id));
             }
+        }
+        let is_own_secret = |name: &&str| {
+            let mut own = self.secrets.iter().map(|secret| &secret.annotations);
+            own.any(|secret| secret.name == *name && self.owns(secret))
+        };
+        if let Some(name) = password_secrets(spec).find(|name| !is_own_secret(name)) {
+            return Err(foreign("secret", name));
         }
         let is_own = |name: &str| {
             let mut all = self.snapshot.all::<Volume>();

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use skep_model::{
+    routes::proxy::Proxies,
     service::service_networks,
     team::{
         self,
@@ -212,31 +213,59 @@ impl Facts {
                 setting.key
             )));
         }
+        self.check_names(spec, stored, &claims)
+    }
+
+    /// Refuses the domains and the Traefik objects of other stacks. `claims` are those of `spec`.
+    fn check_names(
+        &self,
+        spec: &ServiceSpec,
+        stored: Option<&ServiceSpec>,
+        claims: &BTreeSet<Claim>,
+    ) -> Result<(), String> {
+        let specs = Vec::from_iter(self.services.iter().map(Service::spec));
+        let is_scoped = Proxies::of(&specs).has_scoped_names();
+        // The names that a proxy may look up in another stack.
+        let shared = |spec: &ServiceSpec| match is_scoped {
+            true => &proxies::references(spec) - &proxies::own_names(spec),
+            false => proxies::references(spec),
+        };
         // This includes stored labels, because a new image would receive the headers of the middleware.
-        let others = self
-            .services
+        let (own_shared, name) = (shared(spec), &spec.annotations().name);
+        let others = specs
             .iter()
-            .map(Service::spec)
-            .filter(|other| other.annotations().name != spec.annotations().name);
-        if !proxies::references(spec).is_empty()
-            && let Some(foreign) = Middlewares::of(others.chain([spec])).foreign(spec).first()
+            .copied()
+            .filter(|other| other.annotations().name != *name);
+        let foreign = match own_shared.is_empty() {
+            true => Vec::new(),
+            false => Middlewares::of(others.chain([spec])).foreign(spec),
+        };
+        let mut foreign = foreign.into_iter().map(|foreign| foreign.name);
+        if let Some(name) =
+            foreign.find(|name| own_shared.contains(&Claim::Name(format!("middlewares.{name}"))))
         {
             return Err(format!(
-                "another stack has the middleware {}; define one with another name in the labels of {}",
-                foreign.name, self.stack
+                "another stack has the middleware {name}; define one with another name in the labels of {}",
+                self.stack
             ));
         }
-        let new = &claims - &stored.map(proxies::claims).unwrap_or_default();
-        let others = self.other_services().filter(|_| !new.is_empty());
+        let new = claims - &stored.map(proxies::claims).unwrap_or_default();
+        let newly_shared = &own_shared - &stored.map(shared).unwrap_or_default();
+        let others = self
+            .other_services()
+            .filter(|_| !new.is_empty() || !newly_shared.is_empty());
         // A stack may move its own definition to another service, although an admin has shared it.
         let own = self.own_services().filter(|_| !new.is_empty());
         let own = BTreeSet::from_iter(own.flat_map(|own| proxies::claims(own.spec())));
-        match others
-            .flat_map(|other| {
-                &proxies::claims(other.spec()) | &(&proxies::references(other.spec()) - &own)
-            })
-            .find(|claim| new.contains(claim))
-        {
+        let mut taken = others.flat_map(|other| {
+            let mut theirs = proxies::claims(other.spec());
+            theirs.retain(|claim| match claim {
+                Claim::Name(_) if is_scoped => newly_shared.contains(claim),
+                _ => new.contains(claim),
+            });
+            &theirs | &(&(&shared(other.spec()) - &own) & &new)
+        });
+        match taken.next() {
             Some(Claim::Domain(domain)) => Err(format!(
                 "another stack has the domain {domain}; choose another domain"
             )),

@@ -6,9 +6,10 @@ use clap::Args;
 use ipnet::Ipv4Net;
 use skep_client::{Client, https::private, resources, update_service};
 use skep_model::{
-    features::HTTPS,
+    features::{HTTPS, ROUTES},
     https::{self, PROXY, SETTINGS},
     node,
+    routes::proxy::without_socket,
 };
 use skep_proto::{
     skep::HttpsSettings,
@@ -121,7 +122,12 @@ fn is_in(service: &Service, network_id: &str) -> bool {
 /// Fails if the proxy could not work in this cluster.
 fn check(nodes: &[Node], services: &[Service]) -> Result<usize, String> {
     let managers = nodes.iter().filter(|node| node.role() == NodeRole::Manager);
-    if let Some(old) = managers.clone().find(|node| !HTTPS.is_on(node)) {
+    let needed = if services.iter().any(is_proxy) {
+        HTTPS
+    } else {
+        ROUTES
+    };
+    if let Some(old) = managers.clone().find(|node| !needed.is_on(node)) {
         return Err(format!(
             "the manager {} is a Docker engine or has an older swarmd; upgrade or demote it",
             node::name(old)
@@ -190,7 +196,7 @@ impl Enable {
         .await?;
         session.print_warnings(&Vec::from_iter(contact_warning(&settings)))?;
         let service = match services.into_iter().find(is_proxy) {
-            Some(stored) => Box::pin(self.update(client, stored, &network_id)).await?,
+            Some(stored) => Box::pin(self.update(client, stored, &network_id, &nodes)).await?,
             None => {
                 let mut spec = proxy::service(&network_id);
                 container_mut(&mut spec)
@@ -266,12 +272,17 @@ impl Enable {
         client: &Client,
         stored: Service,
         network_id: &str,
+        nodes: &[Node],
     ) -> Result<Service, Error> {
-        if self.image.is_none() && is_in(&stored, network_id) {
+        let mut managers = nodes.iter().filter(|node| node.role() == NodeRole::Manager);
+        let has_all_routes = managers.all(|node| ROUTES.is_on(node));
+        let upgraded =
+            |service: &Service| without_socket(service.spec()).filter(|_| has_all_routes);
+        if self.image.is_none() && is_in(&stored, network_id) && upgraded(&stored).is_none() {
             return Ok(stored);
         }
         let request = async |service: Service| {
-            let mut spec = service.spec().clone();
+            let mut spec = upgraded(&service).unwrap_or_else(|| service.spec().clone());
             if let Some((container, image)) = container_mut(&mut spec).zip(self.image.as_ref()) {
                 container.image.clone_from(image);
             }

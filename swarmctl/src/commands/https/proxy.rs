@@ -3,7 +3,7 @@
 use ipnet::Ipv4Net;
 use skep_model::{
     https::{DIRECTORY, PROXY},
-    labels::DOCKER_SOCKET,
+    routes::proxy::CONSTRAINT,
 };
 use skep_proto::{
     Duration,
@@ -24,7 +24,7 @@ pub(super) const IMAGE: &str = "traefik:3.7";
 const ROUTES: &str = "/etc/skep";
 
 /// Traefik's settings, each without the prefix `TRAEFIK_`. The health check reads them too.
-const SETTINGS: [(&str, &str); 19] = [
+const SETTINGS: [(&str, &str); 17] = [
     ("ENTRYPOINTS_WEB_ADDRESS", ":80"),
     (
         "ENTRYPOINTS_WEB_HTTP_REDIRECTIONS_ENTRYPOINT_TO",
@@ -48,8 +48,6 @@ const SETTINGS: [(&str, &str); 19] = [
     ("PING_MANUALROUTING", "true"),
     ("PROVIDERS_FILE_DIRECTORY", ROUTES),
     ("PROVIDERS_PROVIDERSTHROTTLEDURATION", "100ms"),
-    ("PROVIDERS_SWARM_EXPOSEDBYDEFAULT", "false"),
-    ("PROVIDERS_SWARM_NETWORK", PROXY),
     ("ACCESSLOG", "true"),
     ("LOG_LEVEL", "WARN"),
     ("LOG_NOCOLOR", "true"),
@@ -85,18 +83,17 @@ pub(super) fn network(subnet: Option<Ipv4Net>) -> NetworkSpec {
 
 /// Returns the spec of a new proxy.
 pub(super) fn service(network_id: &str) -> ServiceSpec {
-    let mount = |source: &str, target: &str, is_created: bool| Mount {
+    let routes = Mount {
         r#type: Type::Bind.into(),
-        source: source.to_owned(),
-        target: target.to_owned(),
+        source: DIRECTORY.to_owned(),
+        target: ROUTES.to_owned(),
         readonly: true,
-        bind_options: is_created.then(|| BindOptions {
+        bind_options: Some(BindOptions {
             createmountpoint: true,
             ..Default::default()
         }),
         ..Default::default()
     };
-    let socket = "/var/run/docker.sock";
     let container = ContainerSpec {
         image: IMAGE.to_owned(),
         command: vec!["traefik".to_owned()],
@@ -104,8 +101,7 @@ pub(super) fn service(network_id: &str) -> ServiceSpec {
             .iter()
             .map(|(name, value)| format!("TRAEFIK_{name}={value}"))
             .collect(),
-        labels: [(DOCKER_SOCKET.name.to_owned(), "read-only".to_owned())].into(),
-        mounts: vec![mount(socket, socket, false), mount(DIRECTORY, ROUTES, true)],
+        mounts: vec![routes],
         healthcheck: Some(HealthConfig {
             test: ["CMD", "traefik", "healthcheck"].map(str::to_owned).into(),
             interval: seconds(30),
@@ -115,7 +111,7 @@ pub(super) fn service(network_id: &str) -> ServiceSpec {
         }),
         // Traefik waits ten seconds for open requests.
         stop_grace_period: seconds(15),
-        // Each request has a connection of its own to its service.
+        // During an update, each request has a connection of its own to its service.
         sysctls: [("net.ipv4.tcp_tw_reuse".to_owned(), "1".to_owned())].into(),
         capability_drop: vec!["ALL".to_owned()],
         capability_add: vec!["CAP_NET_BIND_SERVICE".to_owned()],
@@ -142,7 +138,8 @@ pub(super) fn service(network_id: &str) -> ServiceSpec {
     spec.endpoint.get_or_insert_default().ports = vec![port(80), port(443)];
     let task = spec.task_mut();
     task.runtime = Some(Runtime::Container(container));
-    task.placement.get_or_insert_default().constraints = vec!["node.role==manager".to_owned()];
+    task.placement.get_or_insert_default().constraints =
+        ["node.role==manager", CONSTRAINT].map(str::to_owned).into();
     task.networks = vec![NetworkAttachmentConfig {
         target: network_id.to_owned(),
         ..Default::default()

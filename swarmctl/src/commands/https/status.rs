@@ -11,12 +11,19 @@ use skep_client::{
         sites,
     },
 };
-use skep_model::https::is_proxy;
-use skep_proto::{skep::domain_record::Cause, v1::ListServiceStatusesRequest};
+use skep_model::{
+    https::{self, is_proxy},
+    labels::DOMAIN_REDIRECT,
+    routes::Table as Routes,
+};
+use skep_proto::{
+    skep::domain_record::Cause,
+    v1::{ListServiceStatusesRequest, Service},
+};
 use skep_stack::state::all_services;
 use tokio::time::{Instant, sleep};
 
-use super::certificates::names;
+use super::{certificates::names, routes};
 use crate::{
     Error,
     commands::Session,
@@ -56,6 +63,7 @@ pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<()
     super::require_proxy(client).await?;
     let services = all_services(client, None).await?;
     let sites = sites(client, &services).await?;
+    let all_routes = Routes::of_services(services.iter(), &());
     let mut table = Table::new(["DOMAIN", "SERVICE", "CERTIFICATE", "EXPIRES", "STATUS"]);
     for site in &sites {
         let Site {
@@ -84,6 +92,7 @@ pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<()
                 "problem": trouble.as_ref().map(|trouble| &trouble.problem),
                 "remedy": trouble.as_ref().map(|trouble| &trouble.remedy),
                 "attempts": record.attempts, "nextAttempt": next_attempt(site),
+                "routes": routes::rows(&all_routes, Some(domain)),
             });
             writeln!(session.io.out, "{line}")?;
         }
@@ -102,7 +111,13 @@ pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<()
         return Ok(());
     }
     session.print_table(&table)?;
+    session.print_line("")?;
+    session.print_table(&routes::table(routes::rows(&all_routes, None)))?;
     session.io.out.flush()?;
+    let faults = all_routes.faults();
+    let faults =
+        faults.map(|(route, fault)| format!("{}; {}", route.problem(fault), fault.remedy()));
+    session.print_warnings(&Vec::from_iter(faults))?;
     session.print_warnings(&Vec::from_iter(sites.iter().filter_map(warning)))?;
     // The users of stacks see neither the proxy nor these secrets.
     let proxy = services
@@ -140,6 +155,31 @@ pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<()
     super::certificates::print_issuers(session, client).await
 }
 
+/// Returns a sentence for each address of a domain.
+fn places(site: &Site, services: &[Service]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for spec in services.iter().map(Service::spec) {
+        let (name, addresses) = (&spec.annotations().name, https::addresses(spec));
+        let own = addresses
+            .iter()
+            .filter(|address| address.domain == site.domain);
+        lines.extend(own.map(|address| format!("{name} is at https://{address}")));
+        let redirects = DOMAIN_REDIRECT
+            .get(&spec.annotations().labels)
+            .unwrap_or_default();
+        let target = addresses
+            .first()
+            .filter(|_| redirects.contains(&site.domain));
+        lines.extend(
+            target.map(|target| format!("https://{} redirects to https://{target}", site.domain)),
+        );
+    }
+    if lines.is_empty() {
+        lines.push(format!("{} is at https://{}", site.service, site.domain));
+    }
+    lines
+}
+
 /// Prints the addresses of a stack that is behind the proxy. With `waits`, they get time for their first certificates.
 pub(crate) async fn announce(
     session: &mut Session<'_>,
@@ -160,10 +200,9 @@ pub(crate) async fn announce(
         } else {
             ""
         };
-        session.print_line(&format!(
-            "{} is at https://{}{note}",
-            site.service, site.domain
-        ))?;
+        for line in places(site, &services) {
+            session.print_line(&format!("{line}{note}"))?;
+        }
         session.print_warnings(&Vec::from_iter(warning(site)))?;
     }
     Ok(())

@@ -4,7 +4,10 @@
 //! in its place. The objects `db`, `db-v2`, `db-v3` are the versions of `db`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_model::rotation;
+use skep_model::{
+    rotation,
+    routes::settings::{password_secrets, rename_passwords},
+};
 use skep_proto::v1::{
     ListServicesRequest, Service, ServiceSpec, task_spec::Runtime, update_service_request::Rollback,
 };
@@ -59,19 +62,12 @@ impl Rotate {
         let new = latest.successor(&client, annotations.clone(), data).await?;
         session.print_result(&new, &annotations.name)?;
 
-        let old: Vec<_> = versions
-            .iter()
-            .map(|(_, one)| one.id().to_owned())
-            .collect();
+        let old = Vec::from_iter(versions.iter().map(|(_, one)| *one));
         let request = ListServicesRequest::default();
         let services = client.control().list_services(request).await?;
         let services = services.into_inner().services;
         // A deploy can have returned the services to an earlier version.
-        let is_used = |one: &P| {
-            services
-                .iter()
-                .any(|it| uses::<P>(it, &[one.id().to_owned()]))
-        };
+        let is_used = |one: &P| services.iter().any(|it| uses(it, &[one]));
         let used = versions
             .iter()
             .filter(|(_, one)| is_used(one))
@@ -125,19 +121,23 @@ fn version(base: &str, name: &str) -> Option<u64> {
     (own == base).then_some(version)
 }
 
-fn uses<P: Payload>(service: &Service, ids: &[String]) -> bool {
+fn uses<P: Payload>(service: &Service, versions: &[&P]) -> bool {
     let mut spec = service.spec().clone();
-    replace::<P>(&mut spec, ids, ("", "")) > 0
+    replace::<P>(&mut spec, versions, ("", "")) > 0
 }
 
-/// Replaces the references to objects with these `ids`. Returns how many there were.
-fn replace<P: Payload>(spec: &mut ServiceSpec, ids: &[String], new: (&str, &str)) -> usize {
-    let Some(Runtime::Container(container)) = &mut spec.task_mut().runtime else {
-        return 0;
+/// Replaces the references to these versions. Returns how many there were.
+fn replace<P: Payload>(spec: &mut ServiceSpec, versions: &[&P], new: (&str, &str)) -> usize {
+    let is_old = |name: &str| {
+        P::KIND == "secret" && versions.iter().any(|old| old.annotations().name == name)
     };
-    let mut count = 0;
+    let mut count = password_secrets(spec).filter(|name| is_old(name)).count();
+    rename_passwords(spec, |name| is_old(name).then(|| new.1.to_owned()));
+    let Some(Runtime::Container(container)) = &mut spec.task_mut().runtime else {
+        return count;
+    };
     for (id, name) in P::references(container) {
-        if ids.contains(id) {
+        if versions.iter().any(|old| old.id() == id) {
             new.0.clone_into(id);
             new.1.clone_into(name);
             count += 1;

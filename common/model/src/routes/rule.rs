@@ -2,14 +2,40 @@
 
 use std::{fmt, net::IpAddr};
 
-use crate::https::Domain;
+use crate::{
+    https::Domain,
+    labels::{address::Path, scoped::Subnet},
+};
 
 /// The longest rule in bytes, and its deepest nesting.
-const MAX_LENGTH: usize = 16_000;
+pub(super) const MAX_LENGTH: usize = 16_000;
 const MAX_DEPTH: usize = 32;
+
+/// The layer at which the proxy routes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Protocol {
+    /// Requests.
+    Http,
+    /// Connections.
+    Tcp,
+    /// Datagrams.
+    Udp,
+}
+
+impl Protocol {
+    /// Returns its name in labels and in the routes file.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Http => "http",
+            Self::Tcp => "tcp",
+            Self::Udp => "udp",
+        }
+    }
+}
 
 /// A function in a rule. `Debug` gives the name that Traefik expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::upper_case_acronyms)]
 pub(super) enum Matcher {
     Host,
     HostRegexp,
@@ -22,6 +48,16 @@ pub(super) enum Matcher {
     Query,
     QueryRegexp,
     ClientIP,
+    HostSNI,
+    HostSNIRegexp,
+    ALPN,
+}
+
+/// The version of Traefik for which a rule is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Syntax {
+    V2,
+    V3,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,8 +78,12 @@ pub(super) enum Match {
 
 impl Rule {
     /// Returns `None` if the rule is not valid, or too large.
-    pub fn parse(text: &str) -> Option<Self> {
-        let mut parser = (text.len() <= MAX_LENGTH).then_some(Parser { rest: text })?;
+    pub fn parse(text: &str, protocol: Protocol, syntax: Syntax) -> Option<Self> {
+        let mut parser = Parser {
+            rest: (text.len() <= MAX_LENGTH).then_some(text)?,
+            protocol,
+            syntax,
+        };
         let rule = parser.expression(0)?;
         parser.rest.trim().is_empty().then_some(rule)
     }
@@ -51,6 +91,55 @@ impl Rule {
     pub fn of_hosts<'a>(hosts: impl IntoIterator<Item = &'a Domain>) -> Self {
         let call = |host: &Domain| Self::Call(Matcher::Host, vec![host.to_string()]);
         Self::join(Self::Any, hosts.into_iter().map(call).collect())
+    }
+
+    /// Matches a path and the paths below it.
+    pub fn of_path(path: &Path) -> Self {
+        Self::Any(vec![
+            Self::Call(Matcher::Path, vec![path.as_str().to_owned()]),
+            Self::Call(Matcher::PathPrefix, vec![format!("{}/", path.as_str())]),
+        ])
+    }
+
+    pub fn and(self, other: Self) -> Self {
+        match self {
+            Self::All(mut terms) => {
+                terms.push(other);
+                Self::All(terms)
+            }
+            term => Self::All(vec![term, other]),
+        }
+    }
+
+    pub fn except(self, other: Self) -> Self {
+        self.and(Self::Not(Box::new(other)))
+    }
+
+    /// Whether it matches only requests for the domains that it names.
+    pub fn is_bound(&self) -> bool {
+        match self {
+            Self::Call(Matcher::Host | Matcher::HostSNI, names) => {
+                names[0].parse::<Domain>().is_ok()
+            }
+            Self::Call(..) | Self::Not(_) => false,
+            Self::All(rules) => rules.iter().any(Self::is_bound),
+            Self::Any(rules) => rules.iter().all(Self::is_bound),
+        }
+    }
+
+    /// Whether it has a regular expression. Only Traefik can tell for certain that one is valid.
+    pub fn has_regexp(&self) -> bool {
+        match self {
+            Self::Call(matcher, _) => matches!(
+                matcher,
+                Matcher::HostRegexp
+                    | Matcher::PathRegexp
+                    | Matcher::HeaderRegexp
+                    | Matcher::QueryRegexp
+            ),
+            Self::Not(rule) => rule.has_regexp(),
+            Self::All(rules) | Self::Any(rules) => rules.iter().any(Self::has_regexp),
+        }
     }
 
     fn join(operator: fn(Vec<Self>) -> Self, mut operands: Vec<Self>) -> Self {
@@ -104,6 +193,12 @@ impl Rule {
         }
     }
 
+    /// Whether it evidently matches a path of a domain, and all paths below it.
+    pub fn has_prefix(&self, host: &Domain, path: &str) -> bool {
+        let is_match = |path: &str| self.matches(host, Some(path)) == Match::Always;
+        !path.is_empty() && is_match(path) && is_match(&format!("{path}/"))
+    }
+
     pub fn matches(&self, host: &Domain, path: Option<&str>) -> Match {
         let known = |is_match| {
             if is_match {
@@ -115,7 +210,9 @@ impl Rule {
         let operand = |rule: &Self| rule.matches(host, path);
         match self {
             Self::Call(matcher, arguments) => match (matcher, &*arguments[0], path) {
-                (Matcher::Host, name, _) => known(name == "*" || host.matches(name)),
+                (Matcher::Host | Matcher::HostSNI, name, _) => {
+                    known(name == "*" || host.matches(name))
+                }
                 (Matcher::PathPrefix, "/", _) => Match::Always,
                 (Matcher::PathPrefix, prefix, Some(path)) => known(path.starts_with(prefix)),
                 (Matcher::Path, whole, Some(path)) => known(path == whole),
@@ -147,6 +244,8 @@ impl fmt::Display for Rule {
 
 struct Parser<'a> {
     rest: &'a str,
+    protocol: Protocol,
+    syntax: Syntax,
 }
 
 impl Parser<'_> {
@@ -186,7 +285,17 @@ impl Parser<'_> {
         self.rest = rest;
         let rule = match name.trim() {
             "" => self.expression(depth + 1),
-            name => call(name, self.list(",", Self::string)?),
+            name => {
+                let (name, arguments) = (name.to_ascii_lowercase(), self.list(",", Self::string)?);
+                let is_for_tcp = name.starts_with("hostsni") || name == "alpn";
+                if name != "clientip" && is_for_tcp != (self.protocol == Protocol::Tcp) {
+                    return None;
+                }
+                match self.syntax {
+                    Syntax::V2 => old_call(&name, arguments),
+                    Syntax::V3 => call(&name, arguments),
+                }
+            }
         };
         self.take(")").and(rule)
     }
@@ -212,14 +321,17 @@ impl Parser<'_> {
 /// Also accepts the names and the lists of alternatives of version 2.
 fn call(name: &str, mut arguments: Vec<String>) -> Option<Rule> {
     let all = |is_valid: fn(&str) -> bool| arguments.iter().all(|argument| is_valid(argument));
-    let matcher = match (&*name.to_ascii_lowercase(), &arguments[..]) {
-        ("host" | "hostheader" | "hostsni", _) if all(is_host) => Matcher::Host,
+    let matcher = match (name, &arguments[..]) {
+        ("host" | "hostheader", _) if all(is_host) => Matcher::Host,
+        ("hostsni", _) if all(is_host) => Matcher::HostSNI,
+        ("hostsniregexp", _) if all(is_regexp) && all(str::is_ascii) => Matcher::HostSNIRegexp,
+        ("alpn", _) => Matcher::ALPN,
         ("hostregexp", _) if all(is_regexp) && all(str::is_ascii) => Matcher::HostRegexp,
         ("path", _) if all(|path| path.starts_with('/')) => Matcher::Path,
         ("pathprefix", _) if all(|path| path.starts_with('/')) => Matcher::PathPrefix,
         ("pathregexp", _) if all(is_regexp) => Matcher::PathRegexp,
         ("method", _) => Matcher::Method,
-        ("clientip", _) if all(is_subnet) => Matcher::ClientIP,
+        ("clientip", _) if all(|text| text.parse::<Subnet>().is_ok()) => Matcher::ClientIP,
         ("header" | "headers", [_, _]) => Matcher::Header,
         ("headerregexp" | "headersregexp", [_, value]) if is_regexp(value) => Matcher::HeaderRegexp,
         ("query", [key] | [key, _]) if !key.contains('=') => Matcher::Query,
@@ -230,7 +342,7 @@ fn call(name: &str, mut arguments: Vec<String>) -> Option<Rule> {
         Matcher::Header | Matcher::HeaderRegexp | Matcher::Query | Matcher::QueryRegexp => {
             return Some(Rule::Call(matcher, arguments));
         }
-        Matcher::Host => {
+        Matcher::Host | Matcher::HostSNI => {
             for host in &mut arguments {
                 *host = host.trim_end_matches('.').to_ascii_lowercase();
             }
@@ -243,17 +355,58 @@ fn call(name: &str, mut arguments: Vec<String>) -> Option<Rule> {
     Some(Rule::join(Rule::Any, calls.collect()))
 }
 
+/// Translates the calls that have another meaning in version 2.
+fn old_call(name: &str, arguments: Vec<String>) -> Option<Rule> {
+    let patterns = |start: &str, separator: char, end: &str| {
+        let pattern = |text: &String| Some(format!("{start}{}{end}", expand(text, separator)?));
+        arguments.iter().map(pattern).collect::<Option<Vec<_>>>()
+    };
+    let has_template = arguments.iter().any(|text| text.contains('{'));
+    match name {
+        "hostregexp" | "hostsniregexp" => call(name, patterns("(?i)^", '.', "$")?),
+        "path" if has_template => call("pathregexp", patterns("^", '/', "$")?),
+        "pathprefix" if has_template => call("pathregexp", patterns("^", '/', "")?),
+        "query" => {
+            let terms = arguments.iter().map(|pair| match pair.split_once('=')? {
+                (key, value) if value.is_empty() || value.contains('{') => {
+                    let pattern = format!("^{}$", expand(value, '&')?).replace("^$", ".*");
+                    call("queryregexp", vec![key.to_owned(), pattern])
+                }
+                (key, value) => call(name, vec![key.to_owned(), value.to_owned()]),
+            });
+            Some(Rule::join(Rule::All, terms.collect::<Option<_>>()?))
+        }
+        _ => call(name, arguments),
+    }
+}
+
+/// Returns the regular expression for a template such as `/users/{id:[0-9]+}`.
+fn expand(template: &str, separator: char) -> Option<String> {
+    let (mut pattern, mut variable, mut depth) = (String::new(), String::new(), 0_u32);
+    for letter in template.chars() {
+        depth = match letter {
+            '{' => depth + 1,
+            '}' => depth.checked_sub(1)?,
+            _ => depth,
+        };
+        if depth > 0 {
+            variable.push(letter);
+        } else if letter == '}' {
+            pattern += &match std::mem::take(&mut variable).split_once(':') {
+                Some((_, own)) => format!("(?:{own})"),
+                None => format!("[^{separator}]+"),
+            };
+        } else {
+            pattern.extend(r"\.+*?()|[]^$".contains(letter).then_some('\\'));
+            pattern.push(letter);
+        }
+    }
+    (depth == 0).then_some(pattern)
+}
+
 fn is_host(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_*".contains(&byte);
     !text.starts_with('.') && text.bytes().all(is_plain) || text.parse::<IpAddr>().is_ok()
-}
-
-fn is_subnet(text: &str) -> bool {
-    let (address, bits) = text.split_once('/').unwrap_or((text, "0"));
-    matches!(
-        (address.parse(), bits.parse::<u8>()),
-        (Ok(IpAddr::V4(_)), Ok(..=32)) | (Ok(IpAddr::V6(_)), Ok(..=128))
-    )
 }
 
 /// Finds the usual mistakes in a regular expression of Go: globs, look-around, and unbalanced brackets.
@@ -300,7 +453,31 @@ mod tests {
                 r"PathRegexp(`(?i)^/[(]\(`)",
             ),
         ] {
-            assert_eq!(Rule::parse(text).unwrap().to_string(), written);
+            assert_eq!(
+                Rule::parse(text, Protocol::Http, Syntax::V3)
+                    .unwrap()
+                    .to_string(),
+                written
+            );
+        }
+    }
+
+    #[test]
+    fn the_templates_of_version_2_become_regular_expressions() {
+        for (text, written) in [
+            ("HostRegexp(`{a}.b`)", r"HostRegexp(`(?i)^[^.]+\.b$`)"),
+            (
+                "PathPrefix(`/a/{id:[0-9]{2}}`)",
+                "PathRegexp(`^/a/(?:[0-9]{2})`)",
+            ),
+            ("Path(`/a`, `/b`)", "(Path(`/a`) || Path(`/b`))"),
+            (
+                "Query(`a=b`, `c=`)",
+                "(Query(`a`, `b`) && QueryRegexp(`c`, `.*`))",
+            ),
+        ] {
+            let rule = Rule::parse(text, Protocol::Http, Syntax::V2);
+            assert_eq!(rule.unwrap().to_string(), written);
         }
     }
 
@@ -322,9 +499,14 @@ mod tests {
             "PathRegexp(`/(a`)",
             "ClientIP(`10.0.0.0/33`)",
             "Prefix(`/`)",
+            "HostSNI(`a`)",
             &"(".repeat(MAX_LENGTH),
         ] {
-            assert_eq!(Rule::parse(text), None, "{text}");
+            assert_eq!(
+                Rule::parse(text, Protocol::Http, Syntax::V3),
+                None,
+                "{text}"
+            );
         }
     }
 }
