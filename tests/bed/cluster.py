@@ -51,11 +51,11 @@ class Node(Server):
         # The content of /etc/default/swarmd. The daemon chooses its executor itself.
         self.settings = {"SWARM_STATE_DIR": "/var/lib/swarmd", "SWARM_INSECURE_REGISTRY": REGISTRY}
 
-    def api(self, path: str, address: str | None = None) -> Any:
+    def api(self, path: str, address: str | None = None, body: object = None) -> Any:
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(DEADLINE)
             connection.connect(str(self.path(address or self.api_socket)))
-            return request(connection, quote(f"/v1.41/{path}", safe="/?=&"))
+            return request(connection, quote(f"/v1.41/{path}", safe="/?=&"), json.dumps(body) if body else None)
 
     def start_engine(self) -> None:
         if self.has_engine:

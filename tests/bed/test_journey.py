@@ -10,11 +10,11 @@ from typing import Any
 
 from authority import Authority, point, start_names
 from bare import User, newer_programs
+from proxy import LOGIN, PASSWORD, router
 from receivers import Ntfy
 from registry import HERE, SHOP
 from rented import Rented
 from servers import REGISTRY, Bed, Server
-from test_protection import LOGIN, PASSWORD, router
 from visitor import PROTECTED_PATH, Visitor
 from waiting import DEADLINE, FULL, Load, wait
 

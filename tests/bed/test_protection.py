@@ -1,86 +1,15 @@
-"""Passwords and allow-lists with the real Traefik, and what the key of one stack cannot reach."""
+"""Passwords and allow-lists in Traefik's labels, and what the key of one stack cannot reach."""
 
-import hashlib
-import http.client
-import json
 import re
-import ssl
-from base64 import b64encode
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from authority import IMAGE
-from cluster import PROBE_IMAGE, Cluster, lines_with
+from cluster import PROBE_IMAGE, lines_with
+from proxy import LOGIN, PASSWORD, Proxy, admin, router
 from registry import HERE
 from servers import REGISTRY, Bed
 from waiting import Load, wait
-
-PASSWORD = "middlewares.password.basicauth.users=bee:{SHA}" + b64encode(hashlib.sha1(b"honey").digest()).decode()
-LOGIN = {"Authorization": "Basic " + b64encode(b"bee:honey").decode()}
-
-
-def router(name: str, rule: str, middlewares: str = "", **options: object) -> list[str]:
-    options |= {"rule": rule, "middlewares": middlewares}
-    return [f"routers.{name}.{option}={value}" for option, value in options.items() if value]
-
-
-def admin(host: str) -> str:
-    return f"Host(`{host}.example`) && PathPrefix(`/admin`)"
-
-
-class Proxy(Cluster):
-    """One server with the proxy, in a network that a test can fill."""
-
-    def __init__(self, bed: Bed) -> None:
-        super().__init__(bed, "oci", 1)
-        self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self.context.check_hostname, self.context.verify_mode = False, ssl.CERT_NONE
-
-    def enable(self) -> None:
-        self.ctl(f"https enable --detach --no-acme --image {IMAGE} --subnet 10.77.0.0/27")
-        self.ctl("service update --detach --env-add TRAEFIK_PROVIDERS_SWARM_REFRESHSECONDS=1 skep-https")
-        self.ctl("user open")
-        self.manager.run(f"cp {HERE}/mirror.py /run")
-        self.tasks("skep-https")
-
-    def ctl(self, arguments: str, key: str = "") -> str:
-        return self.manager.run(f"{key} swarmctl {arguments} 2>&1")
-
-    def key(self, arguments: str, key: str = "") -> str:
-        """Adds or updates a user, and returns the variable with the new key."""
-        return f"SWARM_KEY='{self.manager.run(f'{key} swarmctl user {arguments} --pipeline')}'"
-
-    def site(self, stack: str, domains: str, traefik: list[str], key: str = "", replicas: int = 1) -> None:
-        """Deploys mirror.py as STACK_web."""
-        labels = [f"traefik.http.{label}" for label in [*traefik, f"services.{stack}.loadbalancer.server.port=8000"]]
-        labels += ["traefik.enable=true", "skep.domain=" + ",".join(f"{name}.example" for name in domains.split())]
-        web = {
-            "image": f"{REGISTRY}/python:3-alpine",
-            "command": ["python3", "/mirror.py"],
-            "configs": ["mirror.py"],
-            "expose": ["8000"],
-            "deploy": {"labels": labels, "replicas": replicas},
-        }
-        file = {"services": {"web": web}, "configs": {"mirror.py": {"file": "mirror.py"}}}
-        self.manager.path(f"/run/{stack}.yaml").write_text(json.dumps(file))
-        self.ctl(f"deploy --detach --name {stack} -f /run/{stack}.yaml", key)
-
-    def get(self, page: str, headers: dict[str, str] | None = None) -> int:
-        """Returns the status of NAME.example/PATH for `NAME/PATH`."""
-        name, _, path = page.partition("/")
-        client = http.client.HTTPConnection(f"{name}.example")
-        connection = self.client.connect(self.manager.address, 443)
-        with self.context.wrap_socket(connection, server_hostname=client.host) as client.sock:
-            client.request("GET", f"/{path}", headers=headers or {})
-            return client.getresponse().status
-
-    def expect(self, statuses: dict[str, int], headers: dict[str, str] | None = None) -> None:
-        def compare() -> bool:
-            assert {page: self.get(page, headers) for page in statuses} == statuses
-            return True
-
-        wait("the routes", compare)
 
 
 @pytest.fixture(scope="module")
@@ -107,8 +36,8 @@ def test_a_protected_page_never_falls_through_to_an_open_route(proxy: Proxy) -> 
         *router("plain", "Host(`plain.example`)"),
         *router("plain-admin", admin("plain"), "password"),
     ]
-    locked = ["whole", "path/admin", "low/admin", "odd/admin", "plain/admin"]
-    refused = {"listed": 403, "client": 404, "denied/admin": 404, "typo/admin": 503, "old": 503}
+    locked = ["whole", "path/admin", "low/admin", "odd/admin", "plain/admin", "old", "older"]
+    refused = {"listed": 403, "client": 404, "denied/admin": 404, "typo/admin": 503}
     public = dict.fromkeys(["whole/public", "denied", "path", "low", "typo", "odd", "plain"], 200)
 
     def visit() -> None:
@@ -117,7 +46,7 @@ def test_a_protected_page_never_falls_through_to_an_open_route(proxy: Proxy) -> 
 
     proxy.expect({"whole": 404})
     with Load(visit, pause=0.1) as load:
-        # Traefik drops the routers while their middleware does not exist, or its service has no task.
+        # The middleware does not exist yet, and the service has no task.
         proxy.site("wiki", "whole listed client denied path low typo old odd", labels, replicas=0)
         proxy.expect(dict.fromkeys(locked, 503))
         proxy.ctl("service scale --detach wiki_web=1")
@@ -127,6 +56,9 @@ def test_a_protected_page_never_falls_through_to_an_open_route(proxy: Proxy) -> 
         proxy.expect(dict.fromkeys(locked, 401) | refused | public)
         proxy.expect(dict.fromkeys(locked, 200), LOGIN)
         proxy.ctl("service scale --detach login_web=0")
+        proxy.expect(dict.fromkeys(locked, 200), LOGIN)
+        # Only Traefik finds this mistake. It drops the routers.
+        proxy.site("login", "login", ["middlewares.password.basicauth.users=nobody"], replicas=0)
         proxy.expect(dict.fromkeys(locked, 503) | public)
         proxy.ctl("service update --detach --label-rm traefik.enable wiki_web")
         proxy.expect({"listed": 503, "plain": 404, "path": 200})
@@ -138,11 +70,13 @@ def test_a_protected_page_never_falls_through_to_an_open_route(proxy: Proxy) -> 
 def test_a_deploy_refuses_a_router_that_cannot_protect_its_route(proxy: Proxy) -> None:
     for labels in [
         router("a", "Host('a.example')", "password"),
-        router("a", admin("a"), "password", entrypoints="https"),
-        router("a", admin("a"), "password", priority=2) + router("b", "Host(`a.example`)", priority=1),
+        router("a", admin("a"), "password", entrypoints="web"),
+        router("a", admin("a"), "password", priority=1) + router("b", admin("a")),
+        router("a", admin("a"), "pasword"),
+        router("a", admin("a"), middleware="password"),
     ]:
         with pytest.raises(ChildProcessError, match="cannot protect its route"):
-            proxy.site("broken", "a", labels)
+            proxy.site("broken", "a", [PASSWORD, *labels])
 
 
 def test_a_published_port_bypasses_a_password_only_with_consent(proxy: Proxy) -> None:
@@ -183,6 +117,21 @@ def test_a_deployer_gets_no_middleware_of_another_stack(proxy: Proxy) -> None:
     proxy.site("blog", "news", [*router("blog", "Host(`news.example`)", "own"), "middlewares.own.compress=true"], key)
     proxy.expect({"news": 200})
     proxy.ctl("stack rm bank blog")
+
+
+def test_stacks_have_their_own_names_and_never_get_each_others(proxy: Proxy) -> None:
+    keys = {stack: proxy.key(f"add {stack}-ci --role deployer --stack {stack}") for stack in ("live", "trial")}
+    definitions = {"live": PASSWORD, "trial": "middlewares.password.headers.customresponseheaders.X-Trial=yes"}
+    routers = {stack: router("web", f"Host(`{stack}.example`)", "password") for stack in keys}
+    for stack, key in keys.items():
+        proxy.site(stack, stack, [definitions[stack], *routers[stack]], key)
+    proxy.expect({"live": 401, "trial": 200})
+    assert "X-Trial" in proxy.ask("trial").headers and "X-Trial" not in proxy.ask("live", LOGIN).headers
+    assert "no label defines the middleware" in proxy.site("live", "live", routers["live"], keys["live"])
+    proxy.expect({"live": 503, "trial": 200})
+    with pytest.raises(ChildProcessError, match="another stack has the middleware password"):
+        proxy.ctl("service update --detach --label-rm skep.traefik.own-names live_web", keys["live"])
+    proxy.ctl("stack rm live trial")
 
 
 def test_a_deployer_runs_no_image_of_another_stack_by_its_id(proxy: Proxy) -> None:
