@@ -18,6 +18,9 @@ const MAX_TEXT: usize = 8192;
 /// The number of characters for two keys and a checksum.
 const KEYS_LENGTH: usize = 91;
 
+/// The characters that mail programs and chats add inside of a long word.
+const ADDED: &str = ">\\\u{ad}\u{200b}\u{200e}\u{200f}\u{2060}\u{feff}";
+
 /// The use of a credential.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -60,7 +63,7 @@ pub enum Unreadable {
     /// Its end is missing.
     #[error("is truncated: its end is missing; copy all of it")]
     Cut,
-    /// Its checksum is wrong.
+    /// Its checksum is wrong, or the text has a second credential.
     #[error("is damaged: a character was changed or added; copy it again")]
     Damaged,
     /// One of its addresses cannot be read.
@@ -92,20 +95,28 @@ impl Credential {
 impl FromStr for Credential {
     type Err = Unreadable;
 
-    /// Ignores blanks and line ends, also inside, where a mail program puts them.
+    /// Finds the credential in a pasted text, such as one in quotes or after `SWARM_KEY=`. Its checksum makes that safe.
+    ///
+    /// Inside of it, this ignores what a mail program or a chat adds: blanks, line ends, `>`, `\` and invisible characters.
     fn from_str(text: &str) -> Result<Self, Unreadable> {
-        let is_kept = |letter: &char| !letter.is_whitespace() && *letter != '\u{feff}';
+        let is_kept = |letter: &char| !letter.is_whitespace() && !ADDED.contains(*letter);
         let text = String::from_iter(text.chars().filter(is_kept).take(MAX_TEXT));
-        let found = Kind::ALL.map(|kind| Some((kind, text.strip_prefix(kind.prefix())?)));
-        let (kind, rest) = found
-            .into_iter()
-            .flatten()
-            .next()
-            .ok_or(Unreadable::Other)?;
-        let (addresses, keys) = rest
+        let lower = text.to_ascii_lowercase();
+        let mut found = Kind::ALL.into_iter().flat_map(|kind| {
+            let starts = lower.match_indices(kind.prefix());
+            starts.map(move |(start, prefix)| (kind, start + prefix.len()))
+        });
+        let (kind, start) = found.next().ok_or(Unreadable::Other)?;
+        if found.next().is_some() {
+            return Err(Unreadable::Damaged);
+        }
+        let is_closing = |letter: char| !letter.is_ascii_alphanumeric() && !"-_".contains(letter);
+        let (addresses, keys) = text[start..]
+            .trim_end_matches(is_closing)
             .split_once('/')
             .filter(|(_, keys)| keys.len() >= KEYS_LENGTH)
             .ok_or(Unreadable::Cut)?;
+        let keys = &keys.as_bytes()[..KEYS_LENGTH];
         let keys = BASE64.decode(keys).unwrap_or_default();
         let (keys, checksum) = keys.split_last_chunk().ok_or(Unreadable::Damaged)?;
         let is_whole = crc32fast::hash(keys) == u32::from_be_bytes(*checksum);
@@ -139,11 +150,20 @@ mod tests {
     }
 
     #[test]
-    fn blanks_and_line_ends_do_no_harm() {
+    fn each_pasted_form_is_read() {
         let text = invitation().text();
         let (start, end) = text.split_at(72);
         for text in [
             text.clone(),
+            format!("\"{text}\""),
+            format!("“{text}”."),
+            format!("<{text}>"),
+            format!("Run `swarmctl login '{text}'` today"),
+            format!("export SWARM_KEY={text} # for CI"),
+            format!("{{\"credential\":\"{text}\",\"name\":\"a\"}}"),
+            format!("> {start}\n> {end}"),
+            format!("{start}\\\n\u{200b}{end}"),
+            text.replacen('s', "S", 1),
             format!("\u{feff}  {text}\r\n\r\n"),
             format!("\t{start}\r\n {end}\u{a0}"),
         ] {
@@ -163,7 +183,11 @@ mod tests {
             let changed = format!("{}{other}{}", &text[..at], &text[at + 1..]);
             assert_eq!(read(&changed), Unreadable::Damaged, "{at}");
         }
-        assert_eq!(read(&format!("{text}.")), Unreadable::Damaged);
+        assert_eq!(read(&format!("{text} {text}")), Unreadable::Damaged);
+        assert_eq!(
+            read(&format!("'{}'", &text[..text.len() - 1])),
+            Unreadable::Cut
+        );
         assert_eq!(read(&text[1..]), Unreadable::Other);
         assert_eq!(read(&text.replace(":4244+", "+")), Unreadable::Address);
     }
