@@ -5,6 +5,8 @@
 
 mod access;
 mod advice;
+mod affected;
+mod causes;
 mod clocks;
 mod copies;
 mod deploys;
@@ -31,6 +33,7 @@ mod sockets;
 #[cfg(test)]
 mod tests;
 mod topic;
+mod users;
 mod volumes;
 
 use std::path::PathBuf;
@@ -111,6 +114,9 @@ fn findings(facts: &Facts) -> Vec<Diagnosis> {
     images::check(facts, &mut findings);
     machine::check(facts, &mut findings);
     receivers::check(facts, &mut findings);
+    users::check(facts, &mut findings);
+    causes::link(facts, &mut findings);
+    affected::add_stacks(facts, &mut findings);
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     findings
 }

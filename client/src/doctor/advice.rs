@@ -1,6 +1,11 @@
 //! The commands that several checks advise.
 
-use skep_model::{labels::STACK, machine, node, reason::Notice};
+use skep_model::{
+    labels::STACK,
+    machine::{self, Pairs},
+    node,
+    reason::Notice,
+};
 use skep_proto::v1::{
     Node, NodeRole, Service, Task, TaskState, node_spec::Availability, node_status::State,
 };
@@ -47,15 +52,50 @@ pub(super) fn start(node: &Node) -> String {
     format!("on {}: systemctl start {unit}", node::name(node))
 }
 
-/// Returns the command that removes nodes. It uses IDs, because a name can be ambiguous.
-pub(super) fn remove(nodes: &[&Node]) -> String {
-    let ids = |only_managers: bool| {
+/// Returns the number of nodes with the name of this one, including itself.
+fn namesakes(facts: &Facts, node: &Node) -> usize {
+    let name = node::name(node);
+    let is_same = |other: &&Node| node::name(other) == name || node::hostname(other) == name;
+    facts.nodes.iter().filter(is_same).count()
+}
+
+/// Returns the name of a node for a command. Only an ambiguous name is replaced by the ID.
+pub(super) fn node_name(facts: &Facts, id: &str) -> String {
+    let node = facts.node(id).filter(|node| namesakes(facts, node) == 1);
+    word(node.map_or(id, node::name))
+}
+
+/// Returns the name of a node's machine for a command. That name, or else the ID of the engine, means both daemons.
+pub(super) fn machine_name(facts: &Facts, node: &Node) -> String {
+    match Pairs::among(&facts.nodes).of(&node.id) {
+        Some(pair) if namesakes(facts, node) == 2 => word(node::name(&pair.swarmd)),
+        Some(pair) => pair.engine.id.clone(),
+        None => node_name(facts, &node.id),
+    }
+}
+
+/// Returns the command that removes nodes.
+pub(super) fn remove(facts: &Facts, nodes: &[&Node]) -> String {
+    let name = |node: &Node| match nodes {
+        // `node demote` refuses the name of a machine whose engine is a manager.
+        [engine, swarmd]
+            if machine::swarmd_id(engine) == Some(&swarmd.id)
+                && engine.spec().desired_role() == NodeRole::Worker
+                && namesakes(facts, node) == 2 =>
+        {
+            machine_name(facts, node)
+        }
+        _ => node_name(facts, &node.id),
+    };
+    let names = |only_managers: bool| {
         let nodes = nodes.iter();
         let nodes =
-            nodes.filter(|it| !only_managers || it.spec().desired_role() == NodeRole::Manager);
-        Vec::from_iter(nodes.map(|it| &*it.id)).join(" ")
+            nodes.filter(|node| !only_managers || node.spec().desired_role() == NodeRole::Manager);
+        let mut names = Vec::from_iter(nodes.map(|node| name(node)));
+        names.dedup();
+        names.join(" ")
     };
-    match (&*ids(true), ids(false)) {
+    match (&*names(true), names(false)) {
         ("", all) => format!("swarmctl node rm {all}"),
         (managers, all) => format!("swarmctl node demote {managers} && swarmctl node rm {all}"),
     }
@@ -67,12 +107,13 @@ pub(super) fn revive(facts: &Facts, node: &Node) -> Option<String> {
     if node.status().state() == State::Down {
         return Some(format!("start {name} ({})", start(node)));
     }
-    // The ID of an engine means both daemons. A `swarmd` alone would start the engine's tasks with other volumes.
-    let engine = node::label(node, machine::ENGINE).and_then(|id| facts.node(id));
-    let engine = engine.filter(|it| machine::swarmd_id(it) == Some(&node.id));
-    let id = &engine.unwrap_or(node).id;
-    (node.spec().availability() != Availability::Active)
-        .then(|| format!("activate {name} (swarmctl node activate {id})"))
+    // A `swarmd` alone would start the engine's tasks with other volumes.
+    (node.spec().availability() != Availability::Active).then(|| {
+        format!(
+            "activate {name} (swarmctl node activate {})",
+            machine_name(facts, node)
+        )
+    })
 }
 
 /// Returns a name or a path for a command. It has quotes only if it needs them.

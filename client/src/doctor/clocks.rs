@@ -50,7 +50,7 @@ pub(super) fn of_tasks(facts: &Facts) -> BTreeMap<&str, i64> {
         }
         skews.insert(&*task.node_id, outside(seen, created, updated));
     }
-    skews.retain(|_, skew| skew.abs() > MAX_SKEW);
+    skews.retain(|id, skew| skew.abs() > MAX_SKEW && facts.node(id).is_some());
     skews
 }
 

@@ -14,7 +14,7 @@ use skep_model::{
 use skep_proto::{Timestamp, skep::Standby, v1::NodeRole};
 
 use super::{
-    advice,
+    advice, affected, causes,
     facts::Facts,
     finding::{Diagnosis, Severity},
     topic::{Kind, Topic},
@@ -58,7 +58,8 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
         backups.partition(|(_, backup)| !backup.error.is_empty());
     let consequence =
         || "If the servers are lost, so is all data since the last backup.".to_owned();
-    for (name, backup) in failed {
+    for (name, backup) in &failed {
+        let first = failed.iter().find(|(_, other)| other.error == backup.error);
         let problem = format!(
             "the last backup of the volume {name} has failed: {}",
             backup.error
@@ -66,7 +67,9 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
         let remedy =
             "fix the cause, and repeat `swarmctl cluster export`, or run its job: swarmctl service run JOB".to_owned();
         findings.push(finding(
-            Kind::Backup.of(name),
+            Kind::Backup
+                .of(name)
+                .caused_by(first.map(|(first, _)| Kind::Backup.of(first))),
             Severity::Warning,
             problem,
             consequence(),
@@ -81,7 +84,9 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
         let problem = format!("the backup of these volumes is late: {}", late.join(", "));
         let remedy = "read the log of the job that runs `swarmctl cluster export`; to end the backups: swarmctl cluster export --forget";
         findings.push(finding(
-            Kind::BackupLate.of(""),
+            Kind::BackupLate
+                .of("")
+                .affecting(affected::of_volumes(facts, &late)),
             Severity::Warning,
             problem,
             consequence(),
@@ -104,13 +109,16 @@ fn failovers(facts: &Facts) -> impl Iterator<Item = Diagnosis> {
         }
     }
     groups.into_iter().map(|((node, seconds), mut names)| {
+        let is_down = facts.down().any(|down| node::name(down) == node);
         names.sort_unstable();
         let (first, time) = (names[0], Timestamp { seconds, nanos: 0 });
         finding(
             Topic {
                 occasion: Some(seconds.to_string()),
                 ..Kind::Failover.of(&format!("{node}/{first}"))
-            },
+            }
+            .without(is_down.then_some(node))
+            .affecting(affected::of_volumes(facts, &names)),
             Severity::Warning,
             format!("the data of {} has failed over from {node}, without its writes after {time}", names.join(", ")),
             format!("Only the old copy on {node} has those writes."),
@@ -154,27 +162,34 @@ fn of_standby(facts: &Facts, standby: &Standby) -> Option<Diagnosis> {
         .as_ref()
         .map(|point| facts.seconds_since(point.time));
     let topic = Kind::Standby.of(first.map_or("", String::as_str));
-    let topic = topic.without(facts.down().next().map(node::name));
+    let stacks = affected::of_services(facts, standby.services.iter().map(String::as_str));
+    let topic = topic
+        .affecting(stacks)
+        .caused_by(absent_target(facts, standby));
     if let (true, Some(age), Some(first)) = (standby.source_is_down, age, first) {
-        let (source, target) = (
-            facts.node_name(&standby.source_node_id),
-            facts.node_name(&standby.node_id),
-        );
+        let source = facts.node(&standby.source_node_id).map(node::name);
+        let target = facts.node_name(&standby.node_id);
         let unaided = match (&standby.max_loss, &*standby.no_failover) {
             (None, _) => String::new(),
             (Some(_), "") => " It fails over automatically within a minute.".to_owned(),
             (Some(_), why) => format!(" It does not fail over automatically: {why}."),
         };
         return Some(finding(
-            topic.without(Some(&source)),
+            topic.without(source),
             Severity::Critical,
-            format!("the data of {services} is on {source}, which is down"),
+            format!(
+                "the data of {services} is on {}, which is down",
+                source.unwrap_or("a removed server")
+            ),
             format!(
                 "It can fail over to {target}, without the writes after a recovery point that is {age} seconds \
                  old.{unaided}"
             ),
             format!(
-                "start {source}, or make sure that it is off and run: swarmctl volume failover {first}"
+                "{}make sure that it is off and run: swarmctl volume failover {first}",
+                source
+                    .map(|source| format!("start {source}, or "))
+                    .unwrap_or_default()
             ),
         ));
     }
@@ -231,6 +246,17 @@ fn of_standby(facts: &Facts, standby: &Standby) -> Option<Diagnosis> {
             format!("fix that cause, or remove the label {FAILOVER}"),
         )
     })
+}
+
+/// Returns the absence of a node that may keep a standby from working.
+fn absent_target(facts: &Facts, standby: &Standby) -> Option<Topic> {
+    let has_no_target = standby.id.is_empty() || standby.node_id == standby.source_node_id;
+    let targets = facts.nodes.iter().filter(|node| {
+        !standby.error.is_empty()
+            && node.id != standby.source_node_id
+            && (has_no_target || node.id == standby.node_id)
+    });
+    facts.down().chain(targets).find_map(causes::absence)
 }
 
 /// Returns the advice for a standby whose syncs fail.

@@ -1,9 +1,10 @@
 //! Checks that the cluster still has the pushed images of its services.
 
-use skep_model::cluster_image;
+use skep_model::{cluster_image, node};
 use skep_proto::v1::node_status::State;
 
 use super::{
+    affected,
     facts::Facts,
     finding::{Diagnosis, Severity},
     topic::Kind,
@@ -34,12 +35,13 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
         let holders: Vec<_> = image
             .node_ids
             .iter()
-            .map(|it| facts.node_name(it))
+            .filter_map(|id| Some(node::name(facts.node(id)?).to_owned()))
             .collect();
         findings.push(Diagnosis {
             severity: Severity::Critical,
             topic: Kind::Image
                 .of(users[0])
+                .affecting(affected::of_services(facts, users.iter().copied()))
                 .without(holders.first().map(String::as_str)),
             problem: format!("no running node stores the image of {}", users.join(", ")),
             consequence: "A task starts only on a node that has run this image before.".to_owned(),

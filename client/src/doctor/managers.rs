@@ -178,13 +178,14 @@ fn quorum(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Diagno
                 format!(
                     "add a manager (swarmctl node promote WORKER, or swarmctl cluster join-token manager), or demote {} (swarmctl node demote {})",
                     facts.node_name(&spare.node_id),
-                    spare.node_id
+                    advice::node_name(facts, &spare.node_id)
                 )
             }),
         });
     }
     for member in dead {
-        let (name, id) = (facts.node_name(&member.node_id), &member.node_id);
+        let name = facts.node_name(&member.node_id);
+        let target = advice::node_name(facts, &member.node_id);
         findings.push(Diagnosis {
             severity: Severity::Warning,
             topic: Kind::SilentManager.of(&name).without(Some(&name)),
@@ -192,7 +193,7 @@ fn quorum(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Diagno
             consequence: "It still counts as a member, so the cluster tolerates one failure less."
                 .to_owned(),
             remedy: format!(
-                "{}. If it is lost: swarmctl node demote {id} && swarmctl node rm {id}",
+                "{}. If it is lost: swarmctl node demote {target} && swarmctl node rm {target}",
                 revive(facts, member)
             ),
         });
@@ -224,7 +225,8 @@ fn lag(facts: &Facts, raft: &GetRaftStatusResponse, findings: &mut Vec<Diagnosis
                 consequence: "It cannot take over when the leader fails. Its disk or its network may be too slow."
                     .to_owned(),
                 remedy: format!(
-                    "read its log (on {name}: journalctl -u swarmd). If it stays slow: swarmctl node demote {id}"
+                    "read its log (on {name}: journalctl -u swarmd). If it stays slow: swarmctl node demote {}",
+advice::node_name(facts, id)
                 ),
             });
         }
@@ -270,7 +272,10 @@ fn root(facts: &Facts, findings: &mut Vec<Diagnosis>) {
             ),
             consequence: "Until the rotation ends, every node trusts the old root CA, too."
                 .to_owned(),
-            remedy: format!("start them, or remove them: {}", advice::remove(&away)),
+            remedy: format!(
+                "start them, or remove them: {}",
+                advice::remove(facts, &away)
+            ),
         });
     }
 }

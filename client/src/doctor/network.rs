@@ -10,7 +10,7 @@ use skep_proto::{
 };
 
 use super::{
-    advice,
+    advice, affected,
     facts::Facts,
     finding::{Diagnosis, Severity},
     proxy_network,
@@ -78,7 +78,11 @@ fn full(facts: &Facts, network: &Network, usage: &SubnetUsage) -> Option<Diagnos
             0 => Severity::Critical,
             _ => Severity::Warning,
         },
-        topic: Kind::NetworkFull.of(name),
+        topic: Kind::NetworkFull
+            .of(name)
+            .affecting(affected::matching(facts, |service| {
+                attachments(service).any(|attachment| attachment.target == network.id)
+            })),
         problem: format!(
             "network {name} uses {} of {total} addresses in {}/{}",
             usage.used, usage.address, usage.prefix_len

@@ -118,7 +118,7 @@ fn state(facts: &Facts, node: &Node, findings: &mut Vec<Diagnosis>) {
                         "{name} has joined again, and its old entry {id} is still there"
                     ),
                     consequence: "The name is ambiguous, so commands need the ID.".to_owned(),
-                    remedy: advice::remove(&[node]),
+                    remedy: advice::remove(facts, &[node]),
                 },
                 false => expired(facts, node).unwrap_or_else(|| down(facts, &[node])),
             });
@@ -137,7 +137,7 @@ fn expired(facts: &Facts, node: &Node) -> Option<Diagnosis> {
             "start it ({}), get a token (swarmctl cluster join-token worker), and bring it back (on {name}: swarmd \
              reconnect --join-token TOKEN MANAGER). If it is lost: {}",
             advice::start(node),
-            advice::remove(&[node])
+            advice::remove(facts, &[node])
         ),
         ..down(facts, &[node])
     })
@@ -161,7 +161,7 @@ fn down(facts: &Facts, nodes: &[&Node]) -> Diagnosis {
         },
         remedy: format!(
             "start it ({start}). If it is lost: {}",
-            advice::remove(nodes)
+            advice::remove(facts, nodes)
         ),
     }
 }

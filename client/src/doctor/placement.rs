@@ -1,5 +1,7 @@
 //! Checks for tasks that do not start, and for global services without a node.
 
+use std::cell::LazyCell;
+
 use skep_model::{
     constraint, node,
     reason::{Obstacle, Waiting, after_removal},
@@ -11,7 +13,7 @@ use skep_proto::{
 };
 
 use super::{
-    advice,
+    advice, causes,
     facts::Facts,
     finding::{Diagnosis, Severity},
     topic::Kind,
@@ -23,8 +25,8 @@ pub(super) const MAX_START_SECONDS: i64 = 60;
 /// A task that finds no node counts as a consequence of one that went down within this many seconds of its creation.
 const SAME_TIME_SECONDS: i64 = 180;
 
-/// The time for a task that waits for the node of its volume. Only an election ends such a wait without help.
-const MAX_VOLUME_SECONDS: i64 = 3;
+/// The time for a task that waits for an absent node, or for the node of its volume. Only an election ends such a wait without help.
+const MAX_NODE_SECONDS: i64 = 3;
 
 pub(super) fn check(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Diagnosis> {
     without_node(facts, service).or_else(|| missing_tasks(facts, service, tasks))
@@ -35,7 +37,7 @@ fn without_node(facts: &Facts, service: &Service) -> Option<Diagnosis> {
     let name = &service.spec().annotations().name;
     Some(Diagnosis {
         severity: Severity::Critical,
-        topic: Kind::Service.of(name).without(facts.down().next().map(node::name)),
+        topic: Kind::Service.of(name).caused_by(causes::of_service(facts, service, &[])),
         problem: format!("the global service {name} waits for {reason}"),
         consequence: "The service runs on no node.".to_owned(),
         remedy: more_nodes(facts, service).unwrap_or_else(|| {
@@ -47,9 +49,11 @@ fn without_node(facts: &Facts, service: &Service) -> Option<Diagnosis> {
 fn missing_tasks(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Diagnosis> {
     let status = facts.statuses.get(&service.id)?;
     let (running, desired) = (status.running_tasks, status.desired_tasks);
+    let lacks_node = LazyCell::new(|| causes::of_service(facts, service, tasks).is_some());
     let waiting = tasks.iter().filter(|task| {
         let limit = match Waiting::of(&task.status().err) {
-            Some(Waiting::Volume { .. }) => MAX_VOLUME_SECONDS,
+            Some(Waiting::Volume { .. }) => MAX_NODE_SECONDS,
+            Some(Waiting::NoNode { .. }) if *lacks_node => MAX_NODE_SECONDS,
             _ => MAX_START_SECONDS,
         };
         task.desired_state() <= TaskState::Running
@@ -69,7 +73,8 @@ fn missing_tasks(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Di
         Some(Waiting::Volume { node, .. } | Waiting::EarlierTask(node)) => node::name(down) == node,
         _ => (facts.seconds_since(down.meta().updated_at) - age).abs() < SAME_TIME_SECONDS,
     });
-    let absent = absent.map(node::name);
+    let cause =
+        causes::of_task(facts, service, task, tasks).or_else(|| absent.and_then(causes::absence));
     let is_replicated = matches!(service.spec().mode, Some(Mode::Replicated(_)));
     let is_full =
         matches!(waiting, Some(Waiting::NoNode { .. })) && (1..desired).contains(&running);
@@ -86,13 +91,13 @@ fn missing_tasks(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Di
         }
         false => format!("swarmctl service ps {name}"),
     });
-    let reason = waiting.map_or_else(|| reason.to_owned(), |waiting| waiting.problem());
+    let reason = waiting.map_or_else(|| reason.to_owned(), |waiting| describe(facts, waiting));
     Some(Diagnosis {
         severity: match running {
             0 => Severity::Critical,
             _ => Severity::Warning,
         },
-        topic: Kind::Service.of(name).without(absent),
+        topic: Kind::Service.of(name).caused_by(cause),
         problem: match reason.as_str() {
             "" if task.status().state() == TaskState::Starting => {
                 format!("{running} of {desired} tasks of {name} run: one has not become healthy")
@@ -111,6 +116,23 @@ fn missing_tasks(facts: &Facts, service: &Service, tasks: &[&Task]) -> Option<Di
         .to_owned(),
         remedy,
     })
+}
+
+/// Returns the reason why a task waits. The scheduler knows only the ID of a removed node, which tells users nothing.
+fn describe(facts: &Facts, mut waiting: Waiting) -> String {
+    if let Waiting::Volume {
+        node: name,
+        obstacle: Obstacle::Left | Obstacle::Lost,
+        ..
+    } = &mut waiting
+        && facts
+            .nodes
+            .iter()
+            .all(|node| node::name(node) != name.as_str())
+    {
+        *name = "a server".to_owned();
+    }
+    waiting.problem()
 }
 
 /// Returns the scheduler's remedy. If the node of the task's volume can take tasks again, that comes first.

@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use skep_model::{labels::STACK, service::is_job};
-use skep_proto::v1::{Service, Task, update_status::UpdateState};
+use skep_proto::v1::{Service, Task, TaskState, update_status::UpdateState};
 
 use super::{
-    advice,
+    advice, causes,
     facts::Facts,
     finding::{Diagnosis, Severity},
     jobs, placement, restarts,
@@ -27,7 +27,15 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     for service in &facts.services {
         let tasks = tasks.remove(&service.id).unwrap_or_default();
         let of_tasks = match is_job(service.spec()) {
-            true => jobs::check(facts, service, &tasks),
+            true => jobs::check(facts, service, &tasks).map(|mut finding| {
+                let pending = tasks.iter().find(|task| {
+                    task.status().state() == TaskState::Pending
+                        && task.desired_state() == TaskState::Complete
+                });
+                let cause = pending.and_then(|task| causes::of_task(facts, service, task, &tasks));
+                finding.topic = finding.topic.caused_by(cause);
+                finding
+            }),
             // A task also waits during the delay before its restart. The failures are the better explanation.
             false => restarts::check(facts, service, &tasks)
                 .or_else(|| placement::check(facts, service, &tasks)),

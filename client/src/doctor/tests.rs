@@ -12,6 +12,8 @@ use skep_proto::{
     },
 };
 
+mod incidents;
+
 use super::{
     facts::Facts,
     finding::{Diagnosis, Severity},
@@ -290,7 +292,7 @@ fn nodes_that_are_down_are_found() {
         down,
         Severity::Warning,
         "host-3 is down",
-        "swarmctl node rm n3",
+        "swarmctl node rm host-3",
     );
 }
 

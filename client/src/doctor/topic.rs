@@ -1,6 +1,6 @@
 //! The kinds and IDs of findings. An ID stays the same while its problem lasts, although the text may change.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 macro_rules! kinds {
     ($($kind:ident = $name:literal, $check:literal, $patience:literal, $meaning:literal;)*) => {
@@ -90,6 +90,8 @@ kinds! {
     Primary = "primary", "volumes", 40, "The copy of a volume that tasks use is missing, differs from its record, or is older than its standby.";
     Damage = "damage", "volumes", 120, "A recovery point differs from its checksums.";
     ForeignWriter = "foreign-writer", "volumes", 0, "A container outside Skep writes to a task's data or to a stale copy.";
+    NodeDrained = "node-drained", "nodes", 40, "Tasks or standbys wait for a node that is drained or paused.";
+    UserKey = "user-key", "users", 0, "The key of a user or a pipeline expires within 14 days, or has expired in the last 14 days.";
 }
 
 /// The subject of a finding, and its relation to others.
@@ -102,9 +104,11 @@ pub struct Topic {
     pub id: String,
     /// The ID of the problem that has caused this one, or else `id`.
     pub incident: String,
+    /// The stacks that it affects. A service outside of any stack stands for itself.
+    pub stacks: BTreeSet<String>,
     /// The name of the node that reports it. While that is not ready, nobody knows whether it has passed.
     pub reporter: Option<String>,
-    /// Differs between two failures with the same ID that each deserve a message. Such a failure needs no confirmation.
+    /// Differs between two failures with the same ID that each deserve a message. Such a failure needs no second check.
     pub occasion: Option<String>,
     /// The time for which it also appears in ordinary work, such as a restart or an upgrade.
     pub patience: Duration,
@@ -121,6 +125,7 @@ impl Kind {
             kind: self,
             incident: id.clone(),
             id,
+            stacks: BTreeSet::new(),
             reporter: None,
             occasion: None,
             patience: self.patience(),
@@ -137,6 +142,18 @@ impl Kind {
 }
 
 impl Topic {
+    /// Returns the name of its object. It is empty for the cluster itself.
+    pub fn object(&self) -> &str {
+        self.id.split_once('/').map_or("", |(_, object)| object)
+    }
+
+    /// Adds stacks that it affects.
+    #[must_use]
+    pub fn affecting(mut self, stacks: impl IntoIterator<Item = String>) -> Self {
+        self.stacks.extend(stacks);
+        self
+    }
+
     /// Makes it a consequence of another problem, if there is one.
     #[must_use]
     pub fn caused_by(self, cause: Option<Self>) -> Self {

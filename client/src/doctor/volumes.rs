@@ -13,7 +13,7 @@ use skep_model::{
 use skep_proto::{skep::LocalVolume, v1::NodeRole};
 
 use super::{
-    advice,
+    advice, affected,
     disks::topic,
     facts::Facts,
     finding::{Diagnosis, Severity},
@@ -38,8 +38,9 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
         .nodes
         .iter()
         .filter(|it| it.role() == NodeRole::Manager && !VOLUMES.is_on(it));
-    let (unaware, ids): (Vec<&str>, Vec<&str>) =
-        unaware.map(|it| (node::name(it), &*it.id)).unzip();
+    let (unaware, targets): (Vec<&str>, Vec<String>) = unaware
+        .map(|it| (node::name(it), advice::node_name(facts, &it.id)))
+        .unzip();
     if !unaware.is_empty() && services().next().is_some() {
         findings.push(warn(
             Kind::OldManagers.of("volumes"),
@@ -51,7 +52,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
             &advice::takeover(facts).unwrap_or_else(|| {
                 format!(
                     "upgrade swarmd on these managers, or demote them: swarmctl node demote {}",
-                    ids.join(" ")
+                    targets.join(" ")
                 )
             }),
         ));
@@ -80,7 +81,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
         .map(|it| &*it.spec().annotations().name)
         .collect();
     if !names.is_empty() {
-        findings.push(warn(Kind::Unbound.of(""),
+        findings.push(warn(Kind::Unbound.of("").affecting(affected::of_services(facts, names.iter().copied())),
             format!("these services are not bound to their volumes: {}", names.join(", ")),
             "If its node is down, drained or paused, a task starts on another one with an empty volume.",
             "swarmctl volume bind",

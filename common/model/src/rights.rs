@@ -194,6 +194,11 @@ impl Rights {
         Some(&self.user.as_ref()?.0)
     }
 
+    /// Returns the record of the user, unless these are the rights of a socket.
+    pub fn record(&self) -> Option<&User> {
+        self.user.as_ref().map(|(_, record)| record)
+    }
+
     /// Whether the caller may do everything.
     pub fn is_full(&self) -> bool {
         self.may(Level::Admin, None)
