@@ -4,6 +4,7 @@ import json
 import shlex
 from typing import Any
 
+import chats
 from registry import HERE
 from servers import Server
 from waiting import wait
@@ -50,6 +51,32 @@ class Hooks:
 
     def bodies(self, name: str) -> list[Any]:
         return [json.loads(line) for line in self.server.path(f"/run/hooks/{name}").read_text().splitlines()]
+
+
+class Chats:
+    """Channels of Discord and Telegram, each with a name. `chats.py` describes their rules."""
+
+    def __init__(self, server: Server) -> None:
+        self.server, self.origin = server, f"http://{server.address}:{chats.PORT}"
+        server.run(f"mkdir {chats.DIRECTORY}")
+        server.start("chats", f"python3 -B {shlex.quote(chats.__file__)}")
+        wait("the chats", lambda: server.run(f"curl --silent --data {{}} {self.origin}") == "{}")
+
+    def discord(self, name: str) -> str:
+        return f"{self.origin}/api/webhooks/1/{name}"
+
+    def telegram(self, name: str, chat: str = chats.CHAT) -> str:
+        return f"'{self.origin}/bot1:{name}/sendMessage?chat_id={chat}'"
+
+    def set_rule(self, name: str, rule: str, value: object) -> None:
+        self.server.path(f"{chats.DIRECTORY}/{name}.{rule}").write_text(str(value))
+
+    def requests(self, name: str) -> list[Any]:
+        return [json.loads(line) for line in self.server.path(f"{chats.DIRECTORY}/{name}").read_text().splitlines()]
+
+    def alerts(self, name: str) -> list[Any]:
+        """Returns the accepted requests after the test."""
+        return [request for request in self.requests(name) if request["status"] == 200][1:]
 
 
 class Ntfy:

@@ -7,12 +7,20 @@ use std::{
 };
 
 use prost::Message as _;
+use reqwest::Url;
 use skep_client::{Client, resources};
+use skep_model::notify::Format;
 use skep_proto::skep::{DeliveryRecord, Receiver, receiver::Kind};
 use tokio::task::spawn_blocking;
 use tracing::{debug, info, warn};
 
-use crate::{courier, line::Receipt, message::Letter, sightings::Told};
+use crate::{
+    courier::{self, Failure},
+    letter::{Letter, Sender},
+    line::{Outcome, Receipt},
+    message::News,
+    sightings::Told,
+};
 
 /// The file with the incidents that a receiver has got during an outage. The manager may restart before their end.
 pub(crate) struct OutageFile(PathBuf);
@@ -47,23 +55,41 @@ pub(crate) struct Delivery {
     pub name: String,
     pub receiver: Receiver,
     pub url: Option<String>,
-    pub letter: Letter,
+    pub news: News,
+    pub sender: Sender,
     pub receipt: Receipt,
     pub outage_file: OutageFile,
 }
 
 impl Delivery {
-    /// Returns `None` if the letter must be sent again.
-    pub async fn run(self, client: Client) -> Option<Receipt> {
+    async fn send(&self) -> Result<(), Failure> {
+        let other = |reason: &str| Failure::Other(reason.to_owned());
+        let format = Format::of(&self.receiver)
+            .ok_or_else(|| other("the leader does not know its kind; upgrade all managers"))?;
+        let url = self
+            .url
+            .as_deref()
+            .ok_or_else(|| other("the secret with its URL was removed; add the receiver again"))?;
+        let url =
+            Url::parse(url).map_err(|error| other(&format!("its URL is not valid: {error}")))?;
+        let letter = |news: &News| Letter::new(news, format, &url, &self.sender);
+        match courier::send(&url, letter(&self.news)).await {
+            // The same texts would be refused at each attempt, and would block all later news.
+            Err(Failure::Refused(status)) if !self.news.is_empty() => {
+                warn!(receiver = self.name, %status, "a receiver refused a notification; sending only its IDs");
+                courier::send(&url, letter(&self.news.without_texts())).await
+            }
+            sent => sent,
+        }
+    }
+
+    pub async fn run(self, client: Client) -> Outcome {
         let (receiver, is_message) = (&self.name, self.receiver.kind() != Kind::Heartbeat);
-        let sent = match &self.url {
-            Some(url) => courier::send(url, self.letter).await,
-            None => Err("the secret with its URL was removed; add the receiver again".to_owned()),
-        };
+        let sent = self.send().await;
         match &sent {
             Ok(()) if is_message => info!(receiver, "sent a notification"),
             Ok(()) => debug!(receiver, "sent a heartbeat"),
-            Err(error) => warn!(receiver, error, "cannot notify a receiver"),
+            Err(error) => warn!(receiver, %error, "cannot notify a receiver"),
         }
         match self.receipt.clone() {
             Receipt::Outage(told) if sent.is_ok() => {
@@ -76,8 +102,8 @@ impl Delivery {
             Receipt::Stored(new) => {
                 let note = |record: &mut DeliveryRecord| {
                     let old = record.clone();
-                    (record.tests, record.error) =
-                        (new.tests, sent.clone().err().unwrap_or_default());
+                    let error = sent.as_ref().err().map(Failure::to_string);
+                    (record.tests, record.error) = (new.tests, error.unwrap_or_default());
                     if sent.is_ok() && is_message {
                         (record.told, record.sent_at) = (new.told, Some(SystemTime::now().into()));
                     }
@@ -85,11 +111,16 @@ impl Delivery {
                 };
                 let noted =
                     resources::change_if(&client, &self.receiver.secret_id, None, note).await;
-                noted
-                    .inspect_err(|error| warn!(receiver, %error, "cannot record a notification"))
-                    .ok()?;
+                if let Err(error) = noted {
+                    warn!(receiver, %error, "cannot record a notification");
+                    return Outcome::Failed;
+                }
             }
         }
-        sent.is_ok().then_some(self.receipt)
+        match sent {
+            Ok(()) => Outcome::Delivered(self.receipt),
+            Err(Failure::RateLimited(pause)) => Outcome::RateLimited(pause),
+            Err(_) => Outcome::Failed,
+        }
     }
 }

@@ -3,8 +3,8 @@
 //! It runs beside each manager, as a client of its control API. The leader examines the cluster regularly. Without a
 //! leader, each manager reports that. The store is read directly for the URLs, which the API does not return.
 //!
-//! - `sightings` decides what is news to a receiver, `line` when it gets that, and `message` gives it the form of each
-//!   kind. These are pure.
+//! - `sightings` decides what is news to a receiver, and `line` when it gets that. `message` puts it into words, and
+//!   `letter` into the format of each receiver. These are pure.
 //! - `courier` sends it, and `delivery` records that. `stored` reads the store, and `notifier` joins the parts.
 //!
 //! # Rules
@@ -15,6 +15,7 @@
 
 mod courier;
 mod delivery;
+mod letter;
 mod line;
 mod message;
 mod metrics;

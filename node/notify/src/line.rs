@@ -13,6 +13,9 @@ use crate::{
 const HEARTBEAT: Duration = Duration::from_secs(60);
 /// The pause after a failed delivery.
 const RETRY: Duration = Duration::from_secs(30);
+/// The bounds of a pause that a receiver asks for.
+const MIN_PAUSE: Duration = Duration::from_secs(2);
+const MAX_PAUSE: Duration = Duration::from_secs(3600);
 
 /// The findings and mutes from which this manager chooses a letter.
 pub(crate) struct View<'a> {
@@ -31,6 +34,14 @@ pub(crate) enum Receipt {
     Stored(DeliveryRecord),
     /// The letter is about an outage, in which the store takes no write.
     Outage(Told),
+}
+
+/// The end of an errand.
+pub(crate) enum Outcome {
+    Delivered(Receipt),
+    /// The receiver asks for a pause of this length.
+    RateLimited(Duration),
+    Failed,
 }
 
 /// A letter that is due. Without news, it is a test or a heartbeat.
@@ -58,12 +69,14 @@ impl Line {
         }
     }
 
-    /// Notes the end of an errand. `None` if it has failed.
-    pub fn finish(&mut self, receipt: Option<Receipt>, now: Instant) {
-        match receipt {
-            Some(Receipt::Outage(told)) => self.outage = told,
-            Some(Receipt::Stored(_)) => {}
-            None => self.quiet_until = now + RETRY,
+    pub fn finish(&mut self, outcome: Outcome, now: Instant) {
+        match outcome {
+            Outcome::Delivered(Receipt::Outage(told)) => self.outage = told,
+            Outcome::Delivered(Receipt::Stored(_)) => {}
+            Outcome::RateLimited(pause) => {
+                self.quiet_until = now + pause.clamp(MIN_PAUSE, MAX_PAUSE)
+            }
+            Outcome::Failed => self.quiet_until = now + RETRY,
         }
     }
 
@@ -163,7 +176,12 @@ mod tests {
             if let (Receipt::Stored(record), true) = (&receipt, arrives) {
                 self.record = record.clone();
             }
-            self.line.finish(arrives.then_some(receipt), view.now);
+            let outcome = if arrives {
+                Outcome::Delivered(receipt)
+            } else {
+                Outcome::Failed
+            };
+            self.line.finish(outcome, view.now);
             let opened = news
                 .findings
                 .iter()
@@ -186,6 +204,18 @@ mod tests {
         assert_eq!(manager.sends(33, true).unwrap(), "");
         assert_eq!(manager.sends(34, true).unwrap(), "+disk");
         assert_eq!(manager.sends(99, true), None);
+    }
+
+    #[test]
+    fn a_receiver_gets_the_pause_that_it_asks_for_within_bounds() {
+        for (asked, pause) in [(0, 2), (90, 90), (u64::MAX, 3600)] {
+            let mut manager = Manager::new(Kind::Json);
+            manager.leading = Some(found(&[doctor::Kind::Disk]));
+            let outcome = Outcome::RateLimited(Duration::from_secs(asked));
+            manager.line.finish(outcome, manager.start);
+            assert_eq!(manager.sends(pause - 1, true), None);
+            assert_eq!(manager.sends(pause, true).unwrap(), "+disk");
+        }
     }
 
     #[test]

@@ -1,61 +1,141 @@
-//! The form of a message for each kind of receiver. This module does no I/O.
+//! The title and the text of a message. This module does no I/O.
 
-use serde_json::{Value, json};
-use skep_client::doctor::{self, Diagnosis, Severity};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use skep_client::doctor::{Diagnosis, Kind, Severity};
 use skep_model::reason::Notice;
-use skep_proto::skep::receiver::Kind;
 
 /// The length of each text of a finding, in bytes.
 const MAX_TEXT: usize = 600;
-/// The length of the title, and of the whole text for people. ntfy turns more than 4096 bytes into an attachment.
-const MAX_TITLE: usize = 150;
-const MAX_BODY: usize = 3800;
-/// The number of findings and of resolved incidents in JSON.
-const MAX_LISTED: usize = 100;
+/// The length of a list of names, and of a problem that is only mentioned, in bytes.
+const MAX_PHRASE: usize = 240;
+/// The length of a text without its last lines, in bytes after escaping. Discord has the lowest limit: 2,000 characters.
+const MAX_BODY: usize = 1600;
+/// The number of incidents of one kind that a text describes.
+const MAX_ALIKE: usize = 3;
 
 /// The findings and the resolved incidents that a receiver has not got yet.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct News {
+    /// Those of one incident follow each other, with the cause first.
     pub findings: Vec<Diagnosis>,
     pub resolved: Vec<Resolved>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Resolved {
     pub id: String,
     pub problem: String,
-}
-
-/// The origin of a message.
-pub(crate) struct Sender {
-    pub cluster_id: String,
-    pub manager: String,
-}
-
-/// A request without its URL.
-#[derive(Debug, Default)]
-pub(crate) struct Letter {
-    /// `None` for a request with the method GET.
-    pub body: Option<String>,
-    pub content_type: &'static str,
-    pub query: Vec<(&'static str, String)>,
+    pub stacks: BTreeSet<String>,
 }
 
 fn cut(text: &str, bytes: usize) -> String {
-    let plain = text.replace(char::is_control, " ");
-    match plain.len() > bytes {
-        true => format!("{}…", &plain[..plain.floor_char_boundary(bytes)]),
-        false => plain,
+    match text.len() > bytes {
+        true => format!("{}…", &text[..text.floor_char_boundary(bytes)]),
+        false => text.to_owned(),
     }
 }
 
 /// Returns a text as one line of limited length. It may come from a task, whose output can have secrets.
 pub(crate) fn shorten(text: &str) -> String {
+    let line = |text: &str| cut(&text.replace(char::is_control, " "), MAX_TEXT);
     match Notice::FailedChecks.before(text) {
-        Some(before) => {
-            cut(before, MAX_TEXT) + "checks failed; `swarmctl doctor` shows their output"
+        Some(before) => line(before) + "checks failed; `swarmctl doctor` shows their output",
+        None => line(text),
+    }
+}
+
+fn phrase(text: &str) -> String {
+    cut(&shorten(text), MAX_PHRASE)
+}
+
+/// Joins as many names as fit, and counts the others.
+fn list(names: &[&str]) -> String {
+    let mut length = 0;
+    let fitting = names.iter().take_while(|name| {
+        length += name.len() + 2;
+        length <= MAX_PHRASE
+    });
+    let shown = Vec::from_iter(fitting.map(|name| shorten(name)));
+    match names.len() - shown.len() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+/// Returns the words with which a title or a paragraph begins.
+fn subject(stacks: &BTreeSet<String>) -> String {
+    match stacks.is_empty() {
+        true => "Skep".to_owned(),
+        false => list(&Vec::from_iter(stacks.iter().map(String::as_str))),
+    }
+}
+
+/// Returns the stacks that any of the findings affects.
+pub(crate) fn stacks(findings: &[Diagnosis]) -> BTreeSet<String> {
+    findings
+        .iter()
+        .flat_map(|finding| finding.topic.stacks.clone())
+        .collect()
+}
+
+pub(crate) fn severity(findings: &[Diagnosis]) -> Option<Severity> {
+    findings.iter().map(|finding| finding.severity).max()
+}
+
+/// Findings with one cause, which is the first.
+struct Incident<'a>(&'a [Diagnosis]);
+
+impl Incident<'_> {
+    /// Returns the cause. A failover is named too, because it has lost writes.
+    fn problem(&self) -> String {
+        let (cause, failover) = (&self.0[0], Kind::Failover);
+        let has_failed_over = self.0.iter().any(|finding| finding.topic.kind == failover);
+        match has_failed_over && cause.topic.kind != failover {
+            true => shorten(&cause.problem) + "; data has failed over",
+            false => shorten(&cause.problem),
         }
-        None => cut(text, MAX_TEXT),
+    }
+
+    fn heading(&self, problem: &str) -> String {
+        let severity = severity(self.0).map_or("", Severity::word);
+        let (subject, id) = (subject(&stacks(self.0)), phrase(&self.0[0].topic.id));
+        format!("{subject}: {problem} ({severity}) [{id}]")
+    }
+
+    /// Describes the cause with its remedy, and one consequence of each kind.
+    fn paragraph(&self) -> String {
+        let cause = &self.0[0];
+        let mut lines = vec![self.heading(&self.problem()), shorten(&cause.consequence)];
+        let mut remedies = vec![&cause.remedy];
+        let mut kinds = BTreeMap::<&str, Vec<&Diagnosis>>::new();
+        for finding in &self.0[1..] {
+            kinds
+                .entry(finding.topic.kind.name())
+                .or_default()
+                .push(finding);
+        }
+        for alike in kinds.values() {
+            let first = alike[0];
+            let others = Vec::from_iter(alike[1..].iter().map(|other| other.topic.object()));
+            lines.push(match others.is_empty() {
+                true => format!("- {}", phrase(&first.problem)),
+                false => format!("- {}; likewise {}", phrase(&first.problem), list(&others)),
+            });
+            // Only these need a decision about data, which the remedy of the cause does not make.
+            if matches!(first.topic.kind, Kind::Standby | Kind::Failover) {
+                remedies.push(&first.remedy);
+            }
+        }
+        lines.extend(
+            remedies
+                .iter()
+                .map(|remedy| format!("-> {}", shorten(remedy))),
+        );
+        lines.join("\n")
     }
 }
 
@@ -64,178 +144,175 @@ impl News {
         self.findings.is_empty() && self.resolved.is_empty()
     }
 
-    /// Returns the request for a kind of receiver. Without news, it is a test.
-    pub fn letter(&self, kind: Kind, sender: &Sender) -> Letter {
-        let (title, text) = (self.title(), self.text(sender));
-        let as_json = |value: Value| Letter {
-            body: Some(value.to_string()),
-            content_type: "application/json",
-            query: Vec::new(),
-        };
-        match kind {
-            Kind::Heartbeat => Letter::default(),
-            Kind::Json => as_json(self.json(sender, &title, &text)),
-            // These three characters would make links and mentions.
-            Kind::Slack => as_json(json!({
-                "text": text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"),
-                "mrkdwn": false,
-                "unfurl_links": false,
-            })),
-            Kind::Ntfy => {
-                let (priority, tag) = match self.severity() {
-                    Some(Severity::Critical) => ("high", "rotating_light"),
-                    Some(Severity::Warning) => ("default", "warning"),
-                    None => ("default", "white_check_mark"),
-                };
-                Letter {
-                    body: Some(text),
-                    content_type: "text/plain; charset=utf-8",
-                    query: vec![
-                        ("title", title),
-                        ("priority", priority.into()),
-                        ("tags", tag.into()),
-                    ],
-                }
-            }
+    /// Returns the same news with only names and IDs, for a receiver that has refused its texts.
+    pub fn without_texts(&self) -> Self {
+        let mut news = self.clone();
+        for finding in &mut news.findings {
+            finding.problem = "a problem".to_owned();
+            finding.consequence = "This receiver has refused its description.".to_owned();
+            finding.remedy = "swarmctl doctor".to_owned();
+        }
+        for resolved in &mut news.resolved {
+            resolved.problem = "a problem".to_owned();
+        }
+        news
+    }
+
+    /// Returns the incidents, the worst first.
+    fn incidents(&self) -> Vec<Incident<'_>> {
+        let groups = self
+            .findings
+            .chunk_by(|one, next| one.topic.incident == next.topic.incident);
+        let mut incidents = Vec::from_iter(groups.map(Incident));
+        incidents.sort_by_key(|incident| Reverse(severity(incident.0)));
+        incidents
+    }
+
+    /// Returns the stacks with new problems. Without any new problem, it returns those with resolved ones.
+    pub fn stacks(&self) -> BTreeSet<String> {
+        match self.findings.is_empty() {
+            true => self
+                .resolved
+                .iter()
+                .flat_map(|ended| ended.stacks.clone())
+                .collect(),
+            false => stacks(&self.findings),
         }
     }
 
-    fn severity(&self) -> Option<Severity> {
-        self.findings.iter().map(|finding| finding.severity).max()
-    }
-
-    fn title(&self) -> String {
-        let title = match (self.findings.first(), self.resolved.first()) {
-            (Some(first), _) => {
-                // A dead server matters because of the services that it takes down.
-                let mut others = self.findings[1..].iter();
-                let service = others.find(|other| other.topic.kind == doctor::Kind::Service);
-                let problems = [first].into_iter().chain(service);
-                format!(
-                    "Skep: {}",
-                    Vec::from_iter(problems.map(|finding| shorten(&finding.problem))).join("; ")
-                )
-            }
-            (None, Some(resolved)) => format!("Skep, resolved: {}", resolved.problem),
-            (None, None) => "Skep: a test".to_owned(),
+    pub fn title(&self) -> String {
+        let (problem, more) = match (&self.incidents()[..], &self.resolved[..]) {
+            ([first, others @ ..], _) => (first.problem(), others.len()),
+            ([], [first, others @ ..]) => (format!("resolved: {}", first.problem), others.len()),
+            ([], []) => ("a test".to_owned(), 0),
         };
-        cut(&title, MAX_TITLE)
+        let title = format!(
+            "{}: {}",
+            subject(&self.stacks()),
+            cut(&problem, MAX_PHRASE / 2)
+        );
+        match more {
+            0 => title,
+            more => format!("{title} (and {more} more)"),
+        }
     }
 
-    fn text(&self, sender: &Sender) -> String {
-        let findings = self.findings.iter().map(|finding| {
-            let [id, problem, consequence, remedy] = texts(finding);
+    /// Returns the paragraphs of the text, and the number of incidents that have none.
+    fn paragraphs(&self) -> (Vec<String>, usize) {
+        let (incidents, mut paragraphs, mut omitted) = (self.incidents(), Vec::new(), 0);
+        let subject_of_all = subject(&self.stacks());
+        match (incidents.len(), self.resolved.len()) {
+            (0, 0) => paragraphs.push("This is a test. Findings will arrive here.".to_owned()),
+            (0, count @ 2..) => {
+                paragraphs.push(format!("{subject_of_all}: {count} problems are resolved"))
+            }
+            (count @ 2.., _) => paragraphs.push(format!("{subject_of_all}: {count} problems")),
+            _ => {}
+        }
+        let mut counts = BTreeMap::<&str, usize>::new();
+        for incident in &incidents {
+            let count = counts.entry(incident.0[0].topic.kind.name()).or_default();
+            match *count {
+                0 => paragraphs.push(incident.paragraph()),
+                1..MAX_ALIKE => paragraphs.push(incident.heading(&phrase(&incident.problem()))),
+                _ => omitted += 1,
+            }
+            *count += 1;
+        }
+        paragraphs.extend(self.resolved.iter().map(|ended| {
             format!(
-                "{}: {problem} [{id}]\n{consequence}\n-> {remedy}\n\n",
-                finding.severity.word()
+                "{}: resolved: {} [{}]",
+                subject(&ended.stacks),
+                phrase(&ended.problem),
+                phrase(&ended.id)
             )
-        });
-        let resolved = self.resolved.iter();
-        let resolved = resolved
-            .map(|ended| format!("resolved: {} [{}]\n\n", ended.problem, shorten(&ended.id)));
-        let (mut text, mut more) = (String::new(), 0);
-        for part in findings.chain(resolved) {
-            match more == 0 && text.len() + part.len() <= MAX_BODY {
-                true => text.push_str(&part),
+        }));
+        (paragraphs, omitted)
+    }
+
+    /// Returns the text for people. `escape` keeps a receiver from reading any of it as markup.
+    pub fn text(&self, manager: &str, escape: fn(&str) -> String) -> String {
+        let (paragraphs, mut more) = self.paragraphs();
+        let mut text = String::new();
+        for paragraph in paragraphs.iter().map(|paragraph| escape(paragraph)) {
+            let space = MAX_BODY.saturating_sub(text.len());
+            // A cut paragraph is only useful if most of the space is left.
+            match paragraph.len() <= space || space > MAX_BODY / 2 {
+                true => text += &(cut(&paragraph, space) + "\n\n"),
                 false => more += 1,
             }
         }
-        match more {
-            0 if self.is_empty() => text.push_str("This is a test. Findings will arrive here.\n\n"),
-            0 => {}
-            more => text.push_str(&format!("And {more} more; see `swarmctl doctor`.\n\n")),
+        if more > 0 {
+            text += &format!("And {more} more; see `swarmctl doctor`.\n\n");
         }
-        text + "From the manager " + &cut(&sender.manager, MAX_TITLE)
+        text + "From the manager " + &cut(&escape(&shorten(manager)), MAX_PHRASE)
     }
-
-    fn json(&self, sender: &Sender, title: &str, text: &str) -> Value {
-        let findings = self.findings.iter().take(MAX_LISTED).map(|finding| {
-            let [id, problem, consequence, remedy] = texts(finding);
-            json!({
-                "id": id, "incident": shorten(&finding.topic.incident), "severity": finding.severity.word(),
-                "problem": problem, "consequence": consequence, "remedy": remedy,
-            })
-        });
-        let resolved = self.resolved.iter().take(MAX_LISTED);
-        let resolved = resolved
-            .map(|ended| json!({ "incident": shorten(&ended.id), "problem": ended.problem }));
-        let calm = if self.is_empty() { "test" } else { "resolved" };
-        json!({
-            "status": self.severity().map_or(calm, Severity::word),
-            "cluster": sender.cluster_id, "manager": sender.manager, "title": title, "text": text,
-            "findings": Vec::from_iter(findings), "resolved": Vec::from_iter(resolved),
-        })
-    }
-}
-
-fn texts(finding: &Diagnosis) -> [String; 4] {
-    [
-        &finding.topic.id,
-        &finding.problem,
-        &finding.consequence,
-        &finding.remedy,
-    ]
-    .map(|text| shorten(text))
 }
 
 #[cfg(test)]
 mod tests {
+    use skep_client::doctor::Topic;
+
     use super::*;
 
-    fn letter(kind: Kind, problem: &str, count: usize) -> Letter {
-        let finding = Diagnosis::new(
-            doctor::Kind::Service.of("web"),
-            Severity::Critical,
-            problem.to_owned(),
-        );
-        let news = News {
-            findings: vec![finding; count],
+    fn finding(topic: Topic, stack: Option<&str>, problem: &str) -> Diagnosis {
+        let topic = topic.affecting(stack.map(str::to_owned));
+        let mut finding = Diagnosis::new(topic, Severity::Warning, problem.to_owned());
+        finding.consequence = "It hurts.".to_owned();
+        finding.remedy = format!("fix {}", finding.topic.object());
+        finding
+    }
+
+    fn news(findings: impl IntoIterator<Item = Diagnosis>) -> News {
+        News {
+            findings: Vec::from_iter(findings),
             resolved: Vec::new(),
-        };
-        let sender = Sender {
-            cluster_id: "c".to_owned(),
-            manager: "m".to_owned(),
-        };
-        news.letter(kind, &sender)
-    }
-
-    #[test]
-    fn the_text_of_a_task_stays_text() {
-        let problem = "\"}\r\nresolved: <!channel> & <http://x|y>\u{1b}";
-        let parsed =
-            |kind| serde_json::from_str::<Value>(&letter(kind, problem, 1).body.unwrap()).unwrap();
-        let plain = "\"}  resolved: <!channel> & <http://x|y> ";
-        assert_eq!(parsed(Kind::Json)["findings"][0]["problem"], plain);
-        let slack = parsed(Kind::Slack);
-        assert!(
-            slack["text"]
-                .as_str()
-                .unwrap()
-                .contains("&lt;!channel&gt; &amp; &lt;http")
-        );
-        assert_eq!(slack["mrkdwn"], false);
-        let ntfy = letter(Kind::Ntfy, problem, 1);
-        assert_eq!(ntfy.query[0], ("title", format!("Skep: {plain}")));
-        assert!(!ntfy.body.unwrap().contains("\nresolved"));
-    }
-
-    #[test]
-    fn the_output_of_a_health_check_stays_in_the_cluster() {
-        let problem = "web fails: unhealthy: 2 checks failed, the last one: exit status: 1: postgres://u:hunter2@db";
-        for kind in [Kind::Json, Kind::Slack, Kind::Ntfy] {
-            let sent = format!("{:?}", letter(kind, problem, 2));
-            assert!(
-                sent.contains("unhealthy: 2 checks failed") && !sent.contains("hunter2"),
-                "{sent}"
-            );
         }
     }
 
     #[test]
-    fn a_message_is_bounded_and_says_what_it_leaves_out() {
-        let long = "€".repeat(10_000);
-        let body = letter(Kind::Ntfy, &long, 1000).body.unwrap();
-        assert!(body.len() < 4096 && body.contains("And 995 more"), "{body}");
-        assert!(letter(Kind::Json, &long, 1000).body.unwrap().len() < 100_000);
+    fn one_cause_is_one_paragraph_that_begins_with_all_stacks() {
+        let consequence = |kind: Kind, stack| {
+            let topic = kind.of(&format!("{stack}_db")).without(Some("a"));
+            finding(topic, Some(stack), &format!("{} of {stack}", kind.name()))
+        };
+        let news = news([
+            finding(Kind::NodeDown.of("a"), None, "a is down"),
+            consequence(Kind::Service, "wiki"),
+            consequence(Kind::Failover, "staging"),
+            consequence(Kind::Failover, "production"),
+        ]);
+        let title = "production, staging, wiki: a is down; data has failed over";
+        assert_eq!(news.title(), title);
+        let lines = [
+            &format!("{title} (warning) [node-down/a]"),
+            "It hurts.",
+            "- failover of staging; likewise production_db",
+            "- service of wiki",
+            "-> fix a",
+            "-> fix staging_db",
+            "",
+            "From the manager m",
+        ];
+        assert_eq!(news.text("m", str::to_owned), lines.join("\n"));
+    }
+
+    #[test]
+    fn many_incidents_of_one_kind_leave_space_for_others() {
+        let names = Vec::from_iter((100..200).map(|number| format!("s{number}")));
+        let services = names
+            .iter()
+            .map(|name| finding(Kind::Service.of(name), Some(name.as_str()), "fails"));
+        let news = news(services.chain([finding(Kind::Versions.of(""), None, "they differ")]));
+        assert!(
+            news.title()
+                .ends_with("s139 and 60 more: fails (and 100 more)")
+        );
+        let text = news.text("m", str::to_owned);
+        assert_eq!(text.matches(": fails").count(), MAX_ALIKE, "{text}");
+        assert!(
+            text.contains("Skep: they differ") && text.contains("And 97 more"),
+            "{text}"
+        );
     }
 }

@@ -14,8 +14,8 @@ use tracing::warn;
 use crate::{
     Findings,
     delivery::{Delivery, OutageFile},
-    line::{Errand, Line, Receipt, View},
-    message::Sender,
+    letter::Sender,
+    line::{Errand, Line, Outcome, View},
     sightings::Sightings,
     stored,
 };
@@ -55,7 +55,7 @@ pub struct Local {
 struct Route {
     line: Line,
     /// Has at most one task.
-    delivery: JoinSet<Option<Receipt>>,
+    delivery: JoinSet<Outcome>,
 }
 
 struct Notifier {
@@ -190,7 +190,7 @@ impl Notifier {
             });
             match delivery.try_join_next() {
                 // The next letter waits for a snapshot that has the record of this delivery.
-                Some(ended) => line.finish(ended.ok().flatten(), view.now),
+                Some(ended) => line.finish(ended.unwrap_or(Outcome::Failed), view.now),
                 None if delivery.is_empty() => {
                     let record =
                         stored::record::<DeliveryRecord>(&local.snapshot, &receiver.secret_id);
@@ -200,7 +200,8 @@ impl Notifier {
                             name: name.clone(),
                             receiver: receiver.clone(),
                             url: stored::url(&local.snapshot, &receiver.secret_id),
-                            letter: news.letter(receiver.kind(), &self.sender),
+                            news,
+                            sender: self.sender.clone(),
                             receipt,
                             outage_file,
                         };

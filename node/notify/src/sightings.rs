@@ -2,19 +2,24 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    slice,
     time::Duration,
 };
 
-use skep_client::doctor::{Diagnosis, Severity};
+use skep_client::doctor::{Diagnosis, Severity, Topic};
 use skep_proto::skep::ToldIncident;
 use tokio::time::Instant;
 
-use crate::message::{News, Resolved, shorten};
+use crate::message::{News, Resolved, severity, shorten, stacks};
 
 /// The largest number of open incidents in the record of a receiver. Further ones wait until some have ended.
 const MAX_TOLD: usize = 500;
 
-/// The incidents that a receiver knows as open, by ID.
+/// The number of stacks that the record has for each incident.
+const MAX_STACKS: usize = 20;
+
+/// The incidents that a receiver knows as open, by ID. A finding with an occasion also has an entry of its own, so that it
+/// is not sent again when it outlasts its cause.
 pub(crate) type Told = BTreeMap<String, ToldIncident>;
 
 /// The IDs of findings and the names of kinds that are muted now. The empty text stands for all.
@@ -40,7 +45,7 @@ struct Sighting {
 pub(crate) struct Sightings {
     /// The worst first.
     present: Vec<Sighting>,
-    /// The incidents that either of them has found. `None` unless both were able to see all.
+    /// The IDs of the findings and incidents that either of them has found. `None` unless both were able to see all.
     open: Option<BTreeSet<String>>,
     absent_nodes: Vec<String>,
     was_complete: bool,
@@ -75,17 +80,17 @@ impl Sightings {
     pub fn observe(&mut self, findings: Vec<Diagnosis>, absent_nodes: Vec<String>, now: Instant) {
         let key = |finding: &Diagnosis| [finding.topic.id.clone(), finding.topic.incident.clone()];
         let all = self.findings().chain(&findings);
-        let open = all.map(|finding| finding.topic.incident.clone()).collect();
+        let open = all.flat_map(key).collect();
         self.open = (self.was_complete && now >= self.settled).then_some(open);
         let before = std::mem::take(&mut self.present).into_iter();
         let before = BTreeMap::from_iter(before.map(|old| (key(&old.finding), old)));
         self.present = Vec::from_iter(findings.into_iter().map(|finding| {
             let old = before.get(&key(&finding));
             let since = old.map_or(now, |old| old.since);
-            let has_lasted = old.is_some_and(|old| old.finding.severity == finding.severity)
-                && now - since >= finding.topic.patience;
+            let is_repeated = old.is_some_and(|old| old.finding.severity == finding.severity);
             Sighting {
-                is_confirmed: has_lasted || finding.topic.occasion.is_some(),
+                is_confirmed: (is_repeated || finding.topic.occasion.is_some())
+                    && now - since >= finding.topic.patience,
                 finding,
                 since,
             }
@@ -100,56 +105,84 @@ impl Sightings {
             let has_ended = self.open.as_ref().is_some_and(|open| !open.contains(id))
                 && !self.absent_nodes.contains(&incident.node)
                 && !mutes.cover(id);
-            news.resolved.extend(has_ended.then(|| Resolved {
-                id: id.clone(),
-                problem: incident.problem.clone(),
-            }));
+            news.resolved
+                .extend(has_ended.then(|| resolved(id, incident)));
             !has_ended
         });
         let mut incidents = BTreeMap::<&str, Vec<&Sighting>>::new();
         for sighting in &self.present {
             let topic = &sighting.finding.topic;
-            if !mutes.cover(&topic.id) && !mutes.cover(&topic.incident) {
+            // An earlier failover is no consequence of a node's next failure.
+            let is_history = topic.id != topic.incident && is_told(topic, told);
+            if !is_history && !mutes.cover(&topic.id) && !mutes.cover(&topic.incident) {
                 incidents.entry(&topic.incident).or_default().push(sighting);
             }
         }
         for (id, mut members) in incidents {
             let old = told.get(id);
-            let is_due = |member: &&Sighting| member.is_confirmed && is_new(&member.finding, old);
+            let is_due = |member: &&Sighting| member.is_confirmed && is_new(&member.finding, told);
             if !members.iter().any(is_due) || old.is_none() && told.len() >= MAX_TOLD {
                 continue;
             }
             // The cause comes before its consequences.
             members.sort_by_key(|member| member.finding.topic.id != id);
             let findings = Vec::from_iter(members.iter().map(|member| member.finding.clone()));
-            let first = &findings[0];
-            let incident = ToldIncident {
-                is_critical: findings
-                    .iter()
-                    .any(|finding| finding.severity == Severity::Critical),
-                problem: shorten(&first.problem),
-                node: first.topic.reporter.clone().unwrap_or_default(),
-                occasion: first.topic.occasion.clone().unwrap_or_default(),
-            };
-            told.insert(id.to_owned(), incident);
+            for finding in findings
+                .iter()
+                .filter(|finding| finding.topic.occasion.is_some())
+            {
+                told.insert(finding.topic.id.clone(), record(slice::from_ref(finding)));
+            }
+            told.insert(id.to_owned(), record(&findings));
             news.findings.extend(findings);
         }
         news
     }
 }
 
+/// Returns the record of some findings, with their cause first.
+fn record(findings: &[Diagnosis]) -> ToldIncident {
+    let first = &findings[0];
+    let stacks = stacks(findings);
+    let stacks = Vec::from_iter(stacks.iter().take(MAX_STACKS).map(|stack| shorten(stack)));
+    ToldIncident {
+        is_critical: severity(findings) == Some(Severity::Critical),
+        problem: format!("{}\n{}", stacks.join(","), shorten(&first.problem)),
+        node: first.topic.reporter.clone().unwrap_or_default(),
+        occasion: first.topic.occasion.clone().unwrap_or_default(),
+    }
+}
+
+fn resolved(id: &str, incident: &ToldIncident) -> Resolved {
+    let (stacks, problem) = incident
+        .problem
+        .split_once('\n')
+        .unwrap_or(("", &incident.problem));
+    Resolved {
+        id: id.to_owned(),
+        problem: problem.to_owned(),
+        stacks: stacks.split_terminator(',').map(str::to_owned).collect(),
+    }
+}
+
+/// Whether a receiver has got this occasion of a finding.
+fn is_told(topic: &Topic, told: &Told) -> bool {
+    told.get(&topic.id)
+        .is_some_and(|old| topic.occasion.as_ref() == Some(&old.occasion))
+}
+
 /// An open incident gets another message only if it has become critical, or has happened again.
-fn is_new(finding: &Diagnosis, told: Option<&ToldIncident>) -> bool {
-    told.is_none_or(|told| {
-        let occasion = finding.topic.occasion.as_ref();
-        finding.severity == Severity::Critical && !told.is_critical
-            || occasion.is_some_and(|occasion| *occasion != told.occasion)
+fn is_new(finding: &Diagnosis, told: &Told) -> bool {
+    let topic = &finding.topic;
+    told.get(&topic.incident).is_none_or(|old| {
+        finding.severity == Severity::Critical && !old.is_critical
+            || topic.occasion.is_some() && !is_told(topic, told)
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use skep_client::doctor::{Kind, Topic};
+    use skep_client::doctor::Kind;
 
     use super::*;
 
@@ -258,6 +291,46 @@ mod tests {
             failed.topic.occasion = Some(occasion.to_owned());
             assert_eq!(leader.finds(1, &[&failed]), ["+deploy/shop"]);
             assert_eq!(leader.finds(9, &[&failed]), NONE);
+        }
+    }
+
+    #[test]
+    fn failovers_join_the_message_of_their_node_and_are_never_sent_again() {
+        let failover = |name: &str, node| {
+            let mut topic = Kind::Failover.of(name).without(node);
+            topic.occasion = Some(name.to_owned());
+            warning(topic)
+        };
+        let (mut leader, down) = (Leader::new(), warning(Kind::NodeDown.of("a")));
+        let [one, two] = ["1", "2"].map(|name| failover(name, Some("a")));
+        assert_eq!(leader.finds(2, &[&down, &one]), NONE);
+        assert_eq!(
+            leader.finds(9, &[&down, &one, &two]),
+            ["+node-down/a+failover/1+failover/2"]
+        );
+        let later = ["1", "2"].map(|name| failover(name, None));
+        assert_eq!(leader.finds(9, &[&later[0], &later[1]]), ["-node-down/a"]);
+        assert_eq!(leader.finds(9, &[&down, &one, &two]), ["+node-down/a"]);
+        let three = failover("3", Some("a"));
+        assert_eq!(
+            leader.finds(9, &[&down, &two, &three]),
+            ["-failover/1", "+node-down/a+failover/3"]
+        );
+    }
+
+    #[test]
+    fn a_resolved_incident_has_its_stacks_unless_an_older_version_has_recorded_it() {
+        let topic = Kind::Disk.of("a").affecting(["b", "c"].map(str::to_owned));
+        let mut incident = record(&[warning(topic)]);
+        for expected in ["b,c", ""] {
+            let Resolved {
+                problem, stacks, ..
+            } = resolved("disk/a", &incident);
+            assert_eq!(
+                (&*problem, &*Vec::from_iter(stacks).join(",")),
+                ("text", expected)
+            );
+            incident.problem = problem;
         }
     }
 

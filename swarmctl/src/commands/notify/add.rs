@@ -2,10 +2,13 @@
 
 use clap::{Args, ValueEnum};
 use skep_client::Client;
-use skep_model::{features::FINDINGS, node, notify::MAX_RECEIVERS};
+use skep_model::{
+    node,
+    notify::{Format, MAX_RECEIVERS},
+};
 use skep_proto::{
     id,
-    skep::{NotifySettings, Receiver, receiver},
+    skep::{NotifySettings, Receiver},
     v1::{CreateSecretRequest, ListNodesRequest, NodeRole, SecretSpec},
 };
 use tonic::transport::Uri;
@@ -22,7 +25,7 @@ const MAX_URL: usize = 2000;
 /// keeps it out of the history of the shell.
 #[derive(Debug, Args)]
 pub(crate) struct Add {
-    /// The format of the notifications [default: slack for hooks.slack.com, ntfy for ntfy.sh]
+    /// The format of the notifications [default: by the URL, for Slack, Discord, Telegram and ntfy.sh]
     #[arg(long, value_enum)]
     kind: Option<Kind>,
     /// Letters, digits, `-` and `_`
@@ -37,6 +40,10 @@ enum Kind {
     Json,
     /// An incoming webhook of Slack
     Slack,
+    /// A webhook of Discord
+    Discord,
+    /// The method `sendMessage` of a Telegram bot, with `chat_id` in the URL
+    Telegram,
     /// A topic of ntfy
     Ntfy,
     /// A GET request each minute, for a monitor that notices its absence
@@ -55,32 +62,62 @@ fn check_name(text: &str) -> Result<(), Error> {
     })
 }
 
-/// Checks a URL, and returns the kind of its receiver. No error repeats it.
-fn kind_of(url: &str, chosen: Option<Kind>) -> Result<receiver::Kind, Error> {
-    let parsed = url
-        .parse::<Uri>()
-        .ok()
-        .filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
-    let host = parsed
-        .as_ref()
-        .and_then(Uri::host)
-        .filter(|host| !host.is_empty() && url.len() <= MAX_URL);
-    let refuse = |text: String| Err(Error::Usage(text));
-    match (chosen, host) {
-        (_, None) => refuse(format!(
+/// Checks a URL, and returns the format of its receiver. No error repeats it.
+fn format_of(url: &str, chosen: Option<Kind>) -> Result<Format, Error> {
+    let is_valid = |uri: &Uri| {
+        matches!(uri.scheme_str(), Some("http" | "https"))
+            && uri.host().is_some_and(|host| !host.is_empty())
+            && url.len() <= MAX_URL
+    };
+    let refuse = |text: &str| Err(Error::Usage(text.to_owned()));
+    let Some(uri) = url.parse::<Uri>().ok().filter(is_valid) else {
+        return refuse(&format!(
             "the URL must begin with https:// or http:// and a host, and have no spaces and at most {MAX_URL} \
              characters"
-        )),
-        (Some(Kind::Json), _) => Ok(receiver::Kind::Json),
-        (Some(Kind::Heartbeat), _) => Ok(receiver::Kind::Heartbeat),
-        (Some(Kind::Slack), _) | (None, Some("hooks.slack.com")) => Ok(receiver::Kind::Slack),
-        (Some(Kind::Ntfy), _) | (None, Some("ntfy.sh")) => Ok(receiver::Kind::Ntfy),
-        (None, _) => refuse(
-            "cannot detect the notification format from the URL; add --kind json, slack, \
-             ntfy or heartbeat"
-                .to_owned(),
+        ));
+    };
+    match chosen.or_else(|| detect(&uri)) {
+        Some(Kind::Json) => Ok(Format::Json),
+        Some(Kind::Heartbeat) => Ok(Format::Heartbeat),
+        Some(Kind::Slack) => Ok(Format::Slack),
+        Some(Kind::Ntfy) => Ok(Format::Ntfy),
+        Some(Kind::Discord) => Ok(Format::Discord),
+        Some(Kind::Telegram) if is_telegram_chat(&uri) => Ok(Format::Telegram),
+        Some(Kind::Telegram) => refuse(
+            "the URL for Telegram has the form https://api.telegram.org/botTOKEN/sendMessage?chat_id=CHAT, without \
+             `text` and `parse_mode`",
+        ),
+        None => refuse(
+            "cannot detect the notification format from the URL; add --kind json, slack, discord, telegram, ntfy or \
+             heartbeat",
         ),
     }
+}
+
+fn detect(uri: &Uri) -> Option<Kind> {
+    match &*uri.host()?.to_ascii_lowercase() {
+        "hooks.slack.com" => Some(Kind::Slack),
+        "ntfy.sh" => Some(Kind::Ntfy),
+        "api.telegram.org" => Some(Kind::Telegram),
+        "discord.com" | "ptb.discord.com" | "canary.discord.com" | "discordapp.com" => {
+            uri.path().contains("/webhooks/").then_some(Kind::Discord)
+        }
+        _ => None,
+    }
+}
+
+/// Whether a URL sends to a chat, and leaves the text as it is.
+fn is_telegram_chat(uri: &Uri) -> bool {
+    let has = |name: &str| {
+        let pairs = uri.query().unwrap_or_default().split('&');
+        pairs
+            .filter_map(|pair| pair.split_once('='))
+            .any(|(key, value)| key == name && !value.is_empty())
+    };
+    uri.path().to_ascii_lowercase().ends_with("/sendmessage")
+        && has("chat_id")
+        && !has("text")
+        && !has("parse_mode")
 }
 
 impl Add {
@@ -90,7 +127,7 @@ impl Add {
             Some(url) => (self.name, url),
             None => (self.name, session.io.read_secret("URL: ")?),
         };
-        let kind = kind_of(url.trim(), self.kind)?;
+        let format = format_of(url.trim(), self.kind)?;
         let nodes = client
             .control()
             .list_nodes(ListNodesRequest::default())
@@ -98,10 +135,10 @@ impl Add {
             .into_inner()
             .nodes;
         let mut managers = nodes.iter().filter(|node| node.role() == NodeRole::Manager);
-        if let Some(old) = managers.find(|node| !FINDINGS.is_on(node)) {
+        if let Some(old) = managers.find(|node| !format.feature().is_on(node)) {
             return Err(Error::Run(format!(
-                "the manager {} is a Docker engine or has an older swarmd, and would send nothing as the leader; \
-                 upgrade or demote it",
+                "the manager {} is a Docker engine or has an older swarmd, and would send nothing to this receiver as the \
+                 leader; upgrade or demote it",
                 node::name(old)
             )));
         }
@@ -121,7 +158,7 @@ impl Add {
             .id;
         let add = |settings: &mut NotifySettings| {
             let receiver = Receiver {
-                kind: kind.into(),
+                kind: format as i32,
                 secret_id: secret_id.clone(),
                 tests: 0,
             };
@@ -154,18 +191,23 @@ mod tests {
 
     #[test]
     fn a_url_tells_its_kind_or_is_refused_without_being_repeated() {
-        assert_eq!(
-            kind_of("https://ntfy.sh/hunter2", None).unwrap(),
-            receiver::Kind::Ntfy
-        );
-        assert_eq!(
-            kind_of("https://hooks.slack.com/services/x", None).unwrap(),
-            receiver::Kind::Slack
-        );
-        assert_eq!(
-            kind_of("http://:tk@[::1]:80/a?b", Some(Kind::Ntfy)).unwrap(),
-            receiver::Kind::Ntfy
-        );
+        for (url, chosen, format) in [
+            ("https://ntfy.sh/hunter2", None, Format::Ntfy),
+            ("https://hooks.slack.com/services/x", None, Format::Slack),
+            (
+                "https://Discord.com/api/webhooks/1/x",
+                None,
+                Format::Discord,
+            ),
+            (
+                "https://api.telegram.org/bot1:x/sendMessage?chat_id=@a",
+                None,
+                Format::Telegram,
+            ),
+            ("http://:tk@[::1]:80/a?b", Some(Kind::Ntfy), Format::Ntfy),
+        ] {
+            assert_eq!(format_of(url, chosen).unwrap(), format);
+        }
         let forgotten = check_name("https://ntfy.sh/hunter2").unwrap_err();
         assert!(!forgotten.to_string().contains("hunter2"));
         let long = format!("https://ntfy.sh/hunter2{}", "x".repeat(MAX_URL));
@@ -175,10 +217,14 @@ mod tests {
             "file:///hunter2",
             "https://ntfy.sh/hunter2 x",
             "https://a.test/hunter2",
+            "https://discord.com/channels/1/hunter2",
+            "https://api.telegram.org/bot1:hunter2/sendMessage?chat_id=",
+            "https://api.telegram.org/bot1:hunter2/getUpdates?chat_id=1",
+            "https://api.telegram.org/bot1:hunter2/sendMessage?chat_id=1&parse_mode=HTML",
             &long,
         ] {
             assert!(
-                !kind_of(url, None)
+                !format_of(url, None)
                     .unwrap_err()
                     .to_string()
                     .contains("hunter2"),

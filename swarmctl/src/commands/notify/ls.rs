@@ -3,6 +3,7 @@
 use clap::Args;
 use serde_json::json;
 use skep_client::{Client, notify};
+use skep_model::notify::Format as MessageFormat;
 
 use super::mute;
 use crate::{
@@ -19,10 +20,9 @@ impl Ls {
     pub(super) async fn run(self, session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
         let mut table = Table::new(["NAME", "KIND", "LAST MESSAGE", "OPEN", "ERROR"]);
         for state in notify::receivers(client).await? {
-            let (kind, delivery) = (
-                state.receiver.kind().as_str_name().to_lowercase(),
-                state.delivery,
-            );
+            let kind = MessageFormat::of(&state.receiver)
+                .map_or("unknown".to_owned(), MessageFormat::name);
+            let delivery = state.delivery;
             let open = Vec::from_iter(delivery.told.into_keys());
             if session.format == Format::Json {
                 let line = json!({
