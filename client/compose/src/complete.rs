@@ -5,6 +5,8 @@ use std::{
     path::Path,
 };
 
+use skep_model::labels::{DOMAIN_PASSWORD, scoped::Password};
+
 use crate::{
     Variables,
     context::{Context, Scope},
@@ -286,14 +288,28 @@ fn references<'a>(service: &'a Node, kind: &str) -> Vec<(&'a str, &'a Node)> {
     all.map(|it| (it.text("source"), it)).collect()
 }
 
+/// Returns the secrets that the label [`DOMAIN_PASSWORD`] of a service names.
+fn passwords(service: &Node) -> impl Iterator<Item = (&str, &Node)> {
+    let owners = [service].into_iter().chain(service.get("deploy"));
+    let labels = owners.filter_map(|owner| owner.get("labels")?.get(DOMAIN_PASSWORD.name));
+    labels.flat_map(|label| {
+        Password::names(label.as_str().unwrap_or_default()).map(move |name| (name, label))
+    })
+}
+
 /// Names the networks, volumes, secrets and configs, and removes those that no service uses.
 fn declarations(tree: &mut Node, project: &str) -> Result<()> {
     for kind in KINDS {
         let mut used = Map::new();
         let declared = tree.get(kind).and_then(Node::as_map);
-        for (name, reference) in tree
-            .entries("services")
-            .flat_map(|it| references(it.1, kind))
+        let services = || tree.entries("services").map(|(_, service)| service);
+        // An error must not repeat an undeclared name, which may be the password itself.
+        let of_labels = services().flat_map(passwords).filter(|(name, _)| {
+            kind == "secrets" && declared.is_some_and(|secrets| secrets.contains_key(*name))
+        });
+        for (name, reference) in services()
+            .flat_map(|service| references(service, kind))
+            .chain(of_labels)
         {
             if used.contains_key(name) {
                 continue;

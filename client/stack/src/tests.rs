@@ -55,6 +55,8 @@ impl Cluster {
             ("/shop/compose.yaml", file),
             ("/shop/conf/a", "a"),
             ("/shop/Dockerfile", ""),
+            ("/shop/honey", "bee:honey"),
+            ("/shop/wax", "bee:wax"),
         ];
         let files = BTreeMap::from(files.map(|(path, text)| (PathBuf::from(path), text.into())));
         let variables = ["a", "b", "c"]

@@ -149,3 +149,62 @@ fn only_the_deploy_that_opens_a_bypass_needs_consent() {
         assert_eq!(opened.len(), count, "{before} to {after}");
     }
 }
+
+#[test]
+fn a_new_password_gets_the_next_version_and_replaces_no_task() {
+    let file = |name: &str| {
+        format!(
+            "services: {{a: {{image: web, labels: [skep.domain=a.example, skep.domain.password=staff for /admin]}}}}\n\
+             secrets: {{staff: {{file: {name}}}}}"
+        )
+    };
+    let (mut cluster, world) = (with_proxy(), World::default());
+    let first = cluster.deploy(&file("honey"), &world).steps.remove(0).spec;
+    let second = cluster.deploy(&file("wax"), &world).steps.remove(0).spec;
+    let labels = [&first, &second].map(|spec| &*spec.annotations().labels["skep.domain.password"]);
+    assert_eq!(
+        labels,
+        ["shop_staff for /admin", "shop_staff-v2 for /admin"]
+    );
+    assert_eq!(first.task, second.task);
+    assert!(crate::versions::unneeded(&cluster.0).is_empty());
+}
+
+#[test]
+fn a_service_keeps_a_name_of_its_stack_after_the_stack_has_lost_it() {
+    let file = |more: &str| {
+        format!(
+            "services: {{a: {{image: web, labels: [traefik.enable=true, 'traefik.http.routers.a.rule=Host(`a.example`)', \
+             'traefik.http.routers.a.middlewares=own, shared', {more}]}}}}"
+        )
+    };
+    let (mut cluster, world) = (with_proxy(), World::default());
+    for more in ["traefik.http.middlewares.own.basicauth.users=a:b", ""] {
+        let spec = cluster.deploy(&file(more), &world).steps.remove(0).spec;
+        assert_eq!(
+            spec.annotations().labels["skep.traefik.own-names"],
+            "middlewares.own"
+        );
+    }
+}
+
+#[test]
+fn only_a_renamed_service_that_may_run_twice_serves_until_it_is_replaced() {
+    let starts_first = "image: web, deploy: {update_config: {order: start-first}}";
+    for (settings, is_serving) in [
+        (starts_first.to_owned(), true),
+        (format!("{starts_first}, ports: ['8080:3000']"), false),
+        ("image: web".to_owned(), false),
+    ] {
+        let (mut old, mut new, world) = (with_proxy(), with_proxy(), World::default());
+        let old = old.deploy(&file(&settings), &world).steps.remove(0).spec;
+        let steps = new
+            .deploy(&file(&settings).replace("{a:", "{b:"), &world)
+            .steps;
+        assert_eq!(
+            crate::routes::serves_until_replaced(&old, &steps),
+            is_serving,
+            "{settings}"
+        );
+    }
+}
