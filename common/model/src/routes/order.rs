@@ -189,9 +189,10 @@ fn close_duplicates(routes: &mut [Route<'_>]) {
 /// Takes the requests of protected routers out of the routes that a barrier would not stop.
 fn exclude_protected(routes: &mut Vec<Route<'_>>) {
     let protected = routes.iter().cloned().enumerate().filter(|(_, route)| {
+        let has = |entry_point| route.entry_points.contains(entry_point);
         route.is_router()
-            && route.entry_points.contains(HTTPS)
-            && (route.is_protected() || route.fault.is_none() && route.filters_clients())
+            && (has(HTTPS) && route.is_protected()
+                || (has(HTTPS) || has(HTTP)) && route.filters_clients())
     });
     let protected = Vec::from_iter(protected);
     let mut position = 0;

@@ -317,16 +317,24 @@ fn only_a_router_that_may_deny_keeps_its_requests_from_the_domain() {
 
 #[test]
 fn a_client_that_a_rule_denies_cannot_use_the_route_of_the_domain() {
+    let labels =
+        |filter: &str| format!("skep.domain=a.example|.routers.r.rule={ADMIN} && {filter}");
     for filter in [
         "ClientIP(`::1`)",
         "!(Method(`GET`) && !ClientIP(`::1`)) && ClientIP(`::2`)",
+        "ClientIP(`::1`)|traefik.enable=false",
+        "ClientIP(`::1`)|.routers.r.entrypoints=web",
+        "ClientIP(`::1`)|.routers.r.service=missing",
     ] {
-        let labels = format!("skep.domain=a.example|.routers.r.rule={ADMIN} && {filter}");
         expect(
-            &[("shop_web", &labels)],
+            &[("shop_web", &labels(filter))],
             &[("a/admin", "404"), ("a/", "shop_web:80")],
         );
     }
+    expect(
+        &[("shop_web", &labels("ClientIP(`office`)"))],
+        &[("a/admin", "503")],
+    );
 }
 
 #[test]

@@ -92,6 +92,11 @@ fn route<'d, 'a>(router: Defined<'d, 'a>, names: &Names<'d, 'a>) -> Route<'a> {
         route.close(fault.clone());
     }
     if route.rule.is_none() && protocol != Protocol::Udp {
+        route.checks.extend(
+            text.to_lowercase()
+                .contains("clientip")
+                .then_some(Check::AllowList),
+        );
         route.close(Fault::Rule);
     }
     if !["", "default"].contains(&options.get("tls.options")) {
