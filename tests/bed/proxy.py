@@ -96,7 +96,8 @@ class Proxy(Cluster):
 
     def expect(self, statuses: dict[str, int], headers: dict[str, str] | None = None) -> None:
         def compare() -> bool:
-            assert {page: self.get(page, headers) for page in statuses} == statuses
+            found = {page: self.get(page, headers) for page in statuses}
+            assert found == statuses, found
             return True
 
         wait("the routes", compare)

@@ -24,7 +24,8 @@ events {}
 http {
     access_log off;
     server { listen 8000; return 204; }
-    server { listen 9000 http2; add_trailer grpc-status 7; location / { return 200 $$server_protocol; } }
+    # With ssi, the answer has no length, as in gRPC.
+    server { listen 9000 http2; ssi on; ssi_types *; add_trailer grpc-status 7; return 200 $$server_protocol; }
 }
 """
 
