@@ -18,6 +18,7 @@ mod acme;
 mod backends;
 mod failure;
 mod file;
+mod front;
 mod history;
 mod keeper;
 mod plan;

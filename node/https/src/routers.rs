@@ -15,6 +15,7 @@ use skep_store::{By, Snapshot};
 
 use crate::{
     backends::{Backends, Server, Transport},
+    front::Front,
     history::Revisions,
 };
 
@@ -35,6 +36,7 @@ struct Writer<'s> {
     file: Value,
     snapshot: &'s Snapshot,
     backends: Backends<'s>,
+    front: Option<Front>,
 }
 
 /// Returns the sections `http`, `tcp` and `udp` of the routes file. Traefik refuses an empty section, so there is none.
@@ -48,6 +50,7 @@ pub(crate) fn sections(snapshot: &Snapshot) -> Value {
         file: json!({ "http": { "middlewares": { RETRY: retry }, "serversTransports": { SINGLE: single } } }),
         snapshot,
         backends: Backends::of(snapshot, &proxies),
+        front: Front::of(&proxies),
     };
     for route in table.routes.iter().filter(|route| route.fault.is_none()) {
         // The service of the domain keeps a path until the new service for that path runs.
@@ -65,7 +68,15 @@ pub(crate) fn sections(snapshot: &Snapshot) -> Value {
     for (number, barrier) in table.barriers.iter().enumerate() {
         writer.add_barrier(number, barrier);
     }
+    if let Some(front) = &writer.front {
+        writer.file["http"]["services"][CLOSED] = closed();
+        front.serve_port_80(&mut writer.file["http"], CLOSED);
+    }
     writer.file
+}
+
+fn closed() -> Value {
+    json!({ "loadBalancer": { "servers": [] } })
 }
 
 impl Writer<'_> {
@@ -93,7 +104,11 @@ impl Writer<'_> {
         if !middlewares.is_empty() {
             router["middlewares"] = middlewares.into();
         }
-        self.file[protocol.word()]["routers"][name] = router;
+        self.file[protocol.word()]["routers"][&name] = router;
+        if let (Some(front), Some(Middleware::Allow(_))) = (&self.front, route.middlewares.first())
+        {
+            front.split(&mut self.file["http"], &name, &format!("{name}:allow"));
+        }
     }
 
     fn add_barrier(&mut self, number: usize, barrier: &Barrier) {
@@ -105,7 +120,7 @@ impl Writer<'_> {
         }
         let section = &mut self.file[barrier.protocol.word()];
         section["routers"][format!("{CLOSED}-{number}")] = router;
-        section["services"][CLOSED] = json!({ "loadBalancer": { "servers": [] } });
+        section["services"][CLOSED] = closed();
     }
 
     /// Returns its name.
@@ -234,3 +249,6 @@ fn entry(Server { member, address }: &Server<'_>, protocol: Protocol) -> Value {
     }
     entry
 }
+
+#[cfg(test)]
+mod tests;

@@ -6,6 +6,7 @@ mod private;
 mod proxy;
 mod routes;
 pub(super) mod status;
+mod trusted;
 
 use clap::Subcommand;
 use skep_client::{Client, resources};

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use skep_proto::v1::{ContainerSpec, ServiceSpec, task_spec::Runtime};
 
 use crate::{
-    docker_socket, https, image::Reference, labels::DOCKER_SOCKET, service::container,
+    docker_socket, https,
+    image::Reference,
+    labels::{DOCKER_SOCKET, scoped::Subnet},
+    service::container,
     team::middlewares::stack,
 };
 
@@ -73,6 +76,22 @@ impl<'a> Proxies<'a> {
     /// Whether the cluster's proxy has a setting that begins with this text.
     pub fn has_setting(&self, start: &str) -> bool {
         self.settings.keys().any(|key| key.starts_with(start))
+    }
+
+    /// Returns the items of one of its settings.
+    pub fn list(&self, key: &str) -> impl Iterator<Item = &str> {
+        let items = self
+            .settings
+            .get(key)
+            .into_iter()
+            .flat_map(|list| list.split(','));
+        items.map(str::trim).filter(|item| !item.is_empty())
+    }
+
+    /// Returns the addresses of the CDN or load balancer whose `X-Forwarded-` headers the cluster's proxy accepts.
+    pub fn trusted(&self) -> Vec<Subnet> {
+        let items = self.list("entrypoints_websecure_forwardedheaders_trustedips");
+        items.filter_map(|item| item.parse().ok()).collect()
     }
 
     /// Whether the routes file is the only source of the proxy's routes.
@@ -143,6 +162,23 @@ impl<'a> Proxies<'a> {
 fn is_in(spec: &ServiceSpec, target: &str) -> bool {
     let mut networks = spec.task().networks.iter();
     networks.any(|network| network.target == target)
+}
+
+/// Lets a proxy accept the client's address from these other proxies, in headers or by the PROXY protocol.
+pub fn trust(container: &mut ContainerSpec, subnets: &[Subnet]) {
+    let list = Vec::from_iter(subnets.iter().map(Subnet::to_string)).join(",");
+    for entry_point in [HTTP, HTTPS] {
+        for source in ["forwardedheaders", "proxyprotocol"] {
+            let name =
+                format!("traefik_entrypoints_{entry_point}_{source}_trustedips=").to_uppercase();
+            container
+                .env
+                .retain(|variable| !variable.starts_with(&name));
+            container
+                .env
+                .extend((!list.is_empty()).then(|| name + &list));
+        }
+    }
 }
 
 /// Returns the spec of an older proxy without Docker's socket. Returns `None` if it has none, or if the settings of an

@@ -6,17 +6,17 @@ use clap::Args;
 use ipnet::Ipv4Net;
 use skep_client::{Client, https::private, resources, update_service};
 use skep_model::{
-    features::{HTTPS, ROUTES},
+    features::{Feature, HTTPS, ROUTES},
     https::{self, PROXY, SETTINGS},
     node,
-    routes::proxy::without_socket,
+    routes::proxy::{trust, without_socket},
 };
 use skep_proto::{
     skep::HttpsSettings,
     v1::{
         CreateNetworkRequest, CreateServiceRequest, ListNodesRequest, NetworkAttachmentConfig,
-        Node, NodeRole, RemoveNetworkRequest, RemoveServiceRequest, Service, UpdateServiceRequest,
-        node_spec::Availability, port_config::Protocol,
+        Node, NodeRole, RemoveNetworkRequest, RemoveServiceRequest, Service, ServiceSpec,
+        UpdateServiceRequest, node_spec::Availability, port_config::Protocol,
     },
     warnings,
 };
@@ -28,6 +28,7 @@ use super::{
     certificates::read_pem,
     private::{PrivateFlags, advice},
     proxy,
+    trusted::{self, Trusted},
 };
 use crate::{
     Error,
@@ -58,6 +59,10 @@ pub(crate) struct Enable {
     /// Order no certificates, and use only those of `https add-certificate` and `--private-domain`
     #[arg(long, conflicts_with_all = ["email", "acme_server", "acme_root"])]
     no_acme: bool,
+    /// Addresses of a CDN or load balancer in front, separated by commas, or `none`. The proxy takes the client's address
+    /// from their headers or the PROXY protocol
+    #[arg(long, value_name = "SUBNETS", value_parser = trusted::parse)]
+    trusted_proxies: Option<Trusted>,
     #[command(flatten)]
     private: PrivateFlags,
     /// Image of Traefik [default: traefik:3.7]
@@ -120,13 +125,8 @@ fn is_in(service: &Service, network_id: &str) -> bool {
 ///
 /// # Errors
 /// Fails if the proxy could not work in this cluster.
-fn check(nodes: &[Node], services: &[Service]) -> Result<usize, String> {
+fn check(nodes: &[Node], services: &[Service], needed: Feature) -> Result<usize, String> {
     let managers = nodes.iter().filter(|node| node.role() == NodeRole::Manager);
-    let needed = if services.iter().any(is_proxy) {
-        HTTPS
-    } else {
-        ROUTES
-    };
     if let Some(old) = managers.clone().find(|node| !needed.is_on(node)) {
         return Err(format!(
             "the manager {} is a Docker engine or has an older swarmd; upgrade or demote it",
@@ -178,7 +178,9 @@ impl Enable {
             .into_inner()
             .nodes;
         let services = all_services(client, None).await?;
-        let replicas = check(&nodes, &services).map_err(Error::Https)?;
+        let is_as_before = services.iter().any(is_proxy) && self.trusted_proxies.is_none();
+        let replicas = check(&nodes, &services, if is_as_before { HTTPS } else { ROUTES })
+            .map_err(Error::Https)?;
         let old_suffixes = private::configured(client).await?;
         let suffixes = self.private.apply(old_suffixes.clone(), &nodes)?;
         let network_id = self.ensure_network(client, &services).await?;
@@ -199,10 +201,7 @@ impl Enable {
             Some(stored) => Box::pin(self.update(client, stored, &network_id, &nodes)).await?,
             None => {
                 let mut spec = proxy::service(&network_id);
-                container_mut(&mut spec)
-                    .into_iter()
-                    .zip(self.image.clone())
-                    .for_each(|(container, image)| container.image = image);
+                self.configure(&mut spec);
                 let reply = client
                     .control()
                     .create_service(CreateServiceRequest { spec: Some(spec) })
@@ -225,6 +224,18 @@ impl Enable {
             "HTTPS is enabled. Point a domain's A records at your nodes, and give a service the \
             label skep.domain=NAME.",
         )
+    }
+
+    fn configure(&self, spec: &mut ServiceSpec) {
+        let Some(container) = container_mut(spec) else {
+            return;
+        };
+        if let Some(image) = &self.image {
+            container.image.clone_from(image);
+        }
+        if let Some(Trusted(subnets)) = &self.trusted_proxies {
+            trust(container, subnets);
+        }
     }
 
     fn apply(&self, settings: &mut HttpsSettings, roots: Option<String>, is_first: bool) {
@@ -278,14 +289,13 @@ impl Enable {
         let has_all_routes = managers.all(|node| ROUTES.is_on(node));
         let upgraded =
             |service: &Service| without_socket(service.spec()).filter(|_| has_all_routes);
-        if self.image.is_none() && is_in(&stored, network_id) && upgraded(&stored).is_none() {
+        let is_changed = self.image.is_some() || self.trusted_proxies.is_some();
+        if !is_changed && is_in(&stored, network_id) && upgraded(&stored).is_none() {
             return Ok(stored);
         }
         let request = async |service: Service| {
             let mut spec = upgraded(&service).unwrap_or_else(|| service.spec().clone());
-            if let Some((container, image)) = container_mut(&mut spec).zip(self.image.as_ref()) {
-                container.image.clone_from(image);
-            }
+            self.configure(&mut spec);
             if !is_in(&service, network_id) {
                 spec.task_mut().networks.push(NetworkAttachmentConfig {
                     target: network_id.to_owned(),

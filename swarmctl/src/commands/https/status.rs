@@ -14,7 +14,7 @@ use skep_client::{
 use skep_model::{
     https::{self, is_proxy},
     labels::DOMAIN_REDIRECT,
-    routes::Table as Routes,
+    routes::{Table as Routes, proxy::Proxies},
 };
 use skep_proto::{
     skep::domain_record::Cause,
@@ -139,6 +139,11 @@ pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<()
                 status.running_tasks
             )))?;
         }
+    }
+    let trusted = Proxies::of(&Vec::from_iter(services.iter().map(Service::spec))).trusted();
+    if !trusted.is_empty() {
+        let subnets = Vec::from_iter(trusted.iter().map(ToString::to_string));
+        session.print_line(&format!("Trusted proxies: {}.", subnets.join(", ")))?;
     }
     for secret in Content::Own.list(client).await? {
         let end = secret
