@@ -80,7 +80,7 @@ DIFFERENCES = [
         {"secret-of-a-plugin": [deploys()]},
     ),
     Difference(
-        "`labels` with rules for Traefik",
+        "`labels` with rules for your own Traefik",
         "The deploy says what to change, because the socket of a node shows only the containers of that node.",
         {"proxy-with-labels": [deploys("(?i)traefik")]},
     ),
