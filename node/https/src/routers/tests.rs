@@ -24,7 +24,7 @@ fn spec(labels: &str) -> ServiceSpec {
 }
 
 /// Returns the section `http` for a service with the tasks 10.0.0.3 and 10.0.0.4, after `change` to it and to the first.
-async fn http(labels: &str, change: fn(&mut Service, &mut v1::Task)) -> Value {
+fn http(labels: &str, change: fn(&mut Service, &mut v1::Task)) -> Value {
     let (mut network, mut service) = (Network::default(), Service::default());
     (network.id, network.spec_mut().annotations_mut().name) = ("net".to_owned(), PROXY.to_owned());
     (service.id, service.spec) = ("s".to_owned(), Some(spec(labels)));
@@ -80,7 +80,11 @@ async fn http(labels: &str, change: fn(&mut Service, &mut v1::Task)) -> Value {
             .into_iter()
             .try_for_each(|task| tx.create(Task::from(task)).map(drop))
     });
-    stored.await.unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    runtime.block_on(Box::pin(stored)).unwrap();
     sections(&store.snapshot())["http"].take()
 }
 
@@ -95,9 +99,9 @@ fn backend(http: &Value) -> (Vec<&str>, &str) {
     )
 }
 
-#[tokio::test]
-async fn connections_are_reused_only_while_each_task_stays_and_its_node_would_wait() {
-    let steady = http("", |_, _| {}).await;
+#[test]
+fn connections_are_reused_only_while_each_task_stays_and_its_node_would_wait() {
+    let steady = http("", |_, _| {});
     let (servers, pool) = backend(&steady);
     assert_eq!((servers, pool == SINGLE), (vec![VIRTUAL_IP], false));
     let changes: [fn(&mut Service, &mut v1::Task); 3] = [
@@ -106,21 +110,19 @@ async fn connections_are_reused_only_while_each_task_stays_and_its_node_would_wa
         |_, task| task.node_id = "old".to_owned(),
     ];
     for change in changes {
-        assert_eq!(backend(&http("", change).await), (vec![VIRTUAL_IP], SINGLE));
+        assert_eq!(backend(&http("", change)), (vec![VIRTUAL_IP], SINGLE));
     }
     let fewer = http("", |_, task| {
         task.status_mut().set_state(TaskState::Pending)
-    })
-    .await;
+    });
     assert!(![SINGLE, pool].contains(&backend(&fewer).1));
 }
 
-#[tokio::test]
-async fn grpc_and_a_changing_port_go_to_single_tasks() {
+#[test]
+fn grpc_and_a_changing_port_go_to_single_tasks() {
     let grpc = http("skep.domain.protocol=grpc", |_, task| {
         task.set_desired_state(TaskState::Shutdown)
-    })
-    .await;
+    });
     assert_eq!(backend(&grpc).0, ["h2c://10.0.0.4:80"]);
     let updating = http("", |service, task| {
         let mut previous = spec("skep.domain.port=79");
@@ -129,25 +131,24 @@ async fn grpc_and_a_changing_port_go_to_single_tasks() {
         service.previous_spec = Some(previous);
     });
     assert_eq!(
-        backend(&updating.await).0,
+        backend(&updating).0,
         ["http://10.0.0.3:79", "http://10.0.0.4:80"]
     );
     let relabelled = http("", |service, _| {
         service.previous_spec = Some(spec("skep.domain.port=79"))
-    })
-    .await;
+    });
     assert_eq!(backend(&relabelled).0, [VIRTUAL_IP]);
 }
 
-#[tokio::test]
-async fn a_password_is_hashed_and_a_missing_one_leaves_the_barrier() {
+#[test]
+fn a_password_is_hashed_and_a_missing_one_leaves_the_barrier() {
     let name = "web:a.example:password";
-    let found = http("skep.domain.password=staff", |_, _| {}).await;
+    let found = http("skep.domain.password=staff", |_, _| {});
     assert_eq!(
         found["middlewares"][name]["basicAuth"]["users"],
         json!(["bee:{SHA}nXU0LBA6BQz7CbBZYLuV1twTNbY="])
     );
-    let missing = http("skep.domain.password=gone", |_, _| {}).await;
+    let missing = http("skep.domain.password=gone", |_, _| {});
     assert_eq!(missing["routers"]["web:a.example"]["middlewares"][0], name);
     assert_eq!(missing["middlewares"][name], Value::Null);
     assert_eq!(
