@@ -16,6 +16,7 @@ from waiting import wait
 
 PASSWORD = "middlewares.password.basicauth.users=bee:{SHA}" + b64encode(hashlib.sha1(b"honey").digest()).decode()
 LOGIN = {"Authorization": "Basic " + b64encode(b"bee:honey").decode()}
+STOCK_PORT = 8443
 LISTENS = "import os, socket; socket.create_connection(('127.0.0.1', os.getenv('PORT', 8000)))"
 
 
@@ -80,6 +81,17 @@ class Proxy(Cluster):
         file = {"services": services, "configs": {"mirror.py": {"file": "mirror.py"}}, **more}
         self.manager.path(f"/run/{stack}.yaml").write_text(json.dumps(file))
         return self.ctl(f"deploy {flags} --name {stack} -f /run/{stack}.yaml", key)
+
+    def start_stock_traefik(self, *more: str) -> dict[str, object]:
+        """Deploys a Traefik that reads labels itself, on STOCK_PORT. Returns the `networks` of a stack behind it."""
+        self.ctl("network create edge")
+        flags = "providers.swarm.network=edge providers.swarm.exposedbydefault=false providers.swarm.refreshseconds=1"
+        flags += " entrypoints.websecure.address=:443 entrypoints.websecure.http.tls=true"
+        stock = {"image": IMAGE, "command": [*(f"--{flag}" for flag in flags.split()), *more], "networks": ["edge"]}
+        stock |= {"volumes": ["/var/run/docker.sock:/var/run/docker.sock"], "ports": [f"{STOCK_PORT}:443"]}
+        networks: dict[str, object] = {"edge": {"external": True}}
+        self.release("stock", {"traefik": stock}, networks=networks)
+        return networks
 
     def ask(self, page: str, headers: dict[str, str] | None = None, body: str | None = None, port: int = 443) -> Answer:
         """Requests NAME.example/PATH for `NAME/PATH`. With a body, the method is POST, which the proxy never repeats."""

@@ -9,15 +9,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from authority import IMAGE
 from cluster import lines_with
-from proxy import LOGIN, PASSWORD, Proxy, mirror, router
+from proxy import LOGIN, PASSWORD, STOCK_PORT, Proxy, mirror, router
 from registry import HERE
 from servers import REGISTRY, Bed
 from waiting import Load, wait
 
 OPTIONS = HERE.parents[1] / "common/model/src/routes/options.txt"
-STOCK_PORT = 8443
 GRPC = """
 pid /run/nginx.pid;
 events {}
@@ -54,7 +52,8 @@ def test_one_label_for_each_need(proxy: Proxy) -> None:
         "web": mirror(*web, environment=["NAME=web"]),
         "api": mirror("skep.domain=shop.example/api", environment=["NAME=api"]),
     }
-    release = partial(proxy.release, "shop", services, secrets={"staff": {"file": "staff.txt"}})
+    key = proxy.key("add shop-ci --role deployer --stack shop")
+    release = partial(proxy.release, "shop", services, key=key, secrets={"staff": {"file": "staff.txt"}})
     assert "shop_api is at https://shop.example/api" in release()
     pages = {"shop": 200, "xn--bcher-kva": 200, "office": 200, "far": 403, "shop/admin/hook": 200, "www": 301}
     proxy.expect(pages | {"shop/admin": 401, "office/admin/a": 401})
@@ -245,15 +244,9 @@ COMPARED = [
 
 
 def test_labels_of_traefik_give_the_answers_of_a_stock_traefik(proxy: Proxy) -> None:
-    proxy.ctl("network create edge")
-    flags = "providers.swarm.network=edge providers.swarm.exposedbydefault=false providers.swarm.refreshseconds=1"
-    flags += " entrypoints.websecure.address=:443 entrypoints.websecure.http.tls=true"
-    stock = {"image": IMAGE, "command": [f"--{flag}" for flag in flags.split()], "ports": [f"{STOCK_PORT}:443"]}
-    stock |= {"volumes": ["/var/run/docker.sock:/var/run/docker.sock"], "networks": ["edge"]}
-    networks = {"edge": {"external": True}}
-    proxy.release("stock", {"traefik": stock}, networks=networks)
+    networks = proxy.start_stock_traefik()
     labels = ["traefik.enable=true", *(f"traefik.http.{label}" for label in COMPARED)]
-    proxy.release("same", {"web": mirror(deploy={"labels": labels}, networks=["edge"])}, networks=networks)
+    proxy.release("same", {"web": mirror(deploy={"labels": labels}, networks=list(networks))}, networks=networks)
 
     def seen(page: str, headers: dict[str, str], body: str | None, port: int) -> object:
         answer = proxy.ask(page, {"X-Removed": "a", **headers}, body, port)

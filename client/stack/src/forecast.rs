@@ -1,6 +1,7 @@
 //! Asks the managers which warnings they would give for the changes of a plan.
 
 use skep_client::Client;
+use skep_model::labels::DOMAIN_PASSWORD;
 use skep_proto::{
     skep::{
         ForecastServiceRequest, ForecastServiceResponse, forecast_client::ForecastClient,
@@ -39,6 +40,7 @@ pub(crate) async fn of_step(
 ) -> Option<Response<ForecastServiceResponse>> {
     // The networks, secrets and configs that the deploy creates do not exist yet.
     let mut spec = step.spec.clone();
+    spec.annotations_mut().labels.remove(DOMAIN_PASSWORD.name);
     spec.task_mut()
         .networks
         .retain(|it| state.network(&it.target).is_some());

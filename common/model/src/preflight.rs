@@ -17,6 +17,9 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 
 /// Removes the references to objects that a deploy may still have to create. A tmpfs marks the place of each file.
 pub fn drop_references(spec: &mut ServiceSpec) {
+    spec.annotations_mut()
+        .labels
+        .remove(crate::labels::DOMAIN_PASSWORD.name);
     let task = spec.task_mut();
     task.networks.clear();
     let Some(Runtime::Container(container)) = &mut task.runtime else {
