@@ -44,11 +44,11 @@ impl From<&PortConfig> for Entrance {
     }
 }
 
-/// Returns the URLs of its domains, and of the hosts in the rules for Traefik. Each is `http://` or `https://` and a plain name.
+/// Returns the URLs of its addresses, and of the hosts in the rules for Traefik. Each has a plain name and a plain path.
 pub fn sites(spec: &ServiceSpec) -> Vec<String> {
     let of_container = container(spec.task()).map(|container| &container.labels);
-    let domains = https::domains(spec);
-    let mut secure = BTreeSet::from_iter(domains.iter().map(https::Domain::as_str));
+    let addresses = Vec::from_iter(https::addresses(spec).iter().map(ToString::to_string));
+    let mut secure = BTreeSet::from_iter(addresses.iter().map(String::as_str));
     let mut all = secure.clone();
     for labels in of_container.into_iter().chain([&spec.annotations().labels]) {
         if labels
