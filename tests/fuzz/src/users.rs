@@ -122,4 +122,16 @@ pub(crate) fn text(input: &[u8]) {
     proxies::settings(&spec)
         .iter()
         .for_each(|setting| _ = setting.is_contained(&claims));
+    let (key, value) = text.split_once('=').unwrap_or(("skep.domain", text));
+    let more = [
+        ("traefik.enable", "true"),
+        ("skep.domain.password", value),
+        (key, value),
+    ];
+    let labels = &mut spec.annotations_mut().labels;
+    labels.extend(more.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    labels.insert(format!("traefik.http.routers.a.{key}"), value.to_owned());
+    for route in skep_model::routes::Table::of(&[&spec], &()).routes {
+        let _ = (route.rule(), route.options.to_json());
+    }
 }

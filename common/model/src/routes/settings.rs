@@ -192,7 +192,10 @@ pub fn gaps(specs: &[&ServiceSpec]) -> Vec<String> {
         Some((name, https::addresses(spec), Guards::of(spec).ok()?))
     });
     let all = Vec::from_iter(all);
-    for (outer, outer_addresses, guards) in &all {
+    let protected = all
+        .iter()
+        .filter(|(.., guards)| *guards != Guards::default());
+    for (outer, outer_addresses, guards) in protected {
         for (inner, addresses, own) in all.iter().filter(|(name, ..)| name != outer) {
             for address in addresses {
                 let taken = Scope::from(address);
