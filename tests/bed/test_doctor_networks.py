@@ -159,9 +159,11 @@ def test_a_subnet_that_collides_with_a_route(cluster: Cluster, doctor: Doctor) -
 def test_a_network_without_free_addresses(cluster: Cluster, doctor: Doctor) -> None:
     doctor.ctl("network create --subnet 10.200.0.0/29 --internal small")
     doctor.create("db", "--replicas 6 --update-parallelism 0 --network name=small,alias=store")
-    doctor.cure(doctor.find(r"network small uses \d+ of \d+ addresses in 10.200.0.0/29"), "swarmctl network create")
+    doctor.cure(doctor.find(r"network small uses \d+ of \d+ addresses in 10.200.0.0/29"), "swarmctl network grow")
     wait("the alias", lambda: len(cluster.tasks("db")[0].dig("tasks.store")) == 6)
-    assert cluster.api("networks/small-2")["Internal"]
+    for subnet, reason in ("10.200.0.0/24", "overlaps the network small"), ("198.51.100.0/25", "a node's route"):
+        with pytest.raises(ChildProcessError, match=reason):
+            doctor.ctl(f"network grow small --subnet {subnet}")
 
 
 def test_a_routing_mesh_without_free_addresses(bed: Bed) -> None:
@@ -170,12 +172,8 @@ def test_a_routing_mesh_without_free_addresses(bed: Bed) -> None:
     wait("the removal", lambda: doctor.ctl("network rm ingress"))
     doctor.ctl("network create --ingress --subnet 10.9.0.0/29 ingress")
     doctor.create("web", "--replicas 6 --update-parallelism 0 -p 8000:7000")
-    finding = doctor.find("network ingress uses")
-    doctor.ctl("service update --publish-rm 7000 web")
-    doctor.follow(finding, "swarmctl network rm")
-    doctor.ctl("service update --publish-add 8000:7000 web")
+    doctor.cure(doctor.find("network ingress uses"), "swarmctl network grow")
     cluster.tasks("web")
-    doctor.wait_silent()
 
 
 def test_address_pools_without_free_subnets(bed: Bed) -> None:

@@ -196,19 +196,24 @@ def test_the_remedy_for_a_full_proxy_network_keeps_domains_and_isolation(proxy: 
     proxy.site("right", "right", [PASSWORD, *router("right", admin("right"), "password")])
     pages = {"left": 200, "west": 200, "right": 200, "right/admin": 401}
     proxy.expect(pages)
+    [left], [right] = proxy.tasks("left_web"), proxy.tasks("right_web")
     waiting = "--replicas 30 --constraint node.labels.none==1 --update-parallelism 0"
     proxy.ctl(f"service create --detach --name waiting --network skep-https {waiting} {PROBE_IMAGE}")
     [remedy] = wait("the finding", lambda: proxy.findings("swarmctl", "subnet"))
-    proxy.manager.run(remedy[remedy.index("swarmctl ") :])
 
-    def has_moved() -> bool:
-        tasks = [task for name in ("skep-https", "left_web", "right_web") for task in proxy.tasks(name)]
-        return all(any(address.startswith("10.200.") for address in task.addresses.values()) for task in tasks)
+    def visit() -> None:
+        assert {page: proxy.get(page) for page in pages} == pages
 
-    wait("the new addresses", has_moved)
-    proxy.expect(pages)
-    [left], [right] = proxy.tasks("left_web"), proxy.tasks("right_web")
-    assert not any(left.reaches(address, 8000) for address in right.addresses.values())
+    with Load(visit) as load:
+        proxy.manager.run(remedy[remedy.index("swarmctl ") :])
+        proxy.site("late", "late", [])
+        proxy.expect({"late": 200})
+        load.advance(5)
+    [late] = proxy.tasks("late_web")
+    assert late.addresses["skep-https"].startswith("10.200.")
+    assert [task.id for task in proxy.tasks("left_web")] == [left.id]
+    for caller, callee in (left, right), (left, late), (late, left):
+        assert not any(caller.reaches(address, 8000) for address in callee.addresses.values())
     assert not proxy.findings("network skep-https uses")
     assert lines_with(proxy.ctl("deploy --detach --name left -f /run/left.yaml"), "keep", "left_web")
     with pytest.raises(ChildProcessError, match="only the network skep-https isolates"):

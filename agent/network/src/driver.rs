@@ -3,14 +3,12 @@
 use std::{
     cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
-    fs::{self, File},
-    io,
+    fs, io,
     net::{IpAddr, Ipv4Addr},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use ipnet::Ipv4Net;
 use skep_model::{
     compose,
     overlay::{ENGINE_GOSSIP, MANAGER_GOSSIP},
@@ -23,7 +21,7 @@ use crate::{
     files,
     host::{self, HostRules, Uplink},
     journal::Journal,
-    kernel,
+    kernel::{self, tcp},
     overlay::Overlay,
     plan::{self, Layout},
     ports::{HostPort, Limits, Ports},
@@ -258,14 +256,25 @@ impl Driver {
             self.connected.clear();
             self.uplink = None;
         }
+        let has_grown = overlay.layout.subnets != layout.subnets;
         overlay.set_silent(network.lists_ended_tasks(&self.node_id, self.sandboxes.len()))?;
         overlay.reshape(layout.clone(), mtu)?;
         let keys = (!changed.everything).then(|| changed.keys.remove(id).unwrap_or_default());
         let tunnel = self.tunnel.namespace();
         // After an error, the second call writes everything.
-        overlay
+        let applied = overlay
             .apply(&self.table, network, &self.node_id, tunnel, keys)
-            .or_else(|_| overlay.apply(&self.table, network, &self.node_id, tunnel, None))?;
+            .or_else(|_| overlay.apply(&self.table, network, &self.node_id, tunnel, None));
+        if has_grown && !layout.ingress {
+            for sandbox in self.sandboxes.values() {
+                if sandbox.add_routes(id, overlay).is_err() {
+                    // `mend` tries again, and reports the error.
+                    self.connected.remove(&sandbox.id);
+                }
+            }
+        }
+        self.uplink.take_if(|_| has_grown && layout.ingress);
+        applied?;
         if layout.ingress && self.uplink.is_none() {
             self.uplink = Some(Uplink::ensure(&self.bridge.ensure()?, overlay)?);
         }
@@ -435,28 +444,24 @@ impl Driver {
         }
     }
 
-    /// Returns the namespace of the container with these addresses, and its address in the network of the proxy.
+    /// Returns the container with these addresses, if it is in the network of the proxy.
     pub(crate) fn behind_proxy(
         &self,
         addresses: &[(String, Ipv4Addr)],
-    ) -> io::Result<Option<(File, Ipv4Net)>> {
+    ) -> io::Result<Option<tcp::Server>> {
         let found = addresses.iter().find_map(|(network_id, address)| {
-            self.table
-                .networks
-                .get(network_id)
-                .filter(|network| network.is_star())?;
+            let layout = &self.overlays.get(network_id)?.layout;
             let is_own =
                 |own: &Attachment| own.network_id == *network_id && own.address.addr() == *address;
-            self.sandboxes.values().find_map(|sandbox| {
-                Some((
-                    sandbox,
-                    sandbox.attachments.iter().find(|own| is_own(own))?.address,
-                ))
-            })
+            let mut sandboxes = self.sandboxes.values().filter(|_| layout.star);
+            let sandbox = sandboxes.find(|sandbox| sandbox.attachments.iter().any(is_own))?;
+            Some(sandbox.open().map(|namespace| tcp::Server {
+                namespace,
+                address: *address,
+                subnets: layout.subnets.clone(),
+            }))
         });
-        found
-            .map(|(sandbox, address)| Ok((sandbox.open()?, address)))
-            .transpose()
+        found.transpose()
     }
 
     fn store(&mut self, sandbox: &Sandbox) -> io::Result<()> {

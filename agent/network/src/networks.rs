@@ -28,7 +28,7 @@ use crate::{
     driver::{Driver, run_dir},
     files,
     host::HostRules,
-    kernel::{namespace, netlink::Netlink, tcp},
+    kernel::{namespace, netlink::Netlink},
     overlay::Overlay,
     peers,
     sandbox::{Attachment, Sandbox, Upstream},
@@ -299,13 +299,13 @@ impl Networks {
     async fn released_by_proxy(&self, addresses: &[(String, Ipv4Addr)]) -> io::Result<()> {
         let addresses = addresses.to_vec();
         let found = self.with(move |driver| driver.behind_proxy(&addresses));
-        let Some((namespace, address)) = found.await? else {
+        let Some(server) = found.await? else {
             return Ok(());
         };
-        let namespace = Arc::new(namespace);
+        let server = Arc::new(server);
         loop {
-            let namespace = Arc::clone(&namespace);
-            if !spawn_blocking(move || tcp::has_clients(&namespace, address)).await?? {
+            let server = Arc::clone(&server);
+            if !spawn_blocking(move || server.has_clients()).await?? {
                 return Ok(());
             }
             sleep(WITHDRAW_INTERVAL).await;

@@ -141,8 +141,11 @@ impl Overlay {
     /// Changes the layout and the MTU. The next [`Self::apply`] completes that.
     pub(crate) fn reshape(&mut self, layout: Layout, mtu: u32) -> io::Result<()> {
         if layout != self.layout {
-            (self.applied, self.responder, self.echo) = (None, None, None);
-            self.remove_links(&[VXLAN, BRIDGE])?;
+            self.applied = None;
+            if !layout.extends(&self.layout) {
+                (self.responder, self.echo) = (None, None);
+                self.remove_links(&[VXLAN, BRIDGE])?;
+            }
             files::save(&self.path.with_extension("json"), &layout)?;
             self.layout = layout;
         }

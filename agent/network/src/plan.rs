@@ -54,6 +54,17 @@ impl Layout {
         })
     }
 
+    /// Whether this layout only adds subnets to `old`, so that the devices of `old` can stay.
+    pub(crate) fn extends(&self, old: &Self) -> bool {
+        let subnets = old.subnets.clone();
+        self.subnets.starts_with(&subnets)
+            && *old
+                == Self {
+                    subnets,
+                    ..self.clone()
+                }
+    }
+
     /// Returns the bytes that a packet gains on its way to another node.
     pub(crate) fn overhead(&self) -> u32 {
         const VXLAN_IN_IPV4: u32 = 50;

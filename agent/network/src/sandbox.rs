@@ -258,6 +258,18 @@ impl Sandbox {
         )
     }
 
+    /// Gives a running container the routes to all subnets of a network, if it is attached to that network.
+    pub(crate) fn add_routes(&self, network_id: &str, overlay: &Overlay) -> io::Result<()> {
+        for attachment in self
+            .attachments
+            .iter()
+            .filter(|own| own.network_id == network_id)
+        {
+            attachment.connect(overlay, &self.open()?, self.host_address.is_some())?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn has_ended(&self) -> bool {
         !fs::metadata(&self.path).is_ok_and(|it| it.ino() == self.inode)
     }

@@ -3,7 +3,10 @@
 use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
-use skep_model::{https, service::service_networks};
+use skep_model::{
+    growth::{Blocker, blocker},
+    service::service_networks,
+};
 use skep_proto::{
     skep::PortProbe,
     v1::{Network, NetworkAttachmentConfig, Service, node_status::State},
@@ -18,8 +21,11 @@ use super::{
 };
 use crate::SubnetUsage;
 
-/// The usage at which a subnet or an address pool is reported as nearly full, in percent.
+/// The usage at which an address pool is reported as nearly full, in percent.
 const FULL: u64 = 90;
+
+/// The same for a network. From here on, a large stack can reach its limit.
+const NETWORK_FULL: u64 = 80;
 
 /// The pool and the size of subnets if the cluster has no settings for them.
 const DEFAULT_POOL: &str = "10.0.0.0/8";
@@ -36,10 +42,10 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     let ports = ports.filter(|port| !port.error.is_empty() && is_ready(&port.node_id));
     findings.extend(ports.map(|port| closed(&facts.own_name(), port)));
     for (network, usage) in &facts.networks {
-        findings.extend(usage.iter().filter_map(|usage| full(facts, network, usage)));
+        findings.extend(full(facts, network, usage));
     }
     findings.extend(pools(facts));
-    findings.extend(proxy_network::check(facts, || larger_subnet(facts)));
+    findings.extend(proxy_network::check(facts, |network| grow(facts, network)));
 }
 
 fn closed(from: &str, port: &PortProbe) -> Diagnosis {
@@ -69,12 +75,17 @@ fn closed(from: &str, port: &PortProbe) -> Diagnosis {
     }
 }
 
-fn full(facts: &Facts, network: &Network, usage: &SubnetUsage) -> Option<Diagnosis> {
-    let total = usage.used.saturating_add(usage.free);
-    let is_full = total > 0 && usage.used.saturating_mul(100) / total >= FULL;
+fn full(facts: &Facts, network: &Network, usage: &[SubnetUsage]) -> Option<Diagnosis> {
+    // Containers get only IPv4 addresses.
+    let usage = usage.iter().filter(|subnet| subnet.address.is_ipv4());
+    let used: u64 = usage.clone().map(|subnet| subnet.used).sum();
+    let free: u64 = usage.clone().map(|subnet| subnet.free).sum();
+    let total = used + free;
+    let subnets = usage.map(|subnet| format!("{}/{}", subnet.address, subnet.prefix_len));
+    let is_full = total > 0 && used * 100 / total >= NETWORK_FULL;
     let name = &network.spec().annotations().name;
     is_full.then(|| Diagnosis {
-        severity: match usage.free {
+        severity: match free {
             0 => Severity::Critical,
             _ => Severity::Warning,
         },
@@ -84,21 +95,40 @@ fn full(facts: &Facts, network: &Network, usage: &SubnetUsage) -> Option<Diagnos
                 attachments(service).any(|attachment| attachment.target == network.id)
             })),
         problem: format!(
-            "network {name} uses {} of {total} addresses in {}/{}",
-            usage.used, usage.address, usage.prefix_len
+            "network {name} uses {used} of {total} addresses in {}",
+            Vec::from_iter(subnets).join(", ")
         ),
         consequence: "New tasks in this network wait for a free address.".to_owned(),
         remedy: enlarge(facts, network),
     })
 }
 
-/// Returns the advice that replaces a network by a larger one with the same options and aliases.
 fn enlarge(facts: &Facts, network: &Network) -> String {
+    let mut nodes = facts.nodes.iter();
+    let is_engine = |node| matches!(blocker(network, [node]), Some(Blocker::Engine(_)));
+    match nodes.any(is_engine) {
+        true => replace(facts, network),
+        false => grow(facts, network),
+    }
+}
+
+/// Returns the advice that adds a subnet to a network.
+fn grow(facts: &Facts, network: &Network) -> String {
+    let first = match blocker(network, &facts.nodes) {
+        Some(Blocker::Outdated(node)) => format!("upgrade {node} and all other older nodes. Then "),
+        _ => String::new(),
+    };
+    format!(
+        "{first}add a subnet, which restarts nothing: swarmctl network grow {} --subnet {}",
+        network.spec().annotations().name,
+        larger_subnet(facts)
+    )
+}
+
+/// Returns the advice that replaces a network by a larger one with the same options and aliases.
+fn replace(facts: &Facts, network: &Network) -> String {
     let (spec, name) = (network.spec(), &network.spec().annotations().name);
     let subnet = larger_subnet(facts);
-    if https::is_proxy(spec.annotations()) {
-        return proxy_network::enlarge(facts, &subnet);
-    }
     let flags = [
         (spec.attachable, " --attachable"),
         (spec.internal, " --internal"),

@@ -431,10 +431,20 @@ fn pools_that_run_full_are_found() {
         |facts| facts.networks = vec![network(240, 14)],
         Severity::Warning,
         "front uses 240 of 254 addresses in 10.0.1.0/24",
-        "network create --subnet",
+        "network grow front --subnet",
     );
+    let mut grown = healthy();
+    grown.networks = vec![network(254, 0)];
+    grown.networks[0].1.extend(network(1, 253).1);
+    assert_eq!(findings(&grown), []);
     check(
         |facts| {
+            let description = facts.nodes[2].description.get_or_insert_default();
+            let plugins = &mut description.engine.get_or_insert_default().plugins;
+            plugins.push(skep_proto::v1::PluginDescription {
+                r#type: "Network".to_owned(),
+                name: "overlay".to_owned(),
+            });
             facts.networks = vec![network(254, 0)];
             facts.networks[0].0.id = "net1".to_owned();
             let attachment = NetworkAttachmentConfig {
@@ -814,7 +824,7 @@ fn a_copy_of_the_proxy_network_is_found_and_left() {
         moved,
         Severity::Critical,
         "does not isolate",
-        "--network-rm skep-https --network-rm skep-https-2 web && swarmctl https enable",
+        "network grow skep-https --subnet 10.200.0.0/16 && swarmctl service update --detach --network-rm skep-https-2 web",
     );
 }
 

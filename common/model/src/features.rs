@@ -98,6 +98,9 @@ pub const CHATS: Feature = Feature("chats");
 /// closed its connections to it.
 pub const ROUTES: Feature = Feature("routes");
 
+/// The node adds a subnet to a network without an interruption. As a leader, it lets networks [grow](crate::growth).
+pub const GROWTH: Feature = Feature("network-growth");
+
 /// The features of this version.
 pub const ALL: &[Feature] = &[
     MODES,
@@ -125,6 +128,7 @@ pub const ALL: &[Feature] = &[
     HOOKS,
     CHATS,
     PRIVATE_DOMAINS,
+    GROWTH,
     ROUTES,
 ];
 

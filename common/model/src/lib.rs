@@ -14,6 +14,7 @@ pub mod exec;
 pub mod executor;
 pub mod features;
 pub mod forms;
+pub mod growth;
 pub mod heartbeat;
 pub mod host_access;
 pub mod https;

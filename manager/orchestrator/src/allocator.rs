@@ -9,11 +9,13 @@
 //! - An address or port that a write releases is free only after the write is committed. Until then, the write can
 //!   fail.
 //! - An existing allocation is never changed, even if another allocator made it.
+//! - No stack can use up a network ([`shares`]), and networks can get more subnets ([`growth`]).
 //! - A task that has to wait has the reason in its status. This includes a task that waits for its service or network.
 //!
 //! A task that needs no allocation is created in the state PENDING, which saves a write.
 
 mod context;
+mod growth;
 pub(crate) mod holdings;
 mod ledger;
 mod networks;
@@ -23,6 +25,7 @@ pub(crate) mod pool;
 mod ports;
 mod queue;
 mod services;
+mod shares;
 mod subnets;
 mod tasks;
 
@@ -35,7 +38,10 @@ use skep_proto::v1::{Network, Node, Service, TaskState};
 use skep_store::{AnyObject, By, Change, Kind, Snapshot, Task};
 
 pub use self::subnets::Routes;
-use self::{context::Context, holdings::is_using, ledger::Ledger, obstacle::Wait, queue::Queue};
+use self::{
+    context::Context, holdings::is_using, ledger::Ledger, obstacle::Wait, queue::Queue,
+    shares::Need,
+};
 use super::facts::{self, state};
 use crate::{
     networks::{is_ingress, requested},
@@ -62,13 +68,14 @@ impl Reconciler for Allocator {
     }
 
     fn watches(&self) -> &'static [Kind] {
-        // The cluster has the address pools.
+        // The cluster has the address pools, and resources let networks grow.
         &[
             Kind::Task,
             Kind::Service,
             Kind::Network,
             Kind::Node,
             Kind::Cluster,
+            Kind::Resource,
         ]
     }
 
@@ -85,10 +92,12 @@ impl Reconciler for Allocator {
         let context = Context::new(view, self.routes.clone());
         let mut plan = Plan::default();
         self.allocate_networks(&context, &mut plan);
+        self.allocate_heirs(&context, &mut plan);
         self.allocate_services(&context, &mut plan);
         // Nodes come before new tasks, because an assigned task cannot start until its node has an address.
         self.allocate_nodes(&context, &mut plan);
         self.allocate_tasks(&context, &mut plan);
+        growth::plan(&mut self.ledger, &context, &mut plan);
         plan
     }
 }
@@ -206,6 +215,15 @@ impl Allocator {
                 if is_new || self.tasks.has(&task.id) {
                     self.tasks.add(&task.id);
                 }
+                let has_ended = !stored.is_some_and(|task| is_using(task));
+                if has_ended && !task.networks.is_empty() && self.tasks.is_any_blocked() {
+                    // Its successor may be waiting for its addresses.
+                    for other in shares::in_slot(snapshot, task) {
+                        if self.tasks.has(&other.id) {
+                            self.tasks.add(&other.id);
+                        }
+                    }
+                }
                 let before = change.old().and_then(|old| old.get::<Task>());
                 let after = change.current::<Task>();
                 let (before, after) = (balancing_node(before), balancing_node(after));
@@ -276,6 +294,30 @@ impl Allocator {
         );
     }
 
+    /// Gives the addresses of ended tasks to their waiting successors, before anything else can take them. Without this, a
+    /// stop-first update in a full network could stop a task and never start the next one.
+    fn allocate_heirs(&mut self, context: &Context<'_>, plan: &mut Plan) {
+        let (ledger, snapshot) = (&mut self.ledger, context.snapshot);
+        let (networks, services) = (&self.networks, &self.services);
+        let is_contested = services.is_any_blocked() || self.tasks.is_any_blocked();
+        let is_heir = |id: &str| {
+            let task = snapshot.get::<Task>(id).filter(|task| {
+                // A new leader has no blocked objects yet, but the tasks have their reasons.
+                let has_waited = !task.status().err.is_empty();
+                (is_contested || has_waited) && state(task) == TaskState::New && is_using(task)
+            });
+            task.is_some_and(|task| {
+                let mut inherited = shares::in_slot(snapshot, task).flat_map(|old| &old.networks);
+                inherited.any(|old| Need::of(snapshot, task, old.network_id()) == Need::Guaranteed)
+            })
+        };
+        self.tasks.run_urgent(is_heir, |id| {
+            let task = snapshot.get::<Task>(id).ok_or(Wait::Soon)?;
+            let allocated = tasks::allocate(task, ledger, context, networks, services);
+            settle(task, allocated, ledger, context.now, plan)
+        });
+    }
+
     fn allocate_tasks(&mut self, context: &Context<'_>, plan: &mut Plan) {
         let (ledger, now) = (&mut self.ledger, context.now);
         let (networks, services) = (&self.networks, &self.services);
@@ -292,21 +334,25 @@ impl Allocator {
                 }
                 return Ok(());
             }
-            match tasks::allocate(task, ledger, context, networks, services) {
-                Ok(mut task) => {
-                    pass(&mut task, now);
-                    ledger.set_task(id, Some(&task));
-                    plan.update(task);
-                    Ok(())
-                }
-                Err(wait) => {
-                    ledger.set_task(id, Some(task));
-                    explain(task, &wait, plan);
-                    Err(wait)
-                }
-            }
+            let allocated = tasks::allocate(task, ledger, context, networks, services);
+            settle(task, allocated, ledger, now, plan).inspect_err(|wait| explain(task, wait, plan))
         });
     }
+}
+
+/// Passes an allocated task on to the scheduler, or releases the addresses of a partial allocation.
+fn settle(
+    stored: &Task,
+    allocated: Result<Task, Wait>,
+    ledger: &mut Ledger,
+    now: Time,
+    plan: &mut Plan,
+) -> Result<(), Wait> {
+    let mut task = allocated.inspect_err(|_| ledger.set_task(&stored.id, Some(stored)))?;
+    pass(&mut task, now);
+    ledger.set_task(&stored.id, Some(&task));
+    plan.update(task);
+    Ok(())
 }
 
 /// Returns the node on which the task needs load balancers.

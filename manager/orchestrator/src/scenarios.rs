@@ -14,6 +14,7 @@ mod newer_records;
 mod placement;
 mod schedules;
 mod scheduling;
+mod shared_networks;
 mod sides;
 mod standbys;
 mod takeover;

@@ -11,6 +11,7 @@ mod exchange;
 pub mod explain;
 mod global;
 mod jobs;
+mod joining;
 mod modes;
 mod moves;
 mod new_task;

@@ -1,6 +1,7 @@
 //! `swarmctl network`.
 
 mod create;
+mod grow;
 mod inspect;
 mod ls;
 mod rm;
@@ -17,6 +18,7 @@ use crate::Error;
 pub(crate) enum NetworkCommand {
     /// Create a network that connects the tasks of services on all nodes
     Create(create::Create),
+    Grow(grow::Grow),
     /// Show a network, and how many of its addresses are in use
     Inspect(inspect::Inspect),
     /// List networks
@@ -32,6 +34,7 @@ impl NetworkCommand {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         match self {
             Self::Create(command) => command.run(session).await,
+            Self::Grow(command) => command.run(session).await,
             Self::Inspect(command) => command.run(session).await,
             Self::Ls(command) => command.run(session).await,
             Self::Rm(command) => command.run(session).await,

@@ -13,15 +13,26 @@ use super::namespace::inside;
 /// The state of an open connection in the kernel's tables.
 const ESTABLISHED: &str = "01";
 
-/// Whether a container has an open connection with a peer in the subnet of its address.
-pub(crate) fn has_clients(namespace: &File, subnet: Ipv4Net) -> io::Result<bool> {
-    inside(namespace, || {
-        // A kernel without IPv6 has no second table.
-        let tables =
-            ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/thread-self/net/{name}")));
-        let mut peers = tables.iter().flatten().flat_map(|table| peers(table));
-        Ok(peers.any(|peer| peer != subnet.addr() && subnet.contains(&peer)))
-    })
+/// A container in one network.
+pub(crate) struct Server {
+    pub(crate) namespace: File,
+    pub(crate) address: Ipv4Addr,
+    /// All subnets of the network.
+    pub(crate) subnets: Vec<Ipv4Net>,
+}
+
+impl Server {
+    /// Whether the container has an open connection with a peer in the network.
+    pub(crate) fn has_clients(&self) -> io::Result<bool> {
+        let is_member = |peer: &Ipv4Addr| self.subnets.iter().any(|subnet| subnet.contains(peer));
+        inside(&self.namespace, || {
+            // A kernel without IPv6 has no second table.
+            let tables = ["tcp", "tcp6"]
+                .map(|name| fs::read_to_string(format!("/proc/thread-self/net/{name}")));
+            let mut peers = tables.iter().flatten().flat_map(|table| peers(table));
+            Ok(peers.any(|peer| peer != self.address && is_member(&peer)))
+        })
+    }
 }
 
 /// Returns the IPv4 addresses at the other ends of the open connections.

@@ -16,6 +16,7 @@ use super::{
     holdings::{self, Port},
     obstacle::Obstacle,
     pool::Pool,
+    shares::{Need, Shares, Stack, stack_of},
 };
 use crate::{
     facts::{created_at, is_on_node},
@@ -56,6 +57,7 @@ struct Entry {
     new_tasks: u64,
     /// The number of nodes that have a load balancer in this network.
     load_balancers: u64,
+    shares: Shares,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -65,15 +67,24 @@ enum Claim {
 }
 
 /// The user of an address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum User {
     /// A virtual IP address.
-    Service,
+    Service(Stack),
     /// The load balancer of a node.
     Node,
     /// A task that has no node yet, or has not been confirmed there.
-    NewTask,
-    Task,
+    NewTask(Stack),
+    Task(Stack),
+}
+
+impl User {
+    fn stack(&self) -> Option<&Stack> {
+        match self {
+            Self::Service(stack) | Self::NewTask(stack) | Self::Task(stack) => Some(stack),
+            Self::Node => None,
+        }
+    }
 }
 
 impl Ledger {
@@ -99,12 +110,14 @@ impl Ledger {
     /// Records a service, or its removal.
     pub fn set_service(&mut self, id: &str, service: Option<&Service>, snapshot: &Snapshot) {
         let mut claims = Vec::new();
+        let stack = service.map(|service| stack_of(service.spec().annotations()));
+        let user = User::Service(stack.unwrap_or_default());
         for (network, address) in service.into_iter().flat_map(holdings::of_service) {
             if !self.networks.contains_key(network) {
                 self.set_network(network, snapshot.get::<Network>(network));
             }
             if let Some((network, _)) = self.networks.get_key_value(network) {
-                claims.push(Claim::Address(network.clone(), address, User::Service));
+                claims.push(Claim::Address(network.clone(), address, user.clone()));
             }
         }
         let ports = service.map(holdings::ports_of).unwrap_or_default();
@@ -118,11 +131,12 @@ impl Ledger {
         if task.is_none() && !self.claims.contains_key(id) {
             return;
         }
-        let user = match task {
-            Some(task) if is_on_node(task) => User::Task,
-            _ => User::NewTask,
+        let stack = task.map(|task| stack_of(task.service_annotations()));
+        let user = match task.is_some_and(is_on_node) {
+            true => User::Task(stack.unwrap_or_default()),
+            false => User::NewTask(stack.unwrap_or_default()),
         };
-        self.set_attached(id, task.into_iter().flat_map(holdings::of_task), user);
+        self.set_attached(id, task.into_iter().flat_map(holdings::of_task), &user);
     }
 
     /// Records a node, or its removal.
@@ -133,7 +147,7 @@ impl Ledger {
             self.nodes.remove(id);
         }
         let held = node.into_iter().flat_map(holdings::of_node);
-        self.set_attached(id, held, User::Node);
+        self.set_attached(id, held, &User::Node);
     }
 
     /// Records when the addresses of a task were given out. A new leader then continues after the newest one.
@@ -155,6 +169,40 @@ impl Ledger {
         entries.map(|entry| &entry.network)
     }
 
+    /// Returns the networks that have less than a quarter of their addresses left, with the number of all addresses.
+    /// A stack reaches its limit only in such a network.
+    pub fn crowded(&self) -> Vec<(Arc<str>, u64)> {
+        let (user, nodes) = (User::NewTask(Stack::default()), self.nodes.len() as u64);
+        let crowded = self.networks.iter().filter_map(|(id, entry)| {
+            let total = entry.pool.total();
+            (entry.available(&user, nodes) < total.div_ceil(4)).then(|| (id.clone(), total))
+        });
+        crowded.collect()
+    }
+
+    /// Checks that the stack of `user` may have another address. A full network is not an error here.
+    pub fn check_share(
+        &mut self,
+        network: &Network,
+        user: &User,
+        need: impl FnOnce() -> Need,
+    ) -> Result<(), Obstacle> {
+        let nodes = self.nodes.len() as u64;
+        let (_, entry) = self.entry(network);
+        let stack = user.stack().cloned().unwrap_or_default();
+        let (available, held) = (entry.available(user, nodes), entry.shares.counted(&stack));
+        let is_over = |need: &Need| (1..=need.reserve(held)).contains(&available);
+        // Finding the need costs time, so the strictest limit comes first.
+        match is_over(&Need::Addition).then(need).filter(is_over) {
+            Some(need) => Err(Obstacle::Share {
+                network: name(network).to_owned(),
+                stack,
+                need,
+            }),
+            None => Ok(()),
+        }
+    }
+
     /// Takes the next free address of an allocated network.
     pub fn take(
         &mut self,
@@ -165,7 +213,7 @@ impl Ledger {
     ) -> Result<IpNet, Obstacle> {
         let nodes = self.nodes.len() as u64;
         let (key, entry) = self.entry(network);
-        let has_room = entry.pool.free() > entry.reserved(user, nodes);
+        let has_room = entry.available(&user, nodes) > 0;
         let fixed = network.spec().annotations().labels.get(FIXED_ADDRESSES);
         let fixed = Vec::from_iter(
             fixed
@@ -187,6 +235,7 @@ impl Ledger {
         &mut self,
         id: &str,
         network: &Network,
+        user: User,
         text: &str,
     ) -> Result<IpNet, Obstacle> {
         let nodes = self.nodes.len() as u64;
@@ -203,10 +252,10 @@ impl Ledger {
                 address: address.addr(),
             });
         }
-        if entry.pool.free() <= entry.reserved(User::NewTask, nodes) {
+        if entry.available(&user, nodes) == 0 {
             return Err(entry.full());
         }
-        self.add(id, Claim::Address(key, address.addr(), User::NewTask));
+        self.add(id, Claim::Address(key, address.addr(), user));
         Ok(address)
     }
 
@@ -245,11 +294,11 @@ impl Ledger {
         &mut self,
         id: &str,
         held: impl Iterator<Item = (&'a Network, IpAddr)>,
-        user: User,
+        user: &User,
     ) {
         let claims = held.map(|(network, address)| {
             let (key, _) = self.entry(network);
-            Claim::Address(key, address, user)
+            Claim::Address(key, address, user.clone())
         });
         let claims = claims.collect();
         self.set(id, claims);
@@ -282,7 +331,7 @@ impl Ledger {
             match claim {
                 Claim::Address(network, address, user) => {
                     if let Some(entry) = self.networks.get_mut(network) {
-                        entry.release(*address, *user);
+                        entry.release(*address, user);
                     }
                 }
                 Claim::Port(port, _) => {
@@ -314,7 +363,7 @@ impl Ledger {
         match claim {
             Claim::Address(network, address, user) => {
                 if let Some(entry) = self.networks.get_mut(network) {
-                    entry.hold(*address, *user);
+                    entry.hold(*address, user);
                 }
             }
             Claim::Port(port, has_it) => {
@@ -341,6 +390,7 @@ impl Entry {
             claims: 0,
             new_tasks: 0,
             load_balancers: 0,
+            shares: Shares::default(),
         }
     }
 
@@ -355,26 +405,27 @@ impl Entry {
             };
             return;
         }
+        self.pool.continue_after(&old.pool);
         for claim in claims {
             if let Claim::Address(network, address, user) = claim
                 && **network == self.network.id
             {
-                self.hold(*address, *user);
+                self.hold(*address, user);
             }
         }
     }
 
-    /// Returns the number of addresses that are kept for load balancers. `nodes` is the number of nodes that can join.
+    /// Returns the number of addresses that `user` can take. `nodes` is the number of nodes that can join.
     ///
     /// A node needs an address in a network before its first task in that network can start. So services and new tasks
     /// must leave an address for each node that may receive a new task.
-    fn reserved(&self, user: User, nodes: u64) -> u64 {
+    fn available(&self, user: &User, nodes: u64) -> u64 {
         let nodes = nodes.saturating_sub(self.load_balancers);
-        match user {
-            User::NewTask => nodes.min(self.new_tasks + 1),
-            User::Service => nodes.min(self.new_tasks),
-            User::Node | User::Task => 0,
-        }
+        self.pool.free().saturating_sub(match user {
+            User::NewTask(_) => nodes.min(self.new_tasks + 1),
+            User::Service(_) => nodes.min(self.new_tasks),
+            User::Node | User::Task(_) => 0,
+        })
     }
 
     fn full(&self) -> Obstacle {
@@ -384,18 +435,26 @@ impl Entry {
         }
     }
 
-    fn hold(&mut self, address: IpAddr, user: User) {
+    fn hold(&mut self, address: IpAddr, user: &User) {
         self.pool.hold(address);
         self.claims += 1;
-        self.new_tasks += u64::from(user == User::NewTask);
-        self.load_balancers += u64::from(user == User::Node);
+        let is_unplaced = matches!(user, User::NewTask(_));
+        self.new_tasks += u64::from(is_unplaced);
+        match user.stack() {
+            Some(stack) => self.shares.hold(stack, is_unplaced),
+            None => self.load_balancers += 1,
+        }
     }
 
-    fn release(&mut self, address: IpAddr, user: User) {
+    fn release(&mut self, address: IpAddr, user: &User) {
         self.pool.release(address);
         self.claims -= 1;
-        self.new_tasks -= u64::from(user == User::NewTask);
-        self.load_balancers -= u64::from(user == User::Node);
+        let is_unplaced = matches!(user, User::NewTask(_));
+        self.new_tasks -= u64::from(is_unplaced);
+        match user.stack() {
+            Some(stack) => self.shares.release(stack, is_unplaced),
+            None => self.load_balancers -= 1,
+        }
     }
 }
 

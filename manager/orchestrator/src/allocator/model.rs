@@ -178,7 +178,13 @@ fn apply(world: &mut World, op: &Op, created: usize) {
             } else {
                 let mut service = service(replicas);
                 service.id.clone_from(&id);
-                service.spec_mut().annotations_mut().name = id;
+                let annotations = service.spec_mut().annotations_mut();
+                annotations.name = id;
+                let stack = (
+                    skep_model::labels::STACK.to_owned(),
+                    format!("stack{}", n % 2),
+                );
+                annotations.labels.extend((n > 0).then_some(stack));
                 service.spec_version = Some(Version { index: 1 });
                 change(&mut service);
                 world.create(service);

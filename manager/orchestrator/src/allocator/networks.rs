@@ -208,7 +208,7 @@ fn vnis(
     Ok(vnis)
 }
 
-fn ids(driver: &Option<Driver>) -> Vec<u32> {
+pub(super) fn ids(driver: &Option<Driver>) -> Vec<u32> {
     vni::of(driver.as_ref()).unwrap_or_default()
 }
 
@@ -217,7 +217,7 @@ fn net(config: &IpamConfig) -> Option<IpNet> {
 }
 
 /// Returns the first address of a subnet that is not reserved.
-fn first_address(config: &IpamConfig) -> Option<String> {
+pub(super) fn first_address(config: &IpamConfig) -> Option<String> {
     let mut pool = Pool::of(&Network {
         ipam: Some(IpamOptions {
             configs: vec![config.clone()],

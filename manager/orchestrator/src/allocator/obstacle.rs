@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use thiserror::Error;
 
+use super::shares::{Need, Stack};
 use crate::networks::IpamError;
 
 /// Why an allocation has to wait.
@@ -64,6 +65,17 @@ pub(super) enum Obstacle {
     )]
     Full { network: String, size: String },
     #[error(
+        "network {network} is nearly full, and {} has used up its share; remove tasks or services, or add a subnet \
+         with `swarmctl network grow`",
+        owner(.stack)
+    )]
+    Share {
+        network: String,
+        stack: Stack,
+        /// Each need has a limit of its own.
+        need: Need,
+    },
+    #[error(
         "address {address} of network {network} is in use; request another one, or wait until its user has ended"
     )]
     AddressInUse { network: String, address: IpAddr },
@@ -87,4 +99,11 @@ pub(super) enum Obstacle {
         "no {0} port from 30000 to 32767 is free; choose the published ports yourself, or remove a service"
     )]
     NoPort(String),
+}
+
+fn owner(stack: &str) -> String {
+    match stack {
+        "" => "this service".to_owned(),
+        stack => format!("stack {stack}"),
+    }
 }

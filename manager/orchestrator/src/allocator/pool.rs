@@ -78,10 +78,28 @@ impl Pool {
         subnets.fold(0, |sum, subnet| sum.saturating_add(subnet.free()))
     }
 
+    /// Returns the number of addresses that can be chosen, whether they are free or not.
+    pub fn total(&self) -> u64 {
+        let subnets = self.0.iter().filter(|subnet| subnet.is_automatic);
+        subnets.fold(0, |sum, subnet| {
+            sum.saturating_add(subnet.size() - subnet.own)
+        })
+    }
+
+    /// Continues after the addresses that an older pool of the same network gave out last.
+    pub fn continue_after(&mut self, old: &Self) {
+        for subnet in &old.0 {
+            self.note(address(subnet.net, subnet.last.1), subnet.last.0);
+        }
+    }
+
     /// Finds the next free address. The caller records its use with [`Self::hold`].
     pub fn next(&mut self, now: Time) -> Option<IpNet> {
-        let mut subnets = self.0.iter_mut();
-        let subnet = subnets.find(|subnet| subnet.is_automatic && subnet.free() > 0)?;
+        // A subnet that is nearly full would reuse a freed address at once, so it comes last.
+        let subnets = self.0.iter_mut();
+        let subnet = subnets
+            .filter(|subnet| subnet.is_automatic && subnet.free() > 0)
+            .min_by_key(|subnet| subnet.free() <= subnet.size() / 8)?;
         let after_last = subnet.last.1.saturating_add(1).max(subnet.range.0);
         let found = subnet
             .free_from(after_last)

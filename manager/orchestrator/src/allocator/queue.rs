@@ -69,6 +69,21 @@ impl Queue {
         }
     }
 
+    /// Tries only the changed objects that are `urgent`.
+    pub fn run_urgent(
+        &mut self,
+        urgent: impl Fn(&str) -> bool,
+        mut allocate: impl FnMut(&str) -> Result<(), Wait>,
+    ) {
+        for id in Vec::from_iter(self.due.iter().filter(|id| urgent(id)).cloned()) {
+            // One that fails stays due, so that only the full run writes its reason.
+            if allocate(&id).is_ok() {
+                self.due.remove(&id);
+                self.unblock(&id);
+            }
+        }
+    }
+
     fn first(&self, obstacle: &Obstacle) -> Option<String> {
         self.groups.get(obstacle)?.first().cloned()
     }

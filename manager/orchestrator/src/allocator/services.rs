@@ -10,6 +10,7 @@ use super::{
     obstacle::{Obstacle, Wait},
     ports::{self, is_ingress},
     queue::Queue,
+    shares::{Need, stack_of},
 };
 use crate::networks::{is_node_local, requested};
 
@@ -56,7 +57,9 @@ pub(super) fn allocate(
         let addr = match is_node_local(network) {
             true => String::new(),
             false => {
-                let ip = ledger.take(&service.id, network, User::Service, context.now)?;
+                let user = User::Service(stack_of(service.spec().annotations()));
+                ledger.check_share(network, &user, || Need::Addition)?;
+                let ip = ledger.take(&service.id, network, user, context.now)?;
                 ip.to_string()
             }
         };

@@ -21,10 +21,14 @@ impl Routes {
         Self(Some(Arc::new(read)))
     }
 
+    pub(super) fn read(&self) -> Vec<IpNet> {
+        self.0.as_ref().map_or_else(Vec::new, |read| read())
+    }
+
     /// Returns the subnet that `choose` finds beside the routes. The widest routes are given up until there is one,
     /// because a VPN may have a route to the whole pool.
     pub(super) fn avoid(&self, choose: impl Fn(&[IpNet]) -> Option<Ipv4Net>) -> Option<Ipv4Net> {
-        let mut routes = self.0.as_ref().map_or_else(Vec::new, |read| read());
+        let mut routes = self.read();
         loop {
             if let Some(found) = choose(&routes) {
                 return Some(found);

@@ -15,6 +15,7 @@ use super::{
     ports,
     queue::Queue,
     services,
+    shares::{Need, stack_of},
 };
 use crate::{
     dirty::has_version,
@@ -52,12 +53,12 @@ pub(super) fn allocate(
         let ingress = context.ingress().ok_or(Obstacle::NoIngress)?;
         let ingress = context.network(&ingress.id, networks)?;
         let config = NetworkAttachmentConfig::default();
-        let attachment = attach(&task.id, ingress, &config, ledger, context)?;
+        let attachment = attach(task, ingress, &config, ledger, context)?;
         allocated.networks.push(attachment);
     }
     for config in requested(task.spec(), service) {
         let network = context.network(&config.target, networks)?;
-        let attachment = attach(&task.id, network, config, ledger, context)?;
+        let attachment = attach(task, network, config, ledger, context)?;
         allocated.networks.push(attachment);
     }
     Ok(allocated)
@@ -86,21 +87,29 @@ fn endpoint_of<'a>(task: &Task, service: &Service, current: &'a Endpoint) -> Cow
 }
 
 fn attach(
-    id: &str,
+    task: &Task,
     network: &Arc<Network>,
     config: &NetworkAttachmentConfig,
     ledger: &mut Ledger,
     context: &Context<'_>,
 ) -> Result<Attachment, Obstacle> {
-    let addresses = if is_node_local(network) {
-        Vec::new()
-    } else if config.addresses.iter().all(String::is_empty) {
-        let address = ledger.take(id, network, User::NewTask, context.now)?;
+    if is_node_local(network) {
+        return Ok(Attachment::new(network, Vec::new(), config));
+    }
+    let (id, user) = (
+        &task.id,
+        User::NewTask(stack_of(task.service_annotations())),
+    );
+    ledger.check_share(network, &user, || {
+        Need::of(context.snapshot, task, &network.id)
+    })?;
+    let addresses = if config.addresses.iter().all(String::is_empty) {
+        let address = ledger.take(id, network, user, context.now)?;
         vec![address.to_string()]
     } else {
         let requested = config.addresses.iter().filter(|text| !text.is_empty());
         let taken = requested.map(|text| {
-            let address = ledger.take_requested(id, network, text)?;
+            let address = ledger.take_requested(id, network, user.clone(), text)?;
             Ok(address.to_string())
         });
         taken.collect::<Result<_, Obstacle>>()?

@@ -7,6 +7,7 @@ use skep_store::Task;
 
 use super::{
     context::Context,
+    joining::serving_until_allocated,
     restart::{is_leaving, is_lost, occupants},
     slots::Slot,
 };
@@ -27,11 +28,14 @@ pub(super) struct Allowance {
 
 /// Replaces the current task of a slot with `task`, in the update order of the service.
 pub(super) fn begin(context: &Context<'_>, slot: &Slot<'_>, mut task: Task, plan: &mut Plan) {
-    let kept = kept(context, slot);
+    let kept = kept(context, slot).or_else(|| serving_until_allocated(context, slot, &task));
     let is_kept = |task: &Task| kept.is_some_and(|kept| kept.id == task.id);
     let is_occupied = occupants(context, &slot.id).iter().any(|it| !is_kept(it));
     // With start-first, a slot that is down gets its new task at once.
-    let waits = is_occupied && (!context.starts_first() || kept.is_some_and(is_running));
+    let waits = match context.starts_first() {
+        true => is_occupied && kept.is_some_and(is_running),
+        false => is_occupied || kept.is_some(),
+    };
     // A move that has failed is repeated after the restart delay.
     let last = slot.tasks.last();
     let is_repeated =
@@ -105,7 +109,10 @@ pub(super) fn finish(
             return false;
         }
     } else if !is_running(heir) && slot.is_running() {
-        // The order was start-first when the new task was created.
+        if serving_until_allocated(context, slot, heir).is_some() {
+            return false;
+        }
+        // The order was start-first when the new task was created, or that task has waited for an address.
         let Some(stops) = allowance.stops.checked_sub(1) else {
             return false;
         };

@@ -12,6 +12,7 @@ use skep_store::Task;
 
 use super::{
     context::Context,
+    joining::{joins_network, serving_until_allocated},
     new_task::new_task_like,
     slots::{Slot, tasks_in},
     wait::Wait,
@@ -157,12 +158,17 @@ pub(super) fn release(context: &Context<'_>, slot: &Slot<'_>, plan: &mut Plan) -
     {
         if let Some(at) = held_until(context, slot, task) {
             plan.wake_at(at);
-        } else if !is_lost(context, task) {
+        } else if !is_lost(context, task) && !awaits_address(context, slot, task) {
             desire(plan, task, context.goal());
             done = true;
         }
     }
     done
+}
+
+/// Whether the predecessor of a task keeps running until that task has its addresses, although the order is stop-first.
+fn awaits_address(context: &Context<'_>, slot: &Slot<'_>, task: &Task) -> bool {
+    !context.starts_first() && serving_until_allocated(context, slot, task).is_some()
 }
 
 /// Returns what the live tasks of the slot wait for: the delay before a restart, or a node that may return.
@@ -233,7 +239,13 @@ fn held_until(context: &Context<'_>, slot: &Slot<'_>, task: &Task) -> Option<Tim
     let created = created_at(task);
     let mut until = created + delay(context, older, task);
     if is_blocked(context, slot, older) {
-        until = until.max(created + STOP_TIMEOUT);
+        // The predecessor of a task that joins a network is asked to stop only when that task has its addresses.
+        let is_late = |old: &&Arc<Task>| may_run(context, old) && joins_network(context, old, task);
+        let since = match older.iter().any(is_late) {
+            true => status_at(task),
+            false => created,
+        };
+        until = until.max(since + STOP_TIMEOUT);
     }
     if until <= context.now && has_local(task.spec()) && !is_lost(context, task) {
         let others = tasks_in(context.snapshot, ServiceId::of(context.service), &slot.id);

@@ -68,8 +68,8 @@ pub(crate) struct Enable {
     /// Image of Traefik [default: traefik:3.7]
     #[arg(long, value_name = "IMAGE")]
     image: Option<String>,
-    /// Subnet for the nodes, and for the services and tasks behind the proxy [default: 253 addresses from the cluster's
-    /// pool]
+    /// Subnet for the nodes, and for the services and tasks behind the proxy [default: subnets from the cluster's
+    /// pool, as many as needed]
     #[arg(long, value_name = "SUBNET")]
     subnet: Option<Ipv4Net>,
     #[command(flatten)]
@@ -264,7 +264,7 @@ impl Enable {
             }
             if services.iter().any(|service| is_in(service, &stored.id)) {
                 return Err(Error::Usage(format!(
-                    "the network {PROXY} has another subnet, and is in use; `swarmctl https disable` removes it, and `swarmctl doctor` shows how to replace a full one"
+                    "the network {PROXY} has another subnet, and is in use; `swarmctl network grow {PROXY} --subnet SUBNET` adds a subnet to it"
                 )));
             }
             remove_network(client, &stored.id).await?;
