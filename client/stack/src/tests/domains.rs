@@ -194,7 +194,7 @@ fn only_a_renamed_service_that_may_run_twice_serves_until_it_is_replaced() {
     for (settings, is_serving) in [
         (starts_first.to_owned(), true),
         (format!("{starts_first}, ports: ['8080:3000']"), false),
-        ("image: web".to_owned(), false),
+        (starts_first.replace("start-", "stop-"), false),
     ] {
         let (mut old, mut new, world) = (with_proxy(), with_proxy(), World::default());
         let old = old.deploy(&file(&settings), &world).steps.remove(0).spec;
