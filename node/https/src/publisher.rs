@@ -60,16 +60,17 @@ pub(crate) async fn run(local: &impl Fn() -> Option<Local>) {
         let wanted = local.filter(is_news).and_then(|local| {
             let world = reader.read(&local.snapshot)?;
             index = Some(local.snapshot.index());
-            Some(file::configuration(
-                &world,
-                routers::sections(&local.snapshot),
-            ))
+            Some((world, local.snapshot))
         });
-        pause = (start.elapsed() * PAUSE_FACTOR).clamp(TICK, MAX_PAUSE);
+        pause = TICK;
         let done = match wanted {
-            Some(text) => {
+            Some((world, snapshot)) => {
                 written = Some(Instant::now());
-                spawn_blocking(move || write(&text)).await
+                let build =
+                    move || write(&file::configuration(&world, routers::sections(&snapshot)));
+                let done = spawn_blocking(build).await;
+                pause = (start.elapsed() * PAUSE_FACTOR).clamp(TICK, MAX_PAUSE);
+                done
             }
             None if age.is_some_and(|age| age > AFTERLIFE) => {
                 written = None;
