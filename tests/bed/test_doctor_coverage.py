@@ -21,7 +21,6 @@ EXCEPTIONS = {
     "cannot encrypt networks": "test_encryption.py has it, on a kernel with WireGuard",
     "would send no notifications to": "test_upgrades.py has it, with earlier releases",
     "no manager runs the proxy for HTTPS": "test_domains.py has it, with Traefik",
-    "cannot protect its route": "test_protection.py has it, with Traefik",
     "uses another stack's middleware": "test_protection.py has it, with Traefik",
     "runs another stack's image": "test_protection.py has it",
     "the container": "test_data.py has it, with a Docker engine",

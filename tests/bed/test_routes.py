@@ -65,7 +65,7 @@ def test_one_label_for_each_need(proxy: Proxy) -> None:
     assert proxy.get("shop/admin/hook%2F..%2F") == 404
 
     status = proxy.ctl("https status")
-    assert lines_with(status, "shop.example/admin ", "shop_web:8000", "password", "served")
+    assert lines_with(status, "shop.example/admin +shop_web:8000", "password", "served")
     assert lines_with(status, "www.example", "redirect to shop.example")
     [far] = [row for row in proxy.manager.rows("https status") if row["domain"] == "far.example"]
     assert far["routes"][-1]["protection"] == ["allow-list"]
@@ -163,14 +163,14 @@ def test_grpc_gets_http_2_with_its_trailers_on_a_port_of_its_own(proxy: Proxy) -
 def sample_labels() -> dict[str, str]:
     """Returns a label for each option that Skep passes on. Each has an object of its own."""
     labels, section = [], ""
-    samples = {"text": "a {{b}} \u0085\u2028 \U0001f41d", "bool": "T", "int": "+7", "port": "1", "duration": "1m.5s"}
+    samples = {"text": "a {{b}} \u0085\u2028 \U0001f41d", "bool": "T", "int": "+7", "section": "true", "duration": "1m.5s"}
     for number, line in enumerate(OPTIONS.read_text().splitlines()):
         if line.startswith("["):
             section = line.strip("[]")
         elif line and not line.startswith("#"):
             option, kind, *_ = line.replace("*", "Key").split()
             protocol, kinds = section.split(".")
-            name, value = f"o{number}", samples.get(kind, "true")
+            name, value = f"o{number}", samples.get(kind, "1")
             own = {"rule": f"Host{'SNI' * (protocol == 'tcp')}(`o{number}.example`)"} if protocol != "udp" else {}
             own["service"] = name if kinds == "services" else "main"
             own |= {"middlewares": name} if kinds == "middlewares" else {}
@@ -189,8 +189,9 @@ def test_no_option_and_no_mistake_keeps_the_proxy_from_reading_its_routes(proxy:
         "http.middlewares.d.plugin.p.a": "\u2551",
         "http.middlewares.e.compress": "no",
         "http.middlewares.f.headers.customrequestheaders.<<": "",
+        "http.middlewares.g.basicauth.users": "",
     }
-    for name in "abcdef":
+    for name in "abcdefg":
         mistakes |= {f"http.routers.{name}.rule": f"Host(`{name}.example`)", f"http.routers.{name}.middlewares": name}
         mistakes |= {f"http.routers.{name}.service": "main"}
     last = {"http.routers.last.rule": "Host(`last.example`)", "http.routers.last.service": "main"}
@@ -200,7 +201,7 @@ def test_no_option_and_no_mistake_keeps_the_proxy_from_reading_its_routes(proxy:
     service = proxy.api("services/odd_web")
     service["Spec"]["Labels"] |= labels | {"traefik.enable": "true"}
     proxy.manager.api(f"services/odd_web/update?version={service['Version']['Index']}", body=service["Spec"])
-    proxy.expect({"last": 200, "odd": 200, "a": 503, "b": 503, "c": 503, "d": 503, "f": 200})
+    proxy.expect({"last": 200, "odd": 200, "a": 503, "b": 503, "c": 503, "d": 503, "f": 200, "g": 503})
     routes = json.loads(proxy.manager.path("/run/skep-https/routes.yml").read_text())
     assert len(routes["http"]["middlewares"]) > 150 and routes["tcp"]["services"] and routes["udp"]["services"]
     proxy.ctl("stack rm odd")

@@ -68,15 +68,22 @@ fn oldest_first<'a>(services: impl Iterator<Item = &'a Service>) -> Vec<&'a Serv
     services
 }
 
-/// Returns the domains for which the proxy needs certificates, each with the service that has it first.
+/// Returns the domains for which the proxy needs certificates, each with its main service.
 pub fn sites<'a>(services: impl Iterator<Item = &'a Service>) -> BTreeMap<Domain, &'a Service> {
     let services = oldest_first(services);
     let proxies = Proxies::of(&Vec::from_iter(
         services.iter().map(|service| service.spec()),
     ));
-    let labelled = services
-        .iter()
-        .map(|service| (https::domains(service.spec()), service));
+    let whole = services.iter().map(|service| {
+        let addresses = https::addresses(service.spec()).into_iter();
+        let whole = addresses.filter(|address| address.path.is_root());
+        (whole.map(|address| address.domain).collect(), service)
+    });
+    let labelled = whole.chain(
+        services
+            .iter()
+            .map(|service| (https::domains(service.spec()), service)),
+    );
     let routed = services
         .iter()
         .filter(|service| has_traefik_labels(service.spec(), &proxies));

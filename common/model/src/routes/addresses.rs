@@ -119,6 +119,7 @@ fn route<'a>(owner: &'a ServiceSpec, address: &Address, members: &[&'a ServiceSp
         members: members.collect(),
         options: Options::default(),
         uses_virtual_ip: false,
+        guards: Guards::of(owner),
         port_label: PortLabel::Domain(address.clone()),
     };
     let mut route = matching(owner, address, Origin::Address(address.clone()));

@@ -9,6 +9,7 @@ use super::{
     options::{self, Options, Rejection},
     proxy::Proxies,
     rule::Protocol,
+    settings::Guards,
 };
 use crate::{service::container, team::proxies::Claim};
 
@@ -40,6 +41,8 @@ pub(super) enum Enable {
 pub(super) struct Definitions<'a> {
     pub spec: &'a ServiceSpec,
     pub objects: BTreeMap<Key, Object<'a>>,
+    /// The password and the allow-list of the service.
+    pub guards: Result<Guards, String>,
     pub enable: Enable,
     /// Whether they are for the cluster's proxy.
     pub is_read: bool,
@@ -85,6 +88,7 @@ impl<'a> Definitions<'a> {
         let mut found = Self {
             spec,
             objects: BTreeMap::new(),
+            guards: Guards::of(spec),
             enable: Enable::Absent,
             is_read: false,
             fault: None,

@@ -69,6 +69,9 @@ pub enum Fault {
     /// A deployer has given it this middleware of another stack.
     #[error("the middleware {0} belongs to another stack")]
     Forbidden(String),
+    /// This middleware asks for a password that nobody has.
+    #[error("the middleware {0} has no users")]
+    NoUsers(String),
     /// Its middlewares never end.
     #[error("a chain of its middlewares contains itself, or is too long")]
     LongChain,
@@ -114,6 +117,7 @@ impl Fault {
             Self::Ambiguous(..) => {
                 "define it once, in this stack, and give each middleware one type"
             }
+            Self::NoUsers(_) => "set its `basicauth.users`, and write each $ of a hash as $$",
             Self::LongChain => "shorten the chain",
             Self::SeveralServices => "name one in the router's label `service`",
             Self::NoPort => {

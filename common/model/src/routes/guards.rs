@@ -55,7 +55,7 @@ fn dot_segments() -> Rule {
 /// Returns the routes that replace this one, the least specific first.
 pub(super) fn apply(mut route: Route<'_>) -> Vec<Route<'_>> {
     let guards = match (&route.target, route.protocol) {
-        (Target::Backend(backend), Protocol::Http) => Guards::of(backend.members[0].spec),
+        (Target::Backend(backend), Protocol::Http) => backend.guards.clone(),
         _ => return vec![route],
     };
     let guards = guards.unwrap_or_else(|why| {

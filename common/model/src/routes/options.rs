@@ -15,6 +15,8 @@ enum Type {
     Text,
     Bool,
     Int,
+    /// A number for which Traefik reserves memory.
+    Count,
     Port,
     Duration,
     /// A group of options, which the value `true` turns on with their defaults.
@@ -39,6 +41,7 @@ static KNOWN: LazyLock<BTreeMap<String, Known>> = LazyLock::new(|| {
                 let value = match value {
                     "bool" => Type::Bool,
                     "int" => Type::Int,
+                    "count" => Type::Count,
                     "port" => Type::Port,
                     "duration" => Type::Duration,
                     "section" => Type::Section,
@@ -202,6 +205,7 @@ impl Type {
             Self::Text | Self::Section => true,
             Self::Bool => boolean(text).is_some(),
             Self::Int => text.parse::<i64>().is_ok(),
+            Self::Count => text.parse::<u16>().is_ok(),
             Self::Port => text.parse::<NonZeroU16>().is_ok(),
             Self::Duration => text.parse::<i64>().is_ok() || is_duration(text),
         }
@@ -252,6 +256,7 @@ mod tests {
             ("ratelimit.period", "", value),
             ("ratelimit.period", "9999999h", value),
             ("ratelimit.average", "1.5", value),
+            ("ratelimit.redis.poolsize", "-1", value),
             ("ratelimit", "true", unknown),
             ("ratelimit.average.a", "1", unknown),
             ("headers.framedeny", "yes", value),
@@ -261,9 +266,9 @@ mod tests {
             ("ipallowlist.sourcerange[0]", "::1", unknown),
             ("plugin.a..b", "c", unknown),
             ("plugin.a.b", "║x", value),
-            ("forwardauth.forwardbody", "true", Err(Rejection::TooNew(3))),
+            ("retry.timeout", "1s", Err(Rejection::TooNew(7))),
         ] {
-            let result = Options::default().add("http.middlewares", key, text, 2);
+            let result = Options::default().add("http.middlewares", key, text, 4);
             assert_eq!(result, expected, "{key}={text}");
         }
     }

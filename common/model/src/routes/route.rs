@@ -9,6 +9,7 @@ use super::{
     options::Options,
     proxy::HTTPS,
     rule::{Match, Protocol, Rule},
+    settings::Guards,
 };
 use crate::{
     https::{self, Domain},
@@ -115,6 +116,7 @@ pub struct Backend<'a> {
     pub options: Options<'a>,
     /// Whether its labels ask for the virtual IP.
     pub uses_virtual_ip: bool,
+    pub(super) guards: Result<Guards, String>,
     pub(super) port_label: PortLabel,
 }
 

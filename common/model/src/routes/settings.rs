@@ -89,6 +89,9 @@ impl Guards {
 }
 
 fn is_mistyped(label: &str) -> bool {
+    if !label.starts_with(['s', 'S']) && !label.contains("domain") {
+        return false;
+    }
     let name = String::from_iter(label.chars().take(64)).to_lowercase();
     let is_ours = name.starts_with("skep") && name[4..].starts_with(['.', '_', '-']);
     let is_near = |known: &&str| strsim::damerau_levenshtein(known, &name) <= 2;

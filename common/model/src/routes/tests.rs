@@ -359,6 +359,10 @@ fn a_broken_route_closes_only_itself() {
         ),
         (".routers.r.entrypoints=web", Fault::PlainHttp),
         (
+            ".middlewares.m.basicAuth.users=",
+            Fault::NoUsers("m".to_owned()),
+        ),
+        (
             ".routers.r.priority=x",
             Fault::Label(
                 "traefik.http.routers.r.priority".to_owned(),

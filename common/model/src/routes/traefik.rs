@@ -207,6 +207,14 @@ fn choose<'d, 'a>(
 
 fn add_middleware<'d, 'a>(route: &mut Route<'a>, found: Defined<'d, 'a>, names: &Names<'d, 'a>) {
     let options = &found.object.options;
+    // Traefik stops loading routes after such a middleware.
+    let has_users = |key| !options.get(key).trim().is_empty();
+    if options.has("basicauth")
+        && !has_users("basicauth.users")
+        && !has_users("basicauth.usersfile")
+    {
+        route.close(Fault::NoUsers(found.key.name.clone()));
+    }
     let checks = options.groups().filter(|group| !OPEN.contains(group));
     route.checks.extend(checks.map(|group| match group {
         "basicauth" | "digestauth" => Check::Password,
@@ -280,15 +288,14 @@ fn find_target<'d, 'a>(
         Found::External(name) => return Ok((Target::External(name), None)),
     };
     let shared = |found: &Defined<'d, 'a>| found.object.options.without(&["loadbalancer.server"]);
-    let guards = |found: &Defined<'_, '_>| Guards::of(found.by.spec);
     // Services share a backend only if they have the same protection.
     let protected = all
         .iter()
-        .find(|found| guards(found) != Ok(Guards::default()));
+        .find(|found| found.by.guards != Ok(Guards::default()));
     let first = *protected.unwrap_or(&all[0]);
     let equal = all
         .iter()
-        .filter(|found| shared(found) == shared(&first) && guards(found) == guards(&first));
+        .filter(|found| shared(found) == shared(&first) && found.by.guards == first.by.guards);
     let members = equal.map(|found| Member {
         spec: found.by.spec,
         server: found.object.options.clone(),
@@ -299,6 +306,7 @@ fn find_target<'d, 'a>(
         members: members.collect(),
         options: shared(&first).without(&["middlewares"]),
         uses_virtual_ip: first.by.uses_virtual_ip,
+        guards: first.by.guards.clone(),
         port_label: PortLabel::Traefik(protocol, first.key.name.clone()),
     };
     Ok((Target::Backend(backend), Some(first)))

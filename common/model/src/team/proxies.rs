@@ -225,7 +225,10 @@ impl Setting {
                 self.value == "noop@internal"
                     || own.contains(&Claim::Name(format!("services.{}", self.value)))
             }
+            // The files of the proxy are an admin's, and an empty one stops it from loading routes.
+            ["http", "middlewares", .., "usersfile"] => false,
             // These would lead the proxy to others.
+            ["http", "middlewares", _, "ratelimit", "redis", ..] => false,
             [
                 "http" | "tcp",
                 "services",
@@ -383,6 +386,11 @@ mod tests {
             (
                 "traefik.http.services.a.loadbalancer.serversTransport",
                 "bank@file",
+                false,
+            ),
+            (
+                "traefik.http.middlewares.a.basicauth.usersFile",
+                "/dev/null",
                 false,
             ),
             ("caddy", ":80", false),
