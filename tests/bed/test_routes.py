@@ -67,7 +67,7 @@ def test_one_label_for_each_need(proxy: Proxy) -> None:
     status = proxy.ctl("https status")
     assert lines_with(status, "shop.example/admin +shop_web:8000", "password", "served")
     assert lines_with(status, "www.example", "redirect to shop.example")
-    [far] = [row for row in proxy.manager.rows("https status") if row["domain"] == "far.example"]
+    [far] = [json.loads(line) for line in lines_with(proxy.ctl("https status --format json"), "far.example")]
     assert far["routes"][-1]["protection"] == ["allow-list"]
     assert "shop is up to date" in release()
 
@@ -211,7 +211,9 @@ def host(name: str, more: str = "") -> str:
     return f"Host(`{name}.example`){more}"
 
 
+IDLE = [*router("idle", host("idle")), "services.idle.loadbalancer.server.port=8000"]
 COMPARED = [
+    "serversTransports.left.insecureSkipVerify=true",
     PASSWORD,
     "middlewares.Strip.stripPrefix.prefixes=/app, /old",
     "middlewares.extra.headers.customRequestHeaders.X-Added=a {{b}} \u00e9",
@@ -239,6 +241,7 @@ COMPARED = [
     *router("page", host("page"), "page,password", service="main"),
     *router("small", host("small"), "small", service="main"),
     *router("sticky", host("sticky"), service="sticky"),
+    *router("fallback", host("idle"), "extra", service="main", priority=1),
     *router("any", "HostRegexp(`^tenant-.+\\.example$$`)", "extra", service="main"),
     *router("old", "HostRegexp(`{a:v[0-9]}.example`) && Path(`/{id:[0-9]+}`)", service="main", rulesyntax="v2"),
 ]
@@ -247,7 +250,12 @@ COMPARED = [
 def test_labels_of_traefik_give_the_answers_of_a_stock_traefik(proxy: Proxy) -> None:
     networks = proxy.start_stock_traefik()
     labels = ["traefik.enable=true", *(f"traefik.http.{label}" for label in COMPARED)]
-    proxy.release("same", {"web": mirror(deploy={"labels": labels}, networks=list(networks))}, networks=networks)
+    idle = ["traefik.enable=true", *(f"traefik.http.{label}" for label in IDLE)]
+    services = {
+        "web": mirror(deploy={"labels": labels}, networks=list(networks)),
+        "idle": mirror(deploy={"labels": idle, "replicas": 0}, networks=list(networks)),
+    }
+    proxy.release("same", services, networks=networks)
 
     def seen(page: str, headers: dict[str, str], body: str | None, port: int) -> object:
         answer = proxy.ask(page, {"X-Removed": "a", **headers}, body, port)
@@ -256,7 +264,7 @@ def test_labels_of_traefik_give_the_answers_of_a_stock_traefik(proxy: Proxy) -> 
         sent = {key: value for key, value in json.loads(facts["headers"]).items() if "Forwarded-Server" not in key}
         return answer.status, shown | {"Date": "", "Content-Length": ""}, facts.get("path"), sent
 
-    pages = "plain plain/app/a plain/low plain/?a=b move/a?b office hq page small sticky tenant-a v1/7 v1/a absent"
+    pages = "plain plain/app/a plain/low plain/?a=b move/a?b office hq page small sticky tenant-a v1/7 v1/a idle no"
     wait("both proxies", lambda: all(proxy.ask("plain", port=port).facts for port in (443, STOCK_PORT)))
     statuses = set()
     for page in pages.split():

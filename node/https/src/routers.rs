@@ -53,15 +53,7 @@ pub(crate) fn sections(snapshot: &Snapshot) -> Value {
         front: Front::of(&proxies),
     };
     for route in table.routes.iter().filter(|route| route.fault.is_none()) {
-        // The service of the domain keeps a path until the new service for that path runs.
-        let is_path = route
-            .address()
-            .is_some_and(|address| !address.path.is_root());
-        if !(is_path
-            && route
-                .backend()
-                .is_some_and(|backend| writer.backends.is_starting(backend)))
-        {
+        if !writer.gives_way(route) {
             writer.add_route(route);
         }
     }
@@ -80,6 +72,23 @@ fn closed() -> Value {
 }
 
 impl Writer<'_> {
+    /// Whether the next route gets the requests of this one for now. For a protected route, that is its barrier.
+    fn gives_way(&self, route: &Route<'_>) -> bool {
+        match (route.address(), route.backend()) {
+            // The service of the domain keeps a path until the new service for that path runs.
+            (Some(address), Some(backend)) => {
+                !address.path.is_root() && self.backends.is_starting(backend)
+            }
+            // Traefik drops the router of a service without tasks. Users rely on that for a maintenance page.
+            (None, Some(backend)) => {
+                let found = self.backends.servers(backend, route.protocol);
+                found.task_ids.is_empty()
+                    && found.servers.iter().all(|server| server.address.is_some())
+            }
+            (_, None) => false,
+        }
+    }
+
     fn add_route(&mut self, route: &Route<'_>) {
         let (protocol, mut router) = (route.protocol, route.options.to_json());
         router["service"] = self.add_target(&route.target, protocol).into();
